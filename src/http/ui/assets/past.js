@@ -106,7 +106,8 @@ class Past {
       }
       found += changes.length;
       [this.older, this.oldest] = [next, oldest];
-    } while (this.older && found < 2000);
+      // Never stop inside a revision: a key whose deletion was not loaded would look new, and undo would delete it.
+    } while (this.older && (found < 2000 || this.older.part > 0));
   }
   /**
    * What the steps between two moments changed in the end, by key.
