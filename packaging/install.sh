@@ -29,7 +29,7 @@ fetch() {
             if command -v curl > /dev/null; then
                 curl --fail --silent --show-error --location --output "$work/$1" "$FROM/$1"
             else
-                wget --quiet --output-document="$work/$1" "$FROM/$1"
+                wget -q -O "$work/$1" "$FROM/$1"
             fi ;;
         *) cp "$FROM/$1" "$work/$1" ;;
     esac || fail "cannot fetch $FROM/$1"
@@ -53,8 +53,10 @@ work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
 fetch SHA256SUMS
 fetch "$archive.tar.gz"
-(cd "$work" && grep " $archive.tar.gz\$" SHA256SUMS | sha256sum --check --quiet -) \
-    || fail "$archive.tar.gz is not what SHA256SUMS says; nothing was installed"
+# BusyBox's sha256sum has no --check.
+sum="$(cd "$work" && sha256sum "$archive.tar.gz")"
+tr -d '\r' < "$work/SHA256SUMS" | grep -qxF "$sum" \
+    || fail "$archive.tar.gz does not match SHA256SUMS; nothing was installed"
 tar -xzf "$work/$archive.tar.gz" -C "$work"
 
 mkdir -p "$PREFIX/bin" "$PREFIX/share"

@@ -56,6 +56,12 @@ smoke_install() (
     printf 'from the archive to the first put and back: %d s\n' $((SECONDS - begun))
     says 'from.*key' gzip -dc "$prefix/share/man/man1/quorate-get.1.gz"
     says from-key cat "$prefix/share/bash-completion/completions/quorate"
+    # Alpine has only BusyBox's tools.
+    need busybox
+    mkdir "$SMOKE_DIR/busybox"
+    "$(command -v busybox)" --install -s "$SMOKE_DIR/busybox"
+    env PATH="$SMOKE_DIR/busybox" PREFIX="$SMOKE_DIR/alpine" sh "$FROM/install.sh"
+    diff -r "$prefix" "$SMOKE_DIR/alpine"
     # An archive that is not the one of the release installs nothing.
     cp -r "$SMOKE_DIR/dist" "$SMOKE_DIR/changed"
     printf x >> "$(ls "$SMOKE_DIR"/changed/quorate-*.tar.gz)"
@@ -115,14 +121,22 @@ smoke_debian() (
         --listen-peer-urls "http://$QUORATE_CLUSTER_IP:27380"
     printf 'from the .deb to the first put and back: %d s\n' $((SECONDS - begun))
 
-    in_debian sh -c 'dpkg --install --force-confold /tmp/quorate-etcd_*.deb'
+    settings="$(cat "$root/etc/default/etcd")"
+    in_debian sh -c 'dpkg --install /tmp/quorate-etcd_*.deb' < /dev/null
     in_debian systemd-analyze --man=no verify /lib/systemd/system/quorate.service /lib/systemd/system/etcd.service
     in_debian id etcd
-    says 'ETCD_MAX_TXN_OPS=200' cat "$root/etc/default/etcd"
     in_debian sh -c 'dpkg --install /tmp/quorate_*.deb /tmp/quorate-etcd_*.deb'
     in_debian dpkg --purge quorate-etcd quorate
     expect "the data of etcd" precious "$(cat "$root/var/lib/etcd/default/member/data")"
+    expect "the settings of etcd" "$settings" "$(cat "$root/etc/default/etcd")"
     [ -d "$root/var/lib/quorate/default/member" ]
+
+    # Without Debian's etcd, the package creates the settings and purges them.
+    in_debian dpkg --purge etcd-server
+    in_debian sh -c 'dpkg --install /tmp/quorate_*.deb /tmp/quorate-etcd_*.deb'
+    cmp packaging/debian/etcd.settings "$root/etc/default/etcd"
+    in_debian dpkg --purge quorate-etcd quorate
+    [ ! -e "$root/etc/default/etcd" ]
 )
 
 # The image by its files: each has the digest that it is called by, and the configuration names the layer that there is.
