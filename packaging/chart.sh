@@ -9,7 +9,7 @@ make_chart() {
     rm -rf "$work/etcd/ci"
     sed -i "s|^appVersion: .*|appVersion: \"$VERSION\"|" "$work/etcd/Chart.yaml"
     # The image lies where packaging/addresses says.
-    sed -i "s|<images>|$IMAGES|" "$work/etcd/values.yaml"
+    sed -i "s|<images>|$IMAGES|" "$work/etcd/values.yaml" "$work/etcd/templates/_helpers.tpl"
     chmod -R u=rwX,go=rX "$work/etcd"
     archive "$work" etcd "$DIST/etcd-$version.tgz"
 }

@@ -109,6 +109,44 @@ def faults_of_growth(helm: str, chart: str) -> Iterator[str]:
         yield "pods have no token to ask with"
 
 
+def faults_of_images(helm: str, chart: str) -> Iterator[str]:
+    """An etcd image never starts, and a mirror of Quorate's can have any name."""
+    for values in (
+        "image.registry=docker.io,image.repository=bitnamilegacy/etcd",
+        "image.repository=milvusdb/etcd",
+        "global.imageRegistry=quay.io,image.repository=coreos/etcd",
+    ):
+        done = subprocess.run([helm, "template", chart, "--set", values], capture_output=True, text=True, check=False)
+        if not done.returncode or "image.repository" not in done.stderr:
+            yield f"{values}: no refusal that names the value"
+    mirror = "global.imageRegistry=mirror.example,image.repository=bitnami/etcd"
+    for values, expected in {
+        "logLevel=info": ["/usr/local/bin/quorate", "serve"],
+        "args={run.sh,--pre-vote}": ["run.sh", "--pre-vote"],
+        "command={etcd}": ["etcd"],
+    }.items():
+        pod = only(render(helm, chart, "--set", f"{mirror},{values}")[0], "StatefulSet")["spec"]["template"]["spec"]
+        member = pod["containers"][0]
+        first = pod.get("initContainers", [member])[0]
+        if first["image"] != member["image"] or first.get("command", [])[:1] != ["/usr/local/bin/quorate"]:
+            yield f"{values}: an etcd image would start"
+        if member.get("command", []) + member.get("args", []) != expected:
+            yield f"{values}: the member does not run {expected}"
+
+
+def faults_of_policy(objects: list[Object]) -> Iterator[str]:
+    """Only members reach the peer port, and members reach DNS and the Kubernetes API."""
+    policy = only(objects, "NetworkPolicy")["spec"]
+    callers = [rule.get("from") for rule in policy["ingress"] if {"port": 2380} in rule["ports"]]
+    if callers != [[{"podSelector": only(objects, "StatefulSet")["spec"]["selector"]}]]:
+        yield "the peer port is not restricted to the members"
+    if {} not in policy["egress"]:
+        ports = [port for rule in policy["egress"] if "to" not in rule for port in rule["ports"]]
+        needed = {("UDP", 53), ("UDP", 5353)} | {("TCP", port) for port in (53, 5353, 443, 6443, 8443, 16443)}
+        if missing := needed - {(port.get("protocol", "TCP"), port["port"]) for port in ports}:
+            yield f"members cannot reach {sorted(missing)}"
+
+
 def part_of_another(helm: str, chart: str) -> set[str]:
     """What a parent chart, such as APISIX's, finds out about its part `etcd`: its name, and its variables."""
     with tempfile.TemporaryDirectory() as folder:
@@ -129,6 +167,7 @@ def faults_of_values(helm: str, chart: str, file: pathlib.Path) -> Iterator[str]
     """What is wrong with the chart as these values render it."""
     objects, text = render(helm, chart, "--values", str(file))
     yield from faults(objects)
+    yield from faults_of_policy(objects)
     for found in objects:
         if found["kind"] in FOREIGN:
             continue
@@ -161,6 +200,7 @@ def main() -> None:
     if names != expected:
         wrong.append(f"the objects are {names}")
     wrong += faults_of_growth(helm, chart)
+    wrong += faults_of_images(helm, chart)
 
     # Who looks for the members of a parent chart finds them where Bitnami's are.
     listed = "replicaCount=2,auth.rbac.create=false,rbac.create=false"

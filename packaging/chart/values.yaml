@@ -20,6 +20,7 @@ extraDeploy: []
 # Read by parent charts, too.
 clusterDomain: cluster.local
 
+# Must be Quorate's image, or a mirror of it.
 image:
   registry: ""
   repository: <images>/etcd
@@ -77,7 +78,7 @@ initialClusterToken: etcd-cluster-k8s
 logLevel: info
 # New: who did what, as a line of JSON for each call, among the pod's log.
 auditLog: false
-# New: the volumes hold the data of an etcd, which is taken over. See docs/operations.md, and scale that etcd to 0 first.
+# New: takes over the etcd data on the volumes. Scale the etcd pods to 0 first: see docs/installing.md.
 takeOverEtcd: false
 
 # The configuration file, in etcd's format. It speaks for all of etcd's settings.
@@ -221,7 +222,7 @@ pdb:
 
 networkPolicy:
   enabled: true
-  # false: only pods with the label `<full name>-client: "true"`.
+  # false: only pods labelled `<full name>-client: "true"` reach the client port. The peer port is for members either way.
   allowExternal: true
   allowExternalEgress: true
   extraIngress: []

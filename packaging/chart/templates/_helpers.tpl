@@ -60,11 +60,40 @@ annotations:
 {{- $image := .Values.image -}}
 {{- $registry := default $image.registry (.Values.global).imageRegistry -}}
 {{- $name := empty $registry | ternary $image.repository (printf "%s/%s" $registry $image.repository) -}}
+{{- include "etcd.refuseEtcdImage" $name -}}
 {{- if $image.digest -}}
 {{- printf "%s@%s" $name $image.digest -}}
 {{- else -}}
 {{- printf "%s:%s" $name (default (printf "v%s" .Chart.AppVersion) $image.tag | toString) -}}
 {{- end -}}
+{{- end -}}
+
+{{/*
+Parent charts often set an etcd image. Only public addresses are refused here, because a private registry can hold Quorate
+under any name. Other etcd images fail when the pod starts.
+*/}}
+{{- define "etcd.refuseEtcdImage" -}}
+{{- $known := list "bitnami/etcd" "bitnamilegacy/etcd" "milvusdb/etcd" "openebs/etcd" "public.ecr.aws/bitnami/etcd"
+  "quay.io/coreos/etcd" "gcr.io/etcd-development/etcd" "registry.k8s.io/etcd" "k8s.gcr.io/etcd" -}}
+{{- if has (regexReplaceAll "^([^/]+[.])?docker[.]io/" . "") $known -}}
+{{- fail (print . " is an etcd image, but this chart needs Quorate's. Remove image.registry, image.repository and image.tag "
+  "from your values. If a parent chart sets them, override them: "
+  "--set etcd.image.registry=,etcd.image.repository=<images>/etcd,etcd.image.tag=") -}}
+{{- end -}}
+{{- end -}}
+
+{{/* What the containers that run Quorate's image in a member's pod have in common. */}}
+{{- define "etcd.container" -}}
+image: {{ include "etcd.image" . }}
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+{{- if .Values.containerSecurityContext.enabled }}
+securityContext:
+  {{- include "etcd.security" (list .Values.containerSecurityContext .) | nindent 2 }}
+{{- end }}
+{{- with .Values.resources }}
+resources:
+  {{- include "etcd.render" (list . $) | nindent 2 }}
+{{- end }}
 {{- end -}}
 
 {{- define "etcd.pullSecrets" -}}

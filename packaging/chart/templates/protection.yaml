@@ -66,12 +66,14 @@ spec:
     {{- if .allowExternalEgress }}
     - {}
     {{- else }}
-    # Names, and the other members.
+    # DNS. A policy sees the port behind a service, which is 5353 on OpenShift.
     - ports:
-        - port: 53
+        {{- range list 53 5353 }}
+        - port: {{ . }}
           protocol: UDP
-        - port: 53
+        - port: {{ . }}
           protocol: TCP
+        {{- end }}
     - ports:
         - port: {{ $.Values.containerPorts.client }}
         - port: {{ $.Values.containerPorts.peer }}
@@ -80,19 +82,28 @@ spec:
             matchLabels:
               {{- include "etcd.selector" $ | nindent 14 }}
     {{- if include "etcd.followsSize" $ }}
-    # Kubernetes' API, wherever it is.
+    # The Kubernetes API. minikube uses 8443 and MicroK8s 16443.
     - ports:
         - port: 443
         - port: 6443
+        - port: 8443
+        - port: 16443
     {{- end }}
     {{- with .extraEgress }}
     {{- include "etcd.render" (list . $) | nindent 4 }}
     {{- end }}
     {{- end }}
   ingress:
+    # Members only: without peer certificates, a caller on this port can act as any user.
+    - ports:
+        - port: {{ $.Values.containerPorts.peer }}
+      from:
+        - podSelector:
+            matchLabels:
+              {{- include "etcd.selector" $ | nindent 14 }}
+              app.kubernetes.io/component: etcd
     - ports:
         - port: {{ $.Values.containerPorts.client }}
-        - port: {{ $.Values.containerPorts.peer }}
       {{- if not .allowExternal }}
       from:
         - podSelector:

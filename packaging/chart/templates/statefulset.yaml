@@ -5,6 +5,7 @@
 {{- $peer := .Values.auth.peer.secureTransport | ternary "https" "http" }}
 {{- $ports := .Values.containerPorts }}
 {{- $hasKey := and (eq .Values.auth.token.type "jwt") .Values.auth.token.privateKey.existingSecret }}
+{{- $hasOwnCommand := or .Values.command .Values.args }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -66,17 +67,24 @@ spec:
       securityContext:
         {{- include "etcd.security" (list .Values.podSecurityContext .) | nindent 8 }}
       {{- end }}
-      {{- with .Values.initContainers }}
+      {{- if or $hasOwnCommand .Values.initContainers }}
       initContainers:
+        {{- if $hasOwnCommand }}
+        # A custom command might also run in an etcd image. This one can't.
+        - name: require-quorate-image
+          {{- include "etcd.container" . | nindent 10 }}
+          command: [/usr/local/bin/quorate, version]
+        {{- end }}
+        {{- with .Values.initContainers }}
         {{- include "etcd.render" (list . $) | nindent 8 }}
+        {{- end }}
       {{- end }}
       containers:
         - name: etcd
-          image: {{ include "etcd.image" . }}
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
-          {{- if .Values.containerSecurityContext.enabled }}
-          securityContext:
-            {{- include "etcd.security" (list .Values.containerSecurityContext .) | nindent 12 }}
+          {{- include "etcd.container" . | nindent 10 }}
+          {{- if not $hasOwnCommand }}
+          # Only Quorate's image has this path. With these settings, etcd would start a separate cluster in each pod.
+          command: [/usr/local/bin/quorate, serve]
           {{- end }}
           {{- range $field := list "command" "args" }}
           {{- with index $.Values $field }}
@@ -197,10 +205,6 @@ spec:
               port: metrics
             {{- omit $probe "enabled" | toYaml | nindent 12 }}
           {{- end }}
-          {{- end }}
-          {{- with .Values.resources }}
-          resources:
-            {{- include "etcd.render" (list . $) | nindent 12 }}
           {{- end }}
           volumeMounts:
             - name: data
