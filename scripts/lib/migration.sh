@@ -140,6 +140,22 @@ smoke_migration() (
     "$quorate" snapshot restore own.db --data-dir own.quorate
 )
 
+# etcd 3.7 omits leases from `keys_only` responses, and Quorate doesn't.
+smoke_leased_key_adopted() (
+    set -e
+    begin_migration
+    start_etcd old.etcd 23790
+    old="$AT"
+    lease="$(etcdctl --endpoints "$old" lease grant 3600 | awk '{ print $2 }')"
+    etcdctl --endpoints "$old" put leased value --lease "$lease" > /dev/null
+    start_quorate new.quorate 23792
+    "$quorate" adopt --from "$old" --to "$AT" --cut-over
+    etcdctl --endpoints "$AT" put later value --lease "$lease" > /dev/null
+    etcdctl --endpoints "$old" alarm disarm > /dev/null
+    "$quorate" adopt --from "$AT" --to "$old" --cut-over
+    says later etcdctl --endpoints "$old" lease timetolive "$lease" --keys
+)
+
 # An etcd 3.4 is left while it runs. It does not tell whether users have changed, and they have, since its snapshot.
 smoke_old_etcd_left() (
     set -e

@@ -200,6 +200,7 @@ part migration "from an etcd to Quorate and back by snapshots, and away from an 
 part_migration() {
     needs_etcd
     smoke_migration
+    smoke_leased_key_adopted
     [ -x "$OLD_ETCD" ] || skip "no etcd 3.4 of Debian's here"
     smoke_old_etcd_left
 }

@@ -72,6 +72,14 @@ impl Credentials {
         Ok(Self::new(Proof::Token, Some(Identity(Some(token)))))
     }
 
+    /// `None` for a token.
+    pub(crate) fn user_name(&self) -> Option<&str> {
+        match &self.0.proof {
+            Proof::Password { name, .. } => Some(name),
+            Proof::Token => None,
+        }
+    }
+
     fn new(proof: Proof, identity: Option<Identity>) -> Self {
         Self(Arc::new(Shared {
             proof,

@@ -62,6 +62,8 @@ pub struct Client {
     connections: Vec<Connection>,
     /// Where the next call begins.
     next: AtomicUsize,
+    /// If set, every unary call begins here instead.
+    preferred: parking_lot::Mutex<Option<usize>>,
     dial_timeout: Duration,
     timeout: Duration,
     pub(super) credentials: Option<Credentials>,
@@ -92,10 +94,16 @@ impl Client {
         Self {
             connections,
             next: AtomicUsize::new(0),
+            preferred: parking_lot::Mutex::new(None),
             dial_timeout,
             timeout,
             credentials: None,
         }
+    }
+
+    /// Makes unary calls try the endpoint at `index` first, instead of each endpoint in turn.
+    pub(crate) fn prefer(&self, index: usize) {
+        *self.preferred.lock() = Some(index);
     }
 
     pub(super) fn dial_timeout(&self) -> Duration {
@@ -160,6 +168,7 @@ impl Client {
         Answering: Future<Output = Result<Response<A>, Status>>,
     {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
+        let first = self.preferred.lock().unwrap_or(first);
         let mut sent = 0;
         for attempt in 0.. {
             if attempt > 0 && attempt % self.connections.len() == 0 {

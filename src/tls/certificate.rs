@@ -1,8 +1,11 @@
 //! What a certificate says, beyond what webpki tells.
 
+use super::files::Files;
+use anyhow::Context;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
+use std::path::Path;
 use x509_cert::certificate::{CertificateInner, Rfc5280, Version};
 use x509_cert::der::asn1::{Any, ObjectIdentifier};
 use x509_cert::der::{self, Decode, Encode, Reader, SliceReader, Tag, Tagged};
@@ -113,6 +116,14 @@ impl Certificate {
         !self.has_unknown
             && usages.is_none_or(|usages| usages.contains(&wanted) || usages.contains(&ANY_USAGE))
     }
+}
+
+/// The common name of the first certificate in a file.
+pub(crate) fn common_name(path: &Path) -> anyhow::Result<Option<String>> {
+    let chain = Files::open(&[path.to_owned()])?.certificates(path)?;
+    let first = chain.first().map(Certificate::read).transpose().ok();
+    let first = first.with_context(|| format!("invalid certificate in {}", path.display()))?;
+    Ok(first.and_then(|first| first.common_name))
 }
 
 fn address_of(bytes: &[u8]) -> Option<IpAddr> {

@@ -30,6 +30,7 @@ mod session;
 mod trust;
 
 pub use automatic::own_certificate;
+pub(crate) use certificate::common_name;
 pub use client::{ClientTls, ClientTlsSettings};
 pub use listener::SecureListener;
 pub use server::{Callers, ServerTls};

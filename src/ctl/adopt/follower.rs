@@ -9,9 +9,10 @@
 
 use super::leases::Leases;
 use super::sameness::ranged;
+use super::{Side, writer};
 use crate::client::{Client, ClientError, Watch};
 use crate::ctl::run::Failure;
-use crate::ctl::session::insist::{PAUSE, insist};
+use crate::ctl::session::insist::PAUSE;
 use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use crate::proto::etcdserverpb::request_op::Request as Operation;
 use crate::proto::etcdserverpb::{
@@ -38,7 +39,7 @@ const BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct Follower<'c> {
     old: &'c Client,
-    new: &'c Client,
+    new: &'c Side,
     watch: Watch<'c>,
     revision: Revision,
     under_way: usize,
@@ -49,7 +50,7 @@ type Changes = (Revision, Vec<Event>);
 
 impl<'c> Follower<'c> {
     /// The new cluster has all of the old one up to `revision`.
-    pub(super) fn new(old: &'c Client, new: &'c Client, revision: Revision) -> Self {
+    pub(super) fn new(old: &'c Client, new: &'c Side, revision: Revision) -> Self {
         Self {
             old,
             new,
@@ -151,16 +152,14 @@ impl<'c> Follower<'c> {
             requests.push(request);
         }
         let new = self.new;
-        let sent = requests
-            .iter()
-            .map(|request| insist(|| new.txn(request.clone())));
+        let sent = requests.iter().map(|request| writer::send(new, request));
         let answers = join_all(sent).await;
         let mut is_in_order = true;
         for (((revision, changes), request), answer) in run.iter().zip(requests).zip(answers) {
             let count = changes.len();
             if !has_happened(*revision, count, answer)? {
                 is_in_order = false;
-                let answer = insist(|| new.txn(request.clone())).await;
+                let answer = writer::send(new, &request).await;
                 if !has_happened(*revision, count, answer)? {
                     return Err(foreign(*revision, self.revision));
                 }
@@ -234,7 +233,7 @@ impl<'c> Follower<'c> {
             count_only: true,
             ..RangeRequest::default()
         };
-        let found = ranged(self.new, request).await?;
+        let found = ranged(&self.new.client, request).await?;
         if keys.is_sorted() && usize::try_from(found.count) == Ok(keys.len()) {
             operations.push(delete(first.clone(), end));
         } else {

@@ -200,7 +200,7 @@ async fn ids(side: &Side) -> Result<BTreeSet<LeaseId>, Failure> {
     Ok(all.leases.iter().map(|lease| lease.id).collect())
 }
 
-async fn time_to_live(
+pub(super) async fn time_to_live(
     client: &Client,
     id: LeaseId,
     keys: bool,

@@ -5,7 +5,7 @@
 //! revisions, versions and history. It needs no more than the API that both speak, and works in both directions.
 //!
 //! * [`filling`]: an empty cluster gets a snapshot.
-//! * [`follower`]: a revision becomes a transaction that can happen only once.
+//! * [`follower`]: a revision becomes a transaction that can happen only once. [`writer`]: which member gets it.
 //! * [`leases`]: those of the new cluster live as long as those of the old one.
 //! * [`users`]: and roles, when clients move. [`fetched`]: a snapshot of the old cluster.
 //! * [`turn`]: only one follows.
@@ -22,6 +22,7 @@ mod leases;
 mod sameness;
 mod turn;
 mod users;
+mod writer;
 
 use super::options::{Adopt, Global};
 use super::run::{Done, Failure, complain, write_out};
@@ -116,7 +117,10 @@ async fn take_over(
         let adoption = Adoption::begin(old, new, leases).await?;
         let users = match options.cut_over {
             true => Some(Taken::over(from, old, to, new, filled).await?),
-            false => None,
+            false => {
+                users::warn_if_cut_over_would_fail(old, to, new).await?;
+                None
+            }
         };
         Ok((adoption, users))
     };
@@ -201,6 +205,8 @@ impl Adopt {
 /// A cluster, as it is asked.
 struct Side {
     client: Client,
+    /// Prefers the member that [`writer`] has chosen.
+    writer: Client,
     /// For what reads everything.
     patient: Client,
     /// Each of one member alone.
@@ -214,6 +220,7 @@ impl Side {
         };
         Ok(Self {
             client: session.client_of_all(endpoints)?,
+            writer: session.client_of_all(endpoints)?,
             patient: session.patient_client(endpoints, PATIENCE)?,
             members: endpoints.iter().map(member).collect::<Result<_, _>>()?,
         })
@@ -274,15 +281,24 @@ impl<'c> Adoption<'c> {
         complain(&format!(
             "both have the same at revision {revision}: following from there"
         ));
+        writer::choose_member(new).await;
         Ok(Self {
             old,
             new,
-            follower: Follower::new(&old.client, &new.client, revision),
+            follower: Follower::new(&old.client, new, revision),
             leases,
         })
     }
 
     async fn follow(&mut self, until: Until) -> Result<(), Failure> {
+        let new = self.new;
+        tokio::select! {
+            ended = Box::pin(self.copy_changes(until)) => ended,
+            never = writer::track_leader(new) => match never {},
+        }
+    }
+
+    async fn copy_changes(&mut self, until: Until) -> Result<(), Failure> {
         let [mut ticks, mut comparisons] = [TICK, COMPARE_EVERY].map(interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut latest = match until {

@@ -1,15 +1,22 @@
 //! Whether the new cluster is the continuation of the old one: by `HashKV`, over all keys and their history.
 
 use super::Side;
-use crate::client::{Client, ClientError};
+use super::leases::time_to_live;
+use crate::client::{Client, ClientError, Watch};
 use crate::ctl::run::Failure;
 use crate::ctl::session::insist::{PAUSE, insist};
 use crate::proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse,
+    WatchCreateRequest,
 };
 use crate::proto::mvccpb::KeyValue;
-use crate::types::Revision;
+use crate::proto::mvccpb::event::EventType;
+use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
+use std::time::Duration;
+
+/// How long to look for the cause of a difference. A watch stays silent if a revision has no events.
+const DIAGNOSIS_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn ranged(
     client: &Client,
@@ -33,21 +40,73 @@ pub(super) async fn revision(client: &Client) -> Result<Revision, Failure> {
 pub(super) async fn check_beginning(old: &Side, new: &Side) -> Result<Revision, Failure> {
     let (there, here) = (revision(&old.client).await?, revision(&new.client).await?);
     if here > there {
-        return Err(Failure::error(format!(
+        let difference = format!(
             "the new cluster is at revision {here}, the old one only at {there}: one is not the continuation of the other"
-        )));
+        );
+        return Err(diagnose(old, new, here, difference).await);
     }
     // Before anything is compacted there, for it may be somebody else's.
     if first_keys(old, here).await? != first_keys(new, here).await? {
-        return Err(Failure::error(format!(
-            "at revision {here} the new cluster has other keys than the old one: it is no copy"
-        )));
+        let difference = format!(
+            "the new cluster is not a copy of the old one: their keys differ at revision {here}"
+        );
+        return Err(diagnose(old, new, here, difference).await);
     }
     hash(old, new, here).await?;
     Ok(here)
 }
 
-/// Some keys as they were at a revision, without their values.
+/// Reports the expired lease that caused a difference, or else the difference itself.
+async fn diagnose(old: &Side, new: &Side, last: Revision, difference: String) -> Failure {
+    let search = Box::pin(expired_lease(&old.client, &new.client, last));
+    match tokio::time::timeout(DIAGNOSIS_MAX, search).await {
+        Ok(Some(lease)) => Failure::error(format!(
+            "lease {lease:016x} expired in the new cluster while `adopt` wasn't renewing it. That deleted its keys at revision \
+             {last}, so the clusters have diverged. Recreate the new cluster and run this again"
+        )),
+        Ok(None) | Err(_) => Failure::error(difference),
+    }
+}
+
+/// The lease copied from the old cluster whose expiry is the `last` revision of the new one.
+async fn expired_lease(old: &Client, new: &Client, last: Revision) -> Option<LeaseId> {
+    let request = WatchCreateRequest {
+        key: Bytes::from_static(&[0]),
+        range_end: Bytes::from_static(&[0]),
+        start_revision: last,
+        prev_kv: true,
+        fragment: true,
+        ..WatchCreateRequest::default()
+    };
+    let mut watch = Watch::new(new, request);
+    let event = loop {
+        if let Some(event) = watch.next().await?.ok()?.events.into_iter().next() {
+            break event;
+        }
+    };
+    let is_deletion = event.r#type() == EventType::Delete;
+    let deleted = event
+        .prev_kv
+        .filter(|pair| is_deletion && pair.lease != 0)?;
+    if time_to_live(new, deleted.lease, false).await.ok()?.ttl > 0 {
+        return None;
+    }
+    // Leases also expire in unrelated clusters. The old one may have compacted the put, or not reached `last`.
+    for revision in [deleted.mod_revision, last, 0] {
+        let request = RangeRequest {
+            key: deleted.key.clone(),
+            revision,
+            ..RangeRequest::default()
+        };
+        if let Ok(answer) = ranged(old, request).await {
+            return (answer.kvs.first()?.lease == deleted.lease).then_some(deleted.lease);
+        }
+    }
+    None
+}
+
+/// Some keys as they were at a revision, without values and leases. etcd 3.7 omits leases from `keys_only` responses, and
+/// the hash covers them anyway.
 async fn first_keys(side: &Side, revision: Revision) -> Result<Vec<KeyValue>, Failure> {
     let request = RangeRequest {
         key: Bytes::from_static(&[0]),
@@ -58,7 +117,10 @@ async fn first_keys(side: &Side, revision: Revision) -> Result<Vec<KeyValue>, Fa
         ..RangeRequest::default()
     };
     match ranged(&side.client, request).await {
-        Ok(answer) => Ok(answer.kvs),
+        Ok(answer) => {
+            let pairs = answer.kvs.into_iter();
+            Ok(pairs.map(|pair| KeyValue { lease: 0, ..pair }).collect())
+        }
         Err(error) if error.to_string().contains("has been compacted") => Err(too_old(revision)),
         Err(error) => Err(error.into()),
     }
@@ -78,14 +140,15 @@ pub(super) async fn hash(old: &Side, new: &Side, at: Revision) -> Result<u32, Fa
             )));
         }
         if ours == compacted {
-            return match here.hash == there.hash {
-                true => Ok(here.hash),
-                false => Err(Failure::error(format!(
-                    "at revision {at} HashKV of the old cluster is {}, of the new one {}: it is no copy. Begin again from a \
-                     snapshot",
-                    there.hash, here.hash
-                ))),
-            };
+            if here.hash == there.hash {
+                return Ok(here.hash);
+            }
+            let difference = format!(
+                "the new cluster is not a copy of the old one: its HashKV at revision {at} is {} instead of {}. Start over \
+                 from a snapshot",
+                here.hash, there.hash
+            );
+            return Err(diagnose(old, new, at, difference).await);
         }
         let request = CompactionRequest {
             revision: compacted,

@@ -14,7 +14,7 @@ use super::filling::row;
 use crate::backup::etcd::open;
 use crate::bbolt::{self, Database};
 use crate::client::{Client, ClientError};
-use crate::ctl::run::Failure;
+use crate::ctl::run::{Failure, complain};
 use crate::ctl::session::Session;
 use crate::ctl::session::insist::insist;
 use crate::proto::adoption::{Last, Row};
@@ -107,14 +107,10 @@ impl Taken {
         let fetched = Fetched::from(from, why).await?;
         let file = fetched.open()?;
         let wanted = Wanted::read(&rows(&open(file.as_ref())?)?)?;
-        let (caller, _) = to
-            .global
-            .user
-            .split_once(':')
-            .unwrap_or((&to.global.user, ""));
+        let caller = to.user_name()?;
         let random = || to.env.randomness.next_u64();
         let nobodys = format!("{:016x}{:016x}", random(), random());
-        wanted.settle(&new.client, here, caller, &nobodys).await?;
+        wanted.settle(&new.client, here, &caller, &nobodys).await?;
         // By the password of now.
         if let Err(error) = State::of(&new.client).await {
             return Err(Failure {
@@ -137,6 +133,40 @@ impl Taken {
             )),
         }
     }
+}
+
+/// Following can last for days before the cutover needs the caller's rights.
+pub(super) async fn warn_if_cut_over_would_fail(
+    old: &Side,
+    to: &Session,
+    new: &Side,
+) -> Result<(), Failure> {
+    let is_enabled = |state: State| state.is_enabled;
+    // An etcd may refuse to tell a caller who isn't root.
+    let (there, here) = (State::of(&old.client).await, State::of(&new.client).await);
+    if there.is_ok_and(|state| !state.is_none_or(is_enabled))
+        || here.is_ok_and(|state| !state.is_some_and(is_enabled))
+    {
+        return Ok(());
+    }
+    let request = AuthUserGetRequest {
+        name: to.user_name()?,
+    };
+    let user = insist(|| old.client.user_get(request.clone())).await;
+    if !user.is_ok_and(|user| user.roles.iter().any(|role| role == ROOT)) {
+        complain(&format!("warning: {}", needs_root(&request.name)));
+    }
+    Ok(())
+}
+
+fn needs_root(caller: &str) -> String {
+    let problem = match caller {
+        "" => "no user was named".to_owned(),
+        name => format!("{name:?} doesn't have it in the old one"),
+    };
+    format!(
+        "--cut-over needs a user with the root role in both clusters, but {problem}. Name one with --user or --cert"
+    )
 }
 
 async fn has_nobody(client: &Client) -> Result<bool, ClientError> {
@@ -180,10 +210,7 @@ impl Wanted {
     ) -> Result<(), Failure> {
         let stays_shut = now.is_enabled && self.state.is_enabled;
         if stays_shut && !self.may_do_everything(caller) {
-            return Err(Failure::error(format!(
-                "users and roles are taken over by a user with the role root in both clusters, and {caller:?} is none in the \
-                 old one: name one with --user"
-            )));
+            return Err(Failure::error(needs_root(caller)));
         }
         if now.is_enabled && !stays_shut {
             insist(|| new.auth_disable(AuthDisableRequest {})).await?;

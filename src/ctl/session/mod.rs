@@ -13,6 +13,7 @@ use crate::ctl::options::Global;
 use crate::ctl::print::{self, Answer, Format};
 use crate::ctl::run::{Done, Failure, write_out};
 use crate::env::Env;
+use crate::tls;
 use reached::{Notes, NotingNetwork};
 use std::cell::OnceCell;
 use std::sync::Arc;
@@ -114,6 +115,17 @@ impl Session {
         }
         let found = credentials(&self.global)?;
         Ok(self.credentials.get_or_init(|| found).clone())
+    }
+
+    /// The user that members see: `--user`, or else the common name in `--cert`. Empty with neither, and with a JWT.
+    pub(super) fn user_name(&self) -> Result<String, Failure> {
+        let name = match (self.credentials()?, &self.global.cert) {
+            (Some(credentials), _) => credentials.user_name().map(str::to_owned),
+            (None, Some(file)) => tls::common_name(file.as_ref())
+                .map_err(|error| Failure::bad_arguments(format!("{error:#}")))?,
+            (None, None) => None,
+        };
+        Ok(name.unwrap_or_default())
     }
 
     /// What to try after a member refused somebody. What it said may stand in what the command said so far.

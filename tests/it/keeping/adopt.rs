@@ -1,8 +1,10 @@
 //! `adopt`: what a cluster that follows another one has of its leases, and of its users.
 
-use crate::common::process::{BINARY, Server, command};
+use crate::common::authority::Authority;
+use crate::common::process::{BINARY, PATIENCE, Place, Server, command, serve};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,19 +22,20 @@ fn adopt(old: &Server, new: &Server, flags: &[&str]) -> Command {
 }
 
 /// A key with a lease, which somebody renews for as long as the answer lives.
-fn renewed_key(server: &Server) -> Renewal {
+fn renewed_key(server: &Server) -> Background {
     let granted = server.text(&["lease", "grant", &TTL.as_secs().to_string()]);
     let lease = granted.split_whitespace().nth(1).unwrap();
     let mut renewal = server.client();
     renewal.args(["lease", "keep-alive", lease]);
-    let renewal = Renewal(renewal.stdout(Stdio::null()).spawn().unwrap());
+    let renewal = Background(renewal.stdout(Stdio::null()).spawn().unwrap());
     server.text(&["put", "lock", "held", "--lease", lease]);
     renewal
 }
 
-struct Renewal(Child);
+/// A process that is killed when dropped.
+struct Background(Child);
 
-impl Drop for Renewal {
+impl Drop for Background {
     fn drop(&mut self) {
         self.0.kill().ok();
         self.0.wait().ok();
@@ -224,7 +227,7 @@ fn a_wrong_cluster_is_refused_and_stays_as_it_was() {
     other.text(&["put", "b", "1"]);
     other.text(&["put", "b", "2"]);
     for (from, to, why) in [
-        (&old, &other, "it is no copy"),
+        (&old, &other, "is not a copy"),
         (&other, &old, "one is not the continuation"),
         (&old, &old, "names the new cluster itself"),
     ] {
@@ -240,4 +243,142 @@ fn a_wrong_cluster_is_refused_and_stays_as_it_was() {
         other.text(&["get", "b", "--rev", "3", "--print-value-only"]),
         "1\n"
     );
+}
+
+fn wait_until(condition: impl Fn() -> bool) {
+    let begun = Instant::now();
+    while !condition() {
+        assert!(begun.elapsed() < PATIENCE);
+    }
+}
+
+#[test]
+fn a_lease_that_expired_while_adopt_was_stopped_is_named() {
+    let (old, new) = (Server::started(&[]), Server::started(&[]));
+    let _renewal = renewed_key(&old);
+    let leases = old.text(&["lease", "list"]);
+    let expected = format!("lease {} expired", leases.lines().last().unwrap());
+    ends_without(adopt(&old, &new, &["--cut-over"]).spawn().unwrap());
+    old.text(&["alarm", "disarm"]);
+    wait_until(|| new.text(&["get", "lock"]).is_empty());
+    let refusal = |from: &Server| new.fails(&["adopt", "--from", &from.place.endpoint]).0;
+    // First the new cluster is ahead, then the keys differ, then the leased put is compacted.
+    for words in [&["get", "a"][..], &["put", "a", "1"], &["compaction", "3"]] {
+        old.text(words);
+        let said = refusal(&old);
+        assert!(said.contains(&expected), "{said}");
+    }
+    let said = refusal(&Server::started(&[]));
+    assert!(said.contains("not the continuation"), "{said}");
+}
+
+#[test]
+fn a_certificate_names_the_user_who_cuts_over() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "ca");
+    let member = authority.issue("member", "", &["127.0.0.1"]);
+    let [admin, root] = ["admin", "root"].map(|name| authority.issue(name, name, &["client"]));
+    let [old, new] = [Place::new(), Place::new()].map(|place| {
+        let mut program = serve();
+        program.env("ETCD_CERT_FILE", &member.cert);
+        program.env("ETCD_KEY_FILE", &member.key);
+        program.env("ETCD_TRUSTED_CA_FILE", authority.file());
+        let url = format!("https://{}", place.endpoint);
+        let flags = ["--client-cert-auth", "--listen-client-urls", &url];
+        let server = Server::spawn(program, place, &flags);
+        server.becomes_ready();
+        server
+    });
+    let as_admin = |mut client: Command| {
+        client.env("ETCDCTL_CACERT", authority.file());
+        client.env("ETCDCTL_CERT", &admin.cert);
+        client.env("ETCDCTL_KEY", &admin.key);
+        client
+    };
+    let run = |server: &Server, words: &str| {
+        let output = as_admin(server.client())
+            .args(words.split(' '))
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+        output.stdout
+    };
+    let first_lines = |mut command: Command| {
+        let mut follower = Background(command.spawn().unwrap());
+        let said = BufReader::new(follower.0.stderr.take().unwrap());
+        let said = said.lines().map_while(Result::ok);
+        let said: String = said.take_while(|line| !line.ends_with(" behind")).collect();
+        (follower, said)
+    };
+    run(&old, "put a 1");
+    for name in ["root", "admin"] {
+        run(&old, &format!("user add {name} --no-password"));
+        run(&old, &format!("user grant-role {name} root"));
+    }
+    run(&old, "auth enable");
+    let (_follower, said) = first_lines(as_admin(adopt(&old, &new, &[])));
+    assert!(!said.contains("warning"), "{said}");
+    run(&old, "user add web --no-password");
+    ends_without(
+        as_admin(adopt(&old, &new, &["--cut-over"]))
+            .spawn()
+            .unwrap(),
+    );
+    assert_eq!(run(&new, "user list"), b"admin\nroot\nweb\n");
+
+    // A user who can follow but not cut over is warned at the start.
+    run(&old, "alarm disarm");
+    run(&old, "user delete admin");
+    let mut command = as_admin(adopt(&old, &new, &[]));
+    command.arg("--from-cert").arg(&root.cert);
+    command.arg("--from-key").arg(&root.key);
+    let (_follower, said) = first_lines(command);
+    assert!(said.contains("warning: --cut-over needs"), "{said}");
+}
+
+/// The sum of a member's metrics whose line contains all of `words`.
+fn metric(server: &Server, words: &[&str]) -> u64 {
+    let mut stream = TcpStream::connect(&server.place.endpoint).unwrap();
+    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
+    let lines = BufReader::new(stream).lines().map_while(Result::ok);
+    lines
+        .filter(|line| words.iter().all(|word| line.contains(word)))
+        .filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok())
+        .sum()
+}
+
+#[test]
+fn changes_go_through_the_leader_until_it_fails() {
+    let places = ["a", "b", "c"].map(|name| (name, Place::new()));
+    let founders = places
+        .each_ref()
+        .map(|(name, place)| format!("{name}={}", place.peer_url));
+    let founders = format!("--initial-cluster={}", founders.join(","));
+    let mut new = places.map(|(name, place)| {
+        // A busy machine must not cause an election.
+        let flags = ["--name", name, &founders, "--election-timeout=3000"];
+        Server::spawn(serve(), place, &flags)
+    });
+    new.iter().for_each(Server::becomes_ready);
+    new.sort_by_cached_key(|server| metric(server, &["etcd_server_is_leader"]));
+    let all = new
+        .each_ref()
+        .map(|server| &*server.place.endpoint)
+        .join(",");
+    let old = Server::started(&[]);
+    old.text(&["put", "first", "1"]);
+    let mut follower = adopt(&old, &new[0], &["--to", &all]).spawn().unwrap();
+    follows(&mut follower);
+    let _follower = Background(follower);
+    let copy = |keys: [&str; 3]| {
+        for key in keys {
+            old.text(&["put", key, "1"]);
+        }
+        wait_until(|| !new[0].text(&["get", keys[2], "--consistency=s"]).is_empty());
+    };
+    copy(["a", "b", "c"]);
+    let has_txns = |server| metric(server, &["grpc_server_started_total", "\"Txn\""]) > 0;
+    assert_eq!(new.each_ref().map(has_txns), [false, false, true]);
+    new[2].signal(Signal::KILL);
+    copy(["d", "e", "f"]);
 }

@@ -1,0 +1,46 @@
+//! Sends transactions to the new cluster through one member, preferably the leader.
+//!
+//! Transactions that go through different members overtake each other, and then have to be repeated one by one.
+
+use super::{Side, TICK};
+use crate::client::ClientError;
+use crate::ctl::session::insist::insist;
+use crate::proto::etcdserverpb::{StatusRequest, TxnRequest, TxnResponse};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use std::convert::Infallible;
+
+/// If the chosen member fails, tries all of them in turn.
+pub(super) async fn send(new: &Side, request: &TxnRequest) -> Result<TxnResponse, ClientError> {
+    match new.writer.txn(request.clone()).await {
+        Err(error) if error.is_passing() => insist(|| new.client.txn(request.clone())).await,
+        answer => answer,
+    }
+}
+
+/// Chooses the leader or, if it isn't among the endpoints, the first voter that has a leader.
+pub(super) async fn choose_member(new: &Side) {
+    let members = new.members.iter().enumerate();
+    let mut statuses: FuturesUnordered<_> = members
+        .map(|(index, member)| async move { (index, member.status(StatusRequest {}).await) })
+        .collect();
+    let mut followers = Vec::new();
+    while let Some((index, status)) = statuses.next().await {
+        let Ok(status) = status else { continue };
+        if status.header.map(|header| header.member_id) == Some(status.leader) {
+            return new.writer.prefer(index);
+        }
+        if status.leader != 0 && !status.is_learner {
+            followers.push(index);
+        }
+    }
+    new.writer.prefer(followers.into_iter().min().unwrap_or(0));
+}
+
+/// Runs beside the transactions, so that a silent member doesn't delay them.
+pub(super) async fn track_leader(new: &Side) -> Infallible {
+    loop {
+        tokio::time::sleep(TICK).await;
+        choose_member(new).await;
+    }
+}
