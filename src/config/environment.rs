@@ -62,6 +62,9 @@ impl Environment {
                         flag.name
                     )));
                 }
+                if inside_quotes(&value).is_some() {
+                    given.note(check_quoted(flag, &variable, &value)?);
+                }
                 given.set(flag, &variable, value)?;
             } else if variable.starts_with("ETCD_") {
                 refuse_what_protects(&variable, value)?;
@@ -76,6 +79,26 @@ impl Environment {
             ));
         }
         Ok(())
+    }
+}
+
+/// The text inside a pair of quotes. A shell removes them, but `docker --env-file` passes them on.
+pub(crate) fn inside_quotes(value: &str) -> Option<&str> {
+    let inside = |quote| value.trim().strip_prefix(quote)?.strip_suffix(quote);
+    inside('"').or_else(|| inside('\''))
+}
+
+/// Refuses a quoted data directory, and returns a warning for other settings. Removing the quotes could give an existing
+/// member a different name or an empty directory.
+fn check_quoted(flag: &Flag, variable: &str, value: &str) -> Result<String, ConfigError> {
+    let problem = format!(
+        "the quotes in {variable} are part of its value (docker --env-file doesn't remove them)"
+    );
+    match flag.name {
+        "data-dir" => Err(ConfigError::new(format!(
+            "{problem}: remove them. If this member has run before, first move its data out of ./{value}"
+        ))),
+        _ => Ok(problem),
     }
 }
 

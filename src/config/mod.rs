@@ -34,6 +34,7 @@ pub use auth_token::{AuthToken, SignedTokens};
 pub use browsers::UiMode;
 pub(crate) use described::serve_command;
 pub use discovery::{Discovery, DiscoveryUser, DnsDiscovery, TokenDiscovery};
+pub(crate) use environment::inside_quotes;
 pub use flags::{CommandLine, ConfigError, Start, read};
 pub(crate) use go_duration::{duration_text, parse_duration};
 pub use logging::{LogFormat, LogOutput, LogRotation};

@@ -52,6 +52,70 @@ fn a_client_reads_and_writes_in_etcdctls_words() {
 }
 
 #[test]
+fn hex_prints_the_ids_that_other_commands_accept() {
+    let server = Server::started(&[]);
+    let json = |words: &[&str]| -> serde_json::Value {
+        serde_json::from_slice(&server.says(&[&["-w", "json", "member"], words].concat())).unwrap()
+    };
+    let header = &json(&["list"])["header"];
+    let [cluster, member] =
+        ["cluster_id", "member_id"].map(|id| format!("{:x}", header[id].as_u64().unwrap()));
+    let update = [
+        "update",
+        &member,
+        "--hex",
+        "--peer-urls",
+        &server.place.peer_url,
+    ];
+    for answer in [json(&["list", "--hex"]), json(&update)] {
+        assert_eq!(answer["header"]["cluster_id"], cluster);
+        assert_eq!(answer["header"]["member_id"], member);
+        assert_eq!(answer["members"][0]["ID"], member);
+    }
+    let granted = server.text(&["lease", "grant", "600"]);
+    let lease = granted.split_whitespace().nth(1).unwrap();
+    for (kind, id) in [("member", member.as_str()), ("lease", lease)] {
+        let fields = server.text(&[kind, "list", "-w", "fields", "--hex"]);
+        assert!(fields.contains(&format!("\"ID\" : {id}\n")), "{fields}");
+    }
+}
+
+#[test]
+fn the_client_accepts_an_env_file_with_quotes() {
+    let server = Server::started(&[]);
+    server.text(&["user", "add", "root:'secret'"]);
+    server.text(&["user", "grant-role", "root", "root"]);
+    server.text(&["auth", "enable"]);
+    let mut client = server.client();
+    client.env(
+        "ETCDCTL_ENDPOINTS",
+        format!("\"http://{}\"\r", server.place.endpoint),
+    );
+    client.envs([
+        ("ETCDCTL_DIAL_TIMEOUT", "5"),
+        ("ETCDCTL_COMMAND_TIMEOUT", "'30'"),
+        ("ETCDCTL_CACERT", "\"\""),
+        ("ETCDCTL_USER", "'root'"),
+        ("ETCDCTL_PASSWORD", "'secret'"),
+    ]);
+    let output = client.args(["put", "a", "1"]).output().unwrap();
+    assert_eq!(output.stdout, b"OK\n", "{output:?}");
+}
+
+#[test]
+fn a_member_refuses_or_reports_an_env_file_with_quotes() {
+    let read =
+        |name: &str, value: &str| quorate::config::read([], [(name.to_owned(), value.to_owned())]);
+    for quoted in ["\"/data\"", "'/data'", "\"/data\" \r", "\"\""] {
+        let refusal = read("ETCD_DATA_DIR", quoted).unwrap_err().sentence;
+        assert!(refusal.contains("quotes in ETCD_DATA_DIR"), "{refusal}");
+    }
+    read("ETCD_DATA_DIR", "./\"/data\"").unwrap();
+    let warnings = read("ETCD_NAME", "\"n1\"").unwrap().warnings.concat();
+    assert!(warnings.contains("quotes in ETCD_NAME"), "{warnings}");
+}
+
+#[test]
 fn whoever_writes_files_gives_way_and_does_not_starve() {
     let server = Server::started(&[]);
     let tasks = std::fs::read_dir(format!("/proc/{}/task", server.child.id())).unwrap();

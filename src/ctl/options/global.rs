@@ -1,6 +1,7 @@
 //! The flags that every command takes, and their variables.
 
 use crate::client;
+use crate::config::inside_quotes;
 use crate::ctl::go;
 use clap::Args;
 use std::ffi::{OsStr, OsString};
@@ -152,7 +153,8 @@ pub(in crate::ctl) fn with_environment(
     let mut all = vec![OsString::from("quorate")];
     for flag in VARIABLES {
         let name = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
-        let value = variable(&name).filter(|value| !value.is_empty());
+        let value = variable(&name).map(|value| normalize(flag, value));
+        let value = value.filter(|value| !value.is_empty());
         // A flag that may come several times adds up.
         if let Some(value) = value
             && !by_hand(flag)
@@ -164,4 +166,18 @@ pub(in crate::ctl) fn with_environment(
     }
     all.extend(arguments.iter().cloned());
     all
+}
+
+/// Accepts what people write in an env file: quotes around a value, and seconds without a unit.
+fn normalize(flag: &str, value: OsString) -> OsString {
+    // Quotes can be part of a password.
+    let Some(text) = value.to_str().filter(|_| flag != "password") else {
+        return value;
+    };
+    let text = inside_quotes(text).unwrap_or(text);
+    let is_duration = flag.ends_with("-timeout") || flag.ends_with("-time");
+    match is_duration && text.trim().parse::<f64>().is_ok() {
+        true => format!("{}s", text.trim()).into(),
+        false => text.into(),
+    }
 }

@@ -12,7 +12,8 @@ use crate::proto::etcdserverpb::{
 };
 use crate::proto::mvccpb::{Event, KeyValue};
 
-pub(super) fn render(answer: &Answer) -> String {
+/// As in etcdctl, `hex` only affects the IDs that the `member` commands print.
+pub(super) fn render(hex: bool, answer: &Answer) -> String {
     let mut text = match answer {
         Answer::Range(response, _) => range(response),
         Answer::Put(response) => put(response),
@@ -39,20 +40,23 @@ pub(super) fn render(answer: &Answer) -> String {
             );
             object.end()
         }
-        Answer::Members(response) => members(response.header.as_ref(), None, &response.members),
+        Answer::Members(response) => {
+            members(hex, response.header.as_ref(), None, &response.members)
+        }
         Answer::MemberAdd(response) => members(
+            hex,
             response.header.as_ref(),
             response.member.as_ref(),
             &response.members,
         ),
         Answer::MemberRemove(response, _) => {
-            members(response.header.as_ref(), None, &response.members)
+            members(hex, response.header.as_ref(), None, &response.members)
         }
         Answer::MemberUpdate(response, _) => {
-            members(response.header.as_ref(), None, &response.members)
+            members(hex, response.header.as_ref(), None, &response.members)
         }
         Answer::MemberPromote(response, _) => {
-            members(response.header.as_ref(), None, &response.members)
+            members(hex, response.header.as_ref(), None, &response.members)
         }
         Answer::Alarms(response) => {
             let mut object = Object::with_header(response.header.as_ref());
@@ -236,18 +240,28 @@ fn hash_kv(response: &HashKvResponse) -> String {
     object.end()
 }
 
-fn members(header: Option<&ResponseHeader>, added: Option<&Member>, all: &[Member]) -> String {
-    let mut object = Object::with_header(header);
-    if let Some(added) = added {
-        object.raw("member", &member(added));
+fn members(
+    hex: bool,
+    header: Option<&ResponseHeader>,
+    added: Option<&Member>,
+    all: &[Member],
+) -> String {
+    let mut object = Object::new();
+    if let Some(header) = header {
+        let mut fields = Object::new();
+        fields.header_fields(hex, header);
+        object.raw("header", &fields.end());
     }
-    object.list("members", all, member);
+    if let Some(added) = added {
+        object.raw("member", &member(hex, added));
+    }
+    object.list("members", all, |one| member(hex, one));
     object.end()
 }
 
-fn member(member: &Member) -> String {
+fn member(hex: bool, member: &Member) -> String {
     let mut object = Object::new();
-    object.unsigned("ID", member.id);
+    object.id(hex, "ID", member.id);
     object.text("name", &member.name);
     object.list("peerURLs", &member.peer_ur_ls, |url| string(url));
     object.list("clientURLs", &member.client_ur_ls, |url| string(url));
@@ -297,12 +311,23 @@ impl Object {
     fn within_header(of: Option<&ResponseHeader>) -> Self {
         let mut object = Self::new();
         if let Some(header) = of {
-            object.unsigned("cluster_id", header.cluster_id);
-            object.unsigned("member_id", header.member_id);
-            object.number("revision", header.revision);
-            object.unsigned("raft_term", header.raft_term);
+            object.header_fields(false, header);
         }
         object
+    }
+
+    fn header_fields(&mut self, hex: bool, header: &ResponseHeader) {
+        self.id(hex, "cluster_id", header.cluster_id);
+        self.id(hex, "member_id", header.member_id);
+        self.number("revision", header.revision);
+        self.unsigned("raft_term", header.raft_term);
+    }
+
+    fn id(&mut self, hex: bool, name: &str, id: u64) {
+        match hex {
+            true => self.text(name, &format!("{id:x}")),
+            false => self.unsigned(name, id),
+        }
     }
 
     fn raw(&mut self, name: &str, json: &str) {
@@ -447,7 +472,7 @@ mod tests {
             responses: vec![operation],
         };
         assert_eq!(
-            render(&Answer::Txn(response)),
+            render(false, &Answer::Txn(response)),
             "{\"header\":{\"cluster_id\":18446744073709551615,\"member_id\":1,\"revision\":23,\
              \"raft_term\":2},\"responses\":[{\"Response\":{\"ResponseRange\":{\"header\":\
              {\"revision\":23}}}}]}\n"
