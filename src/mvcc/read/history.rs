@@ -128,6 +128,35 @@ pub(in crate::mvcc) fn superseded<T>(
     Ok(use_version(&found.meta, found.value))
 }
 
+/// Visits the keys of `range` that have a row, in order, while `visit` returns true.
+pub(super) fn visit_keys(
+    view: &View<'_>,
+    range: &KeyRange,
+    mut visit: impl FnMut(&[u8]) -> bool,
+) -> Result<(), Error> {
+    let mut cursor = HistoryCursor::on_first_row(view, range, 0)?;
+    while let Some(encoded) = cursor.rows.key() {
+        keys::split_history(encoded, &mut cursor.key).ok_or(MALFORMED)?;
+        if !visit(&cursor.key) {
+            break;
+        }
+        cursor.leave_key()?;
+    }
+    Ok(())
+}
+
+/// When `key`, which did not exist at `revision`, was last deleted before then. A deleted version has a row until it is compacted.
+pub(super) fn deleted_at(
+    view: &View<'_>,
+    key: &Bytes,
+    revision: Revision,
+) -> Result<Option<Revision>, Error> {
+    let mut cursor = HistoryCursor::on_first_row(view, &KeyRange::single(key.clone()), revision)?;
+    cursor.rows.seek(&keys::history(key, revision))?;
+    let row = cursor.row_of(&keys::history_prefix(key))?;
+    Ok(row.map(|(ended, _)| ended))
+}
+
 fn value_of<'r>(stored: &Stored<&'r [u8]>) -> Value<'r> {
     match *stored {
         Stored::InEvent => Value::InEvent,
@@ -162,6 +191,16 @@ impl<'a> HistoryCursor<'a> {
         range: &KeyRange,
         revision: Revision,
     ) -> Result<Self, Error> {
+        let mut cursor = Self::on_first_row(view, range, revision)?;
+        cursor.settle()?;
+        Ok(cursor)
+    }
+
+    fn on_first_row(
+        view: &'a View<'_>,
+        range: &KeyRange,
+        revision: Revision,
+    ) -> Result<Self, Error> {
         let lower = keys::history_prefix(&range.start);
         let upper = match &range.end {
             RangeEnd::Single => Some(after_prefix(&lower)),
@@ -170,14 +209,12 @@ impl<'a> HistoryCursor<'a> {
         };
         let bounds = Bounds { lower, upper };
         let rows = view.cursor(Family::History, bounds, Scan::Short)?;
-        let mut cursor = Self {
+        Ok(Self {
             rows,
             revision,
             key: Vec::new(),
             standing: None,
-        };
-        cursor.settle()?;
-        Ok(cursor)
+        })
     }
 
     pub(super) fn key(&self) -> Option<&[u8]> {
