@@ -127,6 +127,7 @@ impl EtcdService {
             "/quorate.v1.Insight/Children" => unary!(Itself, ByContent, insight::children),
             "/quorate.v1.Insight/Changes" => unary!(Itself, ByContent, insight::changes),
             "/quorate.v1.Insight/Past" => unary!(Never, ByContent, insight::past),
+            "/quorate.v1.Insight/Diff" => unary!(Never, ByContent, insight::diff),
             "/quorate.v1.Insight/Leases" => unary!(Never, ByContent, insight::leases),
             "/grpc.health.v1.Health/Check" => unary!(Itself, Anybody, health::check),
             "/grpc.health.v1.Health/Watch" => lasting!(Itself, Anybody, health::watch),

@@ -3,7 +3,8 @@
 use super::retry::{Client, ClientError, Repeat};
 use crate::proto::quorate::insight_client::InsightClient;
 use crate::proto::quorate::{
-    ChangesRequest, ChangesResponse, PastRequest, PastResponse, TimesRequest, TimesResponse,
+    ChangesRequest, ChangesResponse, DiffRequest, DiffResponse, PastRequest, PastResponse,
+    TimesRequest, TimesResponse,
 };
 use tonic::transport::Channel;
 
@@ -24,6 +25,16 @@ impl Client {
             Repeat::WhileUnavailable,
             request,
             |channel, request| async move { insight(channel).changes(request).await },
+        )
+        .await
+    }
+
+    /// One page of the keys in a range that differ between two revisions.
+    pub async fn diff(&self, request: DiffRequest) -> Result<DiffResponse, ClientError> {
+        self.call(
+            Repeat::WhileUnavailable,
+            request,
+            |channel, request| async move { insight(channel).diff(request).await },
         )
         .await
     }

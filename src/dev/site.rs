@@ -140,7 +140,7 @@ fn to_the_page(path: &str) -> Response<HttpBody> {
         );
     }
     let mut response = whole(StatusCode::PERMANENT_REDIRECT, JSON, "");
-    let page = HeaderValue::from_static("/ui/");
+    let page = HeaderValue::from_static("ui/");
     response.headers_mut().insert(LOCATION, page);
     response
 }

@@ -1,6 +1,6 @@
 //! What a member tells the page at `/ui`, and whom it tells.
 
-use crate::common::auth::put;
+use crate::common::auth::{of, put};
 use crate::common::{Cluster, eventually};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -10,7 +10,9 @@ use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use quorate::config::{Config, UiMode};
-use quorate::proto::etcdserverpb::{CompactionRequest, LeaseGrantRequest, PutRequest};
+use quorate::proto::etcdserverpb::{
+    AuthUserDeleteRequest, CompactionRequest, LeaseGrantRequest, PutRequest,
+};
 use quorate::proto::v3lockpb::LockRequest;
 use serde_json::{Value, json};
 
@@ -132,7 +134,7 @@ async fn the_page_is_for_whoever_asks_by_a_name_that_is_ours() {
     let again = open(&cluster, 0, "/ui/", &[HOST, ("if-none-match", &tag)]).await;
     assert_eq!(again.status(), StatusCode::NOT_MODIFIED);
     let short = open(&cluster, 0, "/ui", &[HOST]).await;
-    assert_eq!(short.headers()["location"], "/ui/");
+    assert_eq!(short.headers()["location"], "ui/");
     for host in ["evil.example:2379", "client-0.evil.example"] {
         for path in ["/ui/", "/ui/api/times"] {
             let refused = open(&cluster, 0, path, &[("host", host)]).await;
@@ -384,7 +386,7 @@ async fn leases_tell_who_holds_what_and_a_backup_is_a_file() {
 async fn with_users_each_question_wants_the_right_of_the_call_that_it_stands_for() {
     let cluster = Cluster::started(1);
     let (root, user) = cluster.close().await;
-    let of_user = crate::common::auth::of(&user, put("u/1", "x"));
+    let of_user = of(&user, put("u/1", "x"));
     cluster.kv(0).put(of_user).await.unwrap();
     let status = async |token: Option<&str>, question: &str| {
         let mut headers = vec![HOST];
@@ -394,6 +396,7 @@ async fn with_users_each_question_wants_the_right_of_the_call_that_it_stands_for
     };
     let below_u = format!("children?prefix={}", coded("u/"));
     let past_of_u = format!("changes?prefix={}", coded("u/"));
+    let diff_of_u = format!("diff?from=1&prefix={}", coded("u/"));
     for (question, of_user) in [
         ("live", 200),
         ("times", 200),
@@ -401,6 +404,8 @@ async fn with_users_each_question_wants_the_right_of_the_call_that_it_stands_for
         (below_u.as_str(), 200),
         ("changes", 403),
         (past_of_u.as_str(), 200),
+        ("diff?from=1", 403),
+        (diff_of_u.as_str(), 200),
         ("leases", 200),
         ("backup", 403),
     ] {
@@ -413,4 +418,45 @@ async fn with_users_each_question_wants_the_right_of_the_call_that_it_stands_for
     let path = format!("/ui/api/{past_of_u}");
     let changes = json_of(open(&cluster, 0, &path, &headers).await).await;
     assert_eq!(changes["changes"][0]["by"], "user");
+}
+
+#[tokio::test]
+async fn the_live_stream_ends_when_its_caller_loses_access() {
+    let cluster = Cluster::started(1);
+    cluster.put(0, "k", "v").await;
+    let live = async |headers: &[(&str, &str)]| {
+        let response = open(&cluster, 0, "/ui/api/live", headers).await;
+        assert_eq!(response.status(), StatusCode::OK);
+        response.into_body()
+    };
+    let ends = async |mut body: Incoming| {
+        eventually("the end of the stream", async || {
+            body.frame().await.is_none().then_some(())
+        })
+        .await;
+    };
+    let anonymous = live(&[HOST]).await;
+    let (root, user) = cluster.close().await;
+    ends(anonymous).await;
+
+    let mut of_root = Page {
+        body: live(&[HOST, ("authorization", &root)]).await,
+        heard: String::new(),
+    };
+    let of_user = live(&[HOST, ("authorization", &user)]).await;
+    let request = AuthUserDeleteRequest {
+        name: "user".to_owned(),
+    };
+    cluster
+        .auth(0)
+        .user_delete(of(&root, request))
+        .await
+        .unwrap();
+    ends(of_user).await;
+
+    let written = cluster.kv(0).put(of(&root, put("k", "w"))).await.unwrap();
+    let revision = written.into_inner().header.unwrap().revision;
+    of_root
+        .until("frame", |frame| frame["revision"] == revision)
+        .await;
 }

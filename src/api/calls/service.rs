@@ -1,14 +1,17 @@
 //! What the calls of a member share, and those of one client.
 
-use super::rule::Learner;
+use super::call::Deadline;
+use super::rule::{Learner, Rule};
 use crate::api::grpc::framing::Metadata;
 use crate::api::grpc::meters::CallMeters;
-use crate::api::messages::status;
+use crate::api::messages::{credentials, status};
 use crate::config::Config;
 use crate::node::Node;
 use crate::telemetry::audit::AuditLog;
+use http::HeaderMap;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 use tonic::Status;
 
 /// What a message may be longer than a request: etcd's allowance for framing.
@@ -121,6 +124,23 @@ impl EtcdService {
     /// Whether it matters who asks.
     pub fn is_guarded(&self) -> bool {
         self.inner.node.is_guarded()
+    }
+
+    /// Returns a check for long-lived HTTP responses: is the caller in `headers` still logged in? It turns false when the
+    /// user is deleted, the password changes, or authentication is enabled while the caller is anonymous.
+    ///
+    /// # Errors
+    /// The token is invalid.
+    pub async fn login_check(
+        &self,
+        headers: &HeaderMap,
+    ) -> Result<impl Fn() -> bool + Send + use<>, Status> {
+        let node = self.inner.node.clone();
+        let deadline = Deadline::new(Instant::now(), None, self.inner.limits.request_timeout);
+        let shown = credentials::shown(headers, None);
+        let caller = node.identify(&shown, deadline.at).await;
+        let caller = caller.map_err(|error| status::failed(error, deadline))?;
+        Ok(move || Rule::Named.allows(&node.rights(), &caller).is_ok())
     }
 
     /// The longest message of a request.

@@ -83,6 +83,7 @@ const CALLS: &[(&str, CallKind)] = &[
     ("/quorate.v1.Insight/Children", CallKind::Unary),
     ("/quorate.v1.Insight/Changes", CallKind::Unary),
     ("/quorate.v1.Insight/Past", CallKind::Unary),
+    ("/quorate.v1.Insight/Diff", CallKind::Unary),
     ("/quorate.v1.Insight/Leases", CallKind::Unary),
     ("/grpc.health.v1.Health/Check", CallKind::Unary),
     ("/grpc.health.v1.Health/Watch", CallKind::ServerStream),

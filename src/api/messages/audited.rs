@@ -47,6 +47,9 @@ pub(in crate::api) fn text(path: &str, message: &Bytes) -> String {
         ("quorate.v1.Insight", "Changes") => read(message, |it: &quorate::ChangesRequest| {
             range(&it.key, &it.range_end)
         }),
+        ("quorate.v1.Insight", "Diff") => read(message, |it: &quorate::DiffRequest| {
+            range(&it.key, &it.range_end)
+        }),
         ("quorate.v1.Insight", "Past") => read(message, |it: &quorate::PastRequest| {
             range(&it.key, &it.range_end)
         }),

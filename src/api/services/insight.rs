@@ -1,12 +1,13 @@
 //! `quorate.v1.Insight`: what people ask who look round, and no call of etcd's answers cheaply.
 
 use crate::api::calls::Call;
-use crate::api::messages::convert::key_values;
+use crate::api::messages::convert::{key_value, key_values};
 use crate::api::messages::status;
 use crate::api::messages::validate::Invalid;
 use crate::mvcc::Child;
+use crate::mvcc::read::diff::Difference;
 use crate::proto::quorate as wire;
-use crate::types::KeyRange;
+use crate::types::{KeyRange, KeyValue};
 use tonic::Status;
 
 const LIMIT: u32 = 200;
@@ -141,6 +142,40 @@ pub(in crate::api) async fn past(
     })
 }
 
+pub(in crate::api) async fn diff(
+    call: Call,
+    request: wire::DiffRequest,
+) -> Result<wire::DiffResponse, Status> {
+    if request.key.is_empty() {
+        return Err(status::invalid(Invalid::EmptyKey));
+    }
+    let range = KeyRange::from_wire(request.key, request.range_end);
+    let revisions = (request.from, request.to);
+    let read = call
+        .node()
+        .diff(&call.caller, range, revisions, call.deadline.at);
+    let page = read
+        .await
+        .map_err(|error| status::failed(error, call.deadline))?;
+    let pair = |mut pair: KeyValue, keys_only: bool| {
+        if keys_only {
+            pair.value.clear();
+        }
+        key_value(pair)
+    };
+    let difference = |found: Difference| wire::Difference {
+        then: found.then.map(|then| pair(then, request.keys_only)),
+        now: found.now.map(|now| pair(now, true)),
+        lease_ended: found.lease_ended,
+    };
+    Ok(wire::DiffResponse {
+        differences: page.differences.into_iter().map(difference).collect(),
+        next: page.next.unwrap_or_default(),
+        from: page.from,
+        to: page.to,
+    })
+}
+
 pub(in crate::api) async fn leases(
     call: Call,
     request: wire::LeasesRequest,
@@ -159,7 +194,7 @@ pub(in crate::api) async fn leases(
         keys: lease.keys,
         more: lease.more as u64,
     };
-    let waiter = |pair: crate::types::KeyValue| wire::Waiter {
+    let waiter = |pair: KeyValue| wire::Waiter {
         key: pair.key,
         lease: pair.lease,
         value: pair.value,

@@ -1,5 +1,6 @@
-//! Two revisions of a range, compared key by key, a page of each in memory.
+//! The keys of a range that differ between two revisions. The member computes them if it can.
 
+use super::compared::Compared;
 use super::moment::Times;
 use super::{is_foreign, shown};
 use crate::client::{Client, ClientError};
@@ -7,27 +8,10 @@ use crate::ctl::options::Diff;
 use crate::ctl::run::{Done, Failure, write_out};
 use crate::ctl::session::Session;
 use crate::ctl::session::insist::insist;
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::proto::mvccpb::KeyValue;
-use crate::proto::quorate::PastRequest;
+use crate::proto::quorate::{DiffRequest, Difference};
 use crate::types::Revision;
-use bytes::{BufMut, Bytes, BytesMut};
-use std::cmp::Ordering;
+use bytes::Bytes;
 use std::vec;
-use tonic::Code;
-
-/// Keys asked for at first. A member counts all that is left of the range for each page, so later ones are larger: as many
-/// keys as are likely to come to [`PAGE_BYTES`].
-const PAGE_KEYS: i64 = 500;
-const PAGE_KEYS_MAX: i64 = 20_000;
-const PAGE_BYTES: i64 = 4 << 20;
-
-/// A key that was something else.
-#[derive(Clone, Debug, PartialEq)]
-pub(super) struct Difference {
-    pub(super) then: Option<KeyValue>,
-    pub(super) now: Option<KeyValue>,
-}
 
 impl Difference {
     pub(super) fn key(&self) -> &Bytes {
@@ -46,153 +30,78 @@ impl Difference {
     }
 }
 
-fn is_compacted(error: &ClientError) -> bool {
-    matches!(error, ClientError::Status(status)
-        if status.code() == Code::OutOfRange && status.message().ends_with("has been compacted"))
-}
-
-/// A range at one revision, in the order of keys.
-struct Pages<'c> {
-    client: &'c Client,
-    /// For the next page; none if this was the last.
-    request: Option<RangeRequest>,
-    pairs: vec::IntoIter<KeyValue>,
-    insists: bool,
-}
-
-impl<'c> Pages<'c> {
-    fn new(client: &'c Client, (key, range_end): (Bytes, Bytes), revision: Revision) -> Self {
-        let request = RangeRequest {
-            key,
-            range_end,
-            revision,
-            limit: PAGE_KEYS,
-            ..RangeRequest::default()
-        };
-        Self {
-            client,
-            request: Some(request),
-            pairs: Vec::new().into_iter(),
-            insists: false,
-        }
-    }
-
-    /// Asks for the first pairs, and whether there are more. What clients can no longer read the cluster may keep for people.
-    async fn page(&self, request: &RangeRequest) -> Result<(Vec<KeyValue>, bool), ClientError> {
-        let refused = match self.client.range(request.clone()).await {
-            Ok(answer) => return Ok((answer.kvs, answer.more)),
-            Err(error) if is_compacted(&error) => error,
-            Err(error) => return Err(error),
-        };
-        let request = PastRequest {
-            key: request.key.clone(),
-            range_end: request.range_end.clone(),
-            revision: request.revision,
-            limit: u32::try_from(request.limit).unwrap_or(0),
-        };
-        match self.client.past(request).await {
-            Ok(answer) => Ok((answer.pairs, answer.more)),
-            Err(error) if is_foreign(&error) => Err(refused),
-            Err(error) => Err(error),
-        }
-    }
-
-    async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
-        loop {
-            if let Some(pair) = self.pairs.next() {
-                return Ok(Some(pair));
-            }
-            let Some(request) = self.request.take() else {
-                return Ok(None);
-            };
-            let ask = || self.page(&request);
-            let (pairs, more) = match self.insists {
-                true => insist(ask).await?,
-                false => ask().await?,
-            };
-            if more && let Some(last) = pairs.last() {
-                let mut key = BytesMut::from(&last.key[..]);
-                key.put_u8(0);
-                let key = key.freeze();
-                let limit = next_limit(request.limit, &pairs);
-                self.request = Some(RangeRequest {
-                    key,
-                    limit,
-                    ..request
-                });
-            }
-            self.pairs = pairs.into_iter();
-        }
-    }
-}
-
-fn next_limit(limit: i64, page: &[KeyValue]) -> i64 {
-    let bytes = page.iter().map(|pair| pair.key.len() + pair.value.len());
-    let bytes = i64::try_from(bytes.sum::<usize>()).unwrap_or(i64::MAX);
-    // What comes may be larger than what came.
-    let most = PAGE_KEYS_MAX.min(limit * 4);
-    limit
-        .saturating_mul(PAGE_BYTES)
-        .div_euclid(bytes.max(1))
-        .clamp(PAGE_KEYS, most)
-}
-
 pub(super) struct Differences<'c> {
-    then: Pages<'c>,
-    now: Pages<'c>,
-    /// The first ones that were not compared yet.
-    waiting: (Option<KeyValue>, Option<KeyValue>),
-    has_begun: bool,
+    client: &'c Client,
+    /// The request for the next page.
+    request: DiffRequest,
+    page: vec::IntoIter<Difference>,
+    is_last_page: bool,
+    fallback: Option<Box<Compared<'c>>>,
+    insists: bool,
 }
 
 impl<'c> Differences<'c> {
     pub(super) fn new(
         client: &'c Client,
         range: &(Bytes, Bytes),
-        (then, now): (Revision, Revision),
+        (from, to): (Revision, Revision),
     ) -> Self {
+        let (key, range_end) = range.clone();
         Self {
-            then: Pages::new(client, range.clone(), then),
-            now: Pages::new(client, range.clone(), now),
-            waiting: (None, None),
-            has_begun: false,
+            client,
+            request: DiffRequest {
+                key,
+                range_end,
+                from,
+                to,
+                keys_only: false,
+            },
+            page: Vec::new().into_iter(),
+            is_last_page: false,
+            fallback: None,
+            insists: false,
         }
     }
 
-    /// The same for a command that has heard of the cluster, and waits for it if it is away.
-    pub(super) fn insisting(mut self) -> Self {
-        (self.then.insists, self.now.insists) = (true, true);
+    /// Lets the member omit the old values.
+    pub(super) fn keys_only(mut self) -> Self {
+        self.request.keys_only = true;
         self
     }
 
-    /// The next key whose value is another one, or that is not in both.
+    /// Retries while the cluster is unavailable.
+    pub(super) fn insisting(mut self) -> Self {
+        self.insists = true;
+        self
+    }
+
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
-        if !self.has_begun {
-            self.has_begun = true;
-            self.waiting = (self.then.next().await?, self.now.next().await?);
-        }
         loop {
-            let order = match &self.waiting {
-                (None, None) => return Ok(None),
-                (Some(_), None) => Ordering::Less,
-                (None, Some(_)) => Ordering::Greater,
-                (Some(then), Some(now)) => then.key.cmp(&now.key),
-            };
-            let mut found = Difference {
-                then: None,
-                now: None,
-            };
-            if order.is_le() {
-                let next = self.then.next().await?;
-                found.then = std::mem::replace(&mut self.waiting.0, next);
+            if let Some(fallback) = &mut self.fallback {
+                return fallback.next().await;
             }
-            if order.is_ge() {
-                let next = self.now.next().await?;
-                found.now = std::mem::replace(&mut self.waiting.1, next);
+            let next = self.page.next();
+            if next.is_some() || self.is_last_page {
+                return Ok(next);
             }
-            let value = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.value.clone());
-            if value(&found.then) != value(&found.now) {
-                return Ok(Some(found));
+            let ask = || self.client.diff(self.request.clone());
+            let answer = match self.insists {
+                true => insist(ask).await,
+                false => ask().await,
+            };
+            match answer {
+                Ok(page) => {
+                    self.page = page.differences.into_iter();
+                    self.is_last_page = page.next.is_empty();
+                    self.request.key = page.next;
+                    (self.request.from, self.request.to) = (page.from, page.to);
+                }
+                // During an upgrade, any page can be the first to reach an older member.
+                Err(error) if is_foreign(&error) => {
+                    let rest = Compared::new(self.client, &self.request, self.insists);
+                    self.fallback = Some(Box::new(rest));
+                }
+                Err(error) => return Err(error),
             }
         }
     }
@@ -203,29 +112,10 @@ pub(in crate::ctl) async fn diff(session: &Session, options: &Diff) -> Result<Do
     let client = session.client().await?;
     let times = Times::of(client, [&options.from, &options.to]).await?;
     let revisions = (times.at(&options.from)?, times.at(&options.to)?);
-    let mut differences = Differences::new(client, &range, revisions);
+    let mut differences = Differences::new(client, &range, revisions).keys_only();
     while let Some(difference) = differences.next().await? {
         let (mark, key) = (difference.mark(), shown(difference.key()));
         write_out(format!("{mark} {key}\n").as_bytes())?;
     }
     Ok(Done::default())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pages_of_small_pairs_grow() {
-        let page = |bytes: usize| {
-            let pair = KeyValue {
-                value: vec![0; bytes].into(),
-                ..KeyValue::default()
-            };
-            vec![pair; 500]
-        };
-        assert_eq!(next_limit(PAGE_KEYS, &page(100)), 2000);
-        assert_eq!(next_limit(PAGE_KEYS_MAX, &page(1)), PAGE_KEYS_MAX);
-        assert_eq!(next_limit(PAGE_KEYS, &page(1 << 20)), PAGE_KEYS);
-    }
 }

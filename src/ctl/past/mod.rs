@@ -1,10 +1,11 @@
 //! `history`, `diff`, `revert`: what was, and back to it.
 //!
-//! * [`difference`]: two revisions of a range, compared key by key.
+//! * [`difference`]: two revisions of a range, compared key by key; [`compared`]: the same for an etcd.
 //! * [`moment`]: a revision, or a time at which one was the newest.
 //! * [`history`](mod@history): the changes of a range, newest first; [`watched`]: those of an etcd.
 //! * [`revert`](mod@revert): the past, written as new revisions.
 
+mod compared;
 mod difference;
 mod history;
 mod moment;

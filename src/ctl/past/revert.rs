@@ -4,7 +4,7 @@
 //! meanwhile stays, a step that got no answer is asked for again, and the command can be run again after an interruption: it
 //! does what is left.
 
-use super::difference::{Difference, Differences};
+use super::difference::Differences;
 use super::moment::Times;
 use super::shown;
 use crate::client::{Client, ClientError};
@@ -20,6 +20,7 @@ use crate::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp,
     ResponseOp, TxnRequest,
 };
+use crate::proto::quorate::Difference;
 use crate::types::{LeaseId, Revision};
 use bytes::Bytes;
 use std::cell::Cell;
@@ -86,7 +87,9 @@ async fn show(
     revisions: (Revision, Revision),
     times: &Times,
 ) -> Result<usize, Failure> {
-    let mut differences = Differences::new(client, range, revisions).insisting();
+    let mut differences = Differences::new(client, range, revisions)
+        .keys_only()
+        .insisting();
     let (mut back, mut other, mut gone) = (0, 0, 0);
     let mut text = String::new();
     while let Some(difference) = differences.next().await? {
@@ -177,7 +180,7 @@ impl Reverting<'_> {
             });
             let operation = match &difference.then {
                 Some(pair) => {
-                    let has_lease = self.has_lease(pair.lease).await?;
+                    let has_lease = !difference.lease_ended && self.has_lease(pair.lease).await?;
                     lost += usize::from(pair.lease != 0 && !has_lease);
                     Operation::RequestPut(PutRequest {
                         key: pair.key.clone(),
@@ -267,7 +270,7 @@ mod tests {
     fn what_was_done_without_an_answer_is_told_from_what_somebody_else_did() {
         let step = [Difference {
             then: Some(pair("old")),
-            now: None,
+            ..Difference::default()
         }];
         let found = |kvs| ResponseOp {
             response: Some(Answer::ResponseRange(RangeResponse {

@@ -84,13 +84,64 @@ impl Question<'_> {
         Ok(json!({"revision": answer.revision, "children": children, "more": answer.more}))
     }
 
-    pub(super) async fn changes(self) -> Result<Value, Status> {
-        let path = "/quorate.v1.Insight/Changes";
+    fn range(&self) -> Result<KeyRange, Status> {
         let prefix = self.bytes("prefix")?;
-        let below = match self.query.is_true("one") {
+        Ok(match self.query.is_true("one") {
             true => KeyRange::single(prefix),
             false => KeyRange::prefix(prefix),
+        })
+    }
+
+    /// One page of an undo plan. With `preview=N` it counts the whole page, but lists only N keys and no values.
+    pub(super) async fn diff(self) -> Result<Value, Status> {
+        let path = "/quorate.v1.Insight/Diff";
+        let range = self.range()?;
+        let keys_only = self.query.first("preview").is_some();
+        let listed = match keys_only {
+            true => self.number("preview")?,
+            false => usize::MAX,
         };
+        let question = wire::DiffRequest {
+            range_end: range.wire_end(),
+            key: range.start.max(self.bytes("next")?),
+            from: self.number("from")?,
+            to: self.number("to")?,
+            keys_only,
+        };
+        let asked = gateway::ask(self.service, path, self.headers, &question).await?;
+        let answer: wire::DiffResponse = asked.0;
+        let (mut rows, mut gone, mut changed, mut new) = (Vec::new(), 0, 0, 0);
+        for difference in &answer.differences {
+            let (then, now) = (difference.then.as_ref(), difference.now.as_ref());
+            let (kind, count, key) = match (then, now) {
+                (Some(pair), None) => ("gone", &mut gone, &pair.key),
+                (Some(pair), Some(_)) => ("changed", &mut changed, &pair.key),
+                (None, Some(pair)) => ("new", &mut new, &pair.key),
+                (None, None) => continue,
+            };
+            *count += 1;
+            if rows.len() < listed {
+                let leased = then.filter(|_| !difference.lease_ended);
+                rows.push(json!({
+                    "key": text(key),
+                    "kind": kind,
+                    "mod": now.map_or(0, |pair| pair.mod_revision),
+                    "value": then.map_or_else(String::new, |pair| text(&pair.value)),
+                    "lease": lease_text(leased.map_or(0, |pair| pair.lease)),
+                }));
+            }
+        }
+        Ok(json!({
+            "rows": rows,
+            "counts": {"gone": gone, "changed": changed, "new": new},
+            "next": text(&answer.next),
+            "to": answer.to,
+        }))
+    }
+
+    pub(super) async fn changes(self) -> Result<Value, Status> {
+        let path = "/quorate.v1.Insight/Changes";
+        let below = self.range()?;
         let question = wire::ChangesRequest {
             range_end: below.wire_end(),
             key: below.start,

@@ -10,7 +10,7 @@ use super::happened::Event;
 use crate::api::HttpBody;
 use crate::node::Member;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use http::header::{CACHE_CONTROL, HeaderValue};
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
@@ -191,6 +191,15 @@ impl Feed {
 
     /// The answer for a page: what there is, and then what comes.
     pub fn stream(self: &Arc<Self>, hello: &Hello) -> Response<HttpBody> {
+        self.stream_while(hello, || true)
+    }
+
+    /// Like [`Self::stream`], but checks `is_allowed` before each message and ends when it returns false.
+    pub fn stream_while(
+        self: &Arc<Self>,
+        hello: &Hello,
+        is_allowed: impl Fn() -> bool + Send + 'static,
+    ) -> Response<HttpBody> {
         let Ok(place) = self.places.clone().try_acquire_owned() else {
             return refusal(
                 StatusCode::SERVICE_UNAVAILABLE,
@@ -210,6 +219,7 @@ impl Feed {
             let next = reader.next().await?;
             Some((next, reader))
         });
+        let messages = messages.take_while(move |_| std::future::ready(is_allowed()));
         let kind = HeaderValue::from_static("text/event-stream");
         let mut response = answer::streamed(kind, messages);
         let headers = response.headers_mut();

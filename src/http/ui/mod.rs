@@ -111,7 +111,8 @@ impl Inner {
         let Some(name) = request.uri().path().strip_prefix("/ui/") else {
             let mut response = answer::empty();
             *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
-            let page = HeaderValue::from_static("/ui/");
+            // Relative, so that it stays under a reverse proxy's path prefix.
+            let page = HeaderValue::from_static("ui/");
             response.headers_mut().insert(LOCATION, page);
             return response;
         };
@@ -141,6 +142,7 @@ impl Inner {
             "times" => asked().times().await.map(|value| json(&value)),
             "children" => asked().children().await.map(|value| json(&value)),
             "changes" => asked().changes().await.map(|value| json(&value)),
+            "diff" => asked().diff().await.map(|value| json(&value)),
             "past" => asked().past().await.map(|value| json(&value)),
             "leases" => asked().leases().await.map(|value| json(&value)),
             _ => Err(Status::not_found(format!(
@@ -182,7 +184,7 @@ impl Inner {
         Ok(response)
     }
 
-    /// For whoever may ask a member how it is.
+    /// Requires the same permission as `Status`, for as long as the stream is open.
     async fn live(&self, request: &Request<Incoming>) -> Result<Response<HttpBody>, Status> {
         let path = "/etcdserverpb.Maintenance/Status";
         let (service, headers) = (self.service(request), request.headers());
@@ -191,7 +193,8 @@ impl Inner {
             auth: self.service.is_guarded(),
             ..self.hello.clone()
         };
-        Ok(self.feed.stream(&hello))
+        let is_logged_in = self.service.login_check(headers).await?;
+        Ok(self.feed.stream_while(&hello, is_logged_in))
     }
 }
 

@@ -4,9 +4,10 @@
 //! * [`range`]: etcd's Range: limits, sorting, filters. [`state_cursor`]: the live keys of a range at a revision.
 //! * [`pieces`]: a range piece by piece, from a [`held_view`].
 //! * `history`: how superseded versions are found. [`events`]: all changes in the order they were made.
-//! * For people who look round: keys as a [`tree`], [`changes`] newest first, and pairs of the [`past`].
+//! * For browsing and undo: keys as a [`tree`], [`changes`] newest first, pairs of the [`past`], and a [`diff`] of two revisions.
 
 pub mod changes;
+pub mod diff;
 pub mod events;
 pub mod held_view;
 pub(super) mod history;

@@ -2,6 +2,7 @@
 //! for long.
 
 use crate::mvcc::read::changes::Visitor;
+use crate::mvcc::read::diff::DiffPage;
 use crate::mvcc::{Change, Child, Event};
 use crate::node::{Node, NodeError};
 use crate::state_machine::{Caller, verdict};
@@ -15,6 +16,8 @@ const TIME_MAX: Duration = Duration::from_millis(20);
 const BYTES_MAX: usize = 4 << 20;
 /// A revision is told whole, unless it is longer: somebody may have deleted a million keys at once.
 const CHANGES_MAX: usize = 10_000;
+/// Keys compared for one page of a diff.
+const DIFF_KEYS_MAX: usize = 4096;
 
 /// One level of the tree.
 pub struct Level {
@@ -102,6 +105,27 @@ impl Node {
                 changes.push(change);
             }
             Ok((changes, next))
+        };
+        self.read(read, deadline).await
+    }
+
+    /// The first page of differences in `range` between two revisions (0: the latest).
+    pub async fn diff(
+        &self,
+        caller: &Caller,
+        range: KeyRange,
+        (from, to): (Revision, Revision),
+        deadline: Instant,
+    ) -> Result<DiffPage, NodeError> {
+        // Applied revisions never change, so comparing them needs no quorum.
+        let applied = 1..=self.revision();
+        let is_applied = applied.contains(&from) && applied.contains(&to);
+        self.current_enough(is_applied, deadline).await?;
+        let (store, caller) = (self.store(), caller.clone());
+        let read = move || {
+            let view = store.view()?;
+            verdict::may_read(view.rights(), &caller, &range)?;
+            view.diff(&range, (from, to), DIFF_KEYS_MAX)
         };
         self.read(read, deadline).await
     }

@@ -189,3 +189,21 @@ fn the_released_program_leaves_a_raised_state_alone() {
     member.becomes_ready();
     assert_eq!(member.text(&["get", "a"]), "a\n1\n");
 }
+
+#[test]
+fn revert_works_on_a_member_that_cannot_compute_the_plan() {
+    let Some(released) = released() else { return };
+    let member = Server::start(serve(&released), &[]);
+    member.text(&["put", "a/1", "old"]);
+    member.text(&["put", "a/2", "old"]);
+    member.text(&["del", "a/1"]);
+    member.text(&["put", "a/2", "new"]);
+    member.text(&["put", "a/3", "new"]);
+    let diff = member.text(&["diff", "--prefix", "a/", "--from", "3"]);
+    assert_eq!(diff, "- a/1\n~ a/2\n+ a/3\n");
+    member.text(&["revert", "--prefix", "a/", "--to", "3", "--yes"]);
+    assert_eq!(
+        member.text(&["get", "--prefix", "a/"]),
+        "a/1\nold\na/2\nold\n"
+    );
+}

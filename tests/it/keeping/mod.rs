@@ -6,5 +6,6 @@ mod corruption;
 mod etcd_folder;
 mod lost_log;
 mod past;
+mod past_reads;
 mod released;
 mod snapshots;

@@ -42,7 +42,7 @@ test("a folder is deleted and put back", () =>
     await page.getByRole("button", { name: "Put 6 keys back…" }).click();
     await page.getByRole("checkbox", { name: "config/checkout/banner.txt" }).uncheck();
     await page.getByRole("button", { name: "Put it back" }).click();
-    await page.getByText("5 keys are as at revision").waitFor();
+    await page.getByText("5 keys restored to revision").waitFor();
     assert.equal(await store.get("config/checkout/limits.json"), before);
     assert.equal(await store.get("config/checkout/banner.txt"), null);
   }));
@@ -64,9 +64,9 @@ test("more keys than fit one transaction go in steps", () =>
     await store.call("kv/deleterange", { key: btoa("many/"), range_end: btoa("many0") });
     await page.reload();
     await page.getByRole("button", { name: "Put 250 keys back…" }).click();
-    await page.getByText("they go in about 3 steps").waitFor();
+    await page.getByText("up to 100 keys at a time").waitFor();
     await page.getByRole("button", { name: "Put it back", exact: true }).click();
-    await page.getByText("250 keys are as at revision").waitFor();
+    await page.getByText("250 keys restored to revision").waitFor();
     assert.equal(await store.get("many/249"), "249");
   }));
 

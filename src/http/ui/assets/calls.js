@@ -37,7 +37,8 @@ async function request(path, options = {}) {
   } catch {
     /* a proxy's page, say: told as it is */
   }
-  const unknown = response.status === 401 || /user name is empty|invalid auth token/.test(message);
+  const unknown =
+    response.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(message);
   if (!unknown || path.endsWith("/authenticate")) throw new Refused(response.status, message);
   // Another call may have logged in while this one was under way.
   if (token === feed.token) await login();
@@ -108,7 +109,7 @@ async function range(key, { end, ...options } = {}) {
  * All of it or nothing, and only if every key is still at the revision that was seen (0: there is none).
  * Resolves to the new revision, or null where something had changed.
  * @param {[Key, number][]} seen
- * @param {{put?: [Key, Uint8Array][], remove?: Key[]}} change
+ * @param {{put?: [key: Key, value: Uint8Array, lease?: string][], remove?: Key[]}} change
  * @returns {Promise<number | null>}
  */
 async function write(seen, { put: puts = [], remove = [] }) {
@@ -116,9 +117,13 @@ async function write(seen, { put: puts = [], remove = [] }) {
   const answer = await call("kv/txn", {
     compare: seen.map(([key, mod]) => ({ key: btoa(key), target: "MOD", result: "EQUAL", mod_revision: mod })),
     success: [
-      // A key that exists keeps its lease.
-      ...puts.map(([key, value]) => ({
-        request_put: { key: btoa(key), value: btoa(toCharacters(value)), ignore_lease: there.has(key) },
+      // An existing key keeps its lease unless the caller names one ("" for none).
+      ...puts.map(([key, value, lease]) => ({
+        request_put: {
+          key: btoa(key),
+          value: btoa(toCharacters(value)),
+          ...(lease === undefined ? { ignore_lease: there.has(key) } : { lease: signed(lease || "0") }),
+        },
       })),
       ...remove.map((key) => ({ request_delete_range: { key: btoa(key) } })),
     ],

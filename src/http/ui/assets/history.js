@@ -38,9 +38,9 @@ function historyView(box, address) {
   }
   /** Where something large went lately, the handle stands just before it; else before the last change. */
   async function first() {
-    const [lost] = await Promise.all([deletedLately(scope.key), start()]);
-    const place = past.steps.findIndex((step) => step.revision === lost?.revision);
-    move(place < 0 ? past.steps.length - 1 : place, past.steps.length);
+    await start();
+    const lost = past.massDeletion();
+    move(lost ? past.steps.indexOf(lost) : past.steps.length - 1, past.steps.length);
   }
 
   /**
@@ -59,51 +59,54 @@ function historyView(box, address) {
         .map((step, i) => stepLine(step, offset + i))
         .reverse(),
     );
-    attempt(compare, what);
+    // One comparison at a time: dragging a handle would otherwise queue hundreds of requests.
+    const turn = ++asked;
+    comparing = comparing.then(() => attempt(() => turn === asked && compare(turn), what));
   }
   /**
    * @param {Step} step
    * @param {number} i
    */
-  function stepLine({ revision, changes }, i) {
-    const [one] = changes;
+  function stepLine({ revision, key, by, count, deleted }, i) {
     const folder = scope.key.slice(0, scope.key.lastIndexOf("/") + 1);
-    const name = changes.length === 1 ? shown(one.key.slice(folder.length)) : counted(changes.length, "key", "keys");
+    const name = count === 1 ? shown(key.slice(folder.length)) : counted(count, "key", "keys");
     return el(
       "li",
       { class: i >= then && i < until && "undone", "aria-current": i === then ? "step" : null },
-      button(`${changes.some((change) => change.gone) ? "Deleted" : "Wrote"} ${name}`, () => move(i, until)),
-      el("small", moment(revision) + (one.by ? `, by ${one.by}` : "")),
+      button(`${deleted === count ? "Deleted" : deleted ? "Changed" : "Wrote"} ${name}`, () => move(i, until)),
+      el("small", moment(revision) + (by ? `, by ${by}` : "")),
     );
   }
 
   // --- What differs between the two moments.
 
-  let asked = 0;
-  async function compare() {
-    const turn = ++asked;
+  let [asked, comparing] = [0, Promise.resolve()];
+  /** @param {number} turn */
+  async function compare(turn) {
     if (!past.steps.length) return put(what, el("h3", "Nothing here has changed in the time that is kept."));
     const next = past.steps[then];
-    const revision = next ? next.revision - 1 : 0;
-    let rows = past.between(then, until);
-    await past.read(rows.filter((row) => row.was && row.is).slice(0, 1000), revision);
-    // Somebody has pulled a handle meanwhile.
-    if (turn !== asked) return;
-    rows = rows.filter(
-      (row) => !row.is || !row.was || toCharacters(past.valueOf(row) ?? new Uint8Array()) !== toCharacters(row.is.value),
-    );
-    if (!rows.length) {
-      const still = el("p", { class: "lead" }, "Pull the handle to the left to see how it was.");
-      return put(what, el("h3", next ? "The same as now" : "This is now"), still);
+    const hint = el("p", { class: "lead" }, "Drag the handle to the left to see older values.");
+    if (!next) return put(what, el("h3", "This is now"), hint);
+    if (next.revision <= past.oldest) return put(what, el("h3", "The values before this change have been compacted."));
+    // Without a quorum, the member can only compare revisions that it already has.
+    const frame = latest();
+    const newest = frame && !serves(frame) ? past.steps[past.steps.length - 1].revision : 0;
+    const revisions = { from: next.revision - 1, to: until < past.steps.length ? past.steps[until].revision - 1 : newest };
+    const rows = /** @type {Difference[]} */ ([]);
+    const counts = /** @type {Record<string, number>} */ ({ gone: 0, changed: 0, new: 0 });
+    for await (const page of planOf(scope, { ...revisions, preview: ROWS })) {
+      if (turn !== asked) return;
+      revisions.to = page.to;
+      rows.push(...page.rows.slice(0, ROWS - rows.length));
+      for (const kind in counts) counts[kind] += page.counts[kind];
     }
+    const total = counts.gone + counts.changed + counts.new;
+    if (!total) return put(what, el("h3", "No differences"), hint);
     const since = line.nameOfPlace(then).split(",")[0];
     const span = until < past.steps.length ? `Between ${since} and ${line.nameOfPlace(until).split(",")[0]}` : `Since ${since}`;
-    const kinds = ["gone", "changed", "new"].flatMap((kind) => {
-      const count = rows.filter((row) => kindOf(row) === kind).length;
-      return count ? [`${grouped(count)} ${kind}`] : [];
-    });
-    const revert = () => `${program()} revert ${scope.all ? "--prefix " : ""}--to ${revision} ${quoted(scope.key)}`;
-    const label = rows.length === 1 ? "Put it back…" : `Put ${grouped(rows.length)} keys back…`;
+    const kinds = Object.entries(counts).flatMap(([kind, count]) => (count ? [`${grouped(count)} ${kind}`] : []));
+    const revert = () => `${program()} revert ${scope.all ? "--prefix " : ""}--to ${revisions.from} ${quoted(scope.key)}`;
+    const label = total === 1 ? "Put it back…" : `Put ${grouped(total)} keys back…`;
     put(
       what,
       el(
@@ -112,45 +115,41 @@ function historyView(box, address) {
         el("h3", { class: "grow" }, `${span}: ${kinds.join(", ")}`),
         until < past.steps.length
           ? button("Compare with now", () => move(then, past.steps.length))
-          : changing(label, revert, () => back(rows, revision, since), { class: "first" }),
+          : changing(label, revert, () => back(rows, total, revisions, since), { class: "first" }),
       ),
       el(
         "div",
         { class: "differences" },
-        rows.slice(0, ROWS).map((row, i) => details(row, revision, i < 2 || rows.length < 4)),
-        andMore(rows),
+        rows.map((row, i) => details(row, revisions, i < 2 || rows.length < 4)),
+        andMore(total),
       ),
     );
   }
-  const kindOf = (/** @type {Difference} */ row) => (!row.is ? "gone" : row.was ? "changed" : "new");
-  const andMore = (/** @type {unknown[]} */ rows) =>
-    rows.length > ROWS && el("p", { class: "note" }, `and ${grouped(rows.length - ROWS)} more`);
+  const andMore = (/** @type {number} */ total) =>
+    total > ROWS && el("p", { class: "note" }, `and ${grouped(total - ROWS)} more`);
   /**
    * A key that differs; how, once it is opened.
    * @param {Difference} row
-   * @param {number} revision
+   * @param {Revisions} revisions
    * @param {boolean} open
    */
-  function details(row, revision, open) {
+  function details(row, revisions, open) {
     const inner = el("div");
     const show = async () => {
-      await past.read([row], revision);
-      const [old, fresh] = [past.valueOf(row), row.is?.value ?? null];
+      const reads = [revisions.from, revisions.to].map((revision) => look("past", { revision, key: btoa(row.key) }));
+      const [old, fresh] = (await Promise.all(reads)).map(({ pairs }) => pairs[0] && toBytes(pairs[0].value));
       const texts = [old, fresh].map((data) => (data ? textOf(data) : ""));
       const lines = texts.includes(null) ? [old, fresh].map((data) => (data ? hexOf(data.subarray(0, 1024)) : "")) : texts;
-      put(
-        inner,
-        row.was && !old ? el("p", { class: "note" }, "Its old value is compacted.") : diff(String(lines[0]), String(lines[1])),
-      );
+      put(inner, diff(String(lines[0]), String(lines[1])));
     };
     const made = el(
       "details",
       { class: "change", ontoggle: () => made.open && !inner.childElementCount && attempt(show, inner) },
       el(
         "summary",
-        el("span", { class: `kind ${kindOf(row)}` }, kindOf(row)),
+        el("span", { class: `kind ${row.kind}` }, row.kind),
         el("code", shown(row.key)),
-        el("span", { class: "note" }, row.is && `revision ${grouped(row.is.revision)}`),
+        el("span", { class: "note" }, row.mod > 0 && `revision ${grouped(row.mod)}`),
       ),
       inner,
     );
@@ -161,31 +160,27 @@ function historyView(box, address) {
   // --- Putting back: the past is written as new revisions, if nothing of it changes meanwhile.
 
   /**
-   * @param {Difference[]} rows
-   * @param {number} revision
+   * @param {Difference[]} rows the first keys of the plan
+   * @param {number} total
+   * @param {Revisions} revisions
    * @param {string} since
    */
-  async function back(rows, revision, since) {
-    const boxes = rows.slice(0, ROWS).map((row) => {
+  async function back(rows, total, revisions, since) {
+    const boxes = rows.map((row) => {
       const check = el("input", { type: "checkbox", checked: true });
-      const will = !row.was ? "will be deleted" : row.is ? "gets its old value" : "comes back";
+      const will = { new: "will be deleted", changed: "gets its old value", gone: "comes back" }[row.kind];
       return {
         row,
         check,
         line: el("tr", el("td", el("label", check, " ", el("code", shown(row.key)))), el("td", { class: "end" }, will)),
       };
     });
-    const parts = Math.ceil(rows.length / AT_ONCE);
     const how =
-      parts === 1
-        ? "This is written as one new revision: all of it or nothing, and only if none of these keys changes until then."
-        : `More keys than fit one transaction: they go in about ${parts} steps, each of them whole or not at all. ` +
-          "Where somebody changes a key meanwhile its step is left out and told.";
-    const rest =
-      " The history stays, so this can be undone in the same way. Keys that belonged to a lease come back without one.";
+      `The old values are written as new revisions, up to ${AT_ONCE} keys at a time, so you can undo this too. ` +
+      "Keys that change in the meantime are skipped. Keys whose lease has ended come back without one.";
     const question = el(
       "div",
-      el("p", { class: "lead" }, how, rest),
+      el("p", { class: "lead" }, how),
       el(
         "div",
         { class: "scroll" },
@@ -197,14 +192,30 @@ function historyView(box, address) {
           ),
         ),
       ),
-      andMore(rows),
+      andMore(total),
     );
-    if (!(await ask(`Put ${counted(rows.length, "key", "keys")} back as at ${since}?`, question, "Put it back"))) return;
-    const left = new Set(boxes.filter(({ check }) => !check.checked).map(({ row }) => row));
-    const chosen = rows.filter((row) => !left.has(row));
-    if (!chosen.length) return;
-    const before = past.steps.length;
-    const done = await past.putBack(chosen, revision);
+    if (!(await ask(`Put ${counted(total, "key", "keys")} back as at ${since}?`, question, "Put it back"))) return;
+    const unchecked = new Set(boxes.filter(({ check }) => !check.checked).map(({ row }) => row.key));
+    const chosen = total - unchecked.size;
+    if (!chosen) return;
+    const done = { written: 0, kept: 0, revision: 0 };
+    const progress = () => `${grouped(done.written)} of ${counted(chosen, "key", "keys")}`;
+    try {
+      for await (const page of planOf(scope, revisions)) {
+        const left = page.rows.filter((row) => !unchecked.has(row.key));
+        while (left.length) {
+          put(what, el("h3", `Restoring: ${progress()}`));
+          await restore(left.splice(0, AT_ONCE), done);
+        }
+      }
+    } catch (error) {
+      const again = button("Show what is left", () => move(then, until));
+      return put(what, el("h3", `Undo stopped after ${progress()}`), failure(error), again);
+    }
+    const undoThis = async () => {
+      while (past.older && past.steps[0].revision > revisions.to) await past.more();
+      move(past.steps.filter((step) => step.revision <= revisions.to).length, past.steps.length);
+    };
     await start();
     move(past.steps.length, past.steps.length);
     // What follows stands in place of a comparison.
@@ -220,16 +231,16 @@ function historyView(box, address) {
         el(
           "b",
           written
-            ? `${counted(written, "key is", "keys are")} as at revision ${grouped(revision)} again.`
+            ? `${counted(written, "key", "keys")} restored to revision ${grouped(revisions.from)}.`
             : "Nothing was written.",
         ),
-        written > 0 && ` Written as revision ${grouped(done.revision)}. Whoever watches these keys has been told.`,
-        kept > 0 && ` Somebody changed one of ${counted(kept, "key", "keys")} meanwhile: look again before you put those back.`,
+        written > 0 && ` The last write was revision ${grouped(done.revision)}.`,
+        kept > 0 && ` Skipped ${counted(kept, "key", "keys")} that changed in the meantime.`,
       ),
       el(
         "div",
         { class: "tools apart" },
-        written > 0 && button("Undo this…", () => move(before, past.steps.length)),
+        written > 0 && button("Undo this…", () => attempt(undoThis)),
         kept > 0 && button("Look again", () => attempt(first)),
         el("a", { class: "button", href: `#keys/${inAddress(scope.key)}` }, "See them among the keys"),
       ),

@@ -73,14 +73,16 @@ function keysView(box, address) {
       ),
       pairTable(pairs, prefix, count),
     );
-    const lost = await deletedLately(prefix);
+    const past = new Past({ key: prefix, all: true });
+    await past.more(0);
+    const lost = past.massDeletion();
     if (lost) {
       put(
         missing,
         el(
           "div",
           { class: "notice" },
-          `${counted(lost.count, "key was", "keys were")} deleted here at ${moment(lost.revision)}. `,
+          `${counted(lost.deleted, "key was", "keys were")} deleted here at ${moment(lost.revision)}. `,
           el("a", { href: `#history/${inAddress(prefix)}${prefix.endsWith("/") ? "" : "*"}` }, "See them and put them back"),
         ),
       );

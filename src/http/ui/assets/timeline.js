@@ -76,8 +76,8 @@ function timeline(past, moved) {
     past.steps.forEach((step, i) => {
       const [place, within] = [Math.round(x(when(step)) / 6) * 6, i >= then && i < until];
       const bar = found.get(`${place} ${within}`) ?? { x: place, first: step, count: 0, gone: false, within };
-      bar.count += step.changes.length;
-      bar.gone ||= step.changes.some((change) => change.gone);
+      bar.count += step.count;
+      bar.gone ||= step.deleted > 0;
       found.set(`${place} ${within}`, bar);
     });
     const most = Math.max(4, ...[...found.values()].map(({ count }) => count));

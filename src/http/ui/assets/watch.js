@@ -43,7 +43,6 @@ function follow(key, end, start, came, { begun, missed, failed } = {}) {
           revision: pair.mod,
           gone: event.type === "DELETE",
           value: pair.value,
-          previous: 0,
           by: "",
         });
       });

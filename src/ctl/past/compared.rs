@@ -1,0 +1,177 @@
+//! Compares two revisions in the client, for etcd and for members without the `Diff` call. Holds one page of each in memory.
+
+use super::is_foreign;
+use crate::client::{Client, ClientError};
+use crate::ctl::session::insist::insist;
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::proto::mvccpb::KeyValue;
+use crate::proto::quorate::{DiffRequest, Difference, PastRequest};
+use crate::types::Revision;
+use bytes::{BufMut, BytesMut};
+use std::cmp::Ordering;
+use std::vec;
+use tonic::Code;
+
+/// Keys asked for at first. A member counts all that is left of the range for each page, so later ones are larger: as many
+/// keys as are likely to come to [`PAGE_BYTES`].
+const PAGE_KEYS: i64 = 500;
+const PAGE_KEYS_MAX: i64 = 20_000;
+const PAGE_BYTES: i64 = 4 << 20;
+
+fn is_compacted(error: &ClientError) -> bool {
+    matches!(error, ClientError::Status(status)
+        if status.code() == Code::OutOfRange && status.message().ends_with("has been compacted"))
+}
+
+/// A range at one revision, in the order of keys.
+struct Pages<'c> {
+    client: &'c Client,
+    /// For the next page; none if this was the last.
+    request: Option<RangeRequest>,
+    pairs: vec::IntoIter<KeyValue>,
+    insists: bool,
+}
+
+impl<'c> Pages<'c> {
+    fn new(client: &'c Client, diff: &DiffRequest, revision: Revision, insists: bool) -> Self {
+        let request = RangeRequest {
+            key: diff.key.clone(),
+            range_end: diff.range_end.clone(),
+            revision,
+            limit: PAGE_KEYS,
+            ..RangeRequest::default()
+        };
+        Self {
+            client,
+            request: Some(request),
+            pairs: Vec::new().into_iter(),
+            insists,
+        }
+    }
+
+    /// Asks for the first pairs, and whether there are more. What clients can no longer read the cluster may keep for people.
+    async fn page(&self, request: &RangeRequest) -> Result<(Vec<KeyValue>, bool), ClientError> {
+        let refused = match self.client.range(request.clone()).await {
+            Ok(answer) => return Ok((answer.kvs, answer.more)),
+            Err(error) if is_compacted(&error) => error,
+            Err(error) => return Err(error),
+        };
+        let request = PastRequest {
+            key: request.key.clone(),
+            range_end: request.range_end.clone(),
+            revision: request.revision,
+            limit: u32::try_from(request.limit).unwrap_or(0),
+        };
+        match self.client.past(request).await {
+            Ok(answer) => Ok((answer.pairs, answer.more)),
+            Err(error) if is_foreign(&error) => Err(refused),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
+        loop {
+            if let Some(pair) = self.pairs.next() {
+                return Ok(Some(pair));
+            }
+            let Some(request) = self.request.take() else {
+                return Ok(None);
+            };
+            let ask = || self.page(&request);
+            let (pairs, more) = match self.insists {
+                true => insist(ask).await?,
+                false => ask().await?,
+            };
+            if more && let Some(last) = pairs.last() {
+                let mut key = BytesMut::from(&last.key[..]);
+                key.put_u8(0);
+                let key = key.freeze();
+                let limit = next_limit(request.limit, &pairs);
+                self.request = Some(RangeRequest {
+                    key,
+                    limit,
+                    ..request
+                });
+            }
+            self.pairs = pairs.into_iter();
+        }
+    }
+}
+
+fn next_limit(limit: i64, page: &[KeyValue]) -> i64 {
+    let bytes = page.iter().map(|pair| pair.key.len() + pair.value.len());
+    let bytes = i64::try_from(bytes.sum::<usize>()).unwrap_or(i64::MAX);
+    // What comes may be larger than what came.
+    let most = PAGE_KEYS_MAX.min(limit * 4);
+    limit
+        .saturating_mul(PAGE_BYTES)
+        .div_euclid(bytes.max(1))
+        .clamp(PAGE_KEYS, most)
+}
+
+pub(super) struct Compared<'c> {
+    then: Pages<'c>,
+    now: Pages<'c>,
+    /// The first ones that were not compared yet.
+    waiting: (Option<KeyValue>, Option<KeyValue>),
+    has_begun: bool,
+}
+
+impl<'c> Compared<'c> {
+    pub(super) fn new(client: &'c Client, request: &DiffRequest, insists: bool) -> Self {
+        Self {
+            then: Pages::new(client, request, request.from, insists),
+            now: Pages::new(client, request, request.to, insists),
+            waiting: (None, None),
+            has_begun: false,
+        }
+    }
+
+    /// The next key whose value is another one, or that is not in both.
+    pub(super) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
+        if !self.has_begun {
+            self.has_begun = true;
+            self.waiting = (self.then.next().await?, self.now.next().await?);
+        }
+        loop {
+            let order = match &self.waiting {
+                (None, None) => return Ok(None),
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(then), Some(now)) => then.key.cmp(&now.key),
+            };
+            let mut found = Difference::default();
+            if order.is_le() {
+                let next = self.then.next().await?;
+                found.then = std::mem::replace(&mut self.waiting.0, next);
+            }
+            if order.is_ge() {
+                let next = self.now.next().await?;
+                found.now = std::mem::replace(&mut self.waiting.1, next);
+            }
+            let value = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.value.clone());
+            if value(&found.then) != value(&found.now) {
+                return Ok(Some(found));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pages_of_small_pairs_grow() {
+        let page = |bytes: usize| {
+            let pair = KeyValue {
+                value: vec![0; bytes].into(),
+                ..KeyValue::default()
+            };
+            vec![pair; 500]
+        };
+        assert_eq!(next_limit(PAGE_KEYS, &page(100)), 2000);
+        assert_eq!(next_limit(PAGE_KEYS_MAX, &page(1)), PAGE_KEYS_MAX);
+        assert_eq!(next_limit(PAGE_KEYS, &page(1 << 20)), PAGE_KEYS);
+    }
+}

@@ -1,0 +1,236 @@
+//! The store's reads behind `history`, `diff` and undo, checked against a model.
+
+use bytes::Bytes;
+use quorate::mvcc::read::changes::Visitor;
+use quorate::mvcc::{Event, StoreOptions, WriteTxn, Writer};
+use quorate::storage::EngineOptions;
+use quorate::types::{KeyRange, Position, Revision};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A key with its old and new value.
+type Row = (Bytes, Option<Bytes>, Option<Bytes>);
+
+struct Recorded {
+    writer: Writer,
+    index: u64,
+    /// Every change, oldest first. A deletion has no value.
+    log: Vec<(Revision, Bytes, Option<Bytes>)>,
+    _dir: tempfile::TempDir,
+}
+
+impl Recorded {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let options = StoreOptions {
+            engine: EngineOptions::small(),
+            ..StoreOptions::default()
+        };
+        let writer = Writer::open(dir.path(), &options).unwrap();
+        Self {
+            writer,
+            index: 0,
+            log: Vec::new(),
+            _dir: dir,
+        }
+    }
+
+    fn revision(&self) -> Revision {
+        self.writer.store().revision()
+    }
+
+    fn command(&mut self, change: impl FnOnce(&mut WriteTxn<'_>)) {
+        self.index += 1;
+        let mut txn = self.writer.begin();
+        txn.begin_entry(Position {
+            term: 1,
+            index: self.index,
+        })
+        .unwrap();
+        change(&mut txn);
+        txn.finish_command();
+        txn.commit().unwrap();
+    }
+
+    fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) {
+        let (key, value) = (key.into(), value.into());
+        self.command(|txn| {
+            txn.put(key.clone(), value.clone(), 0, false).unwrap();
+        });
+        self.log.push((self.revision(), key, Some(value)));
+    }
+
+    fn delete(&mut self, range: &KeyRange) {
+        let before = self.state(range, self.revision());
+        self.command(|txn| {
+            txn.delete_range(range, false, false).unwrap();
+        });
+        let revision = self.revision();
+        self.log
+            .extend(before.into_keys().map(|key| (revision, key, None)));
+    }
+
+    fn state(&self, range: &KeyRange, revision: Revision) -> BTreeMap<Bytes, Bytes> {
+        let mut state = BTreeMap::new();
+        for (_, key, value) in self
+            .log
+            .iter()
+            .filter(|it| it.0 <= revision && range.contains(&it.1))
+        {
+            match value {
+                Some(value) => state.insert(key.clone(), value.clone()),
+                None => state.remove(key),
+            };
+        }
+        state
+    }
+
+    /// Checks the paged diff and returns the number of pages.
+    fn check_diff(
+        &self,
+        range: &KeyRange,
+        (from, to): (Revision, Revision),
+        keys_max: usize,
+    ) -> usize {
+        let (then, now) = (self.state(range, from), self.state(range, to));
+        let keys: BTreeSet<_> = then.keys().chain(now.keys()).collect();
+        let rows = keys
+            .into_iter()
+            .map(|key| (key.clone(), then.get(key).cloned(), now.get(key).cloned()));
+        let expected: Vec<Row> = rows.filter(|row| row.1 != row.2).collect();
+
+        let view = self.writer.store().view().unwrap();
+        let (mut rest, mut found, mut pages) = (range.clone(), Vec::<Row>::new(), 0);
+        loop {
+            let page = view.diff(&rest, (from, to), keys_max).unwrap();
+            assert!(page.differences.len() <= keys_max);
+            pages += 1;
+            for row in page.differences {
+                let key = row.then.as_ref().or(row.now.as_ref()).unwrap().key.clone();
+                found.push((key, row.then.map(|it| it.value), row.now.map(|it| it.value)));
+            }
+            let Some(next) = page.next else { break };
+            assert!(next > rest.start);
+            rest.start = next;
+        }
+        assert_eq!(found, expected, "{range:?} from {from} to {to}");
+        pages
+    }
+
+    /// Checks the paged history and returns the number of events read.
+    fn check_history(&self, range: &KeyRange, page_events: usize) -> usize {
+        let view = self.writer.store().view().unwrap();
+        let mut walk = Walk {
+            found: Vec::new(),
+            events: 0,
+            page_events,
+        };
+        let mut next = Some((Revision::MAX, u32::MAX));
+        while let Some(before) = next {
+            next = view.changes_before(range, before, &mut walk).unwrap();
+        }
+        let kept = self
+            .log
+            .iter()
+            .rev()
+            .filter(|it| it.0 >= view.compacted() && range.contains(&it.1));
+        let expected: Vec<_> = kept.map(|it| (it.0, it.1.clone())).collect();
+        assert_eq!(walk.found, expected, "{range:?}");
+        walk.events
+    }
+}
+
+struct Walk {
+    found: Vec<(Revision, Bytes)>,
+    events: usize,
+    page_events: usize,
+}
+
+impl Visitor for Walk {
+    fn visit(&mut self, at: (Revision, u32), event: &Event<&[u8]>) {
+        self.found.push((at.0, Bytes::copy_from_slice(event.key)));
+    }
+
+    fn is_enough(&mut self, _: bool) -> bool {
+        self.events += 1;
+        self.events.is_multiple_of(self.page_events)
+    }
+}
+
+#[test]
+fn diffs_and_histories_match_the_model_at_any_page_size() {
+    let mut random = StdRng::seed_from_u64(1);
+    let mut store = Recorded::new();
+    let key = |random: &mut StdRng| Bytes::from(format!("{:02o}", random.random_range(0..64)));
+    let range = |random: &mut StdRng| match random.random_range(0..10) {
+        0 => KeyRange::prefix(Bytes::new()),
+        1..4 => KeyRange::prefix(key(random).slice(..1)),
+        // Half of these end before they start.
+        4..6 => KeyRange::from_wire(key(random), key(random)),
+        _ => KeyRange::single(key(random)),
+    };
+    let mut oldest = 1;
+    for _ in 0..4 {
+        for _ in 0..600 {
+            match random.random_range(0..20) {
+                0 => store.delete(&range(&mut random)),
+                value => store.put(key(&mut random), (value % 3).to_string()),
+            }
+        }
+        for _ in 0..150 {
+            let range = range(&mut random);
+            let from = random.random_range(oldest..=store.revision());
+            let distance = if random.random() { 6 } else { 600 };
+            let to =
+                (from + random.random_range(-distance..distance)).clamp(oldest, store.revision());
+            store.check_diff(&range, (from, to), random.random_range(1..12));
+            store.check_history(&range, random.random_range(20..100));
+        }
+        // Compact at a deletion, whose events outlive the deleted versions.
+        oldest = store.log.iter().rfind(|it| it.2.is_none()).unwrap().0;
+        store.command(|txn| txn.compact(oldest).unwrap());
+        store.writer.store().remove_compacted().unwrap();
+    }
+}
+
+#[test]
+fn rare_changes_are_found_without_reading_everything() {
+    let mut store = Recorded::new();
+    let rare = KeyRange::single("rare/key".into());
+    for round in 0..3 {
+        match round {
+            1 => store.delete(&rare),
+            _ => store.put("rare/key", "v"),
+        }
+        for number in 0..1000 {
+            store.put(format!("other/{number}"), round.to_string());
+        }
+    }
+    for range in [
+        rare,
+        KeyRange::prefix("rare/".into()),
+        KeyRange::single("never".into()),
+    ] {
+        let events = store.check_history(&range, usize::MAX);
+        assert!(events < 150, "read {events} events for {range:?}");
+    }
+    let recent = (store.revision() - 5, store.revision());
+    assert_eq!(
+        store.check_diff(&KeyRange::prefix(Bytes::new()), recent, 10),
+        1
+    );
+}
+
+#[test]
+fn large_values_make_smaller_pages() {
+    let mut store = Recorded::new();
+    let everything = KeyRange::prefix(Bytes::new());
+    for number in 0..10 {
+        store.put(number.to_string(), vec![number; 1 << 20]);
+    }
+    let full = store.revision();
+    assert_eq!(store.check_diff(&everything, (1, full), 100), 3);
+    store.delete(&everything);
+    assert_eq!(store.check_diff(&everything, (full, full + 1), 100), 3);
+}
