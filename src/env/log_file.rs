@@ -21,27 +21,105 @@ use flate2::write::GzEncoder;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 /// In a name, between the file's own name and its ending.
 const TIME: &str = "%Y-%m-%dT%H-%M-%S%.3f";
-/// Of files that are rotated, as in etcd.
-const MODE: u32 = 0o600;
+/// The mode of the audit log and, as in etcd, of rotated logs.
+pub(crate) const PRIVATE: u32 = 0o600;
+/// The mode of other logs: the umask decides.
+pub(crate) const SHARED: u32 = 0o666;
 
-/// Opens a file for good: lines are appended.
-pub(crate) fn open(path: &Path) -> io::Result<impl Write + Send + use<>> {
-    OpenOptions::new().append(true).create(true).open(path)
+/// Counts the calls of [`reopen_all`]. It is global because signals are.
+static REOPENINGS: AtomicU64 = AtomicU64::new(0);
+
+/// Makes every log that was moved away start a new file with its next line.
+pub(crate) fn reopen_all() {
+    REOPENINGS.fetch_add(1, Ordering::Relaxed);
+}
+
+/// A log file that a tool such as logrotate can move, replace or delete.
+pub(crate) struct LogFile {
+    path: PathBuf,
+    mode: u32,
+    file: File,
+    /// Device and inode of `file`.
+    identity: (u64, u64),
+    bytes: u64,
+    /// [`REOPENINGS`] when the file was last seen at its path.
+    reopenings: u64,
+    has_warned: bool,
+}
+
+impl LogFile {
+    /// Opens a file for appending. An existing file keeps its mode.
+    pub(crate) fn open(path: &Path, mode: u32) -> io::Result<Self> {
+        let reopenings = REOPENINGS.load(Ordering::Relaxed);
+        let mut options = OpenOptions::new();
+        let file = options.append(true).create(true).mode(mode).open(path)?;
+        let metadata = file.metadata()?;
+        Ok(Self {
+            path: path.to_owned(),
+            mode,
+            file,
+            identity: (metadata.dev(), metadata.ino()),
+            bytes: metadata.len(),
+            reopenings,
+            has_warned: false,
+        })
+    }
+
+    /// Switches to the file at the path. Fails only if the next line would be lost.
+    fn follow_path(&mut self) -> io::Result<()> {
+        let reopenings = REOPENINGS.load(Ordering::Relaxed);
+        let found = fs::metadata(&self.path).ok();
+        let found = found.map(|found| (found.dev(), found.ino()));
+        if found == Some(self.identity) {
+            self.reopenings = reopenings;
+            return Ok(());
+        }
+        let is_deleted = !self.file.metadata().is_ok_and(|open| open.nlink() > 0);
+        // logrotate creates the new file right after the move, and reports an error if we get there first.
+        if found.is_none() && !is_deleted && reopenings == self.reopenings {
+            return Ok(());
+        }
+        match Self::open(&self.path, self.mode) {
+            Ok(reopened) => *self = reopened,
+            Err(error) if is_deleted => return Err(error),
+            Err(error) => {
+                if !std::mem::replace(&mut self.has_warned, true) {
+                    let path = self.path.display();
+                    tracing::warn!(%path, %error, "cannot reopen log file; still writing to the old one");
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Write for LogFile {
+    /// Takes whole lines, so that none is split between two files.
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.follow_path()?;
+        self.file.write_all(line)?;
+        self.bytes += line.len() as u64;
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
 }
 
 /// A log file that is put aside when it is full. Old files are compressed and removed on a thread of their
 /// own, so that no line waits for that.
 pub(crate) struct RotatedFile {
     names: Names,
-    file: File,
-    bytes: u64,
+    file: LogFile,
     bytes_max: u64,
     clock: Arc<dyn Clock>,
     /// To the thread that looks after old files; one call is enough for several.
@@ -57,7 +135,7 @@ impl RotatedFile {
     ) -> io::Result<Self> {
         let names = Names::new(path, rotation.by_local_time);
         fs::create_dir_all(&names.dir)?;
-        let file = open_private(path)?;
+        let file = LogFile::open(path, PRIVATE)?;
         let (cleaner, calls) = sync_channel(1);
         let (seen, time) = (names.clone(), clock.clone());
         let clean = move || {
@@ -72,7 +150,6 @@ impl RotatedFile {
         // What an earlier process left.
         cleaner.try_send(()).unwrap_or_default();
         Ok(Self {
-            bytes: file.metadata()?.len(),
             names,
             file,
             bytes_max: rotation.file_bytes_max,
@@ -88,30 +165,22 @@ impl RotatedFile {
         let free = aside.take(1000).find(|path| !path.exists());
         let free = free.ok_or(io::ErrorKind::AlreadyExists)?;
         fs::rename(&self.names.path, free)?;
-        self.file = open_private(&self.names.path)?;
-        self.bytes = 0;
+        self.file = LogFile::open(&self.names.path, PRIVATE)?;
         // Full: it will look anyway.
         self.cleaner.try_send(()).unwrap_or_default();
         Ok(())
     }
 }
 
-fn open_private(path: &Path) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.append(true).create(true).mode(MODE).open(path)
-}
-
 impl Write for RotatedFile {
     /// Takes whole lines: they are not cut in two.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let bytes = line.len() as u64;
-        if self.bytes > 0 && self.bytes + bytes > self.bytes_max {
+        if self.file.bytes > 0 && self.file.bytes + bytes > self.bytes_max {
             // A file that cannot be put aside goes on growing: a log that ends would be worse.
             self.put_aside().unwrap_or_default();
         }
-        self.file.write_all(line)?;
-        self.bytes += bytes;
-        Ok(line.len())
+        self.file.write(line)
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -214,7 +283,11 @@ fn compress(path: &Path) -> io::Result<()> {
     };
     let (unfinished, finished) = (with(".gz.tmp"), with(".gz"));
     let mut options = OpenOptions::new();
-    options.write(true).create(true).truncate(true).mode(MODE);
+    options
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(PRIVATE);
     let mut encoder = GzEncoder::new(options.open(&unfinished)?, Compression::default());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?.sync_all()?;
@@ -227,7 +300,6 @@ mod tests {
     use super::*;
     use crate::env::threads::RealThreads;
     use std::io::Read;
-    use std::sync::atomic::{AtomicU64, Ordering};
     use std::time::Duration;
 
     const KEEP_ALL: LogRotation = LogRotation {

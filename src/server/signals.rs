@@ -1,10 +1,10 @@
-//! SIGTERM and SIGINT.
+//! SIGTERM and SIGINT stop the member. SIGHUP reopens its log files.
 //!
 //! They have a thread of their own. Those of the member may hang in the kernel, on a disk that is gone, and that is when
 //! somebody wants to stop it.
 
 use crate::env::threads::exit_after;
-use crate::env::{Supervisor, Threads};
+use crate::env::{Supervisor, Threads, log_file};
 use anyhow::Context;
 use std::io;
 use std::sync::Arc;
@@ -33,10 +33,12 @@ pub(super) async fn listen(
     let (until, mut over) = oneshot::channel::<()>();
     let waits = threads.clone();
     let life = async move {
-        let (terminate, interrupt) = match both() {
+        let (terminate, interrupt, hang_up) = match register() {
             Ok(signals) => signals,
             Err(error) => return listens.send(Err(error)).unwrap_or_default(),
         };
+        // Ends with this thread's runtime.
+        tokio::spawn(reopen_logs(hang_up));
         if listens.send(Ok(())).is_err() {
             return;
         }
@@ -58,15 +60,23 @@ pub(super) async fn listen(
         .runtime("signals", Box::pin(life))
         .context("start the thread for signals")?;
     let listening = listening.await.context("the thread for signals is gone")?;
-    listening.context("listen for SIGTERM and SIGINT")?;
+    listening.context("listen for signals")?;
     Ok(Listening { _until: until })
 }
 
-fn both() -> io::Result<(Signal, Signal)> {
+fn register() -> io::Result<(Signal, Signal, Signal)> {
     Ok((
         signal(SignalKind::terminate())?,
         signal(SignalKind::interrupt())?,
+        signal(SignalKind::hangup())?,
     ))
+}
+
+async fn reopen_logs(mut hang_up: Signal) {
+    while hang_up.recv().await.is_some() {
+        log_file::reopen_all();
+        tracing::info!("SIGHUP received; reopening log files");
+    }
 }
 
 async fn first(mut terminate: Signal, mut interrupt: Signal) -> &'static str {

@@ -12,7 +12,7 @@ use super::metrics::Counter;
 use super::writer::{self, Guard, Queue};
 use super::{open, time_text};
 use crate::config::LogOutput;
-use crate::env::{Clock, Env};
+use crate::env::{Clock, Env, log_file};
 use serde::Serialize;
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub struct Act<'a> {
     pub asked: &'a str,
     /// `None`: the call ended before that was known.
     pub allowed: Option<bool>,
-    /// Why it was refused, or nothing is known.
+    /// Why the call failed, or why its outcome is unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub why: Option<&'a str>,
 }
@@ -56,7 +56,7 @@ impl AuditLog {
     pub fn open(output: &LogOutput, env: &Env) -> anyhow::Result<Self> {
         let lost = Arc::<Counter>::default();
         let output = Watched {
-            output: open(output, None, env)?,
+            output: open(output, log_file::PRIVATE, None, env)?,
             lost: lost.clone(),
             fails: false,
         };

@@ -10,7 +10,8 @@ use quorate::proto::etcdserverpb::RangeRequest;
 use quorate::proto::v3electionpb::LeaderRequest;
 use quorate::proto::v3lockpb::{LockRequest, UnlockRequest};
 use serde_json::Value;
-use std::fs::read_to_string;
+use std::fs::{self, read_to_string};
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::net::TcpSocket;
@@ -215,4 +216,45 @@ async fn clients_of_the_json_gateway_are_told_apart_by_their_addresses() {
         let address = line["address"].as_str().unwrap();
         assert!(address.starts_with("127.0.0.2:"), "{line}");
     }
+}
+
+#[tokio::test]
+async fn logs_survive_rotation_and_the_audit_log_is_private() {
+    let dir = tempfile::tempdir().unwrap();
+    let [audit, log, moved] = ["audit", "log", "moved"].map(|name| dir.path().join(name));
+    let server = Server::started(&[
+        &format!("--audit-log={}", audit.display()),
+        &format!("--log-outputs=stderr,{}", log.display()),
+    ]);
+    let holds = async |path: &Path, text: &str| {
+        eventually(text, async || read_to_string(path).ok()?.find(text)).await;
+    };
+    let logs_to = async |path: &Path, key: &str| {
+        server.text(&["put", key, "1"]);
+        holds(path, key).await;
+    };
+    let mode = || fs::metadata(&audit).unwrap().permissions().mode() & 0o777;
+    assert_eq!(mode(), 0o600);
+
+    fs::rename(&audit, &moved).unwrap();
+    fs::rename(&log, log.with_extension("1")).unwrap();
+    logs_to(&moved, "before-the-signal").await;
+    server.signal(rustix::process::Signal::HUP);
+    holds(&log, "SIGHUP received").await;
+    logs_to(&audit, "after-the-signal").await;
+    assert_eq!(mode(), 0o600);
+
+    fs::rename(&audit, &moved).unwrap();
+    fs::write(&audit, "").unwrap();
+    logs_to(&audit, "replaced").await;
+    fs::remove_file(&audit).unwrap();
+    logs_to(&audit, "deleted").await;
+
+    fs::rename(&audit, &moved).unwrap();
+    fs::create_dir(&audit).unwrap();
+    logs_to(&moved, "blocked").await;
+    server.says_in_its_log("cannot reopen log file");
+    fs::remove_file(&moved).unwrap();
+    server.text(&["put", "lost", "1"]);
+    server.says_in_its_log("the audit log cannot be written");
 }
