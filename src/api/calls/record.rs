@@ -7,7 +7,7 @@ use crate::telemetry::audit::Act;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// The line of one call. It is written once that is decided, and at the latest when the call ends: also when its client
 /// leaves without waiting for the answer, for what it asked for may be done all the same.
@@ -45,12 +45,23 @@ impl Call {
 
     /// Writes down what somebody wanted with a message of a stream, and whether it was kept out.
     pub(in crate::api) fn audit(&self, asked: &dyn Fn() -> String, refused: Option<&Status>) {
-        let kept_out = refused.filter(|status| status::keeps_out(status));
-        self.write(
-            asked,
-            Some(kept_out.is_none()),
-            kept_out.map(Status::message),
-        );
+        let allowed = refused.map_or(Some(true), |status| self.was_allowed(status));
+        self.write(asked, allowed, refused.map(Status::message));
+    }
+
+    /// Whether a failed call was allowed, if that is known. Requests are validated before permissions are checked, so
+    /// the absence of "permission denied" proves nothing.
+    fn was_allowed(&self, failure: &Status) -> Option<bool> {
+        match failure.code() {
+            _ if status::keeps_out(failure) => Some(false),
+            Code::InvalidArgument | Code::Unimplemented => Some(false),
+            Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled | Code::Internal => None,
+            _ => {
+                let rights = self.node().rights();
+                let user = self.caller.name().and_then(|name| rights.user(name));
+                Some(!rights.is_enabled() || user.is_some())
+            }
+        }
     }
 
     fn write(&self, asked: &dyn Fn() -> String, allowed: Option<bool>, why: Option<&str>) {

@@ -4,7 +4,7 @@ use super::{content, txn_decoding};
 use crate::api::services::lock_queue::queue_range;
 use crate::proto::etcdserverpb as wire;
 use crate::proto::{quorate, v3electionpb as election, v3lockpb as lock};
-use crate::types::KeyRange;
+use crate::types::{HexId, KeyRange};
 use bytes::Bytes;
 use prost::Message;
 
@@ -24,7 +24,16 @@ pub(in crate::api) fn text(path: &str, message: &Bytes) -> String {
         ("etcdserverpb.KV", "Compact") => read(message, |it: &wire::CompactionRequest| {
             format!("revision:{}", it.revision)
         }),
-        ("etcdserverpb.Lease", _) => read(message, |it: &Lease| lease(it.id)),
+        ("etcdserverpb.Lease", "LeaseGrant") => {
+            read(message, |it: &wire::LeaseGrantRequest| match it.id {
+                0 => format!("ttl:{}", it.ttl),
+                id => format!("{} ttl:{}", lease(id), it.ttl),
+            })
+        }
+        ("etcdserverpb.Lease", "LeaseRevoke" | "LeaseTimeToLive") => {
+            read(message, |it: &wire::LeaseRevokeRequest| lease(it.id))
+        }
+        ("etcdserverpb.Cluster" | "etcdserverpb.Maintenance", _) => administration(method, message),
         ("etcdserverpb.Auth", _) => names(method, message),
         ("v3lockpb.Lock", "Lock") => read(message, |it: &lock::LockRequest| queue(&it.name)),
         ("v3lockpb.Lock", "Unlock") => read(message, |it: &lock::UnlockRequest| key(&it.key)),
@@ -63,11 +72,30 @@ fn read<M: Message + Default>(message: &Bytes, text: impl Fn(&M) -> String) -> S
         .unwrap_or_default()
 }
 
-/// What revoking and asking for a lease begin with; a grant has the id second.
-#[derive(Clone, PartialEq, Message)]
-struct Lease {
-    #[prost(int64, tag = "1")]
-    id: i64,
+fn administration(method: &str, message: &Bytes) -> String {
+    let member = |id| format!("member:{}", HexId(id));
+    match method {
+        "MemberAdd" => read(message, |it: &wire::MemberAddRequest| {
+            format!("peer_urls:{:?} learner:{}", it.peer_ur_ls, it.is_learner)
+        }),
+        "MemberUpdate" => read(message, |it: &wire::MemberUpdateRequest| {
+            format!("{} peer_urls:{:?}", member(it.id), it.peer_ur_ls)
+        }),
+        "MemberRemove" => read(message, |it: &wire::MemberRemoveRequest| member(it.id)),
+        "MemberPromote" => read(message, |it: &wire::MemberPromoteRequest| member(it.id)),
+        "MoveLeader" => read(message, |it: &wire::MoveLeaderRequest| member(it.target_id)),
+        "Alarm" => read(message, |it: &wire::AlarmRequest| {
+            let (action, alarm) = (it.action().as_str_name(), it.alarm().as_str_name());
+            format!("{action} alarm:{alarm} {}", member(it.member_id))
+        }),
+        "Downgrade" => read(message, |it: &wire::DowngradeRequest| {
+            format!("{} version:{:?}", it.action().as_str_name(), it.version)
+        }),
+        "HashKV" => read(message, |it: &wire::HashKvRequest| {
+            format!("revision:{}", it.revision)
+        }),
+        _ => String::new(),
+    }
 }
 
 /// The first field is a user or a role in all of them.

@@ -1,6 +1,6 @@
 //! `--audit-log`: who wanted what, from where, and whether it was let in.
 
-use crate::common::auth::{DENIED, get, of, put, refused};
+use crate::common::auth::{DENIED, delete, get, of, put, refused};
 use crate::common::process::Server;
 use crate::common::{Cluster, eventually, http};
 use ::http::{Method, Version};
@@ -257,4 +257,44 @@ async fn logs_survive_rotation_and_the_audit_log_is_private() {
     fs::remove_file(&moved).unwrap();
     server.text(&["put", "lost", "1"]);
     server.says_in_its_log("the audit log cannot be written");
+}
+
+#[tokio::test]
+async fn refused_calls_are_logged_as_refused_with_their_subject() {
+    let scene = Scene::new().await;
+    let id = r#"{"ID":171,"targetID":171,"peerURLs":["http://peer-1:2380"]}"#;
+    let alarm = r#"{"action":"DEACTIVATE","alarm":"NOSPACE","memberID":171}"#;
+    let cases = [
+        ("kv/put", "{}", ""),
+        ("kv/deleterange", "{}", ""),
+        ("lock/unlock", "{}", ""),
+        ("lease/grant", r#"{"TTL":60,"ID":7}"#, "lease:7 ttl:60"),
+        ("lease/grant", r#"{"TTL":99000000000}"#, "ttl:99000000000"),
+        (
+            "cluster/member/add",
+            id,
+            r#"peer_urls:["http://peer-1:2380"] learner:false"#,
+        ),
+        ("cluster/member/update", id, "member:ab peer_urls:["),
+        ("cluster/member/remove", id, "member:ab"),
+        ("cluster/member/promote", id, "member:ab"),
+        ("maintenance/transfer-leadership", id, "member:ab"),
+        (
+            "maintenance/alarm",
+            alarm,
+            "DEACTIVATE alarm:NOSPACE member:ab",
+        ),
+    ];
+    // Lines are written in order, so the setup's lines are all there once this one is.
+    let marker = of(&scene.user, delete("u"));
+    scene.cluster.kv(0).delete_range(marker).await.unwrap();
+    scene.said("/etcdserverpb.KV/DeleteRange", 1).await;
+    for (path, body, asked) in cases {
+        let before = lines(&scene.path).len();
+        let answer = http::post(&scene.cluster, 0, &format!("/v3/{path}"), body).await;
+        let line = eventually(path, async || lines(&scene.path).get(before).cloned()).await;
+        assert_eq!(line["allowed"], false, "{line}");
+        assert_eq!(line["why"], answer.json()["message"], "{line}");
+        assert!(line["asked"].as_str().unwrap().starts_with(asked), "{line}");
+    }
 }
