@@ -1,12 +1,13 @@
 //! Which browsers are answered on the client port: etcd's `--host-whitelist` and `--cors` (`server/embed/serve.go`).
 
-use super::answer;
+use super::{answer, gateway};
 use crate::api::{HttpBody, HttpClient};
 use http::header::{
     ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST,
     HeaderMap, HeaderValue, ORIGIN,
 };
 use http::{Request, Response, StatusCode};
+use tonic::Status;
 
 pub(super) struct Access {
     /// As `http://host:port`; none for every origin.
@@ -47,6 +48,22 @@ impl Access {
         Err(Box::new(refusal))
     }
 
+    /// Rejects a POST from a page that `--cors` doesn't list. Browsers send forms and `no-cors` requests without a
+    /// preflight, so CORS headers alone would only hide the response.
+    pub(super) fn check_origin<B>(
+        &self,
+        request: &Request<B>,
+    ) -> Result<(), Box<Response<HttpBody>>> {
+        if request.method().is_safe()
+            || self.allowed_origin(request.headers()).is_some()
+            || is_same_origin(request)
+        {
+            return Ok(());
+        }
+        let text = "quorate: requests from this origin are not allowed; add it to --cors";
+        Err(Box::new(gateway::refuse(&Status::permission_denied(text))))
+    }
+
     /// What `Access-Control-Allow-Origin` says to whoever asks with these headers.
     pub(super) fn allowed_origin(&self, asked: &HeaderMap) -> Option<HeaderValue> {
         if self.origins.is_empty() {
@@ -76,6 +93,20 @@ pub(super) fn allow(origin: HeaderValue, headers: &mut HeaderMap) {
         HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
     );
     headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
+}
+
+/// False if a browser sent the request for a page of another origin. Browsers send `Sec-Fetch-Site` only to HTTPS and
+/// localhost, so `Origin` is the fallback.
+pub(super) fn is_same_origin<B>(request: &Request<B>) -> bool {
+    let headers = request.headers();
+    match (headers.get("sec-fetch-site"), headers.get(ORIGIN)) {
+        (Some(site), _) => site == "same-origin" || site == "none",
+        (None, Some(origin)) => {
+            let origin = origin.to_str().ok().and_then(|text| text.split_once("://"));
+            origin.is_some_and(|(_, place)| place == host(request))
+        }
+        (None, None) => true,
+    }
 }
 
 pub(super) fn is_secure<B>(request: &Request<B>) -> bool {

@@ -101,6 +101,8 @@ impl HttpFallback for Site {
                 answer::empty()
             } else if let Err(sent_on) = paths::check_clean(&request) {
                 *sent_on
+            } else if let Err(refusal) = inner.access.check_origin(&request) {
+                *refusal
             } else {
                 inner.answer(request).await
             };

@@ -312,3 +312,35 @@ async fn questions_about_users_are_answered_by_a_cluster_without_any() {
         "etcdserver: root user does not exist"
     );
 }
+
+#[tokio::test]
+async fn cors_stops_writes_from_other_origins() {
+    let mut cluster = Cluster::new(1);
+    let mut config = cluster.config(0);
+    config.cors = vec!["http://app.example:80".into()];
+    cluster.start_with(0, config);
+    for (headers, status, value) in [
+        ("Origin: http://other.example\r\n", 403, "old"),
+        ("Origin: null\r\n", 403, "old"),
+        ("Origin: http://app.example\r\n", 200, ""),
+        ("Origin: http://member\r\n", 200, ""),
+        (
+            "Origin: https://proxy\r\nSec-Fetch-Site: same-origin\r\n",
+            200,
+            "",
+        ),
+        ("", 200, ""),
+    ] {
+        cluster.put(0, "a", "old").await;
+        let request = format!(
+            "POST /v3/kv/put HTTP/1.1\r\nHost: member\r\nConnection: close\r\n{headers}\
+             Content-Type: text/plain\r\nContent-Length: 14\r\n\r\n{{\"key\":\"YQ==\"}}"
+        );
+        let answer = hear(&cluster, &request).await;
+        assert!(
+            answer.starts_with(&format!("HTTP/1.1 {status}")),
+            "{headers}{answer}"
+        );
+        assert_eq!(cluster.get(0, "a", false).await.unwrap(), value);
+    }
+}

@@ -3,9 +3,7 @@
 use super::super::access;
 use super::super::answer;
 use crate::api::HttpBody;
-use http::header::{
-    HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS,
-};
+use http::header::{HeaderMap, HeaderName, HeaderValue, REFERRER_POLICY, X_CONTENT_TYPE_OPTIONS};
 use http::{Request, Response, StatusCode};
 use serde_json::json;
 use std::net::IpAddr;
@@ -14,7 +12,6 @@ use std::net::IpAddr;
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; \
                       connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
                       require-trusted-types-for 'script'";
-const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 pub(crate) struct Guard {
     /// The names under which the page may be asked for, besides addresses and `localhost`.
@@ -56,19 +53,9 @@ impl Guard {
         Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, &text)))
     }
 
-    /// Refuses questions that another page asks. Browsers say so only to addresses that they trust; to others they name
-    /// at least the page's origin.
+    /// Rejects requests from pages of another origin.
     pub(crate) fn check_origin<B>(request: &Request<B>) -> Result<(), Box<Response<HttpBody>>> {
-        let headers = request.headers();
-        let is_ours = match (headers.get(SEC_FETCH_SITE), headers.get(ORIGIN)) {
-            (Some(site), _) => site == "same-origin" || site == "none",
-            (None, Some(origin)) => {
-                let origin = origin.to_str().ok().and_then(|text| text.split_once("://"));
-                origin.is_some_and(|(_, place)| place == access::host(request))
-            }
-            (None, None) => true,
-        };
-        match is_ours {
+        match access::is_same_origin(request) {
             true => Ok(()),
             false => Err(Box::new(refusal(
                 StatusCode::FORBIDDEN,
