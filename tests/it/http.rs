@@ -344,3 +344,41 @@ async fn cors_stops_writes_from_other_origins() {
         assert_eq!(cluster.get(0, "a", false).await.unwrap(), value);
     }
 }
+
+#[tokio::test]
+async fn line_breaks_are_ignored_in_base64_only() {
+    let cluster = serving().await;
+    let txn = r#"{"success":[{"request_put":{"key":"YQ==\n","value":"Zm9v\r\nYmFy\u000a"}}]}"#;
+    let answer = post(&cluster, "/v3/kv/txn", txn).await;
+    assert_eq!(answer.status, StatusCode::OK, "{}", answer.body);
+    assert_eq!(cluster.get(0, "a", false).await.unwrap(), "foobar");
+    post(&cluster, "/v3/auth/role/add", r#"{"name":"a\nb"}"#).await;
+    let roles = post(&cluster, "/v3/auth/role/list", "").await.json();
+    assert_eq!(roles["roles"], json!(["a\nb"]));
+}
+
+#[tokio::test]
+async fn transactions_nest_as_deep_in_json_as_in_grpc() {
+    let mut cluster = Cluster::new(1);
+    let mut config = cluster.config(0);
+    config.max_txn_ops = 1000;
+    cluster.start_with(0, config);
+    cluster.put(0, "a", "old").await;
+    let nested = async |depth| {
+        let open = r#"{"success":[{"request_txn":"#.repeat(depth);
+        let put = r#"{"success":[{"request_put":{"key":"YQ==","prev_kv":true}}]}"#;
+        post(&cluster, "/v3/kv/txn", &(open + put + &"}]}".repeat(depth))).await
+    };
+    let body = nested(200).await.body;
+    assert_eq!(body.matches("response_txn").count(), 200, "{body}");
+    assert!(body.contains(r#""value":"b2xk""#), "{body}");
+    for depth in [201, 50_000] {
+        let refusal = nested(depth).await.json();
+        assert_eq!(
+            refusal["message"],
+            "etcdserver: too many operations in txn request"
+        );
+    }
+    let lists = format!(r#"{{"key":{}{}}}"#, "[".repeat(50_000), "]".repeat(50_000));
+    assert_eq!(post(&cluster, "/v3/kv/put", &lists).await.status, 400);
+}

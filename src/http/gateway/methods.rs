@@ -1,26 +1,16 @@
-//! JSON and protobuf. The mapping is proto3's own, with grpc-gateway's choices for etcd: names as in
-//! `proto/` (both spellings are understood), 64-bit integers as strings, bytes as base64, enums by
-//! name, defaults left out, unknown fields ignored.
+//! The gateway's calls and their message types.
 
+use super::json;
 use super::messages::framed;
 use super::paths::CALLS;
 use anyhow::Context;
 use bytes::Bytes;
-use prost::Message;
-use prost_reflect::{
-    DescriptorPool, DeserializeOptions, DynamicMessage, MessageDescriptor, SerializeOptions,
-};
+use prost_reflect::{DescriptorPool, MessageDescriptor};
 use std::collections::BTreeMap;
 
 /// The descriptors of `proto/`, written by the build.
-static DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptors.bin"));
-
-const READ: DeserializeOptions = DeserializeOptions::new().deny_unknown_fields(false);
-const WRITE: SerializeOptions = SerializeOptions::new()
-    .stringify_64_bit_integers(true)
-    .use_enum_numbers(false)
-    .use_proto_field_name(true)
-    .skip_default_fields(true);
+pub(super) static DESCRIPTORS: &[u8] =
+    include_bytes!(concat!(env!("OUT_DIR"), "/etcd_descriptors.bin"));
 
 /// One call.
 #[derive(Clone, Debug)]
@@ -83,11 +73,8 @@ impl Method {
         } else {
             json
         };
-        let mut json = serde_json::Deserializer::from_slice(json);
-        let question = self.question.clone();
-        let message = DynamicMessage::deserialize_with_options(question, &mut json, &READ)
-            .map_err(|error| error.to_string())?;
-        framed(&message.encode_to_vec()).ok_or_else(|| "the request is too long".to_owned())
+        let message = json::read(&self.question, json).map_err(|error| error.to_string())?;
+        framed(&message).ok_or_else(|| "the request is too long".to_owned())
     }
 
     /// Appends an answer's JSON to `out`.
@@ -95,10 +82,7 @@ impl Method {
     /// # Errors
     /// Only if the service answered with something else: a bug of ours.
     pub(super) fn answer(&self, message: Bytes, out: &mut Vec<u8>) -> anyhow::Result<()> {
-        let message = DynamicMessage::decode(self.answer.clone(), message)?;
-        let mut json = serde_json::Serializer::new(out);
-        message.serialize_with_options(&mut json, &WRITE)?;
-        Ok(())
+        json::write(&self.answer, message, out)
     }
 }
 
@@ -109,6 +93,7 @@ mod tests {
         RangeRequest, RangeResponse, ResponseHeader, TxnRequest, WatchResponse, compare, request_op,
     };
     use crate::proto::mvccpb::{Event, KeyValue, event::EventType};
+    use prost::Message;
 
     fn question<M: Message + Default>(path: &str, json: &str) -> Result<M, String> {
         let methods = Methods::new().unwrap();

@@ -7,7 +7,8 @@
 //! | file | what |
 //! |---|---|
 //! | [`paths`] | which path is which call |
-//! | [`methods`] | JSON and protobuf, by the descriptors that the build keeps of `proto/` |
+//! | [`methods`] | each call's message types, from the descriptors of `proto/` |
+//! | [`json`] | JSON to protobuf and back |
 //! | [`objects`] | a stream of requests: one JSON object after the other |
 //! | [`messages`] | gRPC's frames: a question made of bytes, an answer taken apart |
 //! | [`call`] | a call inside this process |
@@ -15,6 +16,7 @@
 //! | [`refusal`] | what an error looks like |
 
 mod call;
+mod json;
 mod messages;
 mod methods;
 mod objects;
