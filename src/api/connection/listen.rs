@@ -6,6 +6,7 @@ use crate::api::connection::http_fallback::{
 };
 use crate::api::connection::protocol_detection::{self, Opening, Protocol};
 use crate::api::connection::serving_threads::ServingThreads;
+use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
 use crate::env::write_buffer::buffered;
 use crate::env::{Listener, Stream};
 use hyper::server::conn::{http1, http2};
@@ -199,6 +200,7 @@ async fn serve_http2(
         .timer(TokioTimer::new())
         .auto_date_header(false)
         .max_concurrent_streams(streams_max)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_pending_accept_reset_streams(CANCELLED_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)

@@ -21,6 +21,11 @@ use tonic::{Code, Status};
 /// Compressed flag and length.
 pub(in crate::api) const PREFIX_BYTES: usize = 5;
 
+/// The largest metadata of a call, counted as in HTTP/2: names, values, and 32 bytes per entry.
+const METADATA_BYTES_MAX: usize = 1 << 20;
+/// The limit that HTTP/2 announces and enforces. It is higher, because exceeding it can close the whole connection.
+pub(in crate::api) const HEADER_LIST_BYTES_MAX: u32 = 4 << 20;
+
 /// How much of a refused question is read before the refusal is sent, and for how long.
 const DRAIN_BYTES: usize = 16 * 1024 * 1024;
 const DRAIN_PATIENCE: Duration = Duration::from_millis(100);
@@ -84,8 +89,17 @@ fn parse_timeout(value: &HeaderValue) -> Result<Duration, Status> {
     }
 }
 
-/// Refuses what is not a gRPC call at all, in the words of grpc-go.
+/// Refuses what is not a gRPC call at all, in the words of grpc-go, and calls with too much metadata.
 pub(in crate::api) fn check_call<B>(request: &Request<B>) -> Result<(), Box<Response<ReplyBody>>> {
+    let entries = request.headers().iter();
+    let bytes: usize = entries
+        .map(|(name, value)| name.as_str().len() + value.len() + 32)
+        .sum();
+    if bytes > METADATA_BYTES_MAX {
+        return Err(Box::new(refuse(&Status::resource_exhausted(format!(
+            "quorate: request metadata is {bytes} bytes; the limit is {METADATA_BYTES_MAX}"
+        )))));
+    }
     let content_type = request
         .headers()
         .get(CONTENT_TYPE)
