@@ -54,6 +54,13 @@ pub const ETCD_API_VERSION: &str = "3.7";
 pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 pub const ETCD_STORAGE_VERSION: &str = "3.7.0";
 
+/// The body of `/version`, on the client port and the peer port.
+pub(crate) fn version_json() -> String {
+    format!(
+        r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_CLUSTER_VERSION}","storage":"{ETCD_STORAGE_VERSION}"}}"#
+    )
+}
+
 /// Our own.
 pub const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
 

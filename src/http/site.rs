@@ -11,7 +11,7 @@ use super::query::Query;
 use super::ui::Ui;
 use super::variables;
 use crate::api::{EtcdService, HttpBody, HttpFallback};
-use crate::config::{Config, ETCD_CLUSTER_VERSION, ETCD_STORAGE_VERSION, ETCD_VERSION};
+use crate::config::{Config, version_json};
 use crate::env::network::BoxFuture;
 use crate::node::Node;
 use http::{Method, Request, Response, StatusCode};
@@ -163,8 +163,5 @@ pub(super) fn version(method: &Method) -> Response<HttpBody> {
     if let Err(refusal) = answer::only_get(method) {
         return *refusal;
     }
-    let body = format!(
-        r#"{{"etcdserver":"{ETCD_VERSION}","etcdcluster":"{ETCD_CLUSTER_VERSION}","storage":"{ETCD_STORAGE_VERSION}"}}"#
-    );
-    answer::whole(StatusCode::OK, answer::JSON, body)
+    answer::whole(StatusCode::OK, answer::JSON, version_json())
 }

@@ -382,3 +382,23 @@ async fn transactions_nest_as_deep_in_json_as_in_grpc() {
     let lists = format!(r#"{{"key":{}{}}}"#, "[".repeat(50_000), "]".repeat(50_000));
     assert_eq!(post(&cluster, "/v3/kv/put", &lists).await.status, 400);
 }
+
+#[tokio::test]
+async fn the_peer_port_serves_version_and_members() {
+    let cluster = serving().await;
+    for version in [Version::HTTP_11, Version::HTTP_2] {
+        let ask = async |method, path| {
+            let stream = cluster.connect_to("peer-0:2380").await;
+            ask(stream, version, method, path, "").await
+        };
+        let expected = get(&cluster, "/version").await.body;
+        assert_eq!(ask(Method::GET, "/version").await.body, expected);
+        let members = ask(Method::GET, "/members").await;
+        assert!(members.headers.contains_key("x-etcd-cluster-id"));
+        let member = &members.json()[0];
+        assert_eq!(member["id"], cluster.member_id(0).await);
+        assert_eq!(member["peerURLs"], json!([cluster.peer_url(0)]));
+        assert_eq!(ask(Method::PUT, "/members").await.status, 405);
+        assert_eq!(ask(Method::GET, "/metrics").await.status, 404);
+    }
+}

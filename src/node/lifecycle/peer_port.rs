@@ -2,18 +2,25 @@
 //! on them given up, whatever the other end does. So nothing of a member that has stopped is held
 //! by a peer that keeps its connection.
 
+use crate::config::version_json;
 use crate::env::write_buffer::buffered;
 use crate::env::{Listener, Stream};
 use crate::raft::{LinkTimes, PeerConnection, PeerService};
-use hyper::server::conn::http2;
+use crate::types::HexId;
+use futures_util::future::Either;
+use http::header::{ALLOW, CONTENT_TYPE};
+use http::{Method, Request, Response, StatusCode};
+use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use std::future::poll_fn;
+use serde::Serialize;
+use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::server::Connected;
 
@@ -47,6 +54,7 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
     let peer = stream.peer().to_owned();
     let stream = match timeout(times.connect_timeout, PeerConnection::identify(stream)).await {
         Ok(Ok(PeerConnection::Calls(stream))) => stream,
+        Ok(Ok(PeerConnection::Http1(stream))) => return serve_http1(stream, service, times).await,
         Ok(Ok(PeerConnection::SnapshotFiles(ticket, stream))) => {
             return service.receive_files(ticket, stream);
         }
@@ -56,11 +64,15 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
         }
     };
     let traffic = stream.connect_info();
-    let server = service.into_server();
-    let service = service_fn(move |mut request: http::Request<_>| {
+    let server = service.clone().into_server();
+    let service = service_fn(move |mut request: Request<_>| {
+        // Over TLS, curl negotiates HTTP/2.
+        if request.method() != Method::POST {
+            return Either::Left(ready(Ok(page(&request, &service))));
+        }
         // Where the service finds whose connection it is.
         request.extensions_mut().insert(traffic.clone());
-        server.clone().call(request)
+        Either::Right(server.clone().call(request))
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -78,4 +90,72 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
     if let Err(error) = poll_fn(|context| buffer.turn(connection.as_mut(), context)).await {
         tracing::debug!(peer, %error, "a peer's connection ended");
     }
+}
+
+async fn serve_http1(stream: Stream, service: PeerService, times: LinkTimes) {
+    let pages = service_fn(move |request: Request<_>| {
+        // A member that is taking over from etcd asks for these paths. After a 404 it would find `/version` and report
+        // that etcd still runs here, so we hang up instead.
+        ready(match request.uri().path().starts_with("/quorate/") {
+            true => Err("this member is not taking over from etcd"),
+            false => Ok(page(&request, &service)),
+        })
+    });
+    let connection = http1::Builder::new()
+        .timer(TokioTimer::new())
+        .header_read_timeout(times.connect_timeout)
+        .keep_alive(false)
+        .serve_connection(TokioIo::new(stream), pages);
+    if let Err(error) = connection.await {
+        tracing::debug!(%error, "HTTP request on the peer port failed");
+    }
+}
+
+/// etcd's `/version` and `/members`, which operators use to check that a peer is reachable.
+fn page<B>(request: &Request<B>, service: &PeerService) -> Response<Body> {
+    let json = Response::builder().header(CONTENT_TYPE, "application/json");
+    let error = |status: StatusCode| Response::builder().status(status);
+    let (head, body) = match (request.uri().path(), service.cluster()) {
+        ("/version" | "/members", _) if request.method() != Method::GET => (
+            error(StatusCode::METHOD_NOT_ALLOWED).header(ALLOW, "GET"),
+            "Method Not Allowed\n".to_owned(),
+        ),
+        ("/version", _) => (json, version_json()),
+        ("/members", Some((cluster, members))) => {
+            let listed = Vec::from_iter(members.into_iter().map(|member| ListedMember {
+                id: member.id,
+                peer_urls: member.peer_urls,
+                is_learner: member.is_learner,
+                name: member.name,
+                client_urls: member.client_urls,
+            }));
+            let body = serde_json::to_string(&listed).expect("strings and numbers serialize");
+            (
+                json.header("x-etcd-cluster-id", HexId(cluster).to_string()),
+                body + "\n",
+            )
+        }
+        ("/members", None) => (
+            error(StatusCode::SERVICE_UNAVAILABLE),
+            "this member is starting\n".to_owned(),
+        ),
+        _ => (
+            error(StatusCode::NOT_FOUND),
+            "404 page not found\n".to_owned(),
+        ),
+    };
+    head.body(Body::new(body)).expect("the headers are ASCII")
+}
+
+#[derive(Serialize)]
+struct ListedMember {
+    id: u64,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    #[serde(rename = "isLearner", skip_serializing_if = "std::ops::Not::not")]
+    is_learner: bool,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    name: String,
+    #[serde(rename = "clientURLs", skip_serializing_if = "Vec::is_empty")]
+    client_urls: Vec<String>,
 }

@@ -17,6 +17,7 @@ use crate::mvcc::feature_level;
 use crate::proto::peer;
 use crate::proto::peer::hello_response::Disk;
 use crate::proto::peer::peer_server::{Peer, PeerServer};
+use crate::raft::Member;
 use crate::raft::consensus::facade::Consensus;
 use crate::raft::consensus::read_index::ReadFailure;
 use crate::raft::fatal::FatalError;
@@ -25,7 +26,7 @@ use crate::raft::snapshot::receive::{Refused, SnapshotReceiver, check_position, 
 use crate::raft::type_config::{TypeConfig, Vote, position_of};
 use crate::raft::wire::{self, WireError};
 use crate::telemetry::metrics::ConnectionTraffic;
-use crate::types::NodeId;
+use crate::types::{ClusterId, NodeId};
 use futures_util::stream::BoxStream;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use std::sync::{Arc, OnceLock};
@@ -115,6 +116,12 @@ impl PeerService {
     /// Hands over a peer's connection that carries the files of the offer with this ticket.
     pub fn receive_files(&self, ticket: u64, stream: Stream) {
         self.shared.receiver.connected(ticket, stream);
+    }
+
+    /// The cluster's id and members as this member knows them, once consensus runs.
+    pub fn cluster(&self) -> Option<(ClusterId, Vec<Member>)> {
+        let members = self.shared.consensus.get()?.members();
+        Some((self.shared.pins.me().cluster, members))
     }
 
     pub fn into_server(self) -> PeerServer<Self> {

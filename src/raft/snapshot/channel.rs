@@ -19,6 +19,8 @@ const GREETING: [u8; 8] = *b"\0FILES 1";
 /// A new connection from a peer.
 pub enum PeerConnection {
     Calls(Stream),
+    /// Anything else, presumably HTTP/1.
+    Http1(Stream),
     /// The files of the offer with this ticket.
     SnapshotFiles(u64, Stream),
 }
@@ -31,8 +33,11 @@ impl PeerConnection {
     pub async fn identify(mut stream: Stream) -> io::Result<Self> {
         let mut first = GREETING;
         stream.read_exact(&mut first).await?;
-        if first != GREETING {
+        if first == *b"PRI * HT" {
             return Ok(Self::Calls(stream.unread(first.to_vec())));
+        }
+        if first != GREETING {
+            return Ok(Self::Http1(stream.unread(first.to_vec())));
         }
         let ticket = stream.read_u64_le().await?;
         Ok(Self::SnapshotFiles(ticket, stream))
