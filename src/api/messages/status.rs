@@ -71,7 +71,12 @@ pub(in crate::api) fn refused(refusal: Refusal) -> Status {
             "quorate: a leader's decision in a later term",
         ),
         Refusal::KeyNotFound => KEY_NOT_FOUND,
-        Refusal::TooLarge => TOO_LARGE,
+        // etcd has no such limit, so no client expects a particular text.
+        Refusal::TooLarge => (
+            Code::InvalidArgument,
+            "etcdserver: request is too large: one delete can use 2 GiB of memory, enough for about 3.6 million \
+             short keys (less until all members are upgraded); delete smaller ranges",
+        ),
         Refusal::NoSpace => (
             Code::ResourceExhausted,
             "etcdserver: mvcc: database space exceeded",
@@ -403,7 +408,8 @@ mod tests {
             (
                 refused(Refusal::TooLarge),
                 InvalidArgument,
-                "request is too large",
+                "request is too large: one delete can use 2 GiB of memory, enough for about 3.6 million \
+                 short keys (less until all members are upgraded); delete smaller ranges",
             ),
             (
                 refused(Refusal::NoSpace),

@@ -28,7 +28,7 @@
 /// See the [module](self).
 pub type FeatureLevel = u32;
 
-/// A range delete may meet as many keys as fit into `LARGE_COMMAND_BYTES_MAX` (`mvcc/write/write_txn.rs`).
+/// A range delete can use 512 MiB of memory (`mvcc/write/write_txn.rs`).
 pub const LARGE_DELETES: FeatureLevel = 1;
 
 /// Users, roles and tokens, and who wants a command (`src/rights/`).
@@ -47,5 +47,8 @@ pub const FILLING: FeatureLevel = 5;
 /// What clients can no longer read may be kept for people (`Command::KeepPast`).
 pub const KEPT_PAST: FeatureLevel = 6;
 
+/// A range delete can use 2 GiB of memory. Older members would refuse a delete that the others apply.
+pub const LARGER_DELETES: FeatureLevel = 7;
+
 /// The highest level that this program knows.
-pub const KNOWN: FeatureLevel = KEPT_PAST;
+pub const KNOWN: FeatureLevel = LARGER_DELETES;

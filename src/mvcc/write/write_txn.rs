@@ -32,14 +32,7 @@ use bytes::Bytes;
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Above this size a command's range deletes are refused. It has to be the same on every member, or they would
-/// disagree. It limits a command, not a log entry: which commands share an entry is chance.
-///
-/// From [`feature_level::LARGE_DELETES`] on it is the memory that every member needs while it applies the command: 900,000
-/// keys of 20 bytes, or 460,000 of 100. Applying those takes seconds, and everything else waits. Whoever deletes more
-/// does it in parts.
-const LARGE_COMMAND_BYTES_MAX: u64 = 512 << 20;
-/// The same before that level, and where a lease's keys are revoked in several steps.
+/// Limits one step of revoking a lease, and range deletes before [`feature_level::LARGE_DELETES`].
 const COMMAND_BYTES_MAX: u64 = 128 << 20;
 /// Counted for every key besides its bytes: revisions, rows, memory while it is applied.
 const KEY_BYTES: u64 = 128;
@@ -365,11 +358,7 @@ impl WriteTxn<'_> {
         wanted: bool,
     ) -> Result<Vec<(Bytes, OldVersion)>, RequestError> {
         let compacted = self.changes.head.compacted;
-        let bytes_max = if self.level() >= feature_level::LARGE_DELETES {
-            LARGE_COMMAND_BYTES_MAX
-        } else {
-            COMMAND_BYTES_MAX
-        };
+        let bytes_max = delete_bytes_max(self.level());
         let mut bytes = self.command_bytes;
         let mut keys_to_delete = Vec::new();
         let view = self.view();
@@ -853,6 +842,16 @@ impl WriteTxn<'_> {
         }
         self.add_to_digest(keys::DOWNGRADE, target.as_deref().unwrap_or("").as_bytes());
         self.changes.downgrade = target;
+    }
+}
+
+/// The memory that one command's range deletes can use. It depends on the level alone, because all members must refuse
+/// the same commands. The error in `api/messages/status.rs` quotes it.
+fn delete_bytes_max(level: FeatureLevel) -> u64 {
+    match level {
+        feature_level::LARGER_DELETES.. => 2 << 30,
+        feature_level::LARGE_DELETES..feature_level::LARGER_DELETES => 512 << 20,
+        _ => COMMAND_BYTES_MAX,
     }
 }
 

@@ -541,4 +541,12 @@ fn a_large_range_is_deleted_whole_once_every_member_knows_how() {
     let before = fill(&mut machine, 80);
     assert_eq!(delete_all(&mut machine), refused(before));
     assert_eq!(machine.store().keys(), 80);
+    // Released members know level 6, and refuse this delete.
+    apply(&mut machine, &[Command::RaiseLevel { level: 6 }]);
+    assert_eq!(delete_all(&mut machine), refused(before));
+    apply(&mut machine, &[Command::RaiseLevel { level: 7 }]);
+    assert_eq!(delete_all(&mut machine).revision, before + 1);
+    assert_eq!(machine.store().keys(), 0);
+    let before = fill(&mut machine, 310);
+    assert_eq!(delete_all(&mut machine), refused(before));
 }
