@@ -1,9 +1,10 @@
 //! All users and roles together, and what follows from them.
 
-use super::grant::{Allowed, allow};
-use super::{Caller, Grant, Identity, KeySet, Permission, ROOT, Refusal};
+use super::grant::{Allowed, RoleKeys, allow};
+use super::{Caller, Grant, Identity, Permission, ROOT, Refusal};
 use crate::canary::{Canary, planted};
 use bytes::Bytes;
+use rpds::RedBlackTreeMapSync;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -47,8 +48,6 @@ pub struct User {
     pub password_at: u64,
     /// Some may not exist any more.
     pub roles: BTreeSet<Box<str>>,
-    /// Follows from the roles.
-    allowed: Allowed,
 }
 
 impl User {
@@ -58,7 +57,6 @@ impl User {
             password,
             password_at,
             roles: BTreeSet::new(),
-            allowed: Allowed::default(),
         }
     }
 
@@ -73,14 +71,15 @@ pub struct Role {
     pub permissions: Vec<Permission>,
 }
 
-/// Who may do what. Cheap to clone but for a pointer for each user and role.
+/// Who may do what. Every change works on a clone, so the maps are persistent: clones share the unchanged entries.
 ///
-/// Invariant: what each user is allowed follows from its roles as they are.
+/// Invariant: `keys` has an up-to-date entry for each role, and no others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
     pub(super) state: State,
-    pub(super) users: BTreeMap<Box<str>, Arc<User>>,
-    pub(super) roles: BTreeMap<Box<str>, Arc<Role>>,
+    pub(super) users: RedBlackTreeMapSync<Box<str>, Arc<User>>,
+    pub(super) roles: RedBlackTreeMapSync<Box<str>, Arc<Role>>,
+    pub(super) keys: RedBlackTreeMapSync<Box<str>, RoleKeys>,
 }
 
 impl Rights {
@@ -89,13 +88,15 @@ impl Rights {
         users: BTreeMap<Box<str>, Arc<User>>,
         roles: BTreeMap<Box<str>, Arc<Role>>,
     ) -> Self {
-        let mut rights = Self {
+        let keys = roles
+            .iter()
+            .map(|(name, role)| (name.clone(), RoleKeys::of(role)));
+        Self {
             state,
-            users,
-            roles,
-        };
-        rights.follow(|_| true);
-        rights
+            keys: keys.collect(),
+            users: users.into_iter().collect(),
+            roles: roles.into_iter().collect(),
+        }
     }
 
     pub fn state(&self) -> &State {
@@ -142,7 +143,7 @@ impl Rights {
         }
         Ok(match self.user(&identity.name) {
             Some(user) if user.has_root() => Grant::Everything,
-            Some(user) => Grant::Some(&user.allowed),
+            Some(user) => Grant::Some(Allowed { rights: self, user }),
             None => Grant::Nothing,
         })
     }
@@ -194,23 +195,5 @@ impl Rights {
         let grant = self.of(caller)?;
         let user = caller.name().and_then(|name| self.user(name));
         allow(grant.is_everything() || user.is_some_and(|user| user.roles.contains(role)))
-    }
-
-    /// Works out anew what those users are allowed whom a change concerns.
-    pub(super) fn follow(&mut self, concerns: impl Fn(&User) -> bool) {
-        for user in self.users.values_mut().filter(|user| concerns(user)) {
-            let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
-            let permissions: Vec<&Permission> =
-                roles.flat_map(|role| role.permissions.iter()).collect();
-            let ranges = |wanted: fn(&Permission) -> bool| {
-                let wanted = permissions.iter().filter(|it| wanted(it));
-                KeySet::of(wanted.map(|permission| &permission.range))
-            };
-            let allowed = Allowed {
-                read: ranges(|permission| permission.access.reads()),
-                write: ranges(|permission| permission.access.writes()),
-            };
-            Arc::make_mut(user).allowed = allowed;
-        }
     }
 }

@@ -1,5 +1,6 @@
 //! Changes of users and roles, by etcd's rules.
 
+use super::grant::RoleKeys;
 use super::{Password, Permission, ROOT, Refusal, Rights, Role, User};
 use crate::types::{KeyRange, RangeEnd};
 use bytes::Bytes;
@@ -96,7 +97,9 @@ impl Rights {
                 if &**name == ROOT && self.state.is_enabled {
                     return Err(Refusal::InvalidAuthMgmt);
                 }
-                self.users.remove(name).ok_or(Refusal::UserNotFound)?;
+                if !self.users.remove_mut(name) {
+                    return Err(Refusal::UserNotFound);
+                }
                 Touched::user(name)
             }
             Change::ChangePassword { name, hash } => {
@@ -117,7 +120,6 @@ impl Rights {
                 if !holder.roles.insert(role.clone()) {
                     return Ok(Touched::default());
                 }
-                self.follow(|user| user.roles.contains(role));
                 Touched::user(user)
             }
             Change::RevokeRole { user, role } => {
@@ -128,8 +130,6 @@ impl Rights {
                 if !holder.roles.remove(role) {
                     return Err(Refusal::RoleNotGranted);
                 }
-                let number = holder.number;
-                self.follow(|user| user.number == number);
                 Touched::user(user)
             }
             Change::AddRole { name } => {
@@ -139,9 +139,7 @@ impl Rights {
                 if self.roles.contains_key(name) {
                     return Err(Refusal::RoleAlreadyExist);
                 }
-                self.roles.insert(name.clone(), Arc::default());
-                // Somebody may hold it by name: `root` can be granted before it is made.
-                self.follow(|user| user.roles.contains(name));
+                self.roles.insert_mut(name.clone(), Arc::default());
                 Touched::role(name)
             }
             Change::DeleteRole { name } => self.delete_role(name)?,
@@ -150,7 +148,6 @@ impl Rights {
                     return Err(Refusal::InvalidAuthMgmt);
                 }
                 grant(self.role_mut(role)?, permission);
-                self.follow(|user| user.roles.contains(role));
                 Touched::role(role)
             }
             Change::RevokePermission { role, range } => {
@@ -160,10 +157,16 @@ impl Rights {
                 if permissions.len() == before {
                     return Err(Refusal::PermissionNotGranted);
                 }
-                self.follow(|user| user.roles.contains(role));
                 Touched::role(role)
             }
         };
+        for name in &touched.roles {
+            if let Some(role) = self.roles.get(name) {
+                self.keys.insert_mut(name.clone(), RoleKeys::of(role));
+            } else {
+                self.keys.remove_mut(name);
+            }
+        }
         self.state.revision = revision;
         Ok(touched)
     }
@@ -195,7 +198,7 @@ impl Rights {
         let number = self.state.users_made + 1;
         self.state.users_made = number;
         let user = User::new(number, password.clone(), revision);
-        self.users.insert(name.into(), Arc::new(user));
+        self.users.insert_mut(name.into(), Arc::new(user));
         Ok(Touched {
             new_user: Some(number),
             ..Touched::user(name)
@@ -207,14 +210,15 @@ impl Rights {
         if name == ROOT && self.state.is_enabled {
             return Err(Refusal::InvalidAuthMgmt);
         }
-        self.roles.remove(name).ok_or(Refusal::RoleNotFound)?;
-        let mut touched = Touched::role(name);
-        let holders = self.users.iter_mut();
-        for (holder, user) in holders.filter(|(_, user)| user.roles.contains(name)) {
-            Arc::make_mut(user).roles.remove(name);
-            touched.users.push(holder.clone());
+        if !self.roles.remove_mut(name) {
+            return Err(Refusal::RoleNotFound);
         }
-        self.follow(|_| true);
+        let mut touched = Touched::role(name);
+        let holders = self.users().filter(|(_, user)| user.roles.contains(name));
+        touched.users = holders.map(|(holder, _)| holder.into()).collect();
+        for holder in &touched.users {
+            self.user_mut(holder)?.roles.remove(name);
+        }
         Ok(touched)
     }
 

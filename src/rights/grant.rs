@@ -1,6 +1,6 @@
 //! What somebody may do.
 
-use super::{KeySet, Refusal};
+use super::{KeySet, Refusal, Rights, Role, User};
 use crate::types::KeyRange;
 
 /// etcd's three kinds of permission.
@@ -47,18 +47,45 @@ pub struct Permission {
     pub range: KeyRange,
 }
 
+/// The keys that a role can read and write. All holders of the role share them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RoleKeys {
+    read: KeySet,
+    write: KeySet,
+}
+
+impl RoleKeys {
+    pub(super) fn of(role: &Role) -> Self {
+        let keys = |wanted: fn(Access) -> bool| {
+            let permissions = role.permissions.iter().filter(|it| wanted(it.access));
+            KeySet::of(permissions.map(|permission| &permission.range))
+        };
+        Self {
+            read: keys(Access::reads),
+            write: keys(Access::writes),
+        }
+    }
+}
+
 /// What a user may do through all of its roles.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Allowed {
-    pub(super) read: KeySet,
-    pub(super) write: KeySet,
+#[derive(Clone, Copy, Debug)]
+pub struct Allowed<'r> {
+    pub(super) rights: &'r Rights,
+    pub(super) user: &'r User,
+}
+
+impl<'r> Allowed<'r> {
+    fn roles(self) -> impl Iterator<Item = &'r RoleKeys> + Clone {
+        let names = self.user.roles.iter();
+        names.filter_map(move |name| self.rights.keys.get(name))
+    }
 }
 
 /// What a caller may do.
 #[derive(Clone, Copy, Debug)]
 pub enum Grant<'r> {
     Everything,
-    Some(&'r Allowed),
+    Some(Allowed<'r>),
     /// It has a name, and there is no such user.
     Nothing,
 }
@@ -71,7 +98,7 @@ impl Grant<'_> {
     pub fn may_read(self, range: &KeyRange) -> Result<(), Refusal> {
         allow(match self {
             Self::Everything => true,
-            Self::Some(allowed) => allowed.read.covers(range),
+            Self::Some(allowed) => KeySet::cover(&allowed.roles().map(|role| &role.read), range),
             Self::Nothing => false,
         })
     }
@@ -79,7 +106,7 @@ impl Grant<'_> {
     pub fn may_write(self, range: &KeyRange) -> Result<(), Refusal> {
         allow(match self {
             Self::Everything => true,
-            Self::Some(allowed) => allowed.write.covers(range),
+            Self::Some(allowed) => KeySet::cover(&allowed.roles().map(|role| &role.write), range),
             Self::Nothing => false,
         })
     }
@@ -87,7 +114,7 @@ impl Grant<'_> {
     pub fn may_read_key(self, key: &[u8]) -> bool {
         match self {
             Self::Everything => true,
-            Self::Some(allowed) => allowed.read.contains(key),
+            Self::Some(allowed) => allowed.roles().any(|role| role.read.contains(key)),
             Self::Nothing => false,
         }
     }
@@ -95,7 +122,7 @@ impl Grant<'_> {
     pub fn may_write_key(self, key: &[u8]) -> bool {
         match self {
             Self::Everything => true,
-            Self::Some(allowed) => allowed.write.contains(key),
+            Self::Some(allowed) => allowed.roles().any(|role| role.write.contains(key)),
             Self::Nothing => false,
         }
     }

@@ -73,15 +73,25 @@ impl KeySet {
         holds.then_some(interval)
     }
 
-    /// Whether all keys of a range are in the set. A range without keys is judged by where it starts, as in etcd.
-    pub fn covers(&self, range: &KeyRange) -> bool {
-        let Some(interval) = self.around(&range.start) else {
-            return false;
-        };
-        match &range.end {
-            RangeEnd::Single => true,
-            RangeEnd::Before(end) => *end <= range.start || interval.reaches(end),
-            RangeEnd::Unbounded => interval.end.is_none(),
+    /// Whether the sets together hold all keys of a range. An empty range is judged by its start, as in etcd.
+    pub fn cover<'s>(sets: &(impl Iterator<Item = &'s Self> + Clone), range: &KeyRange) -> bool {
+        // The first key that isn't known to be covered.
+        let mut next = &range.start;
+        loop {
+            let before = next;
+            for set in sets.clone() {
+                let Some(interval) = set.around(next) else {
+                    continue;
+                };
+                match (&interval.end, &range.end) {
+                    (None, _) | (_, RangeEnd::Single) => return true,
+                    (Some(reached), RangeEnd::Before(end)) if reached >= end => return true,
+                    (Some(reached), _) => next = reached,
+                }
+            }
+            if next == before {
+                return false;
+            }
         }
     }
 }
@@ -90,6 +100,12 @@ impl KeySet {
 mod tests {
     use super::*;
     use proptest::prelude::*;
+
+    impl KeySet {
+        fn covers(&self, range: &KeyRange) -> bool {
+            Self::cover(&std::iter::once(self), range)
+        }
+    }
 
     fn range(key: &'static str, end: &'static str) -> KeyRange {
         KeyRange::from_wire(key.into(), end.into())
@@ -153,6 +169,10 @@ mod tests {
             }
             let each = keys.iter().all(|key| ranges.iter().any(|range| range.contains(key)));
             prop_assert_eq!(set.covers(&asked), each);
+            for ranges_per_role in [1, 2] {
+                let roles: Vec<_> = ranges.chunks(ranges_per_role).map(KeySet::of).collect();
+                prop_assert_eq!(KeySet::cover(&roles.iter(), &asked), each);
+            }
         }
     }
 }

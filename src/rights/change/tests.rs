@@ -252,3 +252,24 @@ fn what_is_refused_changes_nothing() {
         assert_eq!(rights, before, "{change:?}");
     }
 }
+
+#[test]
+fn a_change_copies_only_the_users_and_roles_that_it_names() {
+    let mut before = enabled();
+    for name in (0..500).map(|number| number.to_string()) {
+        before.change(&add_user(&name)).unwrap();
+        before.change(&grant_role(&name, "r")).unwrap();
+    }
+    let copies = |change| {
+        let mut after = before.clone();
+        after.change(&change).unwrap();
+        let users = before.users().zip(after.users());
+        let users =
+            users.filter(|(old, new)| !std::ptr::eq(old.0, new.0) || !std::ptr::eq(old.1, new.1));
+        let roles = before.keys.values().zip(after.keys.values());
+        let roles = roles.filter(|(old, new)| !std::ptr::eq(*old, *new));
+        (users.count(), roles.count())
+    };
+    assert_eq!(copies(grant_role(ROOT, "r")), (1, 0));
+    assert_eq!(copies(allow("r", Access::Read, "a", "b")), (0, 1));
+}
