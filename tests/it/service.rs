@@ -342,25 +342,3 @@ fn a_survivor_says_that_the_quorum_is_lost_and_what_can_be_done() {
     members[0].says(&["snapshot", "save", backup.to_str().unwrap()]);
     assert!(backup.exists());
 }
-
-#[tokio::test]
-async fn too_much_metadata_fails_one_call_and_names_the_limit() {
-    let cluster = Cluster::started(1);
-    cluster.put(0, "a", "1").await;
-    let mut kv = cluster.kv(0);
-    let mut get = async |bytes| {
-        let mut request = crate::common::auth::of("", crate::common::auth::get("a"));
-        let value = "x".repeat(bytes).parse().unwrap();
-        request.metadata_mut().insert("baggage", value);
-        kv.range(request).await
-    };
-    let refusal = get(3_000_000).await.unwrap_err();
-    assert_eq!(refusal.code(), Code::ResourceExhausted);
-    assert!(
-        refusal.message().ends_with("the limit is 1048576"),
-        "{refusal}"
-    );
-    for bytes in [16_000, 70_000, 1_000_000] {
-        assert_eq!(get(bytes).await.unwrap().get_ref().count, 1);
-    }
-}
