@@ -100,7 +100,19 @@ pub(super) fn list(flag: &str, text: &str) -> Result<Vec<CheckedUrl>, ConfigErro
 
 /// Like [`list`], for addresses to listen on: they must be this machine's, so no names.
 pub(super) fn listen_list(flag: &str, text: &str) -> Result<Vec<CheckedUrl>, ConfigError> {
-    let urls = list(flag, text)?;
+    let mut urls = list(flag, text)?;
+    // 0.0.0.0 takes its port for IPv6 too if it can, so IPv6 addresses with that port go first.
+    let socket = |url: &CheckedUrl| url.ip().and_then(|_| url.sockets().pop_first());
+    let ipv6: Vec<_> = urls
+        .iter()
+        .filter_map(socket)
+        .filter(SocketAddr::is_ipv6)
+        .collect();
+    urls.sort_by_key(|url| {
+        socket(url).is_some_and(|own| {
+            own.ip().is_unspecified() && ipv6.iter().any(|other| other.port() == own.port())
+        })
+    });
     for url in &urls {
         let is_name = matches!(url, CheckedUrl::Tcp { host, .. } if host != "localhost");
         if is_name && url.ip().is_none() {

@@ -7,7 +7,8 @@
 //!
 //! | production | |
 //! |---|---|
-//! | [`network_dns`] | which hosts offer a service |
+//! | [`network_dns`] | name lookups, without the C library |
+//! | `race` | tries several addresses or name servers, the next one after a short wait |
 //! | [`network`] [`network_tcp`] `network_unix` | connect and listen; streams are boxed so that TLS or a simulated link fits |
 //! | [`write_buffer`] | what a connection writes in one turn is sent at once |
 //! | [`disk`] [`disk_real`] | what the Raft log needs of a file system, and nothing more |
@@ -39,6 +40,7 @@ pub mod network_memory;
 pub mod network_tcp;
 mod network_unix;
 pub mod process;
+mod race;
 pub(crate) mod settings_file;
 pub mod supervisor;
 pub mod threads;

@@ -10,16 +10,17 @@
 )]
 
 use super::network::{BoxFuture, Listener, Network, Stream};
-use super::{DiskFile, Worker, network_unix, process};
+use super::race::first_success;
+use super::{DiskFile, Worker, network_dns, network_unix, process};
 use rustix::fs::sendfile;
 use rustix::net::sockopt;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::{Ipv6Addr, SocketAddr};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::Interest;
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::time::timeout;
 
 #[derive(Debug, Clone, Copy)]
@@ -31,7 +32,7 @@ impl Network for Tcp {
             if let Some(path) = network_unix::path_of(address) {
                 return network_unix::connect(path).await;
             }
-            let stream = TcpStream::connect(&resolve(address).await?[..]).await?;
+            let stream = connect_any(resolve(address).await?).await?;
             stream.set_nodelay(true)?;
             Ok(Stream::tcp(stream, address.to_owned()))
         })
@@ -44,27 +45,72 @@ impl Network for Tcp {
             }
             // The first alone: if its port is in use, listening on the other family's would hide it.
             let first = resolve(address).await?[0];
-            let listener = TcpListener::bind(first).await?;
+            let listener = bind(first).await?;
             let address = listener.local_addr()?.to_string();
             Ok(Box::new(Accept { listener, address }) as Box<dyn Listener>)
         })
     }
 }
 
-/// The addresses of a `host:port`, at least one; IPv4 first, as Go has it: where `localhost` is both,
-/// servers and clients must mean the same.
-pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    let mut found: Vec<SocketAddr> = lookup_host(address).await?.collect();
-    found.sort_by_key(SocketAddr::is_ipv6);
-    if found.is_empty() {
-        return Err(io::Error::other(format!("{address} has no address")));
+async fn connect_any(mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    // IPv6 gets the second try, however many IPv4 addresses there are.
+    if let Some(at @ 2..) = addresses.iter().position(SocketAddr::is_ipv6) {
+        addresses[1..=at].rotate_right(1);
     }
+    first_success(addresses.into_iter().map(TcpStream::connect).collect()).await
+}
+
+/// As in Go, `0.0.0.0` and `[::]` both mean every address of both families. If IPv6 is unavailable,
+/// the address is bound as it is.
+async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.ip().is_unspecified() {
+        match bind_both_families(address.port()) {
+            Ok(listener) => return Ok(listener),
+            Err(error) => tracing::info!(%address, %error, "cannot listen on both IPv4 and IPv6"),
+        }
+    }
+    TcpListener::bind(address).await
+}
+
+fn bind_both_families(port: u16) -> io::Result<TcpListener> {
+    let socket = TcpSocket::new_v6()?;
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    // The kernel lowers the backlog to `net.core.somaxconn`.
+    socket.listen(u16::MAX.into())
+}
+
+/// The addresses of a `host:port`, at least one. IPv4 comes first, so that servers and clients agree
+/// on what `localhost` means.
+pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(numeric) = address.parse() {
+        return Ok(vec![numeric]);
+    }
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "expected host:port");
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    let port = port.parse().map_err(|_| invalid())?;
+    let found = Box::pin(network_dns::addresses_of(host)).await?;
+    let mut found: Vec<_> = found
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, port))
+        .collect();
+    found.sort_by_key(SocketAddr::is_ipv6);
     Ok(found)
 }
 
-/// Like [`resolve`], for those who cannot wait in a task: what a member is told at its start.
+/// A blocking [`resolve`], for checking flags. It uses its own thread because runtimes can't nest.
 pub(crate) fn resolve_now(address: &str) -> io::Result<Vec<SocketAddr>> {
-    Ok(address.to_socket_addrs()?.collect())
+    let address = address.to_owned();
+    let lookup = std::thread::Builder::new().spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        runtime.block_on(resolve(&address))
+    })?;
+    lookup
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }
 
 /// Files kept for the member itself: etcd keeps as many, and a quarter where there are plenty,
@@ -152,7 +198,9 @@ struct Accept {
 impl Listener for Accept {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
-            let (stream, peer) = self.listener.accept().await?;
+            let (stream, mut peer) = self.listener.accept().await?;
+            // Logs, the audit log and login throttling should see 10.0.0.1, not ::ffff:10.0.0.1.
+            peer.set_ip(peer.ip().to_canonical());
             stream.set_nodelay(true)?;
             give_up_the_dead(&stream)?;
             Ok(Stream::tcp(stream, peer.to_string()))
@@ -238,5 +286,19 @@ mod tests {
             let address: SocketAddr = listener.local_address().parse().unwrap();
             assert_eq!(address.ip(), found[0].ip());
         });
+    }
+
+    #[tokio::test]
+    async fn a_silent_address_does_not_hold_up_the_next() {
+        // The kernel ignores new connections to a listener whose backlog is full.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let full = socket.listen(0).unwrap();
+        let silent = full.local_addr().unwrap();
+        let _queued = TcpStream::connect(silent).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let open = listener.local_addr().unwrap();
+        let stream = timeout(Duration::from_secs(60), connect_any(vec![silent, open])).await;
+        assert_eq!(stream.unwrap().unwrap().peer_addr().unwrap(), open);
     }
 }

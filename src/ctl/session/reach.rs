@@ -18,7 +18,7 @@ pub(in crate::ctl) async fn discover(global: &mut Global) -> Result<(), Failure>
     if global.discovery_srv.is_empty() {
         return Ok(());
     }
-    let domain = global.discovery_srv.trim_end_matches('.');
+    let domain = &global.discovery_srv;
     let suffix = match global.discovery_srv_name.as_str() {
         "" => String::new(),
         name => format!("-{name}"),
@@ -26,7 +26,7 @@ pub(in crate::ctl) async fn discover(global: &mut Global) -> Result<(), Failure>
     let mut found = Vec::new();
     let mut errors = Vec::new();
     for (service, scheme) in SERVICES {
-        let name = format!("_{service}{suffix}._tcp.{domain}.");
+        let name = format!("_{service}{suffix}._tcp.{domain}");
         match services(&name, global.nameserver).await {
             Ok(hosts) if hosts.is_empty() => errors.push(format!("{name} has no SRV records")),
             Ok(hosts) => found.extend(

@@ -21,47 +21,88 @@ pub(super) async fn find(
     config: &Config,
     discovery: &DnsDiscovery,
 ) -> anyhow::Result<(InitialCluster, String)> {
-    let ask = async |service: &str| {
-        let services = network_dns::services(service, discovery.nameserver).await;
-        services.with_context(|| format!("look for the SRV records of {service}"))
-    };
     let suffix = match discovery.service_name.as_str() {
         "" => String::new(),
         name => format!("-{name}"),
     };
-    let domain = discovery.domain.trim_end_matches('.');
-    let service = |kind: &str| format!("_{kind}{suffix}._tcp.{domain}.");
+    let service = |kind: &str| format!("_{kind}{suffix}._tcp.{}", discovery.domain);
     let (secure, plain) = (service("etcd-server-ssl"), service("etcd-server"));
-    let mut members = Vec::new();
-    for (service, scheme) in [(&secure, "https"), (&plain, "http")] {
-        let mut found = ask(service).await?;
-        found.sort();
-        found.dedup();
-        members.extend(found.into_iter().map(|member| (scheme, member)));
-    }
-    ensure!(
-        !members.is_empty(),
-        "{plain} has no SRV records, and {secure} neither: a cluster needs one for each member"
-    );
-    let own = own_addresses(config).await?;
-    let mut own_name = None;
-    for (scheme, member) in &members {
-        if own_name.is_none() && resolves_to(scheme, member, &own).await {
-            own_name = Some(member.address());
+    let mut records = Vec::new();
+    for (name, scheme) in [(&secure, "https"), (&plain, "http")] {
+        let found = network_dns::services(name, discovery.nameserver).await;
+        let found = found.with_context(|| format!("look up the SRV records of {name}"))?;
+        for target in BTreeSet::from_iter(found) {
+            records.push(Record::resolve(scheme, target).await);
         }
     }
-    let own_name = own_name.with_context(|| {
+    ensure!(
+        !records.is_empty(),
+        "{plain} has no SRV records, nor has {secure}: a cluster needs one for each member"
+    );
+    let own = own_addresses(config).await?;
+    let own = records.iter().find(|record| record.leads_to(&own)).with_context(|| {
         let urls = config.advertise_peer_urls.join(",");
         format!(
             "this member is not in the SRV records of {plain} or {secure}: none leads to {urls}, its \
              --initial-advertise-peer-urls"
         )
     })?;
-    let named = |(scheme, member): &(&str, Service)| {
-        let address = member.address();
-        (address.clone(), vec![format!("{scheme}://{address}")])
+    // A host listed under both services is one founder. A host listed only under the other service
+    // still counts, or a mix of http and https members would found two clusters.
+    let is_duplicate = |record: &Record| {
+        record.scheme != own.scheme
+            && records
+                .iter()
+                .any(|other| other.scheme == own.scheme && other.shares_host(record))
     };
-    Ok((members.iter().map(named).collect(), own_name))
+    let founders = records
+        .iter()
+        .filter(|record| !is_duplicate(record))
+        .map(|record| {
+            let address = record.target.address();
+            (
+                address.clone(),
+                vec![format!("{}://{address}", record.scheme)],
+            )
+        });
+    Ok((founders.collect(), own.target.address()))
+}
+
+struct Record {
+    scheme: &'static str,
+    target: Service,
+    /// Empty if the target doesn't resolve yet, which need not stop this member.
+    addresses: Vec<SocketAddr>,
+}
+
+impl Record {
+    async fn resolve(scheme: &'static str, target: Service) -> Self {
+        let addresses = resolve(&target.address()).await.unwrap_or_else(|error| {
+            tracing::warn!(member = target.address(), %error, "a member's name does not resolve yet");
+            Vec::new()
+        });
+        Self {
+            scheme,
+            target,
+            addresses,
+        }
+    }
+
+    fn leads_to(&self, own: &Own) -> bool {
+        self.addresses
+            .iter()
+            .any(|address| own.contains(&(self.scheme.to_owned(), *address)))
+    }
+
+    fn shares_host(&self, other: &Self) -> bool {
+        let is_shared = |address: &SocketAddr| {
+            other
+                .addresses
+                .iter()
+                .any(|theirs| theirs.ip() == address.ip())
+        };
+        self.target.host == other.target.host || self.addresses.iter().any(is_shared)
+    }
 }
 
 /// Where this member says that it is, and how it is spoken to there.
@@ -80,17 +121,4 @@ async fn own_addresses(config: &Config) -> anyhow::Result<Own> {
         own.extend(found.into_iter().map(|found| (scheme.to_owned(), found)));
     }
     Ok(own)
-}
-
-async fn resolves_to(scheme: &str, member: &Service, own: &Own) -> bool {
-    match resolve(&member.address()).await {
-        Ok(found) => found
-            .into_iter()
-            .any(|address| own.contains(&(scheme.to_owned(), address))),
-        Err(error) => {
-            // Its own start needs it, this one's does not.
-            tracing::warn!(member = member.address(), %error, "a member's name is not resolved yet");
-            false
-        }
-    }
 }

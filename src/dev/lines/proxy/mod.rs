@@ -25,6 +25,7 @@ use super::link_state::Cut;
 use super::network_conditions::{NetworkConditions, View};
 use super::pump::pump;
 use crate::env::network::BoxFuture;
+use crate::env::network_tcp::resolve;
 use anyhow::{Context, Result};
 use std::fmt;
 use std::net::SocketAddr;
@@ -78,7 +79,7 @@ impl Proxy {
         target: Target,
         conditions: &Arc<NetworkConditions>,
     ) -> Result<Self> {
-        let listener = TcpListener::bind(listen)
+        let listener = TcpListener::bind(&resolve(listen).await?[..])
             .await
             .with_context(|| format!("listen on {listen}"))?;
         let address = listener.local_addr().context("a listener's address")?;
@@ -164,7 +165,8 @@ async fn connection(dialler: TcpStream, target: &str, view: View) {
         Handshake::Hangs => return hang(dialler, view).await,
         Handshake::Reset => return reset(&dialler),
     }
-    let Ok(Ok(dialled)) = timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await else {
+    let dial = async { TcpStream::connect(&resolve(target).await?[..]).await };
+    let Ok(Ok(dialled)) = timeout(CONNECT_TIMEOUT, dial).await else {
         return reset(&dialler);
     };
     // Nagle's algorithm here would show as latency of the product.
