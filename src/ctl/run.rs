@@ -128,6 +128,7 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
     };
     let notes = Notes::default();
     let Options { global, command } = options;
+    let has_certificate = global.cert.is_some();
     let opening = Session::open(env, global, notes.clone(), ends_in_separator);
     let session = match runtime.block_on(opening) {
         Ok(session) => session,
@@ -143,7 +144,7 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
     let explained = failure.as_ref().map(|failure| {
         let hint = session.hint(failure, &done.stderr);
         let hint = hint.map(|hint| format!("Hint: {hint}\n"));
-        notes.explain(&failure.text) + &hint.unwrap_or_default()
+        notes.explain(&failure.text, has_certificate) + &hint.unwrap_or_default()
     });
     let code = finish(done, failure);
     std::io::stderr()

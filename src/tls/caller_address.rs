@@ -2,69 +2,126 @@
 
 use super::certificate::Certificate;
 use crate::env::network::BoxFuture;
-use crate::env::{network_dns, network_tcp};
+use crate::env::network_dns;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt, TryFutureExt};
+use parking_lot::Mutex;
+use std::collections::HashMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
-/// As etcd, in its order; the first hit lets the caller in. An address that is none, as a socket's, is not asked about.
-pub(super) async fn check(caller: &str, certificate: &Certificate) -> Result<(), String> {
-    let Ok(caller) = caller.parse::<SocketAddr>() else {
-        return Ok(());
-    };
-    let hosts = (&certificate.dns_names[..], &certificate.addresses[..]);
-    check_by(&Dns, caller.ip().to_canonical(), hosts).await
+/// How long a match is remembered. A peer that gave up on a slow lookup gets in on its next try.
+const MATCH_LIFETIME: Duration = Duration::from_secs(60);
+const MATCHES_MAX: usize = 1024;
+/// Shorter than the limit for a handshake, so that the log gives the reason for the refusal.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// Remembers when each address last matched the names of a certificate.
+#[derive(Default)]
+pub(super) struct AddressCheck(Mutex<HashMap<(IpAddr, Vec<String>), Instant>>);
+
+impl AddressCheck {
+    /// Follows etcd's rules. Callers on a Unix socket have no address to check.
+    pub(super) async fn check(
+        &self,
+        caller: &str,
+        certificate: &Certificate,
+    ) -> Result<(), String> {
+        let Ok(caller) = caller.parse::<SocketAddr>() else {
+            return Ok(());
+        };
+        let hosts = (&certificate.dns_names[..], &certificate.addresses[..]);
+        self.check_by(&System, caller.ip().to_canonical(), hosts)
+            .await
+    }
+
+    async fn check_by(
+        &self,
+        directory: &dyn Directory,
+        caller: IpAddr,
+        (dns_names, addresses): (&[String], &[IpAddr]),
+    ) -> Result<(), String> {
+        if addresses.contains(&caller) || (addresses.is_empty() && dns_names.is_empty()) {
+            return Ok(());
+        }
+        if dns_names.is_empty() {
+            let valid: Vec<_> = addresses.iter().map(ToString::to_string).collect();
+            let valid = valid.join(", ");
+            return Err(format!(
+                "x509: certificate is valid for {valid}, not {caller}"
+            ));
+        }
+        let key = (caller, dns_names.to_vec());
+        if self
+            .0
+            .lock()
+            .get(&key)
+            .is_some_and(|at| at.elapsed() < MATCH_LIFETIME)
+        {
+            return Ok(());
+        }
+        match_names(directory, caller, dns_names).await?;
+        let mut matches = self.0.lock();
+        if matches.len() >= MATCHES_MAX {
+            matches.clear();
+        }
+        matches.insert(key, Instant::now());
+        Ok(())
+    }
 }
 
-/// Who knows which names belong to which addresses.
+/// Knows which names belong to which addresses.
 trait Directory: Sync {
+    fn local_names(&self, address: IpAddr) -> BoxFuture<'_, io::Result<Vec<String>>>;
     fn names(&self, address: IpAddr) -> BoxFuture<'_, io::Result<Vec<String>>>;
     fn addresses<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>>;
 }
 
-struct Dns;
+struct System;
 
-impl Directory for Dns {
+impl Directory for System {
+    fn local_names(&self, address: IpAddr) -> BoxFuture<'_, io::Result<Vec<String>>> {
+        Box::pin(network_dns::local_names_of(address))
+    }
+
     fn names(&self, address: IpAddr) -> BoxFuture<'_, io::Result<Vec<String>>> {
         Box::pin(network_dns::names_of(address))
     }
 
     fn addresses<'a>(&'a self, name: &'a str) -> BoxFuture<'a, io::Result<Vec<IpAddr>>> {
-        Box::pin(async move {
-            let found = network_tcp::resolve(&format!("{name}:0")).await?;
-            Ok(found.iter().map(SocketAddr::ip).collect())
-        })
+        Box::pin(network_dns::addresses_of(name))
     }
 }
 
-async fn check_by(
+/// Tries `/etc/hosts`, then all reverse and forward lookups at once. The first match counts.
+async fn match_names(
     directory: &dyn Directory,
     caller: IpAddr,
-    (dns_names, addresses): (&[String], &[IpAddr]),
+    dns_names: &[String],
 ) -> Result<(), String> {
-    if addresses.contains(&caller) || (addresses.is_empty() && dns_names.is_empty()) {
+    let has_name = |names: Vec<String>| names.iter().any(|name| is_one_of(name, dns_names));
+    let has_caller = |found: Vec<IpAddr>| found.iter().any(|ip| ip.to_canonical() == caller);
+    if directory.local_names(caller).await.is_ok_and(has_name) {
         return Ok(());
     }
-    if dns_names.is_empty() {
-        let valid: Vec<_> = addresses.iter().map(ToString::to_string).collect();
-        let valid = valid.join(", ");
-        return Err(format!(
-            "x509: certificate is valid for {valid}, not {caller}"
-        ));
-    }
-    let mut failure = None;
-    match directory.names(caller).await {
-        Ok(names) if names.iter().any(|name| is_one_of(name, dns_names)) => return Ok(()),
-        Ok(_) => {}
-        Err(error) => failure = Some(error),
-    }
+    let mut lookups = FuturesUnordered::new();
+    lookups.push(directory.names(caller).map_ok(has_name).boxed());
     for name in dns_names.iter().filter(|name| !name.starts_with('*')) {
-        match directory.addresses(name).await {
-            Ok(found) if found.iter().any(|address| address.to_canonical() == caller) => {
-                return Ok(());
-            }
-            Ok(_) => {}
+        lookups.push(directory.addresses(name).map_ok(has_caller).boxed());
+    }
+    let deadline = Instant::now() + LOOKUP_TIMEOUT;
+    let mut failure = None;
+    while let Ok(Some(outcome)) = timeout_at(deadline, lookups.next()).await {
+        match outcome {
+            Ok(true) => return Ok(()),
+            Ok(false) => {}
             Err(error) => failure = Some(error),
         }
+    }
+    if !lookups.is_empty() {
+        failure = Some(io::Error::other("DNS did not answer"));
     }
     let why = failure
         .map(|error| format!(" ({error})"))
@@ -95,7 +152,14 @@ mod tests {
     struct Village;
 
     impl Directory for Village {
+        fn local_names(&self, _: IpAddr) -> BoxFuture<'_, io::Result<Vec<String>>> {
+            Box::pin(async { Ok(vec!["alias".to_owned()]) })
+        }
+
         fn names(&self, address: IpAddr) -> BoxFuture<'_, io::Result<Vec<String>>> {
+            if address == IpAddr::from([10, 0, 0, 3]) {
+                return Box::pin(std::future::pending());
+            }
             let is_known = address == IpAddr::from([10, 0, 0, 1]);
             let names = is_known.then(|| "m-0.etcd.default.svc.".to_owned());
             Box::pin(async move { Ok(names.into_iter().collect()) })
@@ -105,6 +169,7 @@ mod tests {
             Box::pin(async move {
                 match name {
                     "b.com" => Ok(vec![IpAddr::from([10, 0, 0, 3])]),
+                    "silent.com" => std::future::pending().await,
                     _ => Err(io::Error::other("no such host")),
                 }
             })
@@ -114,7 +179,10 @@ mod tests {
     async fn judge(caller: [u8; 4], names: &[&str], addresses: &[[u8; 4]]) -> String {
         let names: Vec<_> = names.iter().map(ToString::to_string).collect();
         let addresses: Vec<_> = addresses.iter().copied().map(IpAddr::from).collect();
-        let judged = check_by(&Village, caller.into(), (&names, &addresses)).await;
+        let check = AddressCheck::default();
+        let judged = check
+            .check_by(&Village, caller.into(), (&names, &addresses))
+            .await;
         judged.err().unwrap_or_else(|| "in".to_owned())
     }
 
@@ -138,5 +206,33 @@ mod tests {
             judge([10, 0, 0, 2], &["c.com", "*.svc"], &[]).await,
             r#"tls: "10.0.0.2" does not match any of DNSNames ["c.com", "*.svc"] (no such host)"#
         );
+    }
+
+    #[tokio::test]
+    async fn silent_lookups_do_not_hide_a_match() {
+        assert_eq!(
+            judge([10, 0, 0, 3], &["silent.com", "b.com"], &[]).await,
+            "in"
+        );
+        assert_eq!(judge([10, 0, 0, 3], &["alias"], &[]).await, "in");
+    }
+
+    #[tokio::test]
+    async fn a_match_is_remembered_for_a_minute() {
+        let (check, names) = (AddressCheck::default(), ["*.svc".to_owned()]);
+        let (known, forgotten) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
+        let admits = async |caller| {
+            check
+                .check_by(&Village, caller, (&names, &[]))
+                .await
+                .is_ok()
+        };
+        assert!(admits(known).await);
+        assert!(!admits(forgotten).await);
+        let matched = check.0.lock()[&(known, names.to_vec())];
+        for (at, is_admitted) in [(matched, true), (matched - MATCH_LIFETIME, false)] {
+            check.0.lock().insert((forgotten, names.to_vec()), at);
+            assert_eq!(admits(forgotten).await, is_admitted);
+        }
     }
 }

@@ -53,7 +53,7 @@ impl ClientTlsSettings {
         pair.chain(others.into_iter().flatten().cloned()).collect()
     }
 
-    fn make(&self, files: &Files) -> anyhow::Result<ClientConfig> {
+    fn make(&self, files: &Files, alpn: &[u8]) -> anyhow::Result<ClientConfig> {
         let provider = protocol::provider(&self.protocol);
         let trust = match &self.trusted_ca_file {
             _ if self.skips_verification => None,
@@ -75,7 +75,7 @@ impl ClientTlsSettings {
                 config.with_client_cert_resolver(protocol::shown(files, pair, &provider)?)
             }
         };
-        config.alpn_protocols = vec![protocol::HTTP_2.to_vec()];
+        config.alpn_protocols = vec![alpn.to_vec()];
         Ok(config)
     }
 }
@@ -92,9 +92,18 @@ pub struct ClientTls {
 impl ClientTls {
     /// Reads nothing yet.
     pub fn new(settings: ClientTlsSettings, worker: Worker) -> Self {
+        Self::offering(protocol::HTTP_2, settings, worker)
+    }
+
+    /// Like [`Self::new`], for a client that speaks HTTP/1.1 instead of gRPC.
+    pub(crate) fn for_http1(settings: ClientTlsSettings, worker: Worker) -> Self {
+        Self::offering(protocol::HTTP_1, settings, worker)
+    }
+
+    fn offering(alpn: &'static [u8], settings: ClientTlsSettings, worker: Worker) -> Self {
         let (paths, server_name) = (settings.paths(), settings.server_name.clone());
         let what = "the certificates for connections to others";
-        let config = Live::new(what, paths, move |files| settings.make(files));
+        let config = Live::new(what, paths, move |files| settings.make(files, alpn));
         Self {
             config: Arc::new(config),
             server_name,

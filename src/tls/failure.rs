@@ -7,6 +7,12 @@ pub(super) fn of(error: &Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, words(error))
 }
 
+/// Replaces the message of rustls, which links to its manual.
+pub(super) fn closed() -> io::Error {
+    let message = "the other end closed the connection; check its log for the reason";
+    io::Error::new(io::ErrorKind::UnexpectedEof, message)
+}
+
 fn words(error: &Error) -> String {
     match error {
         Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_words(*alert)),
@@ -35,6 +41,9 @@ fn certificate_words(error: &CertificateError) -> String {
         | CertificateError::NotValidYetContext { .. } => {
             "x509: certificate has expired or is not yet valid".to_owned()
         }
+        CertificateError::BadSignature => {
+"x509: invalid signature (a different CA with the same name, or an RSA key under 2048 bits)".to_owned()
+}
         CertificateError::Revoked => "certificate is revoked".to_owned(),
         // Only our own rules say it without a name.
         CertificateError::NotValidForName => "client certificate authentication failed".to_owned(),

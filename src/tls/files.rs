@@ -1,5 +1,6 @@
 //! Certificates, keys and lists of revoked certificates, as they stand in files.
 
+use super::pem;
 use crate::config::CertificateFiles;
 use crate::env::settings_file::FollowedFile;
 use anyhow::{Context, bail, ensure};
@@ -42,11 +43,29 @@ impl Files {
         file.map(FollowedFile::bytes).unwrap_or_default()
     }
 
+    fn pem(&self, path: &Path) -> Vec<u8> {
+        let bytes = self.bytes(path);
+        if pem::has_joined_blocks(bytes) {
+            let file = path.display();
+            tracing::warn!(%file, "missing line break between PEM blocks; other programs may skip them");
+        }
+        pem::normalize(bytes)
+    }
+
     /// All certificates of a file; there must be one.
     pub(super) fn certificates(&self, path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-        let found = CertificateDer::pem_slice_iter(self.bytes(path)).collect::<Result<Vec<_>, _>>();
+        let found = CertificateDer::pem_slice_iter(&self.pem(path)).collect::<Result<Vec<_>, _>>();
         let found = found.with_context(|| format!("{} is not PEM", path.display()))?;
         ensure!(!found.is_empty(), "no certificate in {}", path.display());
+        let found: Vec<_> = found
+            .into_iter()
+            .filter_map(pem::apply_trust_settings)
+            .collect();
+        ensure!(
+            !found.is_empty(),
+            "every certificate in {} is marked as not trusted for TLS",
+            path.display()
+        );
         Ok(found)
     }
 
@@ -57,7 +76,7 @@ impl Files {
     ) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
         let chain = self.certificates(&files.cert)?;
         let path = files.key.display();
-        match PrivateKeyDer::from_pem_slice(self.bytes(&files.key)) {
+        match PrivateKeyDer::from_pem_slice(&self.pem(&files.key)) {
             Ok(key) => Ok((chain, key)),
             Err(_) => bail!("no private key in {path}, or one with a password"),
         }
@@ -69,7 +88,8 @@ impl Files {
         path: &Path,
     ) -> anyhow::Result<Vec<CertificateRevocationListDer<'static>>> {
         let bytes = self.bytes(path);
-        let lists = CertificateRevocationListDer::pem_slice_iter(bytes);
+        let pem = self.pem(path);
+        let lists = CertificateRevocationListDer::pem_slice_iter(&pem);
         let lists = lists.collect::<Result<Vec<_>, _>>().unwrap_or_default();
         match lists.is_empty() {
             true => Ok(vec![bytes.to_vec().into()]),

@@ -12,6 +12,7 @@
 //! | [`caller_address`] | whether a peer calls from where its certificate is for |
 //! | [`automatic`] | certificates that a member makes itself |
 //! | [`live`] [`files`] | what is made of files, and made anew when they change |
+//! | [`pem`] | PEM as editors, shells and OpenSSL save it |
 //! | [`protocol`] [`failure`] | versions and ciphers; Go's words for what went wrong |
 
 mod automatic;
@@ -23,6 +24,7 @@ mod files;
 mod handshake;
 mod listener;
 mod live;
+pub(crate) mod pem;
 mod protocol;
 mod revocation;
 mod server;

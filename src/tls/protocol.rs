@@ -3,7 +3,7 @@
 use super::certificate::Certificate;
 use super::files::Files;
 use crate::config::{CertificateFiles, TlsProtocol, TlsVersions};
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ProtocolVersion, SupportedProtocolVersion, version};
@@ -12,6 +12,8 @@ use std::sync::Arc;
 /// gRPC's clients hang up unless the server chooses this one; curl may offer the other alone.
 pub(super) const HTTP_2: &[u8] = b"h2";
 pub(super) const HTTP_1: &[u8] = b"http/1.1";
+
+const RSA_BITS_MIN: usize = 2048;
 
 pub(super) fn provider(protocol: &TlsProtocol) -> Arc<CryptoProvider> {
     let mut provider = aws_lc_rs::default_provider();
@@ -43,11 +45,20 @@ pub(super) fn shown(
 ) -> anyhow::Result<Arc<SingleCertAndKey>> {
     let (chain, key) = files.pair(pair)?;
     let (cert, key_file) = (pair.cert.display(), pair.key.display());
-    let key = provider.key_provider.load_private_key(key);
-    let key = key.with_context(|| format!("the key in {key_file} cannot be used"))?;
     let own = chain.first().context("no certificate")?;
     let own =
         Certificate::read(own).with_context(|| format!("cannot read the certificate in {cert}"))?;
+    if let Some(bits @ ..RSA_BITS_MIN) = own.rsa_bits() {
+        bail!(
+            "the RSA key of {cert} is too short: it has {bits} bits and needs at least {RSA_BITS_MIN}"
+        );
+    }
+    let Ok(key) = provider.key_provider.load_private_key(key) else {
+        bail!(
+            "the key in {key_file} cannot be used: it must be RSA (2048 to 8192 bits), \
+             ECDSA (P-256, P-384 or P-521) or Ed25519"
+        );
+    };
     // rustls would look itself, but not into a certificate of version 1.
     let is_own = key.public_key().is_none_or(|key| *own.public_key == *key);
     ensure!(

@@ -1,6 +1,6 @@
 //! The side that is connected to: a port's certificate, and whom it lets in.
 
-use super::caller_address;
+use super::caller_address::AddressCheck;
 use super::certificate::Certificate;
 use super::files::Files;
 use super::handshake::{Refusal, shake_hands};
@@ -46,6 +46,7 @@ struct Shared {
     /// who came first are served while the others wait, and not all of them late.
     workers: Vec<Worker>,
     turn: AtomicUsize,
+    address_check: AddressCheck,
     /// When what was told of whom.
     told: Mutex<HashMap<String, Instant>>,
 }
@@ -72,6 +73,7 @@ impl ServerTls {
             settings,
             workers,
             turn: AtomicUsize::new(0),
+            address_check: AddressCheck::default(),
             told: Mutex::default(),
         }))
     }
@@ -140,7 +142,11 @@ impl ServerTls {
         };
         if self.0.callers == Callers::Peers
             && !self.0.settings.skips_address_check
-            && let Err(error) = caller_address::check(stream.peer(), &certificate).await
+            && let Err(error) = self
+                .0
+                .address_check
+                .check(stream.peer(), &certificate)
+                .await
         {
             return Err(refuse(io::Error::other(error)));
         }

@@ -151,6 +151,9 @@ impl Session for TlsSession {
                     }
                     Err(_) if buffer.remaining() < before => return Poll::Ready(Ok(())),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                        return Poll::Ready(Err(failure::closed()));
+                    }
                     Err(error) => return Poll::Ready(Err(error)),
                 };
                 reader.consume(length);

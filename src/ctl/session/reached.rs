@@ -13,6 +13,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// What a client says when nobody answered in time.
 const TOO_LATE: &str = "context deadline exceeded";
+const CHECK_CERTIFICATE: &str =
+    "Is your certificate valid, and signed by a CA in the member's --trusted-ca-file?";
 
 enum Outcome {
     /// Called, and nothing heard since.
@@ -150,7 +152,7 @@ impl Notes {
 
     /// Lines that explain a failure: what happened at each endpoint that did not do its part, and what to
     /// try.
-    pub(in crate::ctl) fn explain(&self, failure: &str) -> String {
+    pub(in crate::ctl) fn explain(&self, failure: &str, has_certificate: bool) -> String {
         let outcomes = self.0.lock();
         let mut text = String::new();
         let mut is_any_reached = false;
@@ -177,6 +179,9 @@ impl Notes {
                 {
                     "hung up. A port that speaks TLS is called with https://".to_owned()
                 }
+                Outcome::Connected if failure.contains("transport error") && has_certificate => {
+                    format!("hung up. {CHECK_CERTIFICATE}")
+                }
                 // It has said why, but a connection that ends may not be read any more.
                 Outcome::Connected if failure.contains("transport error") => {
                     "hung up, as a member does that wants certificates. --cert and --key name yours"
@@ -195,7 +200,12 @@ impl Notes {
                 Outcome::Failed(_, why) if why.contains("unknown authority") => {
                     format!("{why}. --cacert names the CA that signed it")
                 }
-                Outcome::Failed(_, why) if why.contains("certificate required") => {
+                Outcome::Failed(_, why) if why.contains("unknown certificate authority") => {
+                    format!("{why}. {CHECK_CERTIFICATE}")
+                }
+                Outcome::Failed(_, why)
+                    if !has_certificate && why.contains("certificate required") =>
+                {
                     format!("{why}. --cert and --key name yours")
                 }
                 Outcome::Failed(_, why) => why.clone(),
@@ -220,16 +230,25 @@ mod tests {
         let _listener = memory.listen("silent:1").await.unwrap();
         let notes = Notes::default();
         let network = NotingNetwork::new(Arc::new(memory), notes.clone());
-        assert_eq!(notes.explain(TOO_LATE), "");
+        assert_eq!(notes.explain(TOO_LATE, false), "");
         assert!(network.connect("nobody:1").await.is_err());
-        let text = notes.explain(TOO_LATE);
+        let text = notes.explain(TOO_LATE, false);
         assert!(text.starts_with("nobody:1: connection refused. "), "{text}");
         assert!(text.contains("--endpoints"), "{text}");
         network.connect("silent:1").await.unwrap();
-        let text = notes.explain(TOO_LATE);
+        let text = notes.explain(TOO_LATE, false);
         assert!(text.contains("silent:1: connected, but"), "{text}");
         // It answered, so only the other one is to blame.
-        let text = notes.explain("etcdserver: key is not provided");
+        let text = notes.explain("etcdserver: key is not provided", false);
         assert_eq!(text.lines().count(), 1, "{text}");
+    }
+
+    #[test]
+    fn a_client_with_a_certificate_is_not_told_to_name_one() {
+        let notes = Notes::default();
+        notes.note("tls://member:1", Outcome::Connected);
+        assert!(notes.explain("transport error", false).contains("--cert"));
+        let text = notes.explain("transport error", true);
+        assert!(text.contains(CHECK_CERTIFICATE), "{text}");
     }
 }

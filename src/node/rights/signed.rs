@@ -15,6 +15,7 @@ use crate::env::disk::read_file;
 use crate::env::{Disk, Env};
 use crate::node::NodeError;
 use crate::state_machine::Caller;
+use crate::tls::pem;
 use anyhow::{Context, ensure};
 use aws_lc_rs::signature::{
     self, EcdsaKeyPair, EcdsaSigningAlgorithm, Ed25519KeyPair, KeyPair, RsaEncoding, RsaKeyPair,
@@ -123,7 +124,8 @@ impl Method {
             // All of the file, and the end of its line.
             return Some(Private::Hmac(hmac::Key::new(algorithm, text)));
         }
-        let mut parts = <(SectionKind, Vec<u8>)>::pem_slice_iter(text);
+        let text = pem::normalize(text);
+        let mut parts = <(SectionKind, Vec<u8>)>::pem_slice_iter(&text);
         parts.find_map(|part| {
             let (kind, der) = part.ok()?;
             Some(match (self, kind) {
@@ -160,7 +162,8 @@ impl Method {
 
 /// A public key, or that of a certificate.
 fn public(text: &[u8]) -> Option<Vec<u8>> {
-    let mut parts = <(SectionKind, Vec<u8>)>::pem_slice_iter(text);
+    let text = pem::normalize(text);
+    let mut parts = <(SectionKind, Vec<u8>)>::pem_slice_iter(&text);
     parts.find_map(|part| match part.ok()? {
         (SectionKind::PublicKey, der) => Some(der),
         (SectionKind::Certificate, der) => {

@@ -292,3 +292,69 @@ async fn only_those_with_an_allowed_name_get_in() {
         }
     }
 }
+
+/// What `openssl x509 -addtrust serverAuth` (tag 0x30) or `-addreject serverAuth` (0xa0) writes.
+fn with_trust_settings(pem: &str, tag: u8) -> String {
+    use base64::prelude::{BASE64_STANDARD, Engine};
+    let body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
+    let mut der = BASE64_STANDARD.decode(body).unwrap();
+    der.extend([0x30, 12, tag, 10, 6, 8, 0x2b, 6, 1, 5, 5, 7, 3, 1]);
+    let body = BASE64_STANDARD.encode(der);
+    format!("-----BEGIN TRUSTED CERTIFICATE-----\n{body}\n-----END TRUSTED CERTIFICATE-----\n")
+}
+
+#[tokio::test]
+async fn pem_files_are_read_as_people_save_them() {
+    let (dir, authority, member) = scene();
+    let read = |path: &std::path::Path| std::fs::read_to_string(path).unwrap();
+    let (ca, other) = (
+        read(&authority.file()),
+        read(&Authority::new(dir.path(), "other").file()),
+    );
+    let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    for file in [&member.cert, &member.key] {
+        replace(file, windows(&read(file)));
+    }
+    for file in [
+        (windows(&other) + &windows(&ca)).into_bytes(),
+        windows(&ca)
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect(),
+        [other.trim_end(), &ca].concat().into_bytes(),
+        with_trust_settings(&ca, 0x30).into_bytes(),
+    ] {
+        replace(&authority.file(), file);
+        let port = Port::for_clients(port_with(&member, &authority)).await;
+        port.greets(&client(&authority, Some(&member)))
+            .await
+            .unwrap();
+    }
+    replace(&authority.file(), with_trust_settings(&ca, 0xa0));
+    let error = client(&authority, None).check().unwrap_err();
+    assert!(format!("{error:#}").contains("not trusted"), "{error:#}");
+}
+
+#[test]
+fn a_short_key_is_reported_as_too_short() {
+    let (_dir, authority, member) = scene();
+    replace(&member.cert, include_str!("../../data/rsa-1024.crt"));
+    let error = client(&authority, Some(&member)).check().unwrap_err();
+    assert!(
+        format!("{error:#}").contains("too short: it has 1024 bits"),
+        "{error:#}"
+    );
+}
+
+#[tokio::test]
+async fn a_dropped_connection_points_to_the_other_log() {
+    let (_dir, authority, member) = scene();
+    let port = Port::for_clients(port_with(&member, &authority)).await;
+    let network = client(&authority, Some(&member)).over(Arc::new(port.network.clone()));
+    let mut stream = network.connect(&secure_address("member:1")).await.unwrap();
+    assert!(echoes(&mut stream).await);
+    // The port reacts by dropping the connection without an alert, as it does with a refused peer.
+    stream.shutdown().await.unwrap();
+    let error = stream.read_u8().await.unwrap_err().to_string();
+    assert!(error.contains("check its log"), "{error}");
+}
