@@ -5,9 +5,6 @@ import json
 import ssl
 from collections.abc import Callable
 
-import h2.config
-import h2.connection
-import h2.events
 import trustme
 
 from rendered import Object, only
@@ -29,26 +26,21 @@ class ApiServer:
 
     async def start(self) -> None:
         context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        # Like a real one, it would choose HTTP/2 if a member offered that.
         context.set_alpn_protocols(["h2", "http/1.1"])
         self._authority.issue_cert(API_SERVER).configure_cert(context)
         await asyncio.start_server(self._serve, API_SERVER, 443, ssl=context)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        talk = h2.connection.H2Connection(h2.config.H2Configuration(client_side=False, header_encoding="utf-8"))
-        talk.initiate_connection()
         try:
-            writer.write(talk.data_to_send())
-            while data := await reader.read(65536):
-                for event in talk.receive_data(data):
-                    if isinstance(event, h2.events.RequestReceived):
-                        status, answer = self._answer({str(name): str(value) for name, value in event.headers})
-                        body = json.dumps(answer).encode()
-                        head = [(":status", str(status)), ("content-type", "application/json")]
-                        talk.send_headers(event.stream_id, head)
-                        talk.send_data(event.stream_id, body, end_stream=True)
-                writer.write(talk.data_to_send())
-                await writer.drain()
-        except ConnectionError:
+            request, *lines = (await reader.readuntil(b"\r\n\r\n")).decode().strip().splitlines()
+            method, path, _ = request.split()
+            head = {name.lower(): value for name, value in (line.split(": ", 1) for line in lines)}
+            status, answer = self._answer({**head, ":method": method, ":path": path})
+            body = json.dumps(answer)
+            writer.write(f"HTTP/1.1 {status} \r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
+            await writer.drain()
+        except (ConnectionError, asyncio.IncompleteReadError):
             # A pod that has what it asked for may go without a word.
             pass
         finally:

@@ -10,12 +10,12 @@ use crate::env::network::secure_address;
 use crate::env::{Env, Network, settings_file};
 use crate::tls::{ClientTls, ClientTlsSettings};
 use anyhow::{Context, bail, ensure};
-use http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
+use http::header::{ACCEPT, AUTHORIZATION, HOST, HeaderValue};
 use http::{Request, StatusCode};
 use http_body::Body;
 use hyper::body::Incoming;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
 use serde::Deserialize;
 use std::future::poll_fn;
 use std::ops::Range;
@@ -111,7 +111,7 @@ impl Kubernetes {
         let worker = worker.context("start a thread for questions to Kubernetes")?;
         Ok(Self {
             set: set.clone(),
-            network: ClientTls::new(settings, worker).over(env.network.clone()),
+            network: ClientTls::for_http1(settings, worker).over(env.network.clone()),
         })
     }
 
@@ -137,12 +137,14 @@ impl Kubernetes {
         let mut authorization = HeaderValue::from_str(&format!("Bearer {token}"))?;
         authorization.set_sensitive(true);
         let place = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets/{name}");
-        let request = Request::get(format!("https://{api_server}{place}"))
+        let request = Request::get(place)
+            .header(HOST, api_server)
             .header(AUTHORIZATION, authorization)
             .header(ACCEPT, "application/json")
             .body(String::new())?;
         let stream = self.network.connect(&secure_address(api_server)).await?;
-        let shaken = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
+        // API servers can have HTTP/2 turned off.
+        let shaken = http1::handshake(TokioIo::new(stream)).await;
         let (mut sender, connection) = shaken?;
         // It ends with this question.
         let mut talk = JoinSet::new();

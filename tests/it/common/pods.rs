@@ -5,9 +5,9 @@ use super::authority::Authority;
 use super::{Member, eventually_within};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use hyper::server::conn::http2;
+use hyper::server::conn::http1;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use quorate::client::{Client, Credentials};
 use quorate::config::{Config, Start, TlsSettings, read};
 use quorate::container;
@@ -49,6 +49,7 @@ impl Set {
             (request.method().as_str(), request.uri().path()),
             ("GET", path)
         );
+        assert_eq!(request.headers()["host"], format!("{API_SERVER}:443"));
         let shown = request.headers().get("authorization").unwrap();
         assert_eq!(shown, &format!("Bearer {TOKEN}"));
         let (status, body) = match self.is_forbidden.load(Ordering::SeqCst) {
@@ -86,7 +87,8 @@ impl Set {
                 let answer = set.answer(&request);
                 async { Ok::<_, Infallible>(answer) }
             });
-            let server = http2::Builder::new(TokioExecutor::new());
+            // Like an API server with HTTP/2 turned off.
+            let server = http1::Builder::new();
             tokio::spawn(server.serve_connection(TokioIo::new(stream), answer));
         }
     }
