@@ -18,6 +18,7 @@ const PEER_URL: &str = "http://localhost:2380";
 /// Our timers are shorter than etcd's (100 and 1000): nothing on the way of a heartbeat waits for
 /// a disk. A user who gives one of them gets the other in the same proportion.
 const HEARTBEAT_MS: u64 = 50;
+const ETCD_HEARTBEAT_MS: u64 = 100;
 const ELECTION_MS: u64 = 300;
 /// etcd refuses longer elections.
 const ELECTION_MS_MAX: u64 = 50_000;
@@ -227,7 +228,11 @@ fn timers(given: &Given) -> Result<(u64, u64), ConfigError> {
     let (heartbeat, election) = match (heartbeat, election) {
         (None, None) => (HEARTBEAT_MS, ELECTION_MS),
         (Some(heartbeat), None) => (heartbeat, ELECTION_MS.max(heartbeat.saturating_mul(ratio))),
-        (None, Some(election)) => (HEARTBEAT_MS.min(election / ratio).max(1), election),
+        (None, Some(election)) => {
+            // etcd's ratio, up to etcd's interval.
+            let heartbeat = (election / 10).clamp(HEARTBEAT_MS, ETCD_HEARTBEAT_MS);
+            (heartbeat.min(election / ratio).max(1), election)
+        }
         (Some(heartbeat), Some(election)) => (heartbeat, election),
     };
     if election < heartbeat.saturating_mul(HEARTBEATS_PER_ELECTION_MIN) {

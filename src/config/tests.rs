@@ -276,7 +276,9 @@ fn a_user_s_timers_keep_the_proportion() {
             config.election_timeout.as_millis(),
         )
     };
-    assert_eq!(timers(&["--election-timeout=1000"]), (50, 1000));
+    assert_eq!(timers(&["--election-timeout=1000"]), (100, 1000));
+    assert_eq!(timers(&["--election-timeout=3000"]), (100, 3000));
+    assert_eq!(timers(&["--election-timeout=700"]), (70, 700));
     assert_eq!(timers(&["--election-timeout=120"]), (20, 120));
     assert_eq!(timers(&["--election-timeout=5"]), (1, 5));
     assert_eq!(timers(&["--heartbeat-interval=10"]), (10, 300));

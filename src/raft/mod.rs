@@ -34,6 +34,7 @@ mod fatal;
 mod formats;
 pub mod log;
 mod peer;
+mod runtime;
 mod snapshot;
 mod type_config;
 mod wire;

@@ -1,6 +1,7 @@
 //! The types with which openraft is configured, and conversions to our own. [`super::wire`] encodes
 //! them.
 
+use super::runtime::Runtime;
 use crate::state_machine::Reply;
 use crate::types::{NodeId, Position};
 use bytes::Bytes;
@@ -8,7 +9,6 @@ use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_std};
 use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
-use openraft_rt_tokio::TokioRuntime;
 use std::fmt;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,7 +25,7 @@ impl RaftTypeConfig for TypeConfig {
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Batch, NodeId, MemberNode>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = TokioRuntime;
+    type AsyncRuntime = Runtime;
     type Responder<T>
         = OnComplete<T>
     where

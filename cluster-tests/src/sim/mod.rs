@@ -12,6 +12,7 @@
 //! | `channels` | gRPC over the simulated network |
 //! | [`trace`] | a hash of all that happened |
 //! | [`swarm`] | what a seed means |
+//! | [`distance`] | a quiet cluster of distant members keeps its leader |
 //! | [`hunt`] | the planted bugs: how many seeds each takes |
 //! | [`run_seed`] [`summary`] [`text`] | one seed; what it came to, as data and in words |
 //! | [`command`] [`args`] | the command line; its part that the simulator's process has too |
@@ -23,6 +24,7 @@ pub mod args;
 mod channels;
 pub mod command;
 pub mod disk;
+pub mod distance;
 pub mod env;
 pub mod host;
 pub mod hunt;

@@ -36,7 +36,7 @@ pub struct Setup {
     /// What a job of a disk takes, microseconds: at least, and more by up to.
     pub disk_us: (u64, u64),
     pub snapshot_count: u64,
-    /// Milliseconds: between heartbeats, and without a leader before an election at most.
+    /// Milliseconds: between heartbeats, and without a leader before an election at most. 0 omits the flag.
     pub heartbeat_ms: u64,
     pub election_ms: u64,
     /// What one write to a connection takes at most; none: as much as fits.
@@ -260,9 +260,13 @@ impl World {
             format!("--initial-cluster={}", cluster.join(",")),
             format!("--initial-cluster-state={}", member.state()),
             format!("--snapshot-count={}", self.setup.snapshot_count),
-            format!("--heartbeat-interval={}", self.setup.heartbeat_ms),
-            format!("--election-timeout={}", self.setup.election_ms),
         ];
+        for (flag, ms) in [
+            ("heartbeat-interval", self.setup.heartbeat_ms),
+            ("election-timeout", self.setup.election_ms),
+        ] {
+            words.extend((ms > 0).then(|| format!("--{flag}={ms}")));
+        }
         words.extend(self.setup.flags.iter().cloned());
         config_of(&words)
     }

@@ -3,8 +3,7 @@
 //!
 //! * Every call has a deadline. The one that openraft proposes (`RPCOption`) is the heartbeat
 //!   interval, which a loaded machine misses while nothing is wrong, so heartbeats and votes get
-//!   half an election timeout. (openraft itself still gives up a heartbeat after one interval: as
-//!   in etcd, the interval must be longer than a round trip and an fsync.)
+//!   half an election timeout. [`crate::raft::runtime`] keeps openraft from giving up sooner.
 //! * `pre_vote` is a real call. openraft's default implementation grants it without asking.
 
 use super::append::acknowledged::Acknowledged;

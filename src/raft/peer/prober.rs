@@ -15,8 +15,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const PROBE_PATIENCE: Duration = Duration::from_secs(2);
 /// How long a member that was never there may take to come, before it is missed: founders start one after another.
 const START_PATIENCE: Duration = Duration::from_secs(10);
-/// Between two reminders that a member is away.
+/// Between two reminders that a member is away or distant.
 const REMINDER: Duration = Duration::from_secs(600);
+/// This many slow probes in a row indicate distance rather than a busy moment.
+const SLOW_PROBES: u32 = 5;
 
 /// Runs until it is dropped.
 pub async fn probe(consensus: Consensus, links: Links) {
@@ -54,15 +56,29 @@ pub async fn probe(consensus: Consensus, links: Links) {
                     }
                     Err(_) => meter.was_silent(),
                 }
-                (node, answer.err())
+                (node, answer.err(), begun.elapsed())
             });
         }
         while let Some(probed) = probes.join_next().await {
-            let Ok((node, failure)) = probed else {
+            let Ok((node, failure, round_trip)) = probed else {
                 continue;
             };
             let known = attendance.entry(node);
             let known = known.or_insert_with(|| Attendance::new(Instant::now()));
+            let timers = consensus.timers();
+            if known.note_speed(
+                failure.is_none() && round_trip > timers.heartbeat,
+                Instant::now(),
+            ) {
+                tracing::warn!(
+                    peer = %HexId(node),
+                    ?round_trip,
+                    heartbeat_interval = ?timers.heartbeat,
+                    election_timeout = ?timers.election,
+                    "the round trip to a member exceeds the heartbeat interval; on all members, set \
+                     --heartbeat-interval to at least one round trip and --election-timeout to ten"
+                );
+            }
             if let Some(news) = known.note(failure.is_none(), Instant::now()) {
                 let members = consensus.members();
                 let member = members.iter().find(|member| member.id == node);
@@ -113,6 +129,8 @@ struct Attendance {
     since: Instant,
     /// The last line about its absence.
     told: Option<Instant>,
+    slow_probes: u32,
+    warned_of_distance: Option<Instant>,
 }
 
 impl Attendance {
@@ -121,7 +139,26 @@ impl Attendance {
             is_there: false,
             since: now,
             told: None,
+            slow_probes: 0,
+            warned_of_distance: None,
         }
+    }
+
+    /// Counts a probe, and returns whether a warning about the distance is due.
+    fn note_speed(&mut self, is_slow: bool, now: Instant) -> bool {
+        self.slow_probes = if is_slow {
+            self.slow_probes.saturating_add(1)
+        } else {
+            0
+        };
+        let is_due = self.slow_probes >= SLOW_PROBES
+            && self
+                .warned_of_distance
+                .is_none_or(|at| now - at >= REMINDER);
+        if is_due {
+            self.warned_of_distance = Some(now);
+        }
+        is_due
     }
 
     fn note(&mut self, answered: bool, now: Instant) -> Option<News> {
@@ -181,5 +218,16 @@ mod tests {
         assert_eq!(absent_at(9), None);
         assert_eq!(absent_at(10), Some(News::Gone));
         assert_eq!(absent_at(11), None);
+    }
+
+    #[test]
+    fn only_lasting_slowness_gets_a_warning() {
+        let start = Instant::now();
+        let mut member = Attendance::new(start);
+        let warnings = (0..1000).filter(|&second| {
+            let is_slow = second > 100 || second % 5 != 0;
+            member.note_speed(is_slow, start + Duration::from_secs(second))
+        });
+        assert_eq!(warnings.collect::<Vec<_>>(), [105, 705]);
     }
 }

@@ -13,6 +13,7 @@ use cluster_tests::judge::judge;
 use cluster_tests::run::plan::Plan;
 use cluster_tests::run::verdict;
 use cluster_tests::sim::args::{self, RunArgs};
+use cluster_tests::sim::distance::Distance;
 use cluster_tests::sim::process::{self, CANARY, Scratch};
 use cluster_tests::sim::run_seed::simulate;
 use cluster_tests::sim::summary::Summary;
@@ -33,6 +34,8 @@ struct CommandLine {
 enum Command {
     /// One seed; the last line of its output is its summary, as JSON
     Run(Run),
+    /// Whether a quiet cluster of distant members keeps its leader
+    Distance(Distance),
     /// Whether libc's calls are really the simulation's
     SelfTest,
 }
@@ -67,17 +70,31 @@ fn main() -> Result<ExitCode> {
         Command::SelfTest => self_test::run().map(|()| ExitCode::SUCCESS),
         Command::Run(run) => {
             let seed = run.seed()?;
-            shim::seed(seed);
-            // Whatever has drawn its randomness already, on this thread, has the kernel's.
-            let simulation = thread::Builder::new()
-                .name("simulation".to_owned())
-                .spawn(move || one(seed, &run))
-                .context("start the simulation's thread")?;
-            simulation
-                .join()
-                .unwrap_or_else(|_| anyhow::bail!("the simulation panicked"))
+            seeded(seed, move || one(seed, &run))
         }
+        Command::Distance(distance) => seeded(distance.seed, move || {
+            let files = scratch()?;
+            let outcome = distance.simulate(&files.0, shim::set_clock);
+            shim::clock_off();
+            outcome.with_context(|| format!("{distance:?}"))?;
+            println!("kept its leader: {distance:?}");
+            Ok(ExitCode::SUCCESS)
+        }),
     }
+}
+
+fn seeded(
+    seed: u64,
+    simulation: impl FnOnce() -> Result<ExitCode> + Send + 'static,
+) -> Result<ExitCode> {
+    shim::seed(seed);
+    // A new thread, because this one may already have drawn randomness from the kernel.
+    thread::Builder::new()
+        .name("simulation".to_owned())
+        .spawn(simulation)
+        .context("start the simulation's thread")?
+        .join()
+        .unwrap_or_else(|_| anyhow::bail!("the simulation panicked"))
 }
 
 impl Run {
@@ -104,9 +121,14 @@ impl Run {
     }
 }
 
-fn one(seed: u64, run: &Run) -> Result<ExitCode> {
+fn scratch() -> Result<Scratch> {
     let files = Scratch(process::scratch(std::process::id()));
     std::fs::create_dir_all(&files.0).context("a place for the members' files")?;
+    Ok(files)
+}
+
+fn one(seed: u64, run: &Run) -> Result<ExitCode> {
+    let files = scratch()?;
     let (plan, setup) = run.plan(seed, &files.0)?;
     if run.tell {
         for line in text::plan(&plan, &setup) {

@@ -1,0 +1,87 @@
+//! A quiet cluster of distant members must keep its leader.
+//!
+//! No client writes, because acknowledged entries would hide lost heartbeats.
+
+use super::channels;
+use super::simulated_cluster::SimulatedCluster;
+use super::world::{Setup, World};
+use crate::observe::PATIENCE;
+use anyhow::{Result, ensure};
+use local_cluster::members::{ClusterMembers, wait_serving};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+const NODES: [usize; 3] = [1, 2, 3];
+const FOUNDING_PATIENCE: Duration = Duration::from_secs(60);
+const JITTER_US: u64 = 4000;
+
+#[derive(Debug, clap::Args)]
+pub struct Distance {
+    #[arg(long, default_value_t = 0)]
+    pub seed: u64,
+    /// Simulated seconds
+    #[arg(long, default_value_t = 3600)]
+    seconds: u64,
+    /// Between any two members
+    #[arg(long)]
+    round_trip_ms: u32,
+    /// The members' flags
+    #[arg(last = true)]
+    flags: Vec<String>,
+}
+
+impl Distance {
+    /// Runs in this thread, with the members' files under `root`.
+    ///
+    /// # Errors
+    /// The cluster does not start, or a member loses its leader.
+    pub fn simulate(&self, root: &Path, tell_time: fn(u64)) -> Result<()> {
+        let one_way_us = u64::from(self.round_trip_ms) * 500;
+        let setup = Setup {
+            seed: self.seed,
+            nodes: NODES.len(),
+            latency_us: (one_way_us, one_way_us + JITTER_US),
+            disk_us: (1000, 2000),
+            snapshot_count: 10_000,
+            heartbeat_ms: 0,
+            election_ms: 0,
+            piece_bytes_max: None,
+            flags: self.flags.clone(),
+            root: root.to_owned(),
+        };
+        let mut world = World::new(setup, tell_time)?;
+        channels::connect_through(Arc::new(world.network()))?;
+        let (sender, mut verdict) = oneshot::channel();
+        let watch = watch_leader(world.cluster(), Duration::from_secs(self.seconds));
+        world.set_laboratory(async move { drop(sender.send(watch.await)) });
+        while !world.tick()? {}
+        verdict.try_recv()?
+    }
+}
+
+async fn watch_leader(mut cluster: SimulatedCluster, time: Duration) -> Result<()> {
+    wait_serving(&mut cluster, &NODES, FOUNDING_PATIENCE).await?;
+    let observers = NODES.iter().map(|node| cluster.observer(*node));
+    let mut observers = observers.collect::<Result<Vec<_>>>()?;
+    let first = observers[0].look(false, PATIENCE).await?;
+    let start = Instant::now();
+    while start.elapsed() < time {
+        sleep(Duration::from_secs(1)).await;
+        for (node, observer) in NODES.iter().zip(&mut observers) {
+            let seen = observer.look(false, PATIENCE).await?;
+            ensure!(
+                seen.leader != 0 && (seen.leader, seen.term) == (first.leader, first.term),
+                "after {:?}, n{node} reports leader {:x} in term {}; it was {:x} in term {}",
+                start.elapsed(),
+                seen.leader,
+                seen.term,
+                first.leader,
+                first.term
+            );
+        }
+    }
+    Ok(())
+}
