@@ -77,6 +77,10 @@ part_simulation() {
     for seed in 37 149 422 434; do
         "$OPTIMIZED_LAB" sim --seed "$seed"
     done
+    # An hour each, 80 ms apart: one way where the flags allow it, there and back with the defaults.
+    "$TARGET/release/quorate-sim" distance --round-trip-ms 160 -- --heartbeat-interval=100 --election-timeout=1000
+    "$TARGET/release/quorate-sim" distance --round-trip-ms 160 -- --election-timeout=3000
+    "$TARGET/release/quorate-sim" distance --round-trip-ms 80
     "$OPTIMIZED_LAB" sim --seeds 100.. --budget "$budget"
 }
 
@@ -249,6 +253,15 @@ part_shipped() {
     build_release
     shipped_lacks_bugs "$SHIPPED"
     QUORATE_BIN="$SHIPPED" "$LOCAL" demo
+}
+
+part names "the program that ships on Debian 13: no name service modules, /etc/hosts, DNS, IPv6"
+part_names() {
+    [ "$(id -u)" = 0 ] || skip "a chroot needs root"
+    unshare --mount --net --pid --fork true || skip "namespaces are not available"
+    build_release
+    setup_trixie
+    smoke_names "$SHIPPED"
 }
 
 part packages "what scripts/release makes: the same bytes twice, installed, started, removed"
