@@ -47,10 +47,15 @@ impl<'c> Leases<'c> {
             new,
             held: Mutex::default(),
         };
-        let mut there = ids(new).await?;
-        there.retain(|id| !turn::is_ours(*id));
-        leases.renew(there).await?;
+        leases.hold_existing().await?;
         Ok(leases)
+    }
+
+    /// Starts renewing every lease that the new cluster has.
+    pub(super) async fn hold_existing(&self) -> Result<(), Failure> {
+        let mut there = ids(self.new).await?;
+        there.retain(|id| !turn::is_ours(*id));
+        self.renew(there).await
     }
 
     /// Renews them for as long as the work takes.

@@ -84,7 +84,9 @@ pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Fail
         () = signals.next() => return Err(Failure::interrupted("interrupted")),
     }
     leases.hold(turn::TAKEN, turn::SECONDS);
-    let done = match turn::is_taken(&old.client).await? {
+    // The previous `adopt` may have granted more leases while this one waited.
+    Box::pin(leases.keep(leases.hold_existing())).await?;
+    let done = match Box::pin(leases.keep(turn::is_taken(&old.client))).await? {
         true => Err(Failure::error(
             "--from names the new cluster itself, or one that follows another one",
         )),

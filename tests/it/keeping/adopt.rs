@@ -81,6 +81,31 @@ fn a_lease_lives_on_while_the_old_cluster_does_not_answer() {
 }
 
 #[test]
+fn a_lease_granted_while_adopt_waits_for_its_turn_is_renewed() {
+    let (old, new) = (Server::started(&[]), Server::started(&[]));
+    let mut first = Background(adopt(&old, &new, &[]).spawn().unwrap());
+    follows(&mut first.0);
+    // The test plays the first one from here on, so it decides when the turn ends.
+    let leases = new.text(&["lease", "list"]);
+    let turn = leases.lines().last().unwrap();
+    let mut holder = new.client();
+    holder.args(["lease", "keep-alive", turn]);
+    let holder = Background(holder.stdout(Stdio::null()).spawn().unwrap());
+    drop(first);
+    let mut second = Background(adopt(&old, &new, &[]).spawn().unwrap());
+    let mut said = BufReader::new(second.0.stderr.take().unwrap()).lines();
+    assert!(said.any(|line| line.unwrap().contains("another `adopt`")));
+    // Stands in for a slow snapshot or hash.
+    old.signal(Signal::STOP);
+    let renewal = renewed_key(&new);
+    drop(holder);
+    new.text(&["lease", "revoke", turn]);
+    wait_until(|| new.text(&["lease", "list"]).contains(turn));
+    drop(renewal);
+    stays(&new);
+}
+
+#[test]
 fn leases_are_kept_while_clients_move() {
     let (old, new) = (Server::started(&[]), Server::started(&[]));
     let _renewal = renewed_key(&old);
