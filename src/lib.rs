@@ -12,7 +12,7 @@
 //! | 4 | [`raft`] | openraft, the log, the network between members |
 //! | 5 | [`node`] | tasks, time, leadership, limits |
 //! | 6 | [`api`] [`client`] | the gRPC doors; the client |
-//! | 7 | [`mod@http`] [`settling`] | health, metrics and the JSON gateway on the client port; to which cluster a member belongs, and with what data it begins |
+//! | 7 | [`mod@http`] [`start`] | health, metrics and the JSON gateway on the client port; to which cluster a member belongs, and with what data it begins |
 //! | 8 | [`server`] [`ctl`] [`dev`] | assembly; the command line; three members to try and to break |
 //! | 9 | [`container`] | what containers expect that were made for Bitnami's etcd |
 //! | 10 | [`program`] | which of them this process is |
@@ -46,7 +46,7 @@ pub mod api;
 pub mod client;
 
 pub mod http;
-pub mod settling;
+pub mod start;
 
 pub mod ctl;
 pub mod dev;

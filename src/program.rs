@@ -155,15 +155,11 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         Err(error) => return fail(&format!("start logging: {error:#}"), 1),
     };
     end_on_panic();
-    if let Some(member) = member
-        && let Err(error) = member.restore(&config, &env)
-    {
-        return fail(&format!("{error:#}"), 1);
-    }
     for warning in command_line.warnings.into_iter().chain(canary::note()) {
         tracing::warn!("{warning}");
     }
-    match server::run(config, env) {
+    let snapshot = member.and_then(|member| member.snapshot);
+    match server::run_with_snapshot(config, snapshot.as_deref(), env) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&format!("{error:#}"), 1),
     }

@@ -28,7 +28,7 @@ const FLOORS: &[(&str, u32)] = &[
     ("api", 6),
     ("client", 6),
     ("http", 7),
-    ("settling", 7),
+    ("start", 7),
     ("server", 8),
     ("ctl", 8),
     ("dev", 8),

@@ -5,6 +5,14 @@
 use bytes::Bytes;
 use std::fmt;
 
+/// How a member begins its refusal while it is starting or has no quorum. It has done nothing, so even a write can go to
+/// another member.
+pub const NOT_SERVING: &str = "quorate: this member does not serve yet";
+/// The refusal of a member that has a full disk and cannot relay the call. It has done nothing either.
+pub(crate) const DISK_FULL: &str = "etcdserver: no space left on the disk of this member";
+/// Metadata from a client that knows other endpoints, and prefers a refusal to waiting for a member that is starting.
+pub(crate) const HAS_ALTERNATIVES: &str = "quorate-has-alternatives";
+
 /// A member's identity inside Raft; at the doors it is the *member id*.
 pub type NodeId = u64;
 

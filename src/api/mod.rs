@@ -25,6 +25,7 @@ mod messages;
 mod services;
 
 pub use calls::{EtcdService, Limits};
+pub use connection::gate::Gate;
 pub use connection::http_fallback::{HttpBody, HttpClient, HttpFallback};
 pub use connection::listen::{Port, serve};
 pub use connection::serving_threads::ServingThreads;

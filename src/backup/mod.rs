@@ -58,3 +58,6 @@ const MANIFEST_BYTES_MAX: u32 = 16 << 20;
 
 #[cfg(test)]
 mod tests;
+
+/// Receives the progress of a restore, in thousandths. An error from it interrupts the restore.
+pub type Report<'a> = &'a mut dyn FnMut(u64) -> std::io::Result<()>;

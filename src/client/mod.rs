@@ -24,11 +24,12 @@ mod retry;
 mod session;
 mod watch;
 
+pub use crate::types::NOT_SERVING;
 pub use crate::types::prefix_end;
 pub use credentials::Credentials;
 pub use endpoint::{address, with_scheme};
 pub use lease::KeepAlive;
-pub use retry::{Client, ClientError, NOT_SERVING};
+pub use retry::{Client, ClientError};
 pub use session::{Place, Session, by_age};
 pub use watch::Watch;
 

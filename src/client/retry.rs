@@ -3,11 +3,13 @@
 use super::connection::{Connection, ENDPOINT};
 use super::credentials::{Credentials, Identity};
 use crate::env::Network;
+use crate::types::{DISK_FULL, HAS_ALTERNATIVES, NOT_SERVING};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
@@ -16,8 +18,13 @@ const BACKOFF: Duration = Duration::from_millis(25);
 /// etcd's clients give a read up after as many tries.
 pub(super) const READ_TRIES_MAX: usize = 100;
 
-/// How a member begins its refusal that has not begun to serve. It has done nothing, so even a write may go to another one.
-pub const NOT_SERVING: &str = "quorate: this member does not serve yet";
+/// etcd's refusals that come before anything is done, and that are about one member only.
+const REFUSED_BY_MEMBER: [&str; 3] = [
+    NO_LEADER,
+    "etcdserver: too many requests",
+    "etcdserver: rpc not supported for learner",
+];
+pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
@@ -106,6 +113,10 @@ impl Client {
         *self.preferred.lock() = Some(index);
     }
 
+    pub(super) fn endpoint_count(&self) -> usize {
+        self.connections.len()
+    }
+
     pub(super) fn dial_timeout(&self) -> Duration {
         self.dial_timeout
     }
@@ -182,6 +193,11 @@ impl Client {
             };
             let mut request = identity.signed(question.clone());
             request.set_timeout(deadline.saturating_duration_since(Instant::now()));
+            if attempt + 1 < self.endpoint_count() {
+                request
+                    .metadata_mut()
+                    .insert(HAS_ALTERNATIVES, MetadataValue::from_static("true"));
+            }
             match send(channel, request).await {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) if was_never_sent(&status) => connection.forget(),
@@ -194,10 +210,14 @@ impl Client {
                     if Instant::now() >= deadline {
                         return Err(ClientError::TimedOut);
                     }
+                    let text = status.message();
                     let is_harmless = repeat == Repeat::WhileUnavailable
-                        || status.message().starts_with(NOT_SERVING);
-                    let may_repeat =
-                        is_harmless && status.code() == Code::Unavailable && sent < READ_TRIES_MAX;
+                        || text.starts_with(NOT_SERVING)
+                        || text == DISK_FULL;
+                    let may_repeat = (is_harmless
+                        && status.code() == Code::Unavailable
+                        && sent < READ_TRIES_MAX)
+                        || (REFUSED_BY_MEMBER.contains(&text) && sent < self.endpoint_count());
                     if !may_repeat {
                         return Err(connection.refusal(status));
                     }
@@ -219,8 +239,8 @@ fn was_never_sent(status: &Status) -> bool {
     let first = std::error::Error::source(status);
     let mut sources = std::iter::successors(first, |error| error.source());
     sources.any(|error| {
-        let error = error.downcast_ref::<hyper::Error>();
-        error.is_some_and(hyper::Error::is_canceled)
+        error.is::<tonic::ConnectError>()
+            || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
     })
 }
 
@@ -270,6 +290,8 @@ mod tests {
         if code != 0 {
             let (code, message) = match code {
                 STARTING => (UNAVAILABLE, NOT_SERVING),
+                FULL => (UNAVAILABLE, DISK_FULL),
+                LEADERLESS => (UNAVAILABLE, NO_LEADER),
                 code => (code, "refused"),
             };
             let refusal = response
@@ -337,6 +359,8 @@ mod tests {
     const INVALID: i32 = 3;
     /// No code of gRPC's: unavailable, because it has not begun to serve.
     const STARTING: i32 = 100;
+    const FULL: i32 = 101;
+    const LEADERLESS: i32 = 102;
 
     fn left(script: &Script) -> usize {
         script.lock().unwrap().len()
@@ -384,13 +408,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_write_goes_on_from_a_member_that_does_not_serve_yet() {
-        let network = MemoryNetwork::default();
-        let first = member(&network, "first:1", &[STARTING]).await;
-        let second = member(&network, "second:1", &[0]).await;
-        let client = client(&network, &["first:1", "second:1"]);
-        client.put(PutRequest::default()).await.unwrap();
-        assert_eq!((left(&first), left(&second)), (0, 0));
+    async fn a_write_that_was_certainly_not_executed_goes_to_the_next_member() {
+        for refusal in [STARTING, FULL, LEADERLESS] {
+            let network = MemoryNetwork::default();
+            let first = member(&network, "first:1", &[refusal]).await;
+            let second = member(&network, "second:1", &[0]).await;
+            let client = client(&network, &["first:1", "second:1"]);
+            client.put(PutRequest::default()).await.unwrap();
+            assert_eq!((left(&first), left(&second)), (0, 0));
+        }
     }
 
     #[tokio::test]

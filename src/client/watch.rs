@@ -2,7 +2,7 @@
 
 use super::connection::Connection;
 use super::credentials::Identity;
-use super::retry::{Client, ClientError, READ_TRIES_MAX, is_passing, is_servers_word};
+use super::retry::{Client, ClientError, NO_LEADER, READ_TRIES_MAX, is_passing, is_servers_word};
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{
@@ -21,8 +21,7 @@ const EVERY_WATCHER: i64 = -1;
 /// Until 3.5 an etcd says the same of a token that has ended and of a right that never was.
 const DENIED: &str = "etcdserver: permission denied";
 
-/// One watcher. It asks only members that have a leader, and ends when one says that it has none,
-/// as etcd's client does.
+/// One watcher. It asks only members that have a leader, and ends when every endpoint says that it has none.
 pub struct Watch<'c> {
     client: &'c Client,
     /// Its start revision is where the next stream begins; 0 before the first one.
@@ -32,6 +31,8 @@ pub struct Watch<'c> {
     parts: Option<WatchResponse>,
     /// How often in a row a member did not take the token.
     refusals: usize,
+    /// How many members have reported that they have no leader, since the last event.
+    leaderless: usize,
     has_ended: bool,
 }
 
@@ -50,6 +51,7 @@ impl<'c> Watch<'c> {
             open: None,
             parts: None,
             refusals: 0,
+            leaderless: 0,
             has_ended: false,
         }
     }
@@ -151,9 +153,9 @@ impl<'c> Watch<'c> {
             connection.forget();
             return Ok(());
         }
-        let has_no_leader =
-            status.code() == Code::Unavailable && status.message() == "etcdserver: no leader";
-        let may_pass = is_passing(&status) && !has_no_leader;
+        let has_no_leader = status.code() == Code::Unavailable && status.message() == NO_LEADER;
+        self.leaderless += usize::from(has_no_leader);
+        let may_pass = is_passing(&status) && self.leaderless < self.client.endpoint_count();
         match may_pass || self.has_another(identity, status.message()) {
             true => Ok(()),
             false => Err(connection.refusal(status)),
@@ -181,6 +183,7 @@ impl<'c> Watch<'c> {
             self.next_is(header_revision + 1, self.request.start_revision == 0);
             return None;
         }
+        self.leaderless = 0;
         let answer = match self.parts.take() {
             Some(mut first) => {
                 first.events.extend(answer.events);

@@ -4,8 +4,6 @@ use super::variables::Variables;
 use super::{DATA_DIR, scheme_and_port};
 use crate::config::{Config, Secret, StatefulSet, variable_of_field, variables_of_file};
 use crate::env::Env;
-use crate::node::{has_member, restore};
-use anyhow::Context;
 use std::path::PathBuf;
 
 /// Where people mount a configuration file: the name that the image reads, and the one that its manual names.
@@ -44,7 +42,7 @@ pub struct Member {
     root_password: Option<Secret>,
     stateful_set: Option<StatefulSet>,
     /// Restored where there are no data yet.
-    snapshot: Option<PathBuf>,
+    pub snapshot: Option<PathBuf>,
 }
 
 impl Member {
@@ -78,30 +76,6 @@ impl Member {
         if config.data_dir.is_relative() {
             config.data_dir = PathBuf::from(DATA_DIR);
         }
-    }
-
-    /// Restores the snapshot that was asked for, if there are no data yet.
-    ///
-    /// # Errors
-    /// One sentence: it cannot be restored.
-    pub fn restore(self, config: &Config, env: &Env) -> anyhow::Result<()> {
-        let Some(backup) = self.snapshot else {
-            return Ok(());
-        };
-        if has_member(&config.data_dir, env.disk.as_ref())? {
-            tracing::info!("there are data: ETCD_START_FROM_SNAPSHOT changes nothing");
-            return Ok(());
-        }
-        let plan = restore::Restore {
-            config: config.clone(),
-            skip_hash_check: false,
-            bump_revision: 0,
-            backup,
-        };
-        let restored = restore::restore(&plan, env, &mut |_| {});
-        let restored = restored.with_context(|| format!("restore {}", plan.backup.display()))?;
-        tracing::info!(revision = restored.revision, backup = %plan.backup.display(), "restored");
-        Ok(())
     }
 }
 

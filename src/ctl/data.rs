@@ -12,12 +12,14 @@
 use super::options::{Global, parse};
 use super::print::{Format, draw_table};
 use super::run::{Done, Failure, finish, misunderstood};
+use crate::backup::Report;
 use crate::backup::Summary;
 use crate::backup::etcd::{HashKv, Imported};
 use crate::config::{self, Config, ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION, Start};
 use crate::env::Env;
-use crate::node::restore::{Made, Restore, hash_kv, inspect, make, restore};
-use crate::settling::migration::{self, Folder};
+use crate::node::data_dir::is_etcds;
+use crate::start::from_etcd::Folder;
+use crate::start::restore::{Made, Restore, hash_kv, inspect, make, restore};
 use crate::types::HexId;
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use std::ffi::OsString;
@@ -241,7 +243,7 @@ fn execute(command: DataCommand, format: &str, env: &Env) -> Result<Done, Failur
 }
 
 fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
-    let is_folder = migration::is_folder(env.disk.as_ref(), &options.file);
+    let is_folder = is_etcds(env.disk.as_ref(), &options.file);
     if !is_folder && env.disk.list(&options.file).is_ok() {
         return Err(Failure::error(format!(
             "{} is a directory, but not the data directory of an etcd: that one has `member/snap/db` in it",
@@ -260,9 +262,12 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
     }
     let config = member(&options)?;
     let mut progress = Progress::new();
-    let mut told = |thousandths| progress.show(thousandths);
+    let mut report = |thousandths| {
+        progress.show(thousandths);
+        Ok(())
+    };
     let restored = if is_folder {
-        restore_folder(&options, &config, env, &mut told)
+        restore_folder(&options, &config, env, &mut report)
     } else {
         let plan = Restore {
             config: config.clone(),
@@ -270,7 +275,7 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
             skip_hash_check: options.skip_hash_check,
             bump_revision: options.bump_revision,
         };
-        let restored = restore(&plan, env, &mut told);
+        let restored = restore(&plan, env, &mut report);
         restored
             .map(|made| made.map(|imported| imported.as_ref().map_or_else(String::new, from_etcd)))
     };
@@ -291,7 +296,7 @@ fn restore_folder(
     options: &RestoreOptions,
     config: &Config,
     env: &Env,
-    told: &mut dyn FnMut(u64),
+    report: Report<'_>,
 ) -> anyhow::Result<Made<String>> {
     let wal_dir = Some(Path::new(&options.wal_dir)).filter(|dir| !dir.as_os_str().is_empty());
     let folder = Folder::open(
@@ -301,7 +306,7 @@ fn restore_folder(
         options.leave_v2_keys,
     )?;
     let made = make(config, options.bump_revision, env, |state| {
-        folder.fill(state, told)
+        folder.fill(state, report)
     })?;
     Ok(made.map(|moved| {
         let mut text = from_etcd(&moved.imported);
@@ -347,8 +352,8 @@ fn from_etcd(imported: &Imported) -> String {
             "{without_lease} keys name a lease that is not there, and stay for ever, as in etcd\n"
         ));
     }
-    if contents.alarms > 0 {
-        let alarms = contents.alarms;
+    if !contents.alarms.is_empty() {
+        let alarms = contents.alarms.len();
         text.push_str(&format!("{alarms} alarms of the old cluster stay behind\n"));
     }
     text

@@ -229,7 +229,7 @@ fn serve(listener: Box<dyn Listener>, http: impl HttpFallback, stopped: &watch::
     };
     drop(tokio::spawn(api::serve(
         listener,
-        port,
+        api::Gate::open(port),
         ServingThreads::default(),
         stopped.clone(),
     )));

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use std::future::Future;
 use std::io::{self, IoSlice};
 use std::ops::Range;
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -37,6 +38,13 @@ pub fn without_security(address: &str) -> Option<&str> {
 pub trait Network: Send + Sync + 'static {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>>;
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
+    /// A Unix socket that only this process's user and root can use. `None` in a network without files.
+    fn listen_for_owner<'a>(
+        &'a self,
+        _path: &'a Path,
+    ) -> BoxFuture<'a, io::Result<Option<Box<dyn Listener>>>> {
+        Box::pin(async { Ok(None) })
+    }
 }
 
 pub trait Listener: Send {

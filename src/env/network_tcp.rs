@@ -27,6 +27,13 @@ use tokio::time::timeout;
 pub struct Tcp;
 
 impl Network for Tcp {
+    fn listen_for_owner<'a>(
+        &'a self,
+        path: &'a std::path::Path,
+    ) -> BoxFuture<'a, io::Result<Option<Box<dyn Listener>>>> {
+        Box::pin(async { network_unix::listen_for_owner(path).await.map(Some) })
+    }
+
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             if let Some(path) = network_unix::path_of(address) {

@@ -9,7 +9,8 @@ use super::network::{BoxFuture, Listener, Stream};
 use super::network_tcp::connections_max;
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileTypeExt;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::net::{UnixListener, UnixStream};
 
@@ -23,9 +24,35 @@ pub(super) async fn connect(path: &Path) -> io::Result<Stream> {
     Ok(Stream::new(stream, name(path)))
 }
 
+pub(super) async fn listen(path: &Path) -> io::Result<Box<dyn Listener>> {
+    Ok(Box::new(Accept {
+        listener: bind(path).await?,
+        path: path.to_owned(),
+        owner: None,
+    }))
+}
+
+pub(super) async fn listen_for_owner(path: &Path) -> io::Result<Box<dyn Listener>> {
+    let listener = match (bind(path).await, path.parent().zip(path.file_name())) {
+        // A socket's address has at most 107 bytes, and the path of a volume can be longer.
+        (Err(error), Some((dir, name))) if error.kind() == io::ErrorKind::InvalidInput => {
+            let dir = fs::File::open(dir)?;
+            bind(&Path::new(&format!("/proc/self/fd/{}", dir.as_raw_fd())).join(name)).await?
+        }
+        (bound, _) => bound?,
+    };
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    let owner = Some(rustix::process::geteuid().as_raw());
+    Ok(Box::new(Accept {
+        listener,
+        path: path.to_owned(),
+        owner,
+    }))
+}
+
 /// Listens at `path`. A socket that a dead process left there is taken over, as in etcd; anything else is
 /// left alone.
-pub(super) async fn listen(path: &Path) -> io::Result<Box<dyn Listener>> {
+async fn bind(path: &Path) -> io::Result<UnixListener> {
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         Err(error) => return Err(error),
@@ -43,10 +70,7 @@ pub(super) async fn listen(path: &Path) -> io::Result<Box<dyn Listener>> {
             Ok(_) => return Err(io::ErrorKind::AddrInUse.into()),
         },
     }
-    Ok(Box::new(Accept {
-        listener: UnixListener::bind(path)?,
-        path: path.to_owned(),
-    }))
+    UnixListener::bind(path)
 }
 
 fn name(path: &Path) -> String {
@@ -56,12 +80,19 @@ fn name(path: &Path) -> String {
 struct Accept {
     listener: UnixListener,
     path: PathBuf,
+    /// The only user besides root who is let in. The file's mode is not enough, because it is set after binding.
+    owner: Option<u32>,
 }
 
 impl Listener for Accept {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
             let (stream, _) = self.listener.accept().await?;
+            if let Some(owner) = self.owner
+                && ![0, owner].contains(&stream.peer_cred()?.uid())
+            {
+                return Err(io::ErrorKind::PermissionDenied.into());
+            }
             // Who calls has no address.
             Ok(Stream::new(stream, name(&self.path)))
         })

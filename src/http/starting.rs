@@ -23,16 +23,25 @@ const DRAIN_PATIENCE: Duration = Duration::from_millis(100);
 pub struct Starting {
     /// What the start is at.
     stage: watch::Receiver<String>,
+    /// For `/metrics`, once consensus runs.
+    site: Option<site::Site>,
 }
 
 impl Starting {
-    pub fn new(stage: watch::Receiver<String>) -> Self {
-        Self { stage }
+    pub fn new(stage: watch::Receiver<String>, site: Option<site::Site>) -> Self {
+        Self { stage, site }
     }
 }
 
 impl HttpFallback for Starting {
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+        if let Some(site) = self
+            .site
+            .as_ref()
+            .filter(|_| request.uri().path() == "/metrics")
+        {
+            return site.answer(request);
+        }
         let response = page(&request, &self.stage.borrow());
         let mut body = request.into_body();
         Box::pin(async move {

@@ -25,6 +25,9 @@ pub enum NodeError {
     /// This member's disk is full, and it stands by; certainly not carried out. Another member may answer.
     #[error("no space left on the disk of this member")]
     DiskFull,
+    /// This member has no leader, or has not caught up with it; certainly not carried out. Another member can answer.
+    #[error("this member is waiting for a quorum")]
+    NoQuorum,
     #[error("server stopped")]
     Stopped,
     #[error("authentication failed, password was given for no password user")]

@@ -3,6 +3,7 @@
 //! Here is what it is made of and what it knows of itself. Each room of this floor adds what it
 //! offers in its own `api.rs`.
 
+use super::availability::{self, Availability};
 use super::background::Compactor;
 use super::error::NodeError;
 use super::inspection::Teller;
@@ -18,7 +19,9 @@ use super::watch;
 use crate::config::Config;
 use crate::env::{Clock, Env, Randomness, Worker};
 use crate::mvcc::{FeatureLevel, Sizes, Store};
-use crate::raft::{self, Consensus, FORWARDS_MAX, Links, PeerMeters, Room, Snapshots};
+use crate::raft::{
+    self, Consensus, FORWARDS_MAX, LeaderHint, Links, PeerMeters, RelayChannel, Snapshots,
+};
 use crate::types::{ClusterId, NodeId, Revision};
 use crate::watch::Hub;
 use std::io;
@@ -32,7 +35,7 @@ use tokio::time::{Instant, sleep, timeout};
 const LEVEL_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Election timeouts without a leader that a stream survives (etcd's `maxNoLeaderCnt`).
-pub(super) const LEADERLESS_PERIODS_MAX: u32 = 3;
+const LEADERLESS_PERIODS_MAX: u32 = 3;
 /// etcd's election timeout. Go's clients end a watch for good when they are told that there is no leader, so they are told
 /// no sooner, though elections are quicker here: a machine or two may be restarting.
 const LEADERLESS_PERIOD_MIN: Duration = Duration::from_secs(1);
@@ -51,6 +54,7 @@ pub(super) struct Inner {
     pub(super) leases: Leases,
     pub(super) readers: Worker,
     pub(super) recovered: tokio::sync::watch::Receiver<bool>,
+    pub(super) availability: tokio::sync::watch::Receiver<Availability>,
     pub(super) hub: Arc<Hub>,
     pub(super) randomness: Arc<dyn Randomness>,
     pub(super) meters: Arc<NodeMeters>,
@@ -148,7 +152,14 @@ impl Node {
         tasks.spawn(async move {
             recovered.send_replace(recovering.recovered().await);
         });
+        let (state, availability) = tokio::sync::watch::channel(Availability::Starting);
+        tasks.spawn(availability::follow(
+            consensus.clone(),
+            barrier.clone(),
+            state,
+        ));
         let inner = Inner {
+            availability,
             identity: running.identity.clone(),
             consensus,
             proposer,
@@ -206,7 +217,7 @@ impl Node {
         let leader = status.leader.unwrap_or(0);
         let no_leader = (leader == 0).then(|| "etcdserver: no leader".to_owned());
         let alarms: Vec<_> = store.alarms().iter().map(alarm_text).collect();
-        let full = self.takes_part().err().map(|error| error.to_string());
+        let full = self.stands_by().then(|| NodeError::DiskFull.to_string());
         NodeStatus {
             leader,
             term: status.term,
@@ -253,39 +264,34 @@ impl Node {
         self.inner.consensus.term()
     }
 
-    /// Whether this member knows a leader it may name, and hears what it leads to.
+    /// Whether this member has heard from a leader recently.
     pub fn has_leader(&self) -> bool {
-        self.takes_part().is_ok() && self.inner.consensus.status().leader.is_some()
+        self.inner.consensus.status().leader.is_some()
     }
 
-    /// Whether the state that it has names this member. One that was added has to fetch that first.
-    pub(super) fn knows_itself(&self) -> bool {
-        let status = self.inner.consensus.status();
-        let me = self.inner.identity.member_id;
-        status.membership.get_node(&me).is_some()
-    }
-
-    /// Refuses what this member could not answer for want of room on its disk: it learns of no new writes.
-    pub(super) fn takes_part(&self) -> Result<(), NodeError> {
-        match self.inner.consensus.room() {
-            Room::Enough | Room::Needed => Ok(()),
-            Room::StandsBy => Err(NodeError::DiskFull),
-        }
+    /// The connection on which the leader takes relayed calls. Waits for an election, or for this member's own handover.
+    pub async fn relay_channel(&self) -> Option<RelayChannel> {
+        let election = self.inner.consensus.timers().election;
+        let mut leaders = self.inner.consensus.leader_watch();
+        let channel = async {
+            loop {
+                if let LeaderHint::Other(leader, member) = leaders.hint() {
+                    return Some(self.inner.links.to(leader, &member).ok()?.relay());
+                }
+                leaders.changed(election).await;
+            }
+        };
+        timeout(election * 2, channel).await.ok()?
     }
 
     /// Returns once this member has known no leader for three of etcd's election timeouts: etcd then gives up
     /// the streams of clients that ask for a leader.
     pub async fn leaderless(&self) {
         let election = self.inner.consensus.timers().election;
-        self.leaderless_for(election.max(LEADERLESS_PERIOD_MIN) * LEADERLESS_PERIODS_MAX)
-            .await;
-    }
-
-    /// Returns once this member has known no leader for so long.
-    pub(super) async fn leaderless_for(&self, limit: Duration) {
+        let limit = election.max(LEADERLESS_PERIOD_MIN) * LEADERLESS_PERIODS_MAX;
         let mut led = Instant::now();
         while led.elapsed() < limit {
-            sleep(self.inner.consensus.timers().election).await;
+            sleep(election).await;
             if self.has_leader() {
                 led = Instant::now();
             }

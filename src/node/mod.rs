@@ -7,6 +7,7 @@
 //! | room | what |
 //! |---|---|
 //! | [`handle`] | [`Node`]: what it is made of, and what it knows of itself |
+//! | [`availability`] | whether it can serve its clients, and the refusal if not |
 //! | [`lifecycle`] | the data directory, the first start, joining; consensus from start to close |
 //! | [`propose`] | commands into the log, in batches; alarms and the quota |
 //! | [`read`] | linearizable reads; hashes and backups of the whole state |
@@ -29,6 +30,7 @@
 //! goes alone, and may itself move leadership ([`membership`]). All of them wait for the next leader in
 //! the same way ([`rounds::next_leader`]).
 
+mod availability;
 mod background;
 mod error;
 mod handle;
@@ -45,14 +47,15 @@ mod rounds;
 mod times;
 mod watch;
 
+pub use availability::Availability;
 pub use background::BackgroundTasks;
 pub use error::NodeError;
 pub use handle::{Identity, Node, NodeStatus};
 pub use inspection::Seen;
 pub use leases::{KeptLease, LeaseOverview, TimeToLive};
 pub use lifecycle::{
-    Progress, Running, begun_incarnation, cluster_of, forget_removed, has_member,
-    put_removed_aside, restore, run, take_over,
+    Beginning, Founding, FoundingFlags, InitialCluster, Joining, Progress, Running, data_dir,
+    first_eight, run,
 };
 pub use membership::{
     Member, MoveFailure, Reconfiguration, ReconfigureError, Reconfigurer, Refused, Rules, proof,

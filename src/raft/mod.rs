@@ -59,12 +59,14 @@ pub use peer::identity::{
     MemberRegistry, Pins, REMOVED, SelfIdentity, is_of_another_cluster, tells_removal,
 };
 pub use peer::inspect::Figures;
-pub use peer::links::{Client, LinkTimes, Links, PeerLinks, anonymous_client, was_never_sent};
+pub use peer::links::{
+    Client, LinkTimes, Links, PeerLinks, RelayChannel, anonymous_client, was_never_sent,
+};
 pub use peer::liveness::PeerLiveness;
 pub use peer::members::MembershipHandler;
 pub use peer::meters::{PeerMeter, PeerMeters};
 pub use peer::prober::probe;
-pub use peer::service::{LeaseCall, PeerService};
+pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
 pub use snapshot::channel::PeerConnection;
 pub use snapshot::rate_limit::RateLimit;
 pub use snapshot::receive::SnapshotReceiver;

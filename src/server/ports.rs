@@ -6,16 +6,23 @@ use crate::env::{Env, Listener};
 use crate::tls::{self, Callers, ClientTls, ClientTlsSettings, SecureListener, ServerTls};
 use anyhow::Context;
 use std::collections::BTreeSet;
+use std::path::Path;
 
 /// Of so many processors one may begin to agree with clients; one more thread finishes it.
 const CORES_PER_HANDSHAKE: usize = 4;
 
 /// All of a member's listeners.
 pub(super) struct Ports {
-    pub(super) clients: Vec<Box<dyn Listener>>,
-    pub(super) http_clients: Vec<Box<dyn Listener>>,
-    pub(super) scrapers: Vec<Box<dyn Listener>>,
+    pub(super) clients: ClientPorts,
     pub(super) peers: Vec<Box<dyn Listener>>,
+    /// For calls to other members.
+    pub(super) peer_env: Env,
+}
+
+pub(super) struct ClientPorts {
+    pub(super) grpc: Vec<Box<dyn Listener>>,
+    pub(super) http: Vec<Box<dyn Listener>>,
+    pub(super) metrics: Vec<Box<dyn Listener>>,
 }
 
 impl Ports {
@@ -27,28 +34,21 @@ impl Ports {
             &config.listen_metrics,
         ];
         let for_clients: Vec<_> = for_clients.into_iter().flatten().cloned().collect();
+        let own = |side| config.data_dir.join("fixtures").join(side);
+        let client = with_own_certificate(&config.client_tls, &own("client"), &for_clients, env)?;
+        let peer = with_own_certificate(&config.peer_tls, &own("peer"), &config.listen_peer, env)?;
         let threads = 1 + env.threads.cores().div_ceil(CORES_PER_HANDSHAKE);
-        let client_tls = protection(
-            &for_clients,
-            &config.client_tls,
-            Callers::Clients,
-            threads,
-            env,
-        )?;
-        let peer_tls = protection(
-            &config.listen_peer,
-            &config.peer_tls,
-            Callers::Peers,
-            1,
-            env,
-        )?;
+        let client_tls = protection(&for_clients, &client, Callers::Clients, threads, env)?;
+        let peer_tls = protection(&config.listen_peer, &peer, Callers::Peers, 1, env)?;
         let (client_tls, peer_tls) = (client_tls.as_ref(), peer_tls.as_ref());
         Ok(Self {
-            clients: listen(env, &config.listen_client, client_tls, "client").await?,
-            http_clients: listen(env, &config.listen_client_http, client_tls, "HTTP client")
-                .await?,
-            scrapers: listen(env, &config.listen_metrics, client_tls, "scraper").await?,
+            clients: ClientPorts {
+                grpc: listen(env, &config.listen_client, client_tls, "client").await?,
+                http: listen(env, &config.listen_client_http, client_tls, "HTTP client").await?,
+                metrics: listen(env, &config.listen_metrics, client_tls, "scraper").await?,
+            },
             peers: listen(env, &config.listen_peer, peer_tls, "peer").await?,
+            peer_env: for_calls_to_peers(&peer, env)?,
         })
     }
 }
@@ -105,34 +105,25 @@ async fn listen(
     Ok(listeners)
 }
 
-/// The configuration with the certificates that this member makes itself, where it asks for them.
-pub(super) fn with_own_certificates(mut config: Config, env: &Env) -> anyhow::Result<Config> {
-    let dir = config.data_dir.join("fixtures");
-    let clients = [
-        &config.listen_client,
-        &config.listen_client_http,
-        &config.listen_metrics,
-    ];
-    let clients: Vec<_> = clients.into_iter().flatten().cloned().collect();
-    let peers = config.listen_peer.clone();
-    let sides = [
-        (&mut config.client_tls, dir.join("client"), clients),
-        (&mut config.peer_tls, dir.join("peer"), peers),
-    ];
-    for (settings, dir, addresses) in sides {
-        if settings.makes_own {
-            let files = tls::own_certificate(&dir, &addresses, settings.own_valid_years, env);
-            let files =
-                files.with_context(|| format!("make a certificate in {}", dir.display()))?;
-            settings.certificate = Some(files);
-        }
+/// The settings with a self-signed certificate in `dir`, if they ask for one.
+fn with_own_certificate(
+    settings: &TlsSettings,
+    dir: &Path,
+    addresses: &[String],
+    env: &Env,
+) -> anyhow::Result<TlsSettings> {
+    let mut settings = settings.clone();
+    if settings.makes_own {
+        let files = tls::own_certificate(dir, addresses, settings.own_valid_years, env);
+        let files = files.with_context(|| format!("make a certificate in {}", dir.display()))?;
+        settings.certificate = Some(files);
     }
-    Ok(config)
+    Ok(settings)
 }
 
 /// The same outside world, in which other members are called by TLS where their URLs ask for it.
-pub(super) fn for_calls_to_peers(config: &Config, env: &Env) -> anyhow::Result<Env> {
-    let settings = ClientTlsSettings::of_member(&config.peer_tls);
+fn for_calls_to_peers(settings: &TlsSettings, env: &Env) -> anyhow::Result<Env> {
+    let settings = ClientTlsSettings::of_member(settings);
     let is_given = settings != ClientTlsSettings::default();
     let worker = env
         .threads

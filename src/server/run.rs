@@ -5,6 +5,7 @@ use super::{serve, signals};
 use crate::config::Config;
 use crate::env::{Env, Supervisor, process};
 use anyhow::Context;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -13,6 +14,15 @@ use tokio::sync::watch;
 /// # Errors
 /// One sentence why it could not start or had to stop.
 pub fn run(config: Config, env: Env) -> anyhow::Result<()> {
+    run_with_snapshot(config, None, env)
+}
+
+/// [`run`], with a file to restore if the member has no data.
+pub(crate) fn run_with_snapshot(
+    config: Config,
+    snapshot: Option<&Path>,
+    env: Env,
+) -> anyhow::Result<()> {
     if let Err(error) = process::raise_open_files_max() {
         tracing::warn!(%error, "the limit of open files stays as it is");
     }
@@ -32,7 +42,7 @@ pub fn run(config: Config, env: Env) -> anyhow::Result<()> {
         let vitals = Vitals::default();
         let told = supervisor.clone();
         let reports = told.map(|told| tokio::spawn(report::run(told, vitals.clone())));
-        let served = serve::member(config, env, vitals, stopping).await;
+        let served = serve::member(config, snapshot, env, vitals, stopping).await;
         if let Some(reports) = reports {
             reports.abort();
         }

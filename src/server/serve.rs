@@ -4,24 +4,22 @@
 //! there are only two processors). Clients are served on as many threads as the machine has processors left. Listeners
 //! are bound first, so that a port in use is told before anything is touched.
 
-use super::first_user;
-use super::ports::{self, Ports};
-use super::reception::Reception;
+use super::front::Front;
+use super::ports::Ports;
 use super::report::Vitals;
-use crate::api::{self, EtcdService, Limits, Port, ServingThreads};
+use crate::api::{EtcdService, Limits};
 use crate::config::Config;
 use crate::env::{Env, Listener};
 use crate::http::Site;
-use crate::node::{self, BackgroundTasks, Node, NodeError, Running};
-use crate::settling::discovery;
-use crate::settling::migration;
-use crate::settling::stateful_set;
+use crate::node::{self, Availability, BackgroundTasks, Beginning, Node, NodeError, Running};
+use crate::start::{Start, decide, first_user, stateful_set};
 use crate::state_machine::command::{Caller, Command, MemberAttributes};
 use crate::telemetry::audit::AuditLog;
 use crate::types::HexId;
 use anyhow::Context;
 use std::future::pending;
-use std::sync::{Arc, OnceLock};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -30,176 +28,200 @@ use tokio::time::{Instant, sleep, timeout};
 /// On so few processors consensus and the API share one thread: a put then needs two wake-ups
 /// less, which is worth more there than a thread that would have no processor of its own.
 const SHARED_CORES_MAX: usize = 2;
-/// Processors for what all clients need: consensus, the API's own tasks.
-const COMMON_CORES: usize = 2;
 /// Pause between two attempts of a member to publish itself.
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
 /// A member that was removed learns it from the others, and ends by itself. It has so much time for that.
 const REMOVAL_TOLD: Duration = Duration::from_secs(3);
-/// When a member stops its streams still hear for so long of the writes that are under way.
-const LAST_EVENTS: Duration = Duration::from_millis(200);
+/// How long an interrupted restore gets to clean up. The next start does the rest.
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often a starting member updates its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs a member on the current runtime until `stop` turns true or something fatal happens.
 pub async fn serve(config: Config, env: Env, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
-    member(config, env, Vitals::default(), stop).await
+    member(config, None, env, Vitals::default(), stop).await
 }
 
 /// [`serve()`], which tells `vitals` how the member is.
 pub(super) async fn member(
     config: Config,
+    snapshot: Option<&Path>,
     env: Env,
     vitals: Vitals,
     mut stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     node::check_tokens(&config, &env)?;
-    let config = ports::with_own_certificates(config, &env)?;
     let Ports {
         clients,
-        http_clients,
-        scrapers,
-        peers,
+        mut peers,
+        peer_env,
     } = Ports::open(&config, &env).await?;
-    let peer_env = ports::for_calls_to_peers(&config, &env)?;
-    let (client_ports, http_ports) = (clients.len(), http_clients.len());
-    let listeners = clients.into_iter().chain(http_clients).chain(scrapers);
-    let mut reception = Reception::open(listeners.collect(), &vitals.progress);
-    // In a box, for it is over soon.
-    let settle = Box::pin(async {
-        let progress = &vitals.progress;
-        let arrived = stateful_set::settle(config.clone(), &env, &peer_env, progress).await?;
-        let founding = discovery::settle(arrived, &env).await?;
-        migration::settle(founding, &env, &peer_env, peers, &vitals.progress).await
-    });
-    let (founding, peers) = tokio::select! {
-        settled = settle => settled?,
-        _ = stop.wait_for(|stop| *stop) => return Ok(()),
+    let front = Front::start(clients, &config, &env, &vitals.progress).await?;
+    let mut progress_log = JoinSet::new();
+    progress_log.spawn(vitals.progress.clone().log());
+    let start = Start {
+        config: &config,
+        snapshot,
+        env: &env,
+        peer_env: &peer_env,
+        progress: &vitals.progress,
+        worker: env.threads.worker("start")?,
+        stop: stop.clone(),
     };
-    let mut consensus = Life::begin(&founding, &peer_env, peers, &vitals)?;
+    let decided = tokio::select! {
+        decided = Box::pin(decide(&start, &mut peers)) => Some(decided),
+        _ = stop.wait_for(|stop| *stop) => None,
+    };
+    let Some(beginning) = decided.filter(|_| !*stop.borrow()) else {
+        timeout(CLEAN_UP_TIMEOUT, start.worker.run(|| ()))
+            .await
+            .ok();
+        return Ok(());
+    };
+    drop(start);
+    let mut consensus = Life::begin(&config, &peer_env, beginning?, peers, &vitals)?;
     let Some(running) = consensus.runs(&mut stop).await else {
-        // It ended before it ran: its own words say why.
         return consensus.end().await;
     };
-    let node = Node::start(&running, &config, &env).context("start the API's tasks")?;
     let mut over = running.over.clone();
-    drop(running);
-    tokio::select! {
-        () = node.settled() => {}
-        _ = over.wait_for(|over| *over) => {}
-        _ = stop.wait_for(|stop| *stop) => {}
-    }
-    // Before clients come: a member that is gone, and not wanted, may be what that waits for.
-    let set = config.stateful_set.clone();
-    let mut follower = JoinSet::new();
-    if set.is_some() {
-        follower.spawn(follow_set(config.clone(), node.clone(), env.clone()));
-    }
-    if let Some(password) = &config.root_password {
-        let too_new = OnceLock::new();
-        let awaited = || match too_new.get() {
-            Some(error) => format!("the user root cannot be made yet: {error}"),
-            None => "waiting for a majority, to make the user root".to_owned(),
-        };
-        let guarding = vitals
-            .progress
-            .waits(first_user::ensure(&node, password, &too_new), awaited);
-        let guarded = tokio::select! {
-            guarded = guarding => guarded.map(|()| true),
-            _ = over.wait_for(|over| *over) => Ok(false),
-            _ = stop.wait_for(|stop| *stop) => Ok(false),
-        };
-        if !matches!(guarded, Ok(true)) {
-            drop((node, follower));
-            let ended = consensus.end().await;
-            return guarded.and(ended);
-        }
-    }
-    let mut listeners = reception.close().await?;
-    let scrapers = listeners.split_off(client_ports + http_ports);
-    let http_clients = listeners.split_off(client_ports);
-
-    let audit = config.audit_log.as_ref();
-    let audit = audit.map(|output| AuditLog::open(output, &env).context("open the audit log"));
-    let audit = audit.transpose()?.map(Arc::new);
-    let service = EtcdService::new(node.clone(), Limits::of(&config), audit);
-    let site = Site::new(node.clone(), service.clone(), &config)?;
-    let metrics_port = Port {
-        grpc: None,
-        http: Arc::new(site.for_metrics()),
-    };
-    let client_port = Port {
-        grpc: Some(service),
-        http: Arc::new(site),
-    };
-    let http_port = Port {
-        grpc: None,
-        ..client_port.clone()
-    };
-    let serving = match env.threads.cores().saturating_sub(COMMON_CORES) {
-        // One thread more would only mean one more wake-up for each request.
-        0 | 1 => 0,
-        left => left,
-    };
-    let serving = ServingThreads::start(serving, env.threads.as_ref()).await?;
-    let (closing, closed) = watch::channel(false);
-    let mut tasks = JoinSet::new();
-    let ports = [
-        (listeners, &client_port, "serving client traffic"),
-        (http_clients, &http_port, "serving HTTP client traffic"),
-        (scrapers, &metrics_port, "serving metrics"),
-    ];
-    for (listeners, port, what) in ports {
-        for listener in listeners {
-            let address = listener.local_address();
-            tasks.spawn(api::serve(
-                listener,
-                port.clone(),
-                serving.clone(),
-                closed.clone(),
-            ));
-            tracing::info!(%address, "{what}");
-        }
-    }
-    let background =
-        BackgroundTasks::new(node.clone(), &config, &env).context("start the background tasks")?;
-    let background = tokio::spawn(background.run());
-    let publisher = tokio::spawn(publish(node.clone(), config, vitals.clone()));
-    tokio::select! {
-        // Consensus is over, or its thread is gone.
-        _ = over.wait_for(|over| *over) => node.end_streams(),
-        _ = stop.wait_for(|stop| *stop) => {}
-    }
-    publisher.abort();
-    background.abort();
-    drop(follower);
-    vitals.node.send_replace(None);
-    // No new connections and calls. What is under way ends, while consensus still carries it out.
-    closing.send_replace(true);
-    let last_words = async {
-        sleep(LAST_EVENTS).await;
-        node.end_streams();
-        pending::<()>().await;
-    };
-    tokio::select! {
-        () = async { while tasks.join_next().await.is_some() {} } => {}
-        () = last_words => {}
-    }
-    if let Some(set) = set.filter(|_| !*over.borrow())
-        && stateful_set::leave_if_unwanted(&set, &node, &env).await
-    {
-        let ends = timeout(REMOVAL_TOLD, over.wait_for(|over| *over));
-        drop(ends.await);
-    }
+    let member = Member::assemble(running, &config, &env, &vitals)?;
+    let served = Box::pin(member.serve(front, progress_log, stop, over.clone())).await;
     // Until leadership is handed over, other members' commands come to this one.
     consensus.halt.send_replace(true);
     over.wait_for(|over| *over).await.ok();
     // The last of this side's hold on the state, which Raft's side waits for.
-    drop((client_port, http_port, metrics_port, node));
+    drop(member);
     let ended = consensus.end().await;
     if let Err(error) = &ended {
-        // For whoever collects the log of a member that ran; one that did not start only says why.
         tracing::error!("{error:#}");
     }
-    ended
+    ended.and(served)
+}
+
+/// The API's side of a member whose consensus runs.
+struct Member<'a> {
+    config: &'a Config,
+    env: &'a Env,
+    vitals: &'a Vitals,
+    node: Node,
+    service: EtcdService,
+    site: Site,
+    _relay: JoinSet<()>,
+}
+
+impl<'a> Member<'a> {
+    fn assemble(
+        running: Running,
+        config: &'a Config,
+        env: &'a Env,
+        vitals: &'a Vitals,
+    ) -> anyhow::Result<Self> {
+        let node = Node::start(&running, config, env).context("start the API's tasks")?;
+        let audit = config.audit_log.as_ref();
+        let audit = audit.map(|output| AuditLog::open(output, env).context("open the audit log"));
+        let service = EtcdService::new(
+            node.clone(),
+            Limits::of(config),
+            audit.transpose()?.map(Arc::new),
+        );
+        let Running { peers, .. } = running;
+        let mut relay = JoinSet::new();
+        relay.spawn(service.clone().answer_relayed(peers.relayed_calls()));
+        Ok(Self {
+            config,
+            env,
+            vitals,
+            site: Site::new(node.clone(), service.clone(), config)?,
+            node,
+            service,
+            _relay: relay,
+        })
+    }
+
+    /// Serves clients until the member is stopped or consensus is `over`.
+    async fn serve(
+        &self,
+        mut front: Front,
+        progress_log: JoinSet<()>,
+        mut stop: watch::Receiver<bool>,
+        mut over: watch::Receiver<bool>,
+    ) -> anyhow::Result<()> {
+        let (config, env, node) = (self.config, self.env, &self.node);
+        let mut tasks = JoinSet::new();
+        let background = BackgroundTasks::new(node.clone(), config, env)
+            .context("start the background tasks")?;
+        tasks.spawn(background.run());
+        if config.stateful_set.is_some() {
+            tasks.spawn(follow_set(config.clone(), node.clone(), env.clone()));
+        }
+        front
+            .open_admin_socket(&self.service, &self.site, config, env)
+            .await;
+        let open = async {
+            self.wait_until_ready(&front).await?;
+            drop(progress_log);
+            front.open(&self.service, &self.site);
+            publish(node, config, self.vitals).await;
+            pending().await
+        };
+        let served = tokio::select! {
+            biased;
+            _ = over.wait_for(|over| *over) => {
+                node.end_streams();
+                Ok(())
+            }
+            _ = stop.wait_for(|stop| *stop) => Ok(()),
+            failed = open => failed,
+        };
+        drop(tasks);
+        self.vitals.node.send_replace(None);
+        front.close(node).await;
+        if let Some(set) = config.stateful_set.as_ref().filter(|_| !*over.borrow())
+            && stateful_set::leave_if_unwanted(set, node, env).await
+        {
+            drop(timeout(REMOVAL_TOLD, over.wait_for(|over| *over)).await);
+        }
+        served
+    }
+
+    /// Returns when the member has caught up with a quorum, and the root password applies.
+    async fn wait_until_ready(&self, front: &Front) -> anyhow::Result<()> {
+        let (node, progress) = (&self.node, &self.vitals.progress);
+        let password = self.config.root_password.as_ref();
+        loop {
+            let state = node.availability();
+            match state {
+                _ if state.has_started() => break,
+                Availability::Stranded if password.is_none() || node.is_guarded() => {
+                    front.show_data(&self.service, &self.site)
+                }
+                _ => front.show_progress(&self.site),
+            }
+            progress.is_at(&stage(node));
+            timeout(PROGRESS_INTERVAL, node.becomes(|next| next != state))
+                .await
+                .ok();
+        }
+        match password {
+            Some(password) => first_user::ensure(node, password, progress).await,
+            None => Ok(()),
+        }
+    }
+}
+
+/// What a member is waiting for whose consensus runs already.
+fn stage(node: &Node) -> String {
+    let status = node.raft_status();
+    if status.leader.is_none() {
+        return "waiting for a quorum".to_owned();
+    }
+    let applied = status.applied.map_or(0, |at| at.index);
+    let peers = node.peer_meters().all();
+    let received = peers.iter().map(|(_, peer)| peer.traffic.received.value());
+    let megabytes = received.sum::<u64>() / 1_000_000;
+    format!(
+        "catching up with the leader: {megabytes} MB received, log applied up to entry {applied}"
+    )
 }
 
 /// Raft's side of a member, on its own runtime or beside the API.
@@ -213,6 +235,7 @@ impl Life {
     fn begin(
         config: &Config,
         env: &Env,
+        beginning: Beginning,
         peers: Vec<Box<dyn Listener>>,
         vitals: &Vitals,
     ) -> anyhow::Result<Self> {
@@ -224,6 +247,7 @@ impl Life {
         let life = Box::pin(node::run(
             config.clone(),
             env.clone(),
+            beginning,
             peers,
             progress,
             running,
@@ -273,7 +297,7 @@ async fn follow_set(config: Config, node: Node, env: Env) {
 
 /// Tells the cluster this member's name and client URLs, until it took note. The same again is
 /// harmless, so an unknown outcome is simply tried again.
-async fn publish(node: Node, config: Config, vitals: Vitals) {
+async fn publish(node: &Node, config: &Config, vitals: &Vitals) {
     let identity = node.identity().clone();
     let attributes = MemberAttributes {
         node: identity.member_id,
@@ -307,5 +331,5 @@ async fn publish(node: Node, config: Config, vitals: Vitals) {
         "published local member to cluster through raft"
     );
     tracing::info!("ready to serve client requests");
-    vitals.node.send_replace(Some(node));
+    vitals.node.send_replace(Some(node.clone()));
 }

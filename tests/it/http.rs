@@ -106,7 +106,7 @@ async fn a_member_without_a_quorum_is_alive_and_not_ready() {
     assert_eq!(
         ready.body,
         "[+]serializable_read ok\n\
-         [-]linearizable_read failed: etcdserver: request timed out\n\
+         [-]linearizable_read failed: etcdserver: this member is waiting for a quorum\n\
          [+]non_learner ok\n\n"
     );
 }

@@ -363,7 +363,10 @@ async fn a_leader_without_a_quorum_acknowledges_no_renewal() {
     cluster.cuts.cut_off(old);
     keeper.say(4).await;
     let refused = keeper.answers.message().await.unwrap_err();
-    assert_eq!(refused.message(), "etcdserver: request timed out");
+    assert!(
+        refused.message().ends_with("waiting for a quorum"),
+        "{refused:?}"
+    );
     assert_eq!(refused.code(), Code::Unavailable);
     let request = LeaseTimeToLiveRequest { id: 4, keys: false };
     let mut request = tonic::Request::new(request);

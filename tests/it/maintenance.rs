@@ -301,12 +301,6 @@ async fn the_quota_refuses_raises_the_alarm_and_is_free_again_after_compaction()
     cluster.converged().await;
 }
 
-/// What a member says that stands by.
-fn stands_by() -> (Code, String) {
-    let text = "etcdserver: no space left on the disk of this member";
-    (Code::Unavailable, text.to_owned())
-}
-
 #[tokio::test]
 async fn the_others_write_on_while_one_disk_is_full() {
     let cluster = Cluster::started(3);
@@ -327,18 +321,10 @@ async fn the_others_write_on_while_one_disk_is_full() {
         }
     }
     assert_eq!(list(&cluster, others[0], AlarmType::None).await, []);
-    // The full one says at once what it cannot do, and what it knew.
-    let asked = std::time::Instant::now();
-    let refusal = refused(cluster.kv(full).put(put("a", b"2")).await);
-    assert_eq!(refusal, stands_by());
-    let linearizable = RangeRequest {
-        key: "a".into(),
-        ..RangeRequest::default()
-    };
-    let refusal = refused(cluster.kv(full).range(linearizable).await);
-    assert_eq!(refusal, stands_by());
-    assert!(asked.elapsed() < Duration::from_secs(2));
-    assert!(cluster.get(full, "a", true).await.is_some());
+    // The leader answers for the full one, but serializable reads stay local.
+    cluster.kv(full).put(put("a", b"2")).await.unwrap();
+    assert_eq!(cluster.get(full, "a", false).await.unwrap(), "2");
+    assert_ne!(cluster.get(full, "a", true).await.unwrap(), "2");
     let status = cluster.maintenance(full).status(StatusRequest {}).await;
     let errors = status.unwrap().into_inner().errors;
     assert!(errors.iter().any(|error| error.contains("no space left")));

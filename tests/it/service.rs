@@ -2,7 +2,7 @@
 
 use crate::common::process::{BINARY, PATIENCE, Place, Server, command, serve};
 use crate::common::{Cluster, eventually};
-use quorate::node::{self, Node, Progress};
+use quorate::node::{self, Availability, Beginning, Founding, InitialCluster, Node, Progress};
 use quorate::proto::etcdserverpb::kv_client::KvClient;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
@@ -103,6 +103,7 @@ async fn the_pulse_of_a_member_stops_with_its_disk() {
     let life = node::run(
         config.clone(),
         env.clone(),
+        Beginning::Found(Founding::of(&InitialCluster::of(&config)).unwrap()),
         Vec::new(),
         progress,
         running,
@@ -112,7 +113,7 @@ async fn the_pulse_of_a_member_stops_with_its_disk() {
     let running = started.await.unwrap();
     let node = Node::start(&running, &config, &env).unwrap();
     drop(running);
-    node.settled().await;
+    node.becomes(Availability::has_started).await;
     let limit = Duration::from_millis(100);
     let becomes = async |well: bool| {
         eventually("another pulse", async || {

@@ -319,7 +319,10 @@ pub fn failure(status: &Status) -> Outcome {
         Code::ResourceExhausted if status.message().starts_with("etcdserver:") => {
             Outcome::Refused(words)
         }
-        _ if never_sent(status) => Outcome::Refused(format!("{UNREACHED}{words}")),
+        // Clients repeat even a write after this refusal, so the judges hold the member to it.
+        _ if never_sent(status) || status.message().starts_with(quorate::client::NOT_SERVING) => {
+            Outcome::Refused(format!("{UNREACHED}{words}"))
+        }
         _ => Outcome::Unknown(words),
     }
 }

@@ -10,10 +10,12 @@
 //! | [`rule`] | who may make a call, and which members answer it |
 //! | [`unary`] | one question, one answer |
 //! | [`streamed`] | calls with a task of their own: one question and many answers, or many of both |
+//! | [`relay`] | calls that the leader answers, because this member's disk is full |
 //! | [`record`] | a call's line in the audit log |
 
 mod call;
 mod record;
+mod relay;
 pub(super) mod rule;
 mod service;
 mod streamed;

@@ -22,8 +22,6 @@ const RECEIVE_SLACK_BYTES: usize = 512 * 1024;
 pub struct Limits {
     /// The largest entry of the log.
     pub max_request_bytes: usize,
-    /// Calls that may be open on a connection.
-    pub max_concurrent_streams: Option<u32>,
     /// Operations along one path of a transaction.
     pub max_txn_ops: usize,
     /// How often an idle watcher that asks for it hears of progress.
@@ -41,7 +39,6 @@ impl Limits {
     pub fn of(config: &Config) -> Self {
         Self {
             max_request_bytes: config.max_request_bytes,
-            max_concurrent_streams: config.max_concurrent_streams,
             max_txn_ops: config.max_txn_ops,
             watch_progress_interval: config.watch_progress_interval,
             request_timeout: config.request_timeout(),
@@ -103,7 +100,8 @@ impl EtcdService {
             limits: *limits,
             meters: meters.clone(),
             remote: Some(address),
-            common_name,
+            // The admin socket has a name for all its clients.
+            common_name: common_name.or_else(|| self.inner.common_name.clone()),
             audit: audit.clone(),
         };
         Self {
@@ -146,11 +144,6 @@ impl EtcdService {
     /// The longest message of a request.
     pub fn message_bytes_max(&self) -> usize {
         self.inner.limits.receive_bytes_max()
-    }
-
-    /// How many calls may be open on a connection, if that is limited.
-    pub(in crate::api) fn streams_max(&self) -> Option<u32> {
-        self.inner.limits.max_concurrent_streams
     }
 
     /// What every call must satisfy.

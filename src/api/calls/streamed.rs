@@ -2,15 +2,17 @@
 
 use super::call::{Call, Deadline};
 use super::record::Record;
+use super::relay;
 use super::rule::{Learner, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::framing::{self, Metadata, ReplyBody};
 use crate::api::grpc::request_log::Question;
 use crate::api::grpc::stream::{self, Messages, Replies};
 use crate::api::messages::{credentials, status};
-use crate::node::NodeError;
+use crate::node::{Availability, NodeError};
 use crate::state_machine::Caller;
 use bytes::Bytes;
+use futures_util::future::Either;
 use http::{Request, Response};
 use http_body::Body;
 use prost::Message;
@@ -121,8 +123,20 @@ impl EtcdService {
         };
         let is_backup = path == "/etcdserverpb.Maintenance/Snapshot";
         let stopped = status::failed(NodeError::Stopped, call.deadline);
+        let can_relay = relay::is_possible(path, &head.headers);
+        let is_relayed = can_relay && node.availability() == Availability::Relaying;
+        // No more events reach a member with a full disk. The client opens its stream again, and that one is relayed.
+        let needs_entries = !is_relayed && !relay::is_local(path);
         let answers = stream::open(move |replies| {
-            let serving = serve(call, messages, replies);
+            let serving = match is_relayed {
+                true => Either::Left(Box::pin(call.service.relay_stream(
+                    path,
+                    head.headers,
+                    messages,
+                    replies,
+                ))),
+                false => Either::Right(serve(call, messages, replies)),
+            };
             async move {
                 tokio::select! {
                     served = serving => served,
@@ -130,6 +144,7 @@ impl EtcdService {
                         Err(Status::deadline_exceeded("context deadline exceeded"))
                     }
                     () = node.leaderless(), if metadata.require_leader => Err(status::no_leader()),
+                    _ = node.becomes(|state| state == Availability::Relaying), if needs_entries => Err(status::disk_full()),
                     () = node.streams_end(), if !is_backup => Err(stopped),
                 }
             }

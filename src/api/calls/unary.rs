@@ -2,6 +2,7 @@
 
 use super::call::{Call, Deadline};
 use super::record::Record;
+use super::relay;
 use super::rule::{Learner, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::framing::{self, Metadata, ReplyBody};
@@ -70,11 +71,23 @@ impl EtcdService {
             };
             record.decide(answer.as_ref().err());
             request_log::answered(&received, &answer);
-            answer
+            let refusal = match answer {
+                Ok(answer) => return Ok(framing::reply(&answer)),
+                Err(status) => status,
+            };
+            if !status::is_disk_full(&refusal) || !relay::is_possible(metered.path(), &headers) {
+                return Err(refusal);
+            }
+            let relayed = Box::pin(
+                received
+                    .service
+                    .relay_unary(metered.path(), &headers, bytes),
+            )
+            .await?;
+            Ok(framing::reply(&relayed))
         };
         match answer.await {
-            Ok(answer) => {
-                let response = framing::reply(&answer);
+            Ok(response) => {
                 match response.body().message_bytes() {
                     Some(bytes) => {
                         metered.sent(1, bytes);
@@ -86,7 +99,7 @@ impl EtcdService {
             }
             Err(status) => {
                 metered.end(status.code());
-                framing::refuse(&status)
+                status::refusal_for(&headers, &status)
             }
         }
     }

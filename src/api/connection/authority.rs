@@ -45,6 +45,7 @@ pub(in crate::api) struct Rewriter {
     held: Vec<u8>,
     /// This client writes URLs.
     rewrites: bool,
+    has_seen_request: bool,
 }
 
 impl Rewriter {
@@ -59,6 +60,11 @@ impl Rewriter {
     /// Whether what comes may go by unseen.
     pub(in crate::api) fn trusts(&self) -> bool {
         self.trusts
+    }
+
+    /// Whether a request has begun.
+    pub(in crate::api) fn has_seen_request(&self) -> bool {
+        self.has_seen_request
     }
 
     /// At the end of the stream: whatever is held goes on as it is.
@@ -94,6 +100,7 @@ impl Rewriter {
             return;
         };
         let length = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
+        self.has_seen_request |= kind == HEADERS;
         let whole = flags & (END_HEADERS | PADDED) == END_HEADERS;
         if kind != HEADERS || !whole || length > HEADERS_BYTES_MAX {
             out.append(&mut self.held);

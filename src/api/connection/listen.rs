@@ -1,12 +1,14 @@
 //! Accepting clients: gRPC and plain HTTP on one port.
 
 use crate::api::calls::EtcdService;
+use crate::api::connection::gate::{Entrance, Gate};
 use crate::api::connection::http_fallback::{
     self, AnswerBody, ForClient, HttpClient, HttpFallback,
 };
 use crate::api::connection::protocol_detection::{self, Opening, Protocol};
 use crate::api::connection::serving_threads::ServingThreads;
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
+use crate::api::messages::status::RefuseStream;
 use crate::env::write_buffer::buffered;
 use crate::env::{Listener, Stream};
 use hyper::server::conn::{http1, http2};
@@ -63,7 +65,7 @@ pub struct Port {
 }
 
 impl Port {
-    fn for_client(self, client: HttpClient) -> Self {
+    pub(super) fn for_client(self, client: HttpClient) -> Self {
         let HttpClient {
             address,
             common_name,
@@ -88,7 +90,7 @@ impl Port {
 /// what it needs itself; one more waits in the kernel's queue.
 pub async fn serve(
     mut listener: Box<dyn Listener>,
-    port: Port,
+    gate: Gate,
     threads: ServingThreads,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -99,9 +101,9 @@ pub async fn serve(
         tokio::select! {
             accepted = accept(listener.as_mut(), &room) => match accepted {
                 Ok((stream, permit)) => {
-                    let (port, stop) = (port.clone(), stop.clone());
+                    let (gate, stop) = (gate.clone(), stop.clone());
                     threads.spawn(&mut connections, stream, |stream| async move {
-                        serve_connection(stream, port, stop, PATIENCE).await;
+                        serve_connection(stream, gate, stop, PATIENCE).await;
                         drop(permit);
                     });
                 }
@@ -138,7 +140,7 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 
 async fn serve_connection(
     stream: Stream,
-    port: Port,
+    gate: Gate,
     mut stop: watch::Receiver<bool>,
     patience: Patience,
 ) {
@@ -152,10 +154,12 @@ async fn serve_connection(
         begun = tokio::time::timeout(patience.beginning, protocol_detection::detect(stream)) => begun,
         () = stopped(&mut stop) => return,
     };
-    let port = port.for_client(client);
+    let entrance = Arc::new(Entrance::new(gate, client));
     let ended = match begun {
-        Ok(Ok((opening, Protocol::Http2))) => serve_http2(opening, port, &mut stop).await,
-        Ok(Ok((opening, Protocol::Http1))) => serve_http1(opening, port, &mut stop, patience).await,
+        Ok(Ok((opening, Protocol::Http2))) => serve_http2(opening, entrance, &mut stop).await,
+        Ok(Ok((opening, Protocol::Http1))) => {
+            serve_http1(opening, entrance, &mut stop, patience).await
+        }
         Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
             tracing::warn!("remote-addr" = &*peer, %error, "rejected connection on client endpoint");
             return;
@@ -176,17 +180,28 @@ async fn serve_connection(
 
 /// Calls and whatever else comes, on one connection.
 async fn serve_http2(
-    opening: Opening,
-    port: Port,
+    mut opening: Opening,
+    entrance: Arc<Entrance>,
     stop: &mut watch::Receiver<bool>,
 ) -> hyper::Result<()> {
-    let streams_max = port.grpc.as_ref().and_then(EtcdService::streams_max);
+    tokio::select! {
+        biased;
+        () = entrance.gate.opens() => {}
+        () = opening.first_request() => {}
+        () = stopped(stop) => return Ok(()),
+    }
+    let streams_max = entrance.gate.streams_max;
     let service = service_fn(move |request| {
-        let port = port.clone();
+        let entrance = entrance.clone();
         async move {
-            Ok::<_, Infallible>(match port.grpc {
+            let port = entrance.port(&request).await;
+            Ok(match port.grpc {
                 Some(service) if http_fallback::is_call(&request) => {
-                    service.answer(request).await.map(AnswerBody::Call)
+                    let response = service.answer(request).await;
+                    if response.extensions().get::<RefuseStream>().is_some() {
+                        return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                    }
+                    response.map(AnswerBody::Call)
                 }
                 // In a box, as the rare calls of gRPC.
                 _ => Box::pin(port.http.answer(request))
@@ -221,13 +236,16 @@ async fn serve_http2(
 /// too long between two requests is closed.
 async fn serve_http1(
     opening: Opening,
-    port: Port,
+    entrance: Arc<Entrance>,
     stop: &mut watch::Receiver<bool>,
     patience: Patience,
 ) -> hyper::Result<()> {
     let service = service_fn(move |request| {
-        let answer = port.http.answer(request);
-        async move { Ok::<_, Infallible>(answer.await) }
+        let entrance = entrance.clone();
+        async move {
+            let port = entrance.port(&request).await;
+            Ok::<_, Infallible>(port.http.answer(request).await)
+        }
     });
     let mut builder = http1::Builder::new();
     builder
@@ -300,7 +318,7 @@ mod tests {
         let server = Stream::new(server, "test".to_owned());
         let (heard, ()) = tokio::join!(
             talk(client, says),
-            serve_connection(server, port, stop, patience)
+            serve_connection(server, Gate::open(port), stop, patience)
         );
         heard
     }

@@ -3,12 +3,14 @@
 //! | file | what |
 //! |---|---|
 //! | [`listen`] | accepts clients, HTTP settings, orderly stop |
+//! | [`gate`] | keeps clients away until the member is ready |
 //! | [`serving_threads`] | the threads that serve them |
 //! | [`protocol_detection`] | HTTP/1.1 or HTTP/2, by a client's first bytes |
 //! | [`authority`] | lets in etcdctl 3.4, which sends a URL for a host |
 //! | [`http_fallback`] | requests that are no gRPC call, and what answers them |
 
 mod authority;
+pub(super) mod gate;
 pub(super) mod http_fallback;
 pub(super) mod listen;
 mod protocol_detection;

@@ -12,6 +12,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
 /// How TLS begins. Neither protocol does.
 const TLS_HANDSHAKE: u8 = 0x16;
+/// Settings, window updates and pings that a client sends before its first request.
+const GREETING_BYTES_MAX: usize = 16 << 10;
 
 /// What a client speaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,6 +69,19 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
         opening.rewriter.feed(held, &mut ready);
         opening.ready = ready;
         return Ok((opening, protocol));
+    }
+}
+
+impl Opening {
+    /// Reads ahead until an HTTP/2 client begins a request, leaves, or has sent more than a greeting. Cancel safe.
+    pub(in crate::api) async fn first_request(&mut self) {
+        let mut bytes = [0; 256];
+        while !self.rewriter.has_seen_request() && self.ready.len() < GREETING_BYTES_MAX {
+            let Ok(count @ 1..) = self.stream.read(&mut bytes).await else {
+                return;
+            };
+            self.rewriter.feed(&bytes[..count], &mut self.ready);
+        }
     }
 }
 

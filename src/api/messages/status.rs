@@ -1,10 +1,14 @@
 //! Every refusal, with etcd's code and etcd's text. Clients match the text before the code.
 
 use crate::api::calls::Deadline;
+use crate::api::grpc::framing::{self, ReplyBody};
 use crate::api::messages::validate::{Invalid, NotStreamed};
 use crate::node::{MoveFailure, NodeError, ReconfigureError, Refused};
 use crate::rights;
 use crate::state_machine::Refusal;
+use crate::types::{DISK_FULL, NOT_SERVING};
+use http::header::USER_AGENT;
+use http::{HeaderMap, Response};
 use tonic::{Code, Status};
 
 const TOO_LARGE: (Code, &str) = (Code::InvalidArgument, "etcdserver: request is too large");
@@ -184,20 +188,16 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
             Code::Unavailable,
             "etcdserver: request timed out, possibly due to previous leader failure",
         ),
-        NodeError::TimeoutConnectionLost => (
-            Code::Unavailable,
-            "etcdserver: request timed out, possibly due to connection lost",
-        ),
+        NodeError::TimeoutConnectionLost => return connection_lost(),
         // etcd sends this one without a code of its own: Unknown, although its table says
         // ResourceExhausted.
         NodeError::TooManyRequests => (Code::Unknown, "etcdserver: too many requests"),
         NodeError::Refused(refusal) => return refused(refusal),
         NodeError::Corrupt => CORRUPT,
-        // etcd has no word for it. Clients ask another member then.
-        NodeError::DiskFull => (
-            Code::Unavailable,
-            "etcdserver: no space left on the disk of this member",
-        ),
+        NodeError::DiskFull => return disk_full(),
+        NodeError::NoQuorum => {
+            return Status::unavailable(format!("{NOT_SERVING}: it is waiting for a quorum"));
+        }
         NodeError::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
         NodeError::NoPasswordUser => NO_PASSWORD_USER,
         NodeError::VerifyOnly => (
@@ -210,6 +210,46 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
         }
         NodeError::TooManyTokens => return Status::resource_exhausted(format!("quorate: {error}")),
     })
+}
+
+pub(in crate::api) fn connection_lost() -> Status {
+    Status::unavailable("etcdserver: request timed out, possibly due to connection lost")
+}
+
+pub(in crate::api) fn disk_full() -> Status {
+    Status::unavailable(DISK_FULL)
+}
+
+pub(in crate::api) fn is_disk_full(status: &Status) -> bool {
+    status.message() == DISK_FULL
+}
+
+/// Marks a response that is to be sent as HTTP/2's `REFUSED_STREAM`.
+#[derive(Clone)]
+pub(in crate::api) struct RefuseStream;
+
+/// The response to a failed call. If this member could not serve it, the response has the form that makes the client's
+/// library try another member, even with a write.
+pub(in crate::api) fn refusal_for(headers: &HeaderMap, status: &Status) -> Response<ReplyBody> {
+    let mut response = framing::refuse(status);
+    if is_disk_full(status) || status.message().starts_with(NOT_SERVING) {
+        let agent = headers
+            .get(USER_AGENT)
+            .and_then(|agent| agent.to_str().ok());
+        match agent.unwrap_or_default() {
+            // `isSafeRetryMutableRPC` in etcd's client compares with this text. `REFUSED_STREAM` is retried only once, and
+            // under load that retry can come back to this member.
+            agent if agent.contains("grpc-go/") => {
+                response =
+                    framing::refuse(&Status::unavailable("there is no connection available"));
+            }
+            agent if agent.contains("grpc-java") => {
+                response.extensions_mut().insert(RefuseStream);
+            }
+            _ => {}
+        }
+    }
+    response
 }
 
 /// Why leadership did not move.

@@ -8,7 +8,7 @@ use crate::api::calls::Call;
 use crate::api::grpc::stream::{Gone, Messages, Replies};
 use crate::api::messages::{audited, header, status, watch_encoding};
 use crate::canary::{Canary, planted};
-use crate::node::WatchStream;
+use crate::node::{NodeError, WatchStream};
 use crate::proto::etcdserverpb::watch_create_request::FilterType;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
@@ -65,6 +65,9 @@ pub(in crate::api) async fn watch(
 ) -> Result<(), Status> {
     // A member that is just started may not be where it once was: a watcher created now would be told
     // again what its client has seen.
+    if !call.node().availability().has_started() {
+        return Err(status::failed(NodeError::NoQuorum, call.deadline));
+    }
     call.node()
         .recovered()
         .await

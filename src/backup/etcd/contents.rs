@@ -4,6 +4,7 @@ use super::EtcdError;
 use super::rights::{RightsRows, Taken};
 use crate::bbolt::{Database, Error, Rows};
 use crate::mvcc::hash::etcd_record::REVISION_MAX;
+use crate::mvcc::{Alarm, AlarmKind};
 use crate::rights::Rights;
 use crate::types::{Lease, Revision};
 use prost::Message;
@@ -20,6 +21,15 @@ pub(super) struct LeaseRow {
     pub(super) remaining: i64,
 }
 
+/// `etcdserverpb.AlarmMember`.
+#[derive(Clone, PartialEq, Message)]
+struct AlarmRow {
+    #[prost(uint64, tag = "1")]
+    member: u64,
+    #[prost(int32, tag = "2")]
+    kind: i32,
+}
+
 #[derive(Clone, Debug, PartialEq)]
 pub struct Contents {
     /// -1: never. A compaction that was under way counts: etcd finishes it at its next start.
@@ -33,7 +43,7 @@ pub struct Contents {
     pub rights: Option<Rights>,
     /// They belong to the old cluster and stay behind.
     pub members: usize,
-    pub alarms: usize,
+    pub alarms: Vec<Alarm>,
 }
 
 impl Contents {
@@ -45,7 +55,7 @@ impl Contents {
             leases: Vec::new(),
             rights: None,
             members: 0,
-            alarms: 0,
+            alarms: Vec::new(),
         };
         each(database, b"meta", |rows| {
             let value = rows.value();
@@ -79,8 +89,14 @@ impl Contents {
             contents.members += 1;
             Ok(())
         })?;
-        each(database, b"alarm", |_| {
-            contents.alarms += 1;
+        each(database, b"alarm", |rows| {
+            let row =
+                AlarmRow::decode(rows.key()).map_err(|_| damaged(rows, "an unreadable alarm"))?;
+            let kind = u8::try_from(row.kind).ok().and_then(AlarmKind::from_number);
+            contents.alarms.extend(kind.map(|kind| Alarm {
+                kind,
+                member: row.member,
+            }));
             Ok(())
         })?;
         Ok(contents)

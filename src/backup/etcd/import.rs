@@ -5,6 +5,7 @@ use super::contents::Contents;
 use super::hash::{Ended, FileHash, Sum, hash};
 use super::row::{self, Record};
 use super::{open, sum};
+use crate::backup::Report;
 use crate::bbolt::Database;
 use crate::env::DiskFile;
 use crate::env::threads::both;
@@ -37,7 +38,7 @@ pub struct Imported {
     pub without_lease: usize,
 }
 
-/// Fills a new store. `told` hears now and then which part of the file, of a thousand, has been read. The file's [`sum`] is
+/// Fills a new store. `report` hears now and then which part of the file, of a thousand, has been read. The file's [`sum`] is
 /// made meanwhile, and is the other answer.
 ///
 /// # Errors
@@ -46,7 +47,7 @@ pub fn import(
     file: &dyn DiskFile,
     check_sha: bool,
     writer: &mut Writer,
-    told: &mut dyn FnMut(u64),
+    report: Report<'_>,
 ) -> Result<(Imported, [u8; 32]), EtcdError> {
     let database = open(file)?;
     let is_damaged = AtomicBool::new(false);
@@ -56,7 +57,7 @@ pub fn import(
             is_damaged.store(sha256.is_err(), Ordering::Relaxed);
             sha256
         },
-        || fill(&database, &is_damaged, writer, told),
+        || fill(&database, &is_damaged, writer, report),
     );
     // If both fail, this is the reason.
     let sha256 = sha256?;
@@ -67,7 +68,7 @@ fn fill(
     database: &Database<'_>,
     is_damaged: &AtomicBool,
     writer: &mut Writer,
-    told: &mut dyn FnMut(u64),
+    report: Report<'_>,
 ) -> Result<Imported, EtcdError> {
     let contents = Contents::read(database)?;
     let mut txn = writer.begin();
@@ -84,7 +85,7 @@ fn fill(
     let (later, taken) = both(
         // The pieces end when nobody can send one any more.
         move || read_ahead(database, is_damaged, compacted, &pieces),
-        || take(read, writer, replay, &contents, told),
+        || take(read, writer, replay, &contents, report),
     );
     let Taken { ended, missing } = taken?;
     writer.rest();
@@ -160,7 +161,7 @@ fn read_ahead(
     later
 }
 
-/// What the rows told on their way.
+/// What the rows report on their way.
 #[derive(Default)]
 struct Taken {
     ended: Ended,
@@ -173,7 +174,7 @@ fn take(
     writer: &mut Writer,
     mut replay: Replay,
     contents: &Contents,
-    told: &mut dyn FnMut(u64),
+    report: Report<'_>,
 ) -> Result<Taken, EtcdError> {
     let leases: BTreeSet<LeaseId> = contents.leases.iter().map(|lease| lease.id).collect();
     let mut taken = Taken::default();
@@ -201,7 +202,7 @@ fn take(
                 taken.ended.add(version, revision, contents.compacted);
             }
         }
-        told(piece.progress);
+        report(piece.progress)?;
     }
     txn.finish_command();
     replay.compact(&mut txn)?;

@@ -47,7 +47,7 @@ fn take(path: &Path) -> Result<Member, EtcdError> {
         ..StoreOptions::default()
     };
     let mut writer = Writer::open(dir.path(), &options)?;
-    let (imported, _) = import(file.as_ref(), true, &mut writer, &mut |_| ())?;
+    let (imported, _) = import(file.as_ref(), true, &mut writer, &mut |_| Ok(()))?;
     Ok(Member {
         _dir: dir,
         writer,

@@ -114,8 +114,9 @@ impl Node {
         question: Question,
         deadline: Instant,
     ) -> Result<(Option<Left>, Position), NodeError> {
-        self.takes_part()?;
-        let asked = self.inner.leases.questions.ask(question, deadline).await;
+        let asked = self
+            .while_serving(|| self.inner.leases.questions.ask(question, deadline))
+            .await;
         asked.inspect_err(|error| self.inner.meters.count_turned_away(*error))
     }
 
@@ -203,6 +204,9 @@ impl Node {
         caller: &Caller,
         deadline: Instant,
     ) -> Result<(Revision, Vec<LeaseId>), NodeError> {
+        if self.stands_by() {
+            return Err(NodeError::DiskFull);
+        }
         self.current_enough(true, deadline).await?;
         let (store, caller) = (self.store(), caller.clone());
         let read = move || {

@@ -39,25 +39,23 @@ pub(super) async fn ask_founders(
     together: bool,
     progress: &Progress,
 ) -> anyhow::Result<()> {
-    let awaited = Awaited::new(members, pins.me().node);
+    let count = members.len() - 1;
     let needed = match together {
-        true => awaited.count,
-        false => (members.len() / 2 + 1).min(awaited.count),
+        true => count,
+        false => (members.len() / 2 + 1).min(count),
     };
-    let asked = async {
-        let others = members.iter().filter(|(node, _)| **node != pins.me().node);
-        let mut others: FuturesUnordered<_> = others
-            .map(|(node, member)| ask(*node, member, links, pins, (patience, together), &awaited))
-            .collect();
-        for _ in 0..needed {
-            match others.next().await {
-                Some(answer) => answer?,
-                None => bail!("no founding member is left to ask"),
-            }
+    let awaited = Awaited::new(members, pins.me().node, needed, progress.clone());
+    let others = members.iter().filter(|(node, _)| **node != pins.me().node);
+    let mut others: FuturesUnordered<_> = others
+        .map(|(node, member)| ask(*node, member, links, pins, (patience, together), &awaited))
+        .collect();
+    for _ in 0..needed {
+        match others.next().await {
+            Some(answer) => answer?,
+            None => bail!("no founding member is left to ask"),
         }
-        Ok(())
-    };
-    progress.waits(asked, || awaited.text(needed)).await
+    }
+    Ok(())
 }
 
 /// The founding members that have not answered, and why not.
@@ -65,10 +63,17 @@ struct Awaited {
     /// By id: name and place, and the last reason.
     silent: Mutex<BTreeMap<NodeId, (String, String)>>,
     count: usize,
+    needed: usize,
+    progress: Progress,
 }
 
 impl Awaited {
-    fn new(members: &BTreeMap<NodeId, MemberNode>, me: NodeId) -> Self {
+    fn new(
+        members: &BTreeMap<NodeId, MemberNode>,
+        me: NodeId,
+        needed: usize,
+        progress: Progress,
+    ) -> Self {
         let others = members.iter().filter(|(node, _)| **node != me);
         let others: BTreeMap<_, _> = others
             .map(|(node, member)| {
@@ -78,6 +83,8 @@ impl Awaited {
             .collect();
         Self {
             count: others.len(),
+            needed,
+            progress,
             silent: Mutex::new(others),
         }
     }
@@ -86,13 +93,15 @@ impl Awaited {
         if let Some((_, reason)) = self.silent.lock().get_mut(&node) {
             *reason = why;
         }
+        self.progress.is_at(&self.text());
     }
 
     fn answered(&self, node: NodeId) {
         self.silent.lock().remove(&node);
     }
 
-    fn text(&self, needed: usize) -> String {
+    fn text(&self) -> String {
+        let needed = self.needed;
         let awaited = self.silent.lock();
         let answered = self.count - awaited.len();
         let each = awaited
@@ -192,11 +201,11 @@ mod tests {
             };
             (number, node)
         };
-        let awaited = Awaited::new(&(1..=3).map(member).collect(), 1);
+        let awaited = Awaited::new(&(1..=3).map(member).collect(), 1, 2, Progress::default());
         awaited.answered(3);
         awaited.fails(2, "connection refused".to_owned());
         assert_eq!(
-            awaited.text(2),
+            awaited.text(),
             "first start: 1 of 2 other founding members have answered; waiting for n2 at \
              http://10.0.0.2:2380 (connection refused)"
         );

@@ -8,12 +8,15 @@
 //! <data-dir>/member/state-000001/   RocksDB; `state.current` names the one in use
 //! <data-dir>/member/snapshot/       checkpoints
 //! <data-dir>/member/times           when which revision was the newest (node/times)
+//! <data-dir>/member/committed       how far the log is known to be committed (commit_mark)
+//! <data-dir>/member/admin.sock      a client port for operators, while the member runs
 //! <data-dir>/member/snap            a file that keeps etcd out
 //! <data-dir>/member.restoring/      a restore that is not finished
 //! <data-dir>/member.removed.<id>/   of a removed member, whose pod has joined anew and does not vote yet
 //! <data-dir>/member.etcd/           of the etcd whose place this member has taken (take_over)
 //! ```
 
+use super::founding::{Founding, FoundingFlags};
 use crate::env::disk::{read_file, write_file_durably};
 use crate::env::{Disk, Randomness};
 use crate::raft::{REMOVED, check_formats};
@@ -27,7 +30,8 @@ use std::sync::Arc;
 /// Raised when an older build could no longer make sense of the directory.
 pub(super) const DATA_FORMAT_VERSION: u32 = 1;
 
-const IDENTITY: &str = "identity.json";
+pub const IDENTITY: &str = "identity.json";
+pub const LOCK: &str = "LOCK";
 
 /// In `member`, where an etcd has its database. It finds a file, and ends before it makes itself an empty cluster beside our
 /// data and serves that.
@@ -37,13 +41,13 @@ const WHY_IT_IS_OUT: &[u8] =
 file where\nits database would be, and ends: else it would begin with an empty one.\n";
 
 /// Beside `member`: what a restore is making of a backup. Its last step is to give it that name.
-pub(super) const RESTORING: &str = "member.restoring";
+pub const RESTORING: &str = "member.restoring";
 
 /// Beside `member` too, with the id behind it.
 const REMOVED_DIR: &str = "member.removed.";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct IdentityFile {
+pub struct IdentityFile {
     pub format_version: u32,
     pub cluster: ClusterId,
     pub node: NodeId,
@@ -63,27 +67,18 @@ pub(super) struct IdentityFile {
     pub origin: u64,
     /// For which cluster a backup was restored. Later flags do not change that.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restored_for: Option<RestoredFor>,
+    pub restored_for: Option<FoundingFlags>,
+    /// Term and index at which etcd's log ended when it was taken over.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub etcd_log_end: Option<(u64, u64)>,
     /// `--force-new-cluster` was carried out, and has been there at every start since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forced: bool,
 }
 
-/// What the flags of a restore said.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RestoredFor {
-    pub initial_cluster: Vec<(String, Vec<String>)>,
-    pub token: String,
-}
-
 impl IdentityFile {
     /// Of a new directory, which has taken part in nothing yet.
-    pub(super) fn founding(
-        cluster: ClusterId,
-        node: NodeId,
-        randomness: &dyn Randomness,
-        origin: u64,
-    ) -> Self {
+    pub fn new(cluster: ClusterId, node: NodeId, randomness: &dyn Randomness) -> Self {
         Self {
             format_version: DATA_FORMAT_VERSION,
             cluster,
@@ -92,7 +87,8 @@ impl IdentityFile {
             bootstrapped: false,
             removed: false,
             lost: None,
-            origin,
+            origin: 0,
+            etcd_log_end: None,
             restored_for: None,
             forced: false,
         }
@@ -131,19 +127,11 @@ impl DataDir {
         check_formats(&member_dir, &disk)
             .with_context(|| format!("data directory {shown} cannot be read by this build"))?;
         let open = || format!("make data directory {shown}");
-        disk.create_dir_all(&member_dir).with_context(open)?;
-        let lock = disk.lock(&member_dir.join("LOCK")).map_err(|error| {
-            if error.kind() == io::ErrorKind::WouldBlock {
-                anyhow::anyhow!("data directory {shown} is in use by another process")
-            } else {
-                anyhow::Error::new(error).context(format!("lock data directory {shown}"))
-            }
-        })?;
+        let lock = lock(disk.as_ref(), data_dir, &member_dir)?;
         // Again: before the lock another process may have written to it.
         let found = check_owner(disk.as_ref(), data_dir, cluster, node)?;
         let is_new = found.is_none();
-        let identity =
-            found.unwrap_or_else(|| IdentityFile::founding(cluster, node, randomness, 0));
+        let identity = found.unwrap_or_else(|| IdentityFile::new(cluster, node, randomness));
         let mut opened = Self {
             member_dir,
             identity,
@@ -156,62 +144,12 @@ impl DataDir {
         }
         if is_new {
             opened.disk.sync_dir(data_dir).with_context(open)?;
-            let parent = match data_dir.parent() {
-                Some(parent) if !parent.as_os_str().is_empty() => parent,
-                _ => Path::new("."),
-            };
-            opened.disk.sync_dir(parent).with_context(open)?;
+            sync_parent(opened.disk.as_ref(), data_dir).with_context(open)?;
         }
         if let Err(error) = keep_etcd_out(opened.disk.as_ref(), &opened.member_dir) {
             tracing::warn!(%error, "an etcd that is started on this data directory would begin with an empty one");
         }
         Ok(opened)
-    }
-
-    /// The member whose directory this is, if that may take part in elections. `alone`: in none but those of a cluster
-    /// of one, where a directory that has lost something does no harm.
-    ///
-    /// # Errors
-    /// It cannot be read, or its member was removed from the cluster.
-    pub(super) fn owner(
-        data_dir: &Path,
-        disk: &dyn Disk,
-        alone: bool,
-    ) -> anyhow::Result<Option<(ClusterId, NodeId)>> {
-        let identity = read_identity(disk, &data_dir.join("member"))?;
-        if let Some(identity) = identity.as_ref().filter(|identity| identity.removed) {
-            bail!(
-                "{REMOVED}: data directory {} was member {}'s; remove it and add a new member",
-                data_dir.display(),
-                HexId(identity.node)
-            );
-        }
-        if let Some(reason) = identity
-            .as_ref()
-            .filter(|_| !alone)
-            .and_then(|identity| identity.lost.as_ref())
-        {
-            bail!(
-                "data directory {} is incomplete: {reason}",
-                data_dir.display()
-            );
-        }
-        Ok(identity
-            .filter(|identity| identity.bootstrapped)
-            .map(|identity| (identity.cluster, identity.node)))
-    }
-
-    /// The member that a restore has made here, and its cluster, if that was not founded yet.
-    ///
-    /// # Errors
-    /// It cannot be read.
-    pub(super) fn restored(
-        data_dir: &Path,
-        disk: &dyn Disk,
-    ) -> anyhow::Result<Option<(RestoredFor, NodeId)>> {
-        let identity = read_identity(disk, &data_dir.join("member"))?;
-        let identity = identity.filter(|identity| !identity.bootstrapped);
-        Ok(identity.and_then(|identity| Some((identity.restored_for?, identity.node))))
     }
 
     /// Remembers durably that the member was removed.
@@ -268,29 +206,88 @@ impl DataDir {
     }
 }
 
-/// Whether a directory has a member that knows its cluster.
-///
-/// # Errors
-/// Those of its start: it cannot be read, or its member was removed.
-pub fn has_member(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<bool> {
-    Ok(cluster_of(data_dir, disk)?.is_some())
+/// What a start finds in a data directory.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Contents {
+    /// A member that has been part of its cluster.
+    Member {
+        cluster: ClusterId,
+        node: NodeId,
+    },
+    /// Data for a cluster that is not founded yet. The first release did not record which.
+    Restored(Option<Founding>),
+    Etcd,
+    UnfinishedRestore,
+    /// `incarnation` is that of an unfinished first start, or 0.
+    Nothing {
+        incarnation: u64,
+    },
 }
 
-/// The cluster of the member in a directory.
-///
-/// # Errors
-/// As [`has_member`].
-pub fn cluster_of(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<Option<ClusterId>> {
-    Ok(DataDir::owner(data_dir, disk, false)?.map(|(cluster, _)| cluster))
+impl Contents {
+    /// `alone`: the member is to be a cluster of one, where an incomplete log does no harm.
+    ///
+    /// # Errors
+    /// The directory cannot be read, or must not be used again.
+    pub fn of(data_dir: &Path, disk: &dyn Disk, alone: bool) -> anyhow::Result<Self> {
+        let Some(identity) = read_identity(disk, &data_dir.join("member"))? else {
+            return Ok(if is_etcds(disk, data_dir) {
+                Self::Etcd
+            } else if disk.exists(&data_dir.join(RESTORING))? {
+                Self::UnfinishedRestore
+            } else {
+                Self::Nothing { incarnation: 0 }
+            });
+        };
+        let (shown, cluster, node) = (data_dir.display(), identity.cluster, identity.node);
+        ensure!(
+            !identity.removed,
+            "{REMOVED}: data directory {shown} was member {}'s; remove it and add a new member",
+            HexId(node)
+        );
+        if let Some(reason) = identity.lost.filter(|_| !alone) {
+            bail!("data directory {shown} is incomplete: {reason}");
+        }
+        Ok(if identity.bootstrapped {
+            Self::Member { cluster, node }
+        } else if identity.origin != 0 {
+            Self::Restored(
+                identity
+                    .restored_for
+                    .map(|flags| Founding::new(flags, node)),
+            )
+        } else {
+            Self::Nothing {
+                incarnation: identity.incarnation,
+            }
+        })
+    }
 }
 
-/// The incarnation of a directory whose first start was not finished; 0 if there was none.
-///
-/// # Errors
-/// It cannot be read.
-pub fn begun_incarnation(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<u64> {
-    let identity = read_identity(disk, &data_dir.join("member"))?;
-    Ok(identity.map_or(0, |identity| identity.incarnation))
+/// Whether this is a data directory of etcd.
+pub fn is_etcds(disk: &dyn Disk, data_dir: &Path) -> bool {
+    // In ours `snap` is a file, so the question fails.
+    disk.exists(&data_dir.join("member/snap/db"))
+        .unwrap_or(false)
+}
+
+/// Creates and locks `dir`, a part of `data_dir`.
+pub fn lock(disk: &dyn Disk, data_dir: &Path, dir: &Path) -> anyhow::Result<Box<dyn Send + Sync>> {
+    let shown = data_dir.display();
+    disk.create_dir_all(dir)
+        .with_context(|| format!("make data directory {shown}"))?;
+    match disk.lock(&dir.join(LOCK)) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            bail!("data directory {shown} is in use by another process")
+        }
+        locked => locked.with_context(|| format!("lock data directory {shown}")),
+    }
+}
+
+/// Makes the name of a new directory durable.
+pub fn sync_parent(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    disk.sync_dir(parent.unwrap_or(Path::new(".")))
 }
 
 /// Makes room for a new member where one was removed. Its data are kept beside until [`forget_removed`].
@@ -332,7 +329,7 @@ pub fn forget_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
 }
 
 /// See [`KEEPS_ETCD_OUT`].
-pub(super) fn keep_etcd_out(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
+pub fn keep_etcd_out(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
     let path = member_dir.join(KEEPS_ETCD_OUT);
     match disk.exists(&path)? {
         true => Ok(()),
@@ -340,7 +337,7 @@ pub(super) fn keep_etcd_out(disk: &dyn Disk, member_dir: &Path) -> io::Result<()
     }
 }
 
-pub(super) fn write_identity(
+pub fn write_identity(
     disk: &dyn Disk,
     member_dir: &Path,
     identity: &IdentityFile,
@@ -359,16 +356,6 @@ fn check_owner(
     let member_dir = data_dir.join("member");
     let shown = data_dir.display();
     let found = read_identity(disk, &member_dir)?;
-    ensure!(
-        found.is_some() || !disk.exists(&member_dir.join("snap/db")).unwrap_or(false),
-        "data directory {shown} is an etcd's: stop that one, and --take-over-etcd lets this member take its place, with \
-         all data; or name another with --data-dir"
-    );
-    if found.is_none() && disk.exists(&data_dir.join(RESTORING))? {
-        bail!(
-            "a restore into data directory {shown} was not finished; remove it and restore again"
-        );
-    }
     match &found {
         Some(identity)
             if (identity.cluster, identity.node) != (cluster, node) && !identity.is_blank() =>
@@ -403,10 +390,7 @@ fn of_another(
     )
 }
 
-pub(super) fn read_identity(
-    disk: &dyn Disk,
-    member_dir: &Path,
-) -> anyhow::Result<Option<IdentityFile>> {
+pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Option<IdentityFile>> {
     #[derive(Deserialize)]
     struct VersionOnly {
         format_version: u32,
@@ -441,7 +425,7 @@ fn holds_something(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<bool> {
         .with_context(|| format!("read {}", member_dir.display()))?;
     Ok(names
         .iter()
-        .any(|name| name != "LOCK" && name != "identity.json.tmp"))
+        .any(|name| name != LOCK && name != "identity.json.tmp"))
 }
 
 #[cfg(test)]
@@ -505,8 +489,8 @@ mod tests {
         let mut first = open(dir.path(), 1, 2).unwrap();
         let incarnation = first.identity.incarnation;
         assert_eq!(
-            begun_incarnation(dir.path(), &RealDisk).unwrap(),
-            incarnation
+            Contents::of(dir.path(), &RealDisk, false).unwrap(),
+            Contents::Nothing { incarnation }
         );
         first.mark_bootstrapped().unwrap();
         put_removed_aside(dir.path(), &RealDisk).unwrap();

@@ -3,54 +3,96 @@
 use crate::config::Config;
 use crate::raft::MemberNode;
 use crate::types::{ClusterId, NodeId};
+use anyhow::Context;
+use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;
 
 /// etcd's `--initial-cluster-token` where none is given.
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 
-/// What `--initial-cluster` and the token determine.
+/// The members of a cluster, as the flags, discovery or a StatefulSet list them.
+#[derive(Clone, Debug)]
+pub struct InitialCluster {
+    /// Names and peer URLs.
+    pub members: Vec<(String, Vec<String>)>,
+    pub token: String,
+    /// This member's name in the list.
+    pub name: String,
+}
+
+impl InitialCluster {
+    pub fn of(config: &Config) -> Self {
+        Self {
+            members: config.initial_cluster.clone(),
+            token: config.initial_cluster_token.clone(),
+            name: config.name.clone(),
+        }
+    }
+
+    /// Whether this is what a member gets without any flag about the cluster.
+    pub fn is_default(&self) -> bool {
+        self.members.len() == 1 && self.token == DEFAULT_TOKEN
+    }
+
+    /// This member's peer URLs.
+    pub fn own_urls(&self) -> anyhow::Result<&[String]> {
+        let own = self.members.iter().find(|(name, _)| *name == self.name);
+        let own = own.with_context(|| format!("{:?} is not in --initial-cluster", self.name))?;
+        Ok(&own.1)
+    }
+}
+
+/// What the ids are derived from. A restore stores it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundingFlags {
+    initial_cluster: Vec<(String, Vec<String>)>,
+    token: String,
+}
+
+/// A new cluster, and this member's id in it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Founding {
+pub struct Founding {
     pub cluster: ClusterId,
+    pub node: NodeId,
     pub members: BTreeMap<NodeId, MemberNode>,
+    pub flags: FoundingFlags,
 }
 
 impl Founding {
-    pub(super) fn new(initial_cluster: &[(String, Vec<String>)], token: &str) -> Self {
-        let members: BTreeMap<NodeId, MemberNode> = initial_cluster
-            .iter()
-            .map(|(name, urls)| {
-                let member = MemberNode {
-                    name: name.clone(),
-                    peer_urls: urls.clone(),
-                    votes: true,
-                };
-                (member_id(urls, token), member)
-            })
-            .collect();
+    /// # Errors
+    /// This member is not in the list.
+    pub fn of(initial: &InitialCluster) -> anyhow::Result<Self> {
+        let flags = FoundingFlags {
+            initial_cluster: initial.members.clone(),
+            token: initial.token.clone(),
+        };
+        Ok(Self::new(
+            flags,
+            member_id(initial.own_urls()?, &initial.token),
+        ))
+    }
+
+    pub(super) fn new(flags: FoundingFlags, node: NodeId) -> Self {
+        let members = flags.initial_cluster.iter().map(|(name, urls)| {
+            let member = MemberNode {
+                name: name.clone(),
+                peer_urls: urls.clone(),
+                votes: true,
+            };
+            (member_id(urls, &flags.token), member)
+        });
+        let members: BTreeMap<NodeId, MemberNode> = members.collect();
         let mut hash = Sha1::new();
         for id in members.keys() {
             hash.update(id.to_be_bytes());
         }
         Self {
             cluster: first_eight(&hash.finalize()),
+            node,
             members,
+            flags,
         }
-    }
-
-    /// Whether the flags describe no cluster: they have their defaults.
-    pub(super) fn is_by_default(config: &Config) -> bool {
-        let alone = [(config.name.clone(), config.advertise_peer_urls.clone())];
-        config.initial_cluster == alone && config.initial_cluster_token == DEFAULT_TOKEN
-    }
-
-    /// The founding member of a name.
-    pub(super) fn id_of(&self, name: &str) -> Option<NodeId> {
-        self.members
-            .iter()
-            .find(|(_, member)| member.name == name)
-            .map(|(id, _)| *id)
     }
 }
 
@@ -66,7 +108,7 @@ fn member_id(peer_urls: &[String], token: &str) -> NodeId {
     first_eight(&hash.finalize())
 }
 
-pub(in crate::node) fn first_eight(digest: &[u8]) -> u64 {
+pub fn first_eight(digest: &[u8]) -> u64 {
     digest
         .iter()
         .take(8)
@@ -80,12 +122,8 @@ mod tests {
     #[test]
     fn ids_are_etcds() {
         // `etcd --name default` with no flags says: member 8e9e05c52164694d, cluster cdf818194e3a8c32.
-        let cluster = [(
-            "default".to_owned(),
-            vec!["http://localhost:2380".to_owned()],
-        )];
-        let founding = Founding::new(&cluster, "etcd-cluster");
+        let founding = Founding::of(&InitialCluster::of(&Config::default())).unwrap();
         assert_eq!(founding.cluster, 0xcdf8_1819_4e3a_8c32);
-        assert_eq!(founding.id_of("default"), Some(0x8e9e_05c5_2164_694d));
+        assert_eq!(founding.node, 0x8e9e_05c5_2164_694d);
     }
 }

@@ -5,8 +5,9 @@
 use crate::config::version_json;
 use crate::env::write_buffer::buffered;
 use crate::env::{Listener, Stream};
-use crate::raft::{LinkTimes, PeerConnection, PeerService};
+use crate::raft::{LinkTimes, PeerConnection, PeerService, RELAYED_FOR};
 use crate::types::HexId;
+use futures_util::FutureExt;
 use futures_util::future::Either;
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{Method, Request, Response, StatusCode};
@@ -72,7 +73,10 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
         }
         // Where the service finds whose connection it is.
         request.extensions_mut().insert(traffic.clone());
-        Either::Right(server.clone().call(request))
+        Either::Right(match request.headers().contains_key(RELAYED_FOR) {
+            true => Box::pin(service.clone().answer_relayed(request).map(Ok)),
+            false => server.clone().call(request),
+        })
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder

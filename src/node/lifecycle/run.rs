@@ -1,11 +1,11 @@
 //! A member's whole life on Raft's side, in order: open the directory and the state, make sure that it
 //! may vote, start consensus, run until something ends it, close.
 
+use super::beginning::Beginning;
 use super::data_dir::DataDir;
 use super::join::claim_own_id;
 use super::progress::Progress;
-use super::start_mode::StartMode;
-use super::{initial_check, lost_quorum, open_files, peer_port, removal};
+use super::{commit_mark, initial_check, lost_quorum, open_files, peer_port, removal};
 use crate::config::Config;
 use crate::env::{Env, Listener, Worker, process};
 use crate::node::Identity;
@@ -19,7 +19,7 @@ use crate::raft::{
 };
 use crate::state_machine::{StateMachine, StateOptions};
 use crate::storage::BackgroundWork;
-use crate::types::HexId;
+use crate::types::{HexId, Position};
 use crate::watch::Hub;
 use anyhow::Context;
 use std::future::Future;
@@ -60,22 +60,13 @@ pub struct Running {
 pub async fn run(
     config: Config,
     env: Env,
+    beginning: Beginning,
     listeners: Vec<Box<dyn Listener>>,
     progress: Progress,
     running: oneshot::Sender<Running>,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    let owner = DataDir::owner(
-        &config.data_dir,
-        env.disk.as_ref(),
-        config.force_new_cluster,
-    )?;
-    let restored = DataDir::restored(&config.data_dir, env.disk.as_ref())?;
-    let finding = StartMode::find(&config, &env, owner, restored);
-    let Some(start_mode) = unless_stopped(&stop, finding).await else {
-        return Ok(());
-    };
-    let (member, mut data_dir) = Member::open(config, env, start_mode?, progress, stop)?;
+    let (member, mut data_dir) = Member::open(config, env, beginning, progress, stop)?;
     let (log, closer) = (member.log.clone(), member.closer.clone());
     let (in_use, over) = (watch::Sender::default(), watch::Sender::new(false));
     let lived = member
@@ -109,7 +100,7 @@ async fn unless_stopped<T>(
 struct Member {
     config: Config,
     env: Env,
-    start_mode: StartMode,
+    beginning: Beginning,
     me: SelfIdentity,
     pins: Pins,
     links: Links,
@@ -131,13 +122,13 @@ impl Member {
     fn open(
         config: Config,
         env: Env,
-        start_mode: StartMode,
+        beginning: Beginning,
         progress: Progress,
         stop: watch::Receiver<bool>,
     ) -> anyhow::Result<(Self, DataDir)> {
         progress.is_at("opening the data directory");
         let disk = env.disk.clone();
-        let (cluster, node) = start_mode.identity();
+        let (cluster, node) = beginning.identity();
         let mut data_dir = DataDir::open(
             &config.data_dir,
             disk.clone(),
@@ -152,7 +143,7 @@ impl Member {
         };
         let pins = Pins::open(
             me,
-            start_mode.founders(),
+            beginning.founders(),
             disk.clone(),
             data_dir.member_dir.join("peers.json"),
             env.threads.worker("files")?,
@@ -173,7 +164,7 @@ impl Member {
         let member = Self {
             config,
             env,
-            start_mode,
+            beginning,
             me,
             pins,
             links,
@@ -209,11 +200,21 @@ impl Member {
         }
         self.go_on_alone_if_told(data_dir, &state.machine).await?;
 
-        self.progress
-            .is_at("waiting for a majority of the members, and then for the rest of the log");
+        self.progress.is_at("replaying the log");
         let hub = Arc::new(Hub::default());
         let snapshots = state.snapshots.clone();
-        let consensus = self.start_consensus(state, hub.clone()).await?;
+        let (disk, mark) = (
+            self.env.disk.clone(),
+            data_dir.member_dir.join(commit_mark::FILE),
+        );
+        let committed = commit_mark::read(disk.as_ref(), &mark);
+        let consensus = self.start_consensus(state, committed, hub.clone()).await?;
+        tasks.spawn(commit_mark::keep(
+            consensus.clone(),
+            disk,
+            mark,
+            self.closer.clone(),
+        ));
         self.mark_bootstrapped(data_dir, &consensus).await?;
         let reconfigurer = self.reconfigurer(&consensus, &peers);
         let compactor =
@@ -308,7 +309,7 @@ impl Member {
     async fn make_sure_it_may_vote(&self, data_dir: &DataDir, state: &State) -> anyhow::Result<()> {
         if !data_dir.identity.bootstrapped {
             let patience = self.timers.election;
-            self.start_mode
+            self.beginning
                 .prepare(
                     &self.links,
                     &self.pins,
@@ -370,7 +371,12 @@ impl Member {
             .context("mark the data directory as that of a forced cluster")
     }
 
-    async fn start_consensus(&self, state: State, hub: Arc<Hub>) -> anyhow::Result<Consensus> {
+    async fn start_consensus(
+        &self,
+        state: State,
+        committed: Option<Position>,
+        hub: Arc<Hub>,
+    ) -> anyhow::Result<Consensus> {
         let State {
             dir,
             machine,
@@ -390,6 +396,7 @@ impl Member {
         let parts = Parts {
             log: self.log.clone(),
             applier,
+            committed,
             pins: self.pins.clone(),
             links: self.links.clone(),
             timers: self.timers,
@@ -410,7 +417,7 @@ impl Member {
         if data_dir.identity.bootstrapped {
             return Ok(());
         }
-        if let StartMode::Founding(founding, _) = &self.start_mode {
+        if let Beginning::Found(founding) = &self.beginning {
             let founded = consensus.found(founding.members.clone()).await;
             founded.context("found the cluster")?;
         }

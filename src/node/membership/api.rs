@@ -61,7 +61,7 @@ impl Node {
         change: Reconfiguration,
         deadline: Instant,
     ) -> Result<Vec<Member>, ReconfigureError> {
-        self.takes_part()?;
+        self.can_serve().await?;
         let mut leaders = self.inner.consensus.leader_watch();
         let mut vetted = false;
         loop {

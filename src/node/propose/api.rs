@@ -18,7 +18,7 @@ impl Node {
     ) -> Result<Reply, NodeError> {
         // What a member says of itself at its start is for the others.
         if !matches!(command, Command::PublishMember(_)) {
-            self.takes_part()?;
+            self.can_serve().await?;
         }
         let meters = &self.inner.meters;
         let _pending = meters.proposals_pending.raised();

@@ -5,9 +5,12 @@ use crate::canary::{Canary, planted};
 use crate::node::NodeError;
 use crate::node::rounds::next_leader;
 use crate::proto::peer;
-use crate::raft::{AppliedBatch, Client, Consensus, LeaderHint, Links, MemberNode, ProposeFailure};
+use crate::raft::{
+    AppliedBatch, Client, Consensus, LeaderHint, Links, MemberNode, ProposeFailure, Room,
+};
 use crate::state_machine::codec::decode_replies;
 use crate::types::{NodeId, Position};
+use std::pin::pin;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -84,8 +87,17 @@ impl Router {
             Ok(Sent::Applied(done)) => {
                 // A client reads its own writes from this member, serializably too (as on etcd, where
                 // a member answers what it has applied). Past the deadline: done is done.
-                let here = self.consensus.applied_here(leader, done.at);
-                timeout_at(batch.deadline, here).await.ok();
+                let mut here = pin!(self.consensus.applied_here(leader, done.at));
+                let next_look = || {
+                    batch
+                        .deadline
+                        .min(Instant::now() + self.consensus.timers().election)
+                };
+                // If the disk fills up meanwhile, the entry does not come.
+                while self.consensus.room() != Room::StandsBy
+                    && timeout_at(next_look(), &mut here).await.is_err()
+                    && Instant::now() < batch.deadline
+                {}
                 Attempt::Done(Ok(done))
             }
             Ok(Sent::Failed(error)) => Attempt::Done(Err(error)),

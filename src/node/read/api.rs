@@ -3,7 +3,6 @@
 use super::read_cost::is_short;
 use crate::canary::{Canary, planted};
 use crate::mvcc::{self, RequestError, Store};
-use crate::node::handle::LEADERLESS_PERIODS_MAX;
 use crate::node::{Node, NodeError};
 use crate::state_machine::command::Txn;
 use crate::state_machine::{Caller, Reply, read_only_txn, verdict};
@@ -55,8 +54,8 @@ impl Node {
 
     /// Returns once this member's state includes everything acknowledged before the call.
     pub async fn read_barrier(&self, deadline: Instant) -> Result<(), NodeError> {
-        self.takes_part()?;
-        self.inner.barrier.wait(deadline).await?;
+        self.while_serving(|| self.inner.barrier.wait(deadline))
+            .await?;
         Ok(())
     }
 
@@ -71,7 +70,7 @@ impl Node {
         if !serializable && !planted(Canary::StaleRead) {
             return self.read_barrier(deadline).await;
         }
-        match timeout_at(deadline, self.recovered()).await {
+        match timeout_at(deadline, self.readable()).await {
             Ok(recovered) => recovered,
             Err(_) => Err(NodeError::Timeout),
         }
@@ -89,25 +88,6 @@ impl Node {
         match recovered.wait_for(|recovered| *recovered).await {
             Ok(_) => Ok(()),
             Err(_) => Err(NodeError::Stopped),
-        }
-    }
-
-    /// Returns once this member can speak for its state: it has [`Self::recovered`], knows a leader, and has heard that it is
-    /// a member. Until then it would tell an older revision than it had told before, no leases, and no leader; and a new one
-    /// would take itself for a learner. Or when no leader comes: it then serves what needs none.
-    pub async fn settled(&self) {
-        let election = self.inner.consensus.timers().election;
-        let settled = async {
-            if self.recovered().await.is_ok() {
-                let mut leaders = self.inner.consensus.leader_watch();
-                while !(self.has_leader() && self.knows_itself()) {
-                    leaders.changed(election / 10).await;
-                }
-            }
-        };
-        tokio::select! {
-            () = settled => {}
-            () = self.leaderless_for(election * LEADERLESS_PERIODS_MAX) => {}
         }
     }
 

@@ -72,7 +72,7 @@ pub struct Backup {
 impl Node {
     /// Begins a backup of the state as it is now.
     pub async fn backup(&self, format: BackupFormat) -> Result<Backup, BackupFailure> {
-        self.recovered().await?;
+        self.readable().await?;
         let under_way = self.inner.backups.clone().try_acquire_owned();
         let under_way = under_way.map_err(|_| {
             self.inner.meters.turned_away.increment();

@@ -35,7 +35,7 @@ impl Node {
         &self,
         hash: impl FnOnce(&ReadView<'_>, &Abandoned) -> Result<Option<T>, RequestError> + Send + 'static,
     ) -> Result<T, NodeError> {
-        self.recovered().await?;
+        self.readable().await?;
         let waiting = Waiting::default();
         let abandoned = waiting.abandoned();
         let store = self.store();

@@ -97,8 +97,11 @@ impl Node {
         }
         // It may have been given a moment ago, by another member.
         let deadline = deadline.min(Instant::now() + CATCH_UP);
-        if let Err(error) = self.read_barrier(deadline).await {
-            tracing::debug!(%error, "an unknown token, and nobody to ask");
+        match self.read_barrier(deadline).await {
+            Ok(()) => {}
+            // Another member can tell.
+            Err(error @ (NodeError::DiskFull | NodeError::NoQuorum)) => return Err(error),
+            Err(error) => tracing::debug!(%error, "cannot catch up to look for an unknown token"),
         }
         self.known(&id)?.ok_or(refused)
     }

@@ -71,6 +71,8 @@ pub type Proposed = Result<AppliedBatch, ProposeFailure>;
 pub struct Parts {
     pub log: SegmentedLog,
     pub applier: Applier,
+    /// A position that is known to be committed. The log is replayed up to it without waiting for a leader.
+    pub committed: Option<Position>,
     pub pins: Pins,
     pub links: Links,
     pub timers: Timers,
@@ -120,6 +122,7 @@ impl Consensus {
         let Parts {
             log,
             applier,
+            committed,
             pins,
             links,
             timers,
@@ -145,7 +148,7 @@ impl Consensus {
             node,
             Arc::new(config),
             networks,
-            LogStore::new(log.clone()),
+            LogStore::new(log.clone(), committed),
             applier,
         )
         .await

@@ -9,6 +9,7 @@ use crate::canary::{Canary, planted};
 use crate::raft::log::{LogEntry, SegmentedLog, Vote as LogVote};
 use crate::raft::type_config::{Entry, LogId, TypeConfig, Vote, log_id_of, position_of, vote_of};
 use crate::raft::wire::{decode_payload, encode_payload};
+use crate::types::Position;
 use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
@@ -25,11 +26,12 @@ pub(in crate::raft) const READ_BYTES_MAX: usize = 1 << 20;
 #[derive(Clone)]
 pub(super) struct LogStore {
     log: SegmentedLog,
+    committed: Option<Position>,
 }
 
 impl LogStore {
-    pub(super) fn new(log: SegmentedLog) -> Self {
-        Self { log }
+    pub(super) fn new(log: SegmentedLog, committed: Option<Position>) -> Self {
+        Self { log, committed }
     }
 
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -134,6 +136,23 @@ impl Iterator for Pieces {
 
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
+
+    /// A member can apply an entry before its own copy is durable, so after a crash the log can end earlier. If it ends in the
+    /// same term, it is a prefix of that leader's log, and committed as well.
+    async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
+        let Some((committed, last)) = self.committed.zip(self.log.state().last) else {
+            return Ok(None);
+        };
+        let index = committed.index.min(last.index);
+        let held = self
+            .log
+            .read(index, index + 1, 0)?
+            .pop()
+            .map(|entry| entry.position);
+        Ok(held
+            .filter(|held| held.term == committed.term)
+            .map(log_id_of))
+    }
 
     async fn get_log_state(&mut self) -> Result<LogState<TypeConfig>, io::Error> {
         let state = self.log.state();

@@ -42,7 +42,7 @@ impl StoreBuilder<TypeConfig, LogStore, Applier, TempDir> for Builder {
             Workers::inline(),
             Arc::default(),
         );
-        Ok((dir, LogStore::new(log), applier))
+        Ok((dir, LogStore::new(log, None), applier))
     }
 }
 

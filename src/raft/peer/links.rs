@@ -35,11 +35,13 @@ const _: () = assert!(
     crate::config::REQUEST_BYTES_MAX * 9 / 4 + 4 * READ_BYTES_MAX <= PEER_MESSAGE_BYTES_MAX,
     "every client request must fit a peer message"
 );
-/// HTTP/2 flow-control windows; a window must hold the appends in flight of one round trip.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// HTTP/2 flow-control windows of a stream and of the connection, in bytes; a window must hold the appends in flight of one round trip.
+const WINDOWS: (u32, u32) = (4 << 20, 16 << 20);
+/// Windows for relayed calls: the largest that HTTP/2 allows for the connection, so that slow clients do not block the rest.
+const RELAY_WINDOWS: (u32, u32) = (256 << 10, (1 << 31) - 1);
 
 pub type Client = PeerClient<InterceptedService<Channel, IdentityHeaders>>;
+pub type RelayChannel = InterceptedService<Channel, IdentityHeaders>;
 
 /// The connections to one peer.
 #[derive(Clone)]
@@ -48,6 +50,15 @@ pub struct PeerLinks {
     pub control: Client,
     /// Opens connections that are not kept.
     pub(in crate::raft) dialler: Dialler,
+    /// In an `Arc`, because links are cloned for every batch and this one is rarely used.
+    relay: Arc<RelayChannel>,
+}
+
+impl PeerLinks {
+    /// A third connection, for the calls of clients while this member's disk is full.
+    pub fn relay(&self) -> RelayChannel {
+        (*self.relay).clone()
+    }
 }
 
 /// Timeouts of the connections, derived from the election timeout.
@@ -197,7 +208,7 @@ impl Links {
         let watched = self.inner.are_watched;
         let watched = watched.then(|| (self.inner.liveness.clone(), node));
         let client = |watched| {
-            let channel = channel(dialler.clone(), times, watched);
+            let channel = channel(dialler.clone(), times, WINDOWS, watched);
             PeerClient::with_interceptor(channel, headers.clone())
                 .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
@@ -205,6 +216,10 @@ impl Links {
         let links = PeerLinks {
             entries: client(None),
             control: client(watched),
+            relay: Arc::new(InterceptedService::new(
+                channel(dialler.clone(), times, RELAY_WINDOWS, None),
+                headers,
+            )),
             dialler,
         };
         open.insert(node, (addresses, links.clone()));
@@ -219,7 +234,7 @@ pub fn anonymous_client(
     times: LinkTimes,
 ) -> PeerClient<Channel> {
     let dialler = Dialler::new(network, addresses, times, &Arc::default());
-    PeerClient::new(channel(dialler, times, None))
+    PeerClient::new(channel(dialler, times, WINDOWS, None))
 }
 
 /// Opens connections to one peer and counts their bytes.
@@ -271,7 +286,12 @@ impl Dialler {
     }
 }
 
-fn channel(dialler: Dialler, times: LinkTimes, peer: Option<(PeerLiveness, NodeId)>) -> Channel {
+fn channel(
+    dialler: Dialler,
+    times: LinkTimes,
+    windows: (u32, u32),
+    peer: Option<(PeerLiveness, NodeId)>,
+) -> Channel {
     let connector = tower::service_fn(move |_: Uri| {
         let (dialler, peer) = (dialler.clone(), peer.clone());
         async move {
@@ -284,8 +304,8 @@ fn channel(dialler: Dialler, times: LinkTimes, peer: Option<(PeerLiveness, NodeI
         .http2_keep_alive_interval(times.keep_alive_interval)
         .keep_alive_timeout(times.keep_alive_timeout)
         .keep_alive_while_idle(true)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .initial_stream_window_size(windows.0)
+        .initial_connection_window_size(windows.1)
         .connect_with_connector_lazy(connector)
 }
 

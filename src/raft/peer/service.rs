@@ -28,9 +28,12 @@ use crate::raft::wire::{self, WireError};
 use crate::telemetry::metrics::ConnectionTraffic;
 use crate::types::{ClusterId, NodeId};
 use futures_util::stream::BoxStream;
+use hyper::body::Incoming;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{Semaphore, mpsc, oneshot};
+use tonic::body::Body;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 /// A question about leases from another member. The API's runtime answers it, where the leases'
@@ -38,6 +41,16 @@ use tonic::{Request, Response, Status, Streaming};
 pub struct LeaseCall {
     pub request: peer::LeaseRequest,
     pub answer: oneshot::Sender<peer::LeaseResponse>,
+}
+
+/// Marks a client's call that another member relays, and holds the client's address.
+pub const RELAYED_FOR: &str = "quorate-relayed-for-bin";
+/// Relayed calls that wait for the API's runtime to pick them up.
+const RELAYED_QUEUE_MAX: usize = 1024;
+
+pub struct RelayedCall {
+    pub request: http::Request<Incoming>,
+    pub answer: oneshot::Sender<http::Response<Body>>,
 }
 
 /// The gRPC service of the peer port. It opens before consensus runs, because a starting member
@@ -60,6 +73,7 @@ struct Shared {
     inspector: Worker,
     /// To the task that keeps the leases.
     lease_calls: OnceLock<mpsc::Sender<LeaseCall>>,
+    relayed_calls: OnceLock<mpsc::Sender<RelayedCall>>,
     figures: OnceLock<Arc<dyn Figures>>,
     /// Reports reasons to stop the process.
     fatal: mpsc::Sender<FatalError>,
@@ -86,6 +100,7 @@ impl PeerService {
             inspector,
             lease_calls: OnceLock::new(),
             figures: OnceLock::new(),
+            relayed_calls: OnceLock::new(),
             fatal,
         });
         Self { shared }
@@ -106,6 +121,34 @@ impl PeerService {
     /// Opens the call about leases. When the queue is full it refuses at once.
     pub fn set_lease_calls(&self, queue: mpsc::Sender<LeaseCall>) {
         self.shared.lease_calls.set(queue).ok();
+    }
+
+    /// Opens the port for relayed calls.
+    pub fn relayed_calls(&self) -> mpsc::Receiver<RelayedCall> {
+        let (queue, calls) = mpsc::channel(RELAYED_QUEUE_MAX);
+        self.shared.relayed_calls.set(queue).ok();
+        calls
+    }
+
+    /// Answers a call that has [`RELAYED_FOR`]. One that is not taken gets the same answer as from a release without relaying.
+    pub async fn answer_relayed(self, request: http::Request<Incoming>) -> http::Response<Body> {
+        let (answer, answered) = oneshot::channel();
+        let taken = async {
+            let metadata = MetadataMap::from_headers(request.headers().clone());
+            self.shared.pins.check(&metadata).await.ok()?;
+            self.shared
+                .relayed_calls
+                .get()?
+                .send(RelayedCall { request, answer })
+                .await
+                .ok()
+        };
+        if taken.await.is_none() {
+            return Status::unimplemented("").into_http();
+        }
+        answered
+            .await
+            .unwrap_or_else(|_| Status::unavailable("etcdserver: server stopped").into_http())
     }
 
     /// Who adds to what this member says of itself.

@@ -2,13 +2,13 @@
 
 use std::cell::RefCell;
 use std::ffi::OsStr;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpListener;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 pub const BINARY: &str = env!("CARGO_BIN_EXE_quorate");
 /// Long enough for anything that will ever happen on a loaded machine.
@@ -37,6 +37,29 @@ pub fn free_port() -> u16 {
 pub fn serve() -> Command {
     let mut program = command(Path::new(BINARY));
     program.arg("serve");
+    program
+}
+
+/// The etcd that `scripts/test` builds.
+pub fn etcd() -> Option<PathBuf> {
+    cached("etcd-3.7.1/etcd")
+}
+
+/// Debian's etcd 3.4, which `scripts/test` unpacks.
+pub fn old_etcd() -> Option<PathBuf> {
+    cached("tools/server/usr/bin/etcd")
+}
+
+fn cached(program: &str) -> Option<PathBuf> {
+    let cache = std::env::var("QUORATE_CACHE").map(PathBuf::from);
+    let home = std::env::var("HOME").map(|home| Path::new(&home).join(".cache/quorate"));
+    let home = home.unwrap_or_default();
+    let places = [cache.unwrap_or_default(), home.join("ci"), home];
+    let mut programs = places.iter().map(|place| place.join(program));
+    let program = programs.find(|program| program.is_file());
+    if program.is_none() {
+        println!("not run: there is no etcd here");
+    }
     program
 }
 
@@ -99,6 +122,44 @@ impl Server {
         }
     }
 
+    /// A running cluster of three, and the flags of each member.
+    pub fn three(program: impl Fn() -> Command) -> (Vec<Self>, [[String; 2]; 3]) {
+        let places = [(); 3].map(|()| Place::new());
+        let cluster = [0, 1, 2]
+            .map(|number| format!("n{number}={}", places[number].peer_url))
+            .join(",");
+        let flags = [0, 1, 2].map(|number| {
+            [
+                format!("--name=n{number}"),
+                format!("--initial-cluster={cluster}"),
+            ]
+        });
+        let servers = places.into_iter().zip(&flags);
+        let servers: Vec<_> = servers
+            .map(|(place, [name, cluster])| Self::spawn(program(), place, &[name, cluster]))
+            .collect();
+        servers.iter().for_each(Self::becomes_ready);
+        (servers, flags)
+    }
+
+    pub fn kill(&mut self) {
+        self.child.kill().unwrap();
+        self.child.wait().unwrap();
+    }
+
+    /// The whole response to a GET.
+    pub fn page(&self, path: &str) -> String {
+        let mut stream = TcpStream::connect(&self.place.endpoint).unwrap();
+        write!(
+            stream,
+            "GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n"
+        )
+        .unwrap();
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        response
+    }
+
     /// Another process in the place of the one before, which has ended.
     pub fn spawn_again(&mut self, program: Command, flags: &[&str]) {
         (self.child, self.said) = Self::begin(program, &self.place, flags);
@@ -158,8 +219,12 @@ impl Server {
         if let Some(found) = passed.iter().position(|line| line.contains(words)) {
             return passed.remove(found);
         }
+        let until = Instant::now() + PATIENCE;
         loop {
-            let line = self.said.recv_timeout(PATIENCE).expect(words);
+            let line = self
+                .said
+                .recv_timeout(until.saturating_duration_since(Instant::now()));
+            let line = line.unwrap_or_else(|_| panic!("no {words:?} in {passed:#?}"));
             if line.contains(words) {
                 return line;
             }

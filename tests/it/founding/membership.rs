@@ -328,7 +328,8 @@ async fn a_member_that_was_away_follows_a_leader_that_it_has_never_heard_of() {
         (seen.leader == id && seen.voters.len() == 4).then_some(())
     })
     .await;
-    assert_eq!(cluster.get(2, "b", false).await.as_deref(), Some("2"));
+    let read = eventually("a read", async || cluster.get(2, "b", false).await);
+    assert_eq!(read.await, "2");
 }
 
 #[tokio::test]

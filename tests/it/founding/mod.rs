@@ -4,6 +4,7 @@ mod container;
 mod discovery;
 mod first_start;
 mod force_new_cluster;
+mod interrupted;
 mod membership;
 mod start;
 mod stateful_set;

@@ -177,7 +177,7 @@ async fn data_that_were_left_behind_never_become_a_second_cluster() {
     for pod in [1, 2] {
         eventually("a pod that does not go on", async || {
             let said = pods.readiness(pod).await?;
-            said.contains(&format!("is of cluster {anew:x}"))
+            said.contains(&format!("is in cluster {anew:x}"))
                 .then_some(())
         })
         .await;

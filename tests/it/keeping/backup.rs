@@ -3,12 +3,12 @@
 use crate::common::{Cluster, eventually};
 use quorate::config::Config;
 use quorate::env::Env;
-use quorate::node::restore::{Restore, Restored, inspect, restore};
 use quorate::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, HashKvRequest, HashKvResponse, HashRequest,
     LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, MemberAddRequest, PutRequest,
     RangeRequest, SnapshotRequest,
 };
+use quorate::start::restore::{Restore, Restored, inspect, restore};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -60,7 +60,7 @@ fn restored(cluster: &Cluster, number: usize, backup: &Path) -> Restored {
     restore(
         &plan(backup, cluster.config(number)),
         &Env::real(),
-        &mut |_| (),
+        &mut |_| Ok(()),
     )
     .unwrap()
 }
@@ -224,7 +224,7 @@ async fn a_bumped_revision_is_above_all_that_clients_have_seen() {
         ..plan(&backup, cluster.config(0))
     };
     assert_eq!(
-        restore(&bumped, &Env::real(), &mut |_| ())
+        restore(&bumped, &Env::real(), &mut |_| Ok(()))
             .unwrap()
             .revision,
         1_002
@@ -257,7 +257,9 @@ async fn what_is_no_whole_backup_is_refused_in_one_sentence_and_leaves_nothing()
     let fresh = Cluster::new(1);
     let refusal = |bytes: &[u8]| {
         std::fs::write(&backup, bytes).unwrap();
-        let failed = restore(&plan(&backup, fresh.config(0)), &Env::real(), &mut |_| ());
+        let failed = restore(&plan(&backup, fresh.config(0)), &Env::real(), &mut |_| {
+            Ok(())
+        });
         let sentence = format!("{:#}", failed.unwrap_err());
         assert!(!sentence.contains('\n'), "{sentence}");
         assert!(!fresh.data_dir(0).exists(), "{sentence}");
@@ -277,7 +279,9 @@ async fn what_is_no_whole_backup_is_refused_in_one_sentence_and_leaves_nothing()
 
     // A member's directory is never overwritten.
     std::fs::write(&backup, &whole).unwrap();
-    let occupied = restore(&plan(&backup, cluster.config(0)), &Env::real(), &mut |_| ());
+    let occupied = restore(&plan(&backup, cluster.config(0)), &Env::real(), &mut |_| {
+        Ok(())
+    });
     let sentence = occupied.unwrap_err().to_string();
     assert!(sentence.contains("not empty"), "{sentence}");
     assert_eq!(cluster.get(0, "k", false).await.unwrap(), "v");

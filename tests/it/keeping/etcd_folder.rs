@@ -2,15 +2,15 @@
 //!
 //! Where a real etcd takes part it is the one that `scripts/test` builds; without it these stories say so and end.
 
-use crate::common::process::{BINARY, Place, Server, command, serve};
+use crate::common::process::{BINARY, Place, Server, command, etcd, old_etcd, serve};
 use crate::common::{Cluster, eventually};
 use quorate::config::Config;
 use quorate::env::Env;
-use quorate::node::restore::{Made, make};
 use quorate::proto::etcdserverpb::{
     AuthUserListRequest, HashKvRequest, LeaseLeasesRequest, RangeRequest,
 };
-use quorate::settling::migration::{Folder, Moved};
+use quorate::start::from_etcd::{Folder, Moved};
+use quorate::start::restore::{Made, make};
 use serde_json::Value;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -39,7 +39,7 @@ fn refusal(dir: &Path, wal_dir: Option<&Path>) -> String {
 
 fn restored(folder: &Folder, config: &Config) -> anyhow::Result<Made<Moved>> {
     make(config, 0, &Env::real(), |state| {
-        folder.fill(state, &mut |_| ())
+        folder.fill(state, &mut |_| Ok(()))
     })
 }
 
@@ -119,19 +119,6 @@ fn a_folder_that_is_in_use_or_not_whole_is_refused_in_one_sentence() {
     fs::write(&segment, &damaged).unwrap();
     let damaged = refusal(&dir, Some(&wal));
     assert!(damaged.contains("damaged at byte"), "{damaged}");
-}
-
-fn etcd() -> Option<PathBuf> {
-    let cache = std::env::var("QUORATE_CACHE").map(PathBuf::from);
-    let home = std::env::var("HOME").map(|home| Path::new(&home).join(".cache/quorate"));
-    let home = home.unwrap_or_default();
-    let places = [cache.unwrap_or_default(), home.join("ci"), home];
-    let mut programs = places.iter().map(|place| place.join("etcd-3.7.1/etcd"));
-    let program = programs.find(|program| program.is_file());
-    if program.is_none() {
-        println!("not run: there is no etcd here");
-    }
-    program
 }
 
 fn cluster_flags(place: &Place) -> Vec<String> {
@@ -248,6 +235,37 @@ fn a_quorate_takes_the_place_of_a_killed_etcd_and_no_etcd_takes_it_back() {
     server.spawn_again(serve(), &taking);
     server.becomes_ready();
     assert_eq!(contents(&server), after);
+}
+
+#[test]
+fn an_etcd_3_4_that_ran_out_of_space_is_taken_over_without_the_writes_that_it_refused() {
+    let Some(etcd) = old_etcd() else { return };
+    let place = Place::new();
+    let flags = cluster_flags(&place);
+    let flags = words(&flags);
+    let small = [&flags[..], &["--quota-backend-bytes=500000"]].concat();
+    let mut server = Server::spawn(command(&etcd), place, &small);
+    server.says_in_its_log("ready to serve client requests");
+    let put = |value: &str| {
+        server
+            .client()
+            .args(["put", "k", value])
+            .output()
+            .unwrap()
+            .status
+            .success()
+    };
+    assert!((0..1000).any(|_| !put(&"x".repeat(100_000))));
+    // With room below the quota, a write gets into the log and is refused only when it is applied.
+    server.give_way_to(command(&etcd), &flags);
+    server.says_in_its_log("ready to serve client requests");
+    let (refusal, _) = server.fails(&["put", "refused", "1"]);
+    assert!(refusal.contains("database space exceeded"), "{refusal}");
+    let before = contents(&server);
+    server.give_way_to(serve(), &[&flags[..], &["--take-over-etcd"]].concat());
+    server.becomes_ready();
+    assert!(contents(&server) == before);
+    server.says(&["put", "after", "1"]);
 }
 
 #[test]

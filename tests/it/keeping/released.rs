@@ -9,11 +9,11 @@ use crate::common::auth::{BAD_TOKEN, DENIED, NAMELESS, get, of, put, refused};
 use crate::common::{Cluster, eventually, http};
 use quorate::config::Config;
 use quorate::env::Env;
-use quorate::node::restore::{Restore, restore};
 use quorate::proto::etcdserverpb::{
     AuthUserListRequest, HashKvRequest, LeaseTimeToLiveRequest, RangeRequest,
 };
 use quorate::proto::quorate::PastRequest;
+use quorate::start::restore::{Restore, restore};
 use quorate::state_machine::{StateMachine, StateOptions};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
@@ -247,7 +247,7 @@ fn restored(backup: &Path) -> Cluster {
         skip_hash_check: false,
         bump_revision: 0,
     };
-    restore(&plan, &Env::real(), &mut |_| ()).unwrap();
+    restore(&plan, &Env::real(), &mut |_| Ok(())).unwrap();
     cluster.start(0);
     cluster
 }

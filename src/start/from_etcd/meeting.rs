@@ -8,25 +8,26 @@
 //! GET /version                  what an etcd answers, and we never
 //! ```
 
-use crate::config::Config;
 use crate::env::{Disk, DiskFile, Env, Listener, Stream, Worker};
-use crate::node::take_over::{Founders, Prepared};
+use crate::node::Founding;
 use crate::proto::peer::InspectRequest;
-use crate::raft::{AddressBook, LinkTimes, MemberNode, anonymous_client};
+use crate::raft::MemberNode;
+use crate::start::Start;
 use crate::types::{ClusterId, HexId, NodeId};
 use anyhow::{Context, ensure};
 use crc_fast::{CrcAlgorithm, Digest};
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::fmt;
+use std::future::pending;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
@@ -58,7 +59,6 @@ pub(super) struct Standing {
 /// Where this founder answers the others.
 pub(super) struct Desk {
     standing: Mutex<Standing>,
-    informed: Mutex<BTreeSet<NodeId>>,
     /// The directory of the new state, once all of it is there.
     state: Mutex<Option<PathBuf>>,
     disk: Arc<dyn Disk>,
@@ -69,7 +69,6 @@ impl Desk {
     pub(super) fn new(standing: Standing, env: &Env) -> io::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             standing: Mutex::new(standing),
-            informed: Mutex::default(),
             state: Mutex::default(),
             disk: env.disk.clone(),
             worker: env.threads.worker("founders")?,
@@ -80,10 +79,9 @@ impl Desk {
         *self.standing.lock()
     }
 
-    /// From now on others may copy the state, and know that it is here.
-    pub(super) fn has_state(&self, state: Prepared) {
-        *self.state.lock() = Some(state.dir);
-        self.standing.lock().origin = Some(state.origin);
+    /// Sets the origin and the directory of the state that the others can copy.
+    pub(super) fn offer(&self, state: Option<(u64, PathBuf)>) {
+        (self.standing.lock().origin, *self.state.lock()) = state.unzip();
     }
 
     fn state(&self) -> io::Result<PathBuf> {
@@ -91,17 +89,18 @@ impl Desk {
         state.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// Who was told that the new state is here.
-    pub(super) fn informed(&self) -> BTreeSet<NodeId> {
-        self.informed.lock().clone()
+    /// Answers until it is dropped.
+    pub(super) async fn serve(self: &Arc<Self>, listeners: &mut [Box<dyn Listener>]) -> Infallible {
+        join_all(
+            listeners
+                .iter_mut()
+                .map(|listener| self.accept(listener.as_mut())),
+        )
+        .await;
+        pending().await
     }
 
-    /// Answers until it is `over`, and gives the listener back.
-    pub(super) async fn receive(
-        self: Arc<Self>,
-        mut listener: Box<dyn Listener>,
-        mut over: watch::Receiver<bool>,
-    ) -> Box<dyn Listener> {
+    async fn accept(self: &Arc<Self>, listener: &mut dyn Listener) {
         let mut visitors = JoinSet::new();
         loop {
             tokio::select! {
@@ -115,13 +114,8 @@ impl Desk {
                     Err(_) => sleep(ACCEPT_PAUSE).await,
                 },
                 Some(_) = visitors.join_next() => {}
-                () = async { drop(over.wait_for(|over| *over).await) } => break,
             }
         }
-        // What was said last is heard.
-        let leave = async { while visitors.join_next().await.is_some() {} };
-        timeout(PATIENCE, leave).await.ok();
-        listener
     }
 
     async fn answer(&self, mut stream: Stream) -> io::Result<()> {
@@ -129,16 +123,7 @@ impl Desk {
         let path = head.split(' ').nth(1).unwrap_or_default();
         let asked: Vec<_> = path.split('/').skip(1).collect();
         match asked.as_slice() {
-            ["quorate", "founder", id] => {
-                let standing = self.standing();
-                send_json(&mut stream, &standing).await?;
-                if let Ok(id) = NodeId::from_str_radix(id, 16)
-                    && standing.origin.is_some()
-                {
-                    self.informed.lock().insert(id);
-                }
-                Ok(())
-            }
+            ["quorate", "founder", _] => send_json(&mut stream, &self.standing()).await,
             ["quorate", "state"] => send_json(&mut stream, &self.files().await?).await,
             ["quorate", "state", name] => {
                 match self.files().await?.iter().any(|file| file == name) {
@@ -217,40 +202,31 @@ async fn read_head(stream: &mut Stream) -> io::Result<(String, Vec<u8>)> {
 }
 
 /// Another founder.
-pub(super) struct Founder {
-    /// Who asks.
-    me: NodeId,
-    cluster: ClusterId,
-    name: String,
-    peer_urls: Vec<String>,
-    places: Vec<String>,
-    times: LinkTimes,
-    env: Env,
+pub(super) struct Founder<'a> {
+    pub id: NodeId,
+    member: &'a MemberNode,
+    founding: &'a Founding,
+    start: &'a Start<'a>,
 }
 
-impl fmt::Display for Founder {
+impl fmt::Display for Founder<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(formatter, "{} at {}", self.name, self.peer_urls.join(","))
+        write!(
+            formatter,
+            "{} at {}",
+            self.member.name,
+            self.member.peer_urls.join(",")
+        )
     }
 }
 
-impl Founder {
-    /// `env` is for calls to peers.
-    pub(super) fn new(
-        founders: &Founders,
-        member: &MemberNode,
-        config: &Config,
-        env: &Env,
-    ) -> Self {
-        let places = AddressBook::new(config.peer_dial.clone()).addresses(&member.peer_urls);
+impl<'a> Founder<'a> {
+    pub(super) fn new(start: &'a Start<'a>, founding: &'a Founding, id: NodeId) -> Self {
         Self {
-            me: founders.me,
-            cluster: founders.cluster,
-            name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
-            places,
-            times: LinkTimes::from_election_timeout(config.election_timeout),
-            env: env.clone(),
+            id,
+            member: &founding.members[&id],
+            founding,
+            start,
         }
     }
 
@@ -259,7 +235,7 @@ impl Founder {
     /// # Errors
     /// Why it does not say it, for people.
     pub(super) async fn ask(&self) -> Result<Standing, String> {
-        let path = format!("/quorate/founder/{}", HexId(self.me));
+        let path = format!("/quorate/founder/{}", HexId(self.founding.node));
         let answer = self.get(&path).await?;
         if answer.is_ok {
             return answer.json().await.map_err(|error| error.to_string());
@@ -273,31 +249,30 @@ impl Founder {
 
     /// Whether it has met everybody and founds the cluster: then it answers as members do.
     pub(super) async fn has_gone_on(&self) -> bool {
-        let network = self.env.network.clone();
-        let mut member = anonymous_client(network, self.places.clone(), self.times);
+        let mut member = self.start.peer(&self.member.peer_urls);
         let seen = timeout(PATIENCE, member.inspect(InspectRequest::default())).await;
-        matches!(seen, Ok(Ok(seen)) if seen.get_ref().cluster_id == self.cluster)
+        matches!(seen, Ok(Ok(seen)) if seen.get_ref().cluster_id == self.founding.cluster)
     }
 
     /// Copies the files of its new state into a directory.
-    pub(super) async fn copy_state(
-        &self,
-        into: &Path,
-        disk: &Arc<dyn Disk>,
-        worker: &Worker,
-    ) -> anyhow::Result<()> {
+    pub(super) async fn copy_state(&self, into: &Path) -> anyhow::Result<()> {
+        let (disk, worker) = (&self.start.env.disk, &self.start.worker);
         let names = self
             .get("/quorate/state")
             .await
             .map_err(anyhow::Error::msg)?;
         let names: Vec<String> = names.json().await?;
         ensure!(!names.is_empty(), "it has no state");
-        for name in &names {
+        let mut report = self
+            .start
+            .reporter("copying etcd's data from the newest member");
+        for (done, name) in (0..).zip(&names) {
+            report(done * 1000 / names.len() as u64)?;
             ensure!(
                 !name.contains('/') && name != "..",
                 "it names a file outside"
             );
-            let copied = self.copy_file(name, into.join(name), disk, worker).await;
+            let copied = self.copy_file(name, into.join(name)).await;
             copied.with_context(|| format!("copy {name}"))?;
         }
         let (disk, into) = (disk.clone(), into.to_owned());
@@ -305,13 +280,8 @@ impl Founder {
         Ok(())
     }
 
-    async fn copy_file(
-        &self,
-        name: &str,
-        path: PathBuf,
-        disk: &Arc<dyn Disk>,
-        worker: &Worker,
-    ) -> anyhow::Result<()> {
+    async fn copy_file(&self, name: &str, path: PathBuf) -> anyhow::Result<()> {
+        let (disk, worker) = (&self.start.env.disk, &self.start.worker);
         let answer = self.get(&format!("/quorate/state/{name}")).await;
         let mut answer = answer.map_err(anyhow::Error::msg)?;
         let bytes = answer.bytes.checked_sub(CRC_BYTES).filter(|_| answer.is_ok);
@@ -339,7 +309,7 @@ impl Founder {
 
     async fn get(&self, path: &str) -> Result<Answer, String> {
         let mut why = "it has no address".to_owned();
-        for place in &self.places {
+        for place in &self.start.addresses(&self.member.peer_urls) {
             match timeout(PATIENCE, self.get_from(place, path)).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => why = error.to_string(),
@@ -350,7 +320,7 @@ impl Founder {
     }
 
     async fn get_from(&self, place: &str, path: &str) -> io::Result<Answer> {
-        let mut stream = self.env.network.connect(place).await?;
+        let mut stream = self.start.peer_env.network.connect(place).await?;
         let request = format!("GET {path} HTTP/1.1\r\nHost: quorate\r\nConnection: close\r\n\r\n");
         stream.write_all(request.as_bytes()).await?;
         stream.flush().await?;

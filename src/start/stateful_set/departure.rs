@@ -81,7 +81,8 @@ pub async fn follow(config: Config, node: Node, env: Env) -> anyhow::Result<()> 
         let status = node.raft_status();
         if has_old_data && status.voters.contains(&node.identity().member_id) {
             let (disk, data_dir) = (env.disk.clone(), config.data_dir.clone());
-            let forgotten = worker.run(move || node::forget_removed(&data_dir, disk.as_ref()));
+            let forgotten =
+                worker.run(move || node::data_dir::forget_removed(&data_dir, disk.as_ref()));
             if let Err(error) = forgotten.await? {
                 tracing::warn!(%error, "the data of a former member are not deleted");
             }

@@ -4,11 +4,10 @@
 //! from there.
 
 use crate::config::Secret;
-use crate::node::{Node, NodeError};
+use crate::node::{Node, NodeError, Progress};
 use crate::rights::{Change, Password, ROOT};
 use crate::state_machine::command::Command;
 use anyhow::bail;
-use std::sync::OnceLock;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -17,16 +16,11 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Returns when the cluster asks who calls, or when somebody has turned that off on purpose. `too_new` gets the refusal of a
-/// cluster with members that know no users.
+/// Returns when authentication is on, or was turned off on purpose.
 ///
 /// # Errors
 /// One sentence: there can be no such password.
-pub(super) async fn ensure(
-    node: &Node,
-    password: &Secret,
-    too_new: &OnceLock<NodeError>,
-) -> anyhow::Result<()> {
+pub async fn ensure(node: &Node, password: &Secret, progress: &Progress) -> anyhow::Result<()> {
     loop {
         let deadline = Instant::now() + PATIENCE;
         match attempt(node, password, deadline).await {
@@ -37,10 +31,7 @@ pub(super) async fn ensure(
                 bail!("make the user root: {error}")
             }
             Err(error) => {
-                tracing::warn!(%error, "no client is let in yet: the user root cannot be made");
-                if matches!(error, NodeError::RightsTooNew) {
-                    too_new.get_or_init(|| error);
-                }
+                progress.is_at(&format!("the user root cannot be made yet: {error}"));
                 sleep(RETRY).await;
             }
         }

@@ -1,14 +1,15 @@
 //! The data directory of an etcd that has stopped.
 
 use super::replay::{Tail, replay};
+use crate::backup::Report;
 use crate::backup::etcd::contents::Contents;
 use crate::backup::etcd::log::{self, History, OldKeys};
 use crate::backup::etcd::{self, Imported};
 use crate::bbolt::Database;
 use crate::env::Disk;
 use crate::mvcc::Writer;
-use crate::node::restore::Filled;
 use crate::sha256::Sha256;
+use crate::start::staging::Filled;
 use crate::state_machine::StateOptions;
 use crate::types::{Position, Revision};
 use anyhow::{Context, bail, ensure};
@@ -56,16 +57,6 @@ impl Moved {
     }
 }
 
-/// Whether `dir` is the data directory of an etcd.
-pub fn is_folder(disk: &dyn Disk, dir: &Path) -> bool {
-    // What cannot be looked at is none.
-    disk.exists(&database_in(dir)).unwrap_or(false)
-}
-
-fn database_in(dir: &Path) -> PathBuf {
-    dir.join("member/snap/db")
-}
-
 impl Folder {
     /// `wal_dir`: where the log is, if it is not in the folder. Keys of the v2 API stay behind, so that there are none is a
     /// condition unless `leave_old_keys`.
@@ -78,7 +69,7 @@ impl Folder {
         wal_dir: Option<&Path>,
         leave_old_keys: bool,
     ) -> anyhow::Result<Self> {
-        let database = database_in(dir);
+        let database = dir.join("member/snap/db");
         let lock = lock(disk.as_ref(), dir, &database)?;
         let (applied, members) = look_into(disk.as_ref(), &database)?;
         let snap = dir.join("member/snap");
@@ -152,14 +143,13 @@ impl Folder {
     }
 
     /// Makes the state of a new member of it.
-    pub fn fill(&self, state: &Path, told: &mut dyn FnMut(u64)) -> anyhow::Result<Filled<Moved>> {
+    pub fn fill(&self, state: &Path, report: Report<'_>) -> anyhow::Result<Filled<Moved>> {
         let file = self.disk.open_to_read(&self.database)?;
         let mut writer = Writer::open(state, &StateOptions::filling())?;
-        let (imported, sha256) = etcd::import(file.as_ref(), false, &mut writer, told)?;
+        let (imported, sha256) = etcd::import(file.as_ref(), false, &mut writer, report)?;
         drop(writer);
-        let has_alarms = imported.contents.alarms > 0;
         let mut entries = self.history.entries(self.disk.as_ref(), self.applied)?;
-        let tail = replay(&mut entries, state, has_alarms)?;
+        let tail = replay(&mut entries, state, &imported.contents.alarms)?;
         let mut contents = Sha256::new();
         contents.update(&sha256);
         if tail.is_some() {

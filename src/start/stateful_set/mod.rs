@@ -19,5 +19,5 @@ mod departure;
 mod pods;
 mod size;
 
-pub use arrival::settle;
+pub(super) use arrival::{arrive, wait_for_same_cluster};
 pub use departure::{follow, leave_if_unwanted};

@@ -10,7 +10,7 @@ use crate::backup::etcd::log::{Entries, EntryBody};
 use crate::mvcc::feature_level;
 use crate::mvcc::hash::hash_kv::{Abandoned, hash_kv};
 use crate::rights::Rights;
-use crate::state_machine::command::Caller;
+use crate::state_machine::command::{Alarm, AlarmChange, Caller};
 use crate::state_machine::{
     BatchBuilder, Command, Entry, EntryBody as Body, Outcome, Refusal, Reply, StateMachine,
     StateOptions,
@@ -39,7 +39,7 @@ pub struct Tail {
 pub(super) fn replay(
     entries: &mut Entries<'_, '_>,
     dir: &Path,
-    has_alarms: bool,
+    mut alarms: &[Alarm],
 ) -> anyhow::Result<Option<Tail>> {
     let mut machine = StateMachine::open(dir, &StateOptions::default())?;
     let mut requests = 0;
@@ -61,17 +61,19 @@ pub(super) fn replay(
         let Some(command) = logged_command(request, &hash).with_context(shown)? else {
             continue;
         };
-        if has_alarms {
-            bail!(
-                "an alarm is on, and the last entries of the log are not in the database; {ADVICE}"
-            );
-        }
         requests += 1;
         let store = machine.store();
         if is_outdated(&store.rights(), &header, &command) {
             continue;
         }
         let mut batch = BatchBuilder::new();
+        // The database's alarms come first, so that writes that etcd refused are refused here too.
+        for &alarm in std::mem::take(&mut alarms) {
+            batch.push_for(
+                &Caller::Member,
+                &Command::Alarm(AlarmChange { alarm, on: true }),
+            );
+        }
         if matches!(command, Command::ChangeRights(_)) && store.level() < feature_level::RIGHTS {
             let level = feature_level::RIGHTS;
             batch.push(&Command::RaiseLevel { level });

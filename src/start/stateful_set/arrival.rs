@@ -2,20 +2,16 @@
 
 use super::pods::Pods;
 use super::size::{Kubernetes, Size};
-use crate::config::{ClusterState, Config};
-use crate::env::Env;
-use crate::node::{self, Progress, take_over};
+use crate::config::{ClusterState, StatefulSet};
+use crate::node::{self, InitialCluster};
 use crate::proto::peer;
-use crate::proto::peer::peer_client::PeerClient;
-use crate::raft::{AddressBook, LinkTimes, anonymous_client};
+use crate::start::Start;
 use crate::types::{ClusterId, HexId};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
-use tonic::transport::Channel;
 
 /// Between two rounds of questions.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -77,96 +73,93 @@ fn next(me: u32, size: &Size, answers: &[Answer]) -> Step {
     Step::Found
 }
 
-/// With which configuration a member starts whose cluster follows a StatefulSet. `peer_env` is for calls to the others.
+/// The members that the set wants, and whether this pod founds their cluster or joins it. `joins_as` is the incarnation of
+/// its empty data directory; a pod that brings data can only found a cluster.
 ///
 /// # Errors
-/// One sentence: the data directory cannot be read, or the pods have no names of their own.
-pub async fn settle(
-    mut config: Config,
-    env: &Env,
-    peer_env: &Env,
-    progress: &Progress,
-) -> anyhow::Result<Config> {
-    let Some(set) = config.stateful_set.clone() else {
-        return Ok(config);
+/// The pod cannot tell where Kubernetes or the other pods are.
+pub(in crate::start) async fn arrive(
+    start: &Start<'_>,
+    set: &StatefulSet,
+    joins_as: Option<u64>,
+) -> anyhow::Result<(InitialCluster, ClusterState)> {
+    let (pods, progress) = (&Pods::of(set, start.config)?, start.progress);
+    let (others, kubernetes) = (Others { pods, start }, Kubernetes::new(set, start.env)?);
+    progress.is_at("asking Kubernetes and the other pods about the cluster");
+    let (size, state) = loop {
+        match kubernetes.size().await {
+            Ok(size) => {
+                let answers = match joins_as {
+                    Some(incarnation) => others.ask_all(&size, incarnation).await,
+                    None => Vec::new(),
+                };
+                match next(pods.me, &size, &answers) {
+                    Step::Join => break (size, ClusterState::Existing),
+                    Step::Found => break (size, ClusterState::New),
+                    Step::Wait(reason) => progress.is_at(&reason),
+                }
+            }
+            Err(error) => progress.is_at(&format!(
+                "this pod has no data, and cannot know whether it is wanted: {error:#}"
+            )),
+        }
+        sleep(PAUSE).await;
     };
-    let (data_dir, disk) = (&config.data_dir, env.disk.as_ref());
-    node::put_removed_aside(data_dir, disk)?;
-    let others = Others {
-        pods: Pods::of(&set, &config)?,
-        config: &config,
-        peer_env,
-    };
-    let awaited = Mutex::new("asking the other pods".to_owned());
-    let waits = |reason| *awaited.lock() = reason;
-    let told = || awaited.lock().clone();
-    if let Some(own) = node::cluster_of(data_dir, disk)? {
-        progress
-            .waits(others.have_no_other_cluster(own, waits), told)
-            .await;
-        // As for a member that joined: the directory says whose it is.
-        config.initial_cluster_state = ClusterState::Existing;
-        return Ok(config);
-    }
-    let arrival = Arrival {
-        kubernetes: Kubernetes::new(&set, env)?,
-        has_founding_data: take_over::has_founding_data(&config, disk)?,
-        incarnation: node::begun_incarnation(data_dir, disk)?,
-        others: &others,
-    };
-    let (size, state) = progress.waits(arrival.run(waits), told).await;
-    let pods = others.pods;
-    // Who founds needs those who are wanted. Who joins finds the cluster at any of them.
     let members = size.wanted.map(|pod| (pods.name(pod), pods.peer_urls(pod)));
-    config.initial_cluster = members.collect();
-    config.initial_cluster_state = state;
-    config.name = pods.name(pods.me);
-    Ok(config)
+    let initial = InitialCluster {
+        members: members.collect(),
+        token: start.config.initial_cluster_token.clone(),
+        name: pods.name(pods.me),
+    };
+    Ok((initial, state))
+}
+
+/// Waits while a pod before this one belongs to another cluster. That happens if the first pod's volume was deleted while the
+/// set was scaled down: the members that come back would form a second cluster.
+///
+/// # Errors
+/// The pod cannot tell where the other pods are.
+pub(in crate::start) async fn wait_for_same_cluster(
+    start: &Start<'_>,
+    own: ClusterId,
+) -> anyhow::Result<()> {
+    let Some(set) = &start.config.stateful_set else {
+        return Ok(());
+    };
+    let pods = &Pods::of(set, start.config)?;
+    let others = Others { pods, start };
+    loop {
+        let clusters = join_all((0..pods.me).map(|pod| others.cluster_of(pod))).await;
+        let other = (0..)
+            .zip(clusters)
+            .find(|(_, theirs)| theirs.is_some_and(|theirs| theirs != own));
+        let Some((pod, Some(theirs))) = other else {
+            return Ok(());
+        };
+        start.progress.is_at(&format!(
+            "this pod has data of cluster {}, but {} is in cluster {}: delete this volume to join that cluster",
+            HexId(own),
+            pods.name(pod),
+            HexId(theirs)
+        ));
+        sleep(PAUSE).await;
+    }
 }
 
 /// The other pods, as one that starts can ask them.
 struct Others<'a> {
-    pods: Pods,
-    config: &'a Config,
-    peer_env: &'a Env,
+    pods: &'a Pods,
+    start: &'a Start<'a>,
 }
 
 impl Others<'_> {
-    fn client(&self, pod: u32) -> PeerClient<Channel> {
-        let places = AddressBook::new(self.config.peer_dial.clone());
-        let places = places.addresses(&self.pods.peer_urls(pod));
-        let times = LinkTimes::from_election_timeout(self.config.election_timeout);
-        anonymous_client(self.peer_env.network.clone(), places, times)
-    }
-
     fn patience(&self) -> Duration {
-        self.config.election_timeout * PATIENCE
-    }
-
-    /// Returns once no pod before this one is a member of another cluster. There is one if somebody has deleted the first
-    /// pod's volume, and not this one's, while the set was smaller: the members that come back would be a second cluster.
-    async fn have_no_other_cluster(&self, own: ClusterId, waits: impl Fn(String)) {
-        loop {
-            let clusters = join_all((0..self.pods.me).map(|pod| self.cluster_of(pod))).await;
-            let other = (0..)
-                .zip(clusters)
-                .find(|(_, theirs)| theirs.is_some_and(|theirs| theirs != own));
-            let Some((pod, Some(theirs))) = other else {
-                return;
-            };
-            waits(format!(
-                "the data of this pod are of cluster {}, and {} is of cluster {}: delete this volume, and its pod joins that one",
-                HexId(own),
-                self.pods.name(pod),
-                HexId(theirs)
-            ));
-            sleep(PAUSE).await;
-        }
+        self.start.config.election_timeout * PATIENCE
     }
 
     /// `None`: it does not answer, or is no member yet.
     async fn cluster_of(&self, pod: u32) -> Option<ClusterId> {
-        let mut client = self.client(pod);
+        let mut client = self.start.peer(&self.pods.peer_urls(pod));
         let asked = timeout(
             self.patience(),
             client.inspect(peer::InspectRequest::default()),
@@ -175,47 +168,11 @@ impl Others<'_> {
         // Before it has been elected or heard of a leader a founder's cluster is only planned.
         (answer.term > 0).then_some(answer.cluster_id)
     }
-}
-
-struct Arrival<'a> {
-    kubernetes: Kubernetes,
-    /// What this pod brings along is no cluster's yet: it can found one, and join none.
-    has_founding_data: bool,
-    incarnation: u64,
-    others: &'a Others<'a>,
-}
-
-impl Arrival<'_> {
-    async fn run(&self, waits: impl Fn(String)) -> (Size, ClusterState) {
-        waits("asking Kubernetes how many members are wanted".to_owned());
-        loop {
-            match self.kubernetes.size().await {
-                Ok(size) => {
-                    let answers = match self.has_founding_data {
-                        true => Vec::new(),
-                        false => {
-                            waits("asking the other pods for a place in the cluster".to_owned());
-                            self.ask_all(&size).await
-                        }
-                    };
-                    match next(self.others.pods.me, &size, &answers) {
-                        Step::Join => return (size, ClusterState::Existing),
-                        Step::Found => return (size, ClusterState::New),
-                        Step::Wait(reason) => waits(reason),
-                    }
-                }
-                Err(error) => waits(format!(
-                    "this pod has no data, and cannot know whether it is wanted: {error:#}"
-                )),
-            }
-            sleep(PAUSE).await;
-        }
-    }
 
     /// Asks every other pod for a place, until the leader has answered.
-    async fn ask_all(&self, size: &Size) -> Vec<Answer> {
-        let others = size.all().filter(|pod| *pod != self.others.pods.me);
-        let mut asked: FuturesUnordered<_> = others.map(|pod| self.ask(pod)).collect();
+    async fn ask_all(&self, size: &Size, incarnation: u64) -> Vec<Answer> {
+        let others = size.all().filter(|pod| *pod != self.pods.me);
+        let mut asked: FuturesUnordered<_> = others.map(|pod| self.ask(pod, incarnation)).collect();
         let mut answers = Vec::new();
         while let Some(answer) = asked.next().await {
             let is_leaders = matches!(answer, Answer::NotYet(_) | Answer::Admitted);
@@ -227,19 +184,19 @@ impl Arrival<'_> {
         answers
     }
 
-    async fn ask(&self, pod: u32) -> Answer {
-        let Others { pods, config, .. } = self.others;
+    async fn ask(&self, pod: u32, incarnation: u64) -> Answer {
+        let (pods, config) = (self.pods, self.start.config);
         let own = pods.peer_urls(pods.me);
         let password = config.root_password.as_ref();
         let request = peer::AdmitRequest {
-            incarnation: self.incarnation,
+            incarnation,
             proof: password
                 .map_or_else(Vec::new, |password| node::proof(password, &own))
                 .into(),
             peer_urls: own,
         };
-        let mut client = self.others.client(pod);
-        let answer = match timeout(self.others.patience(), client.admit(request)).await {
+        let mut client = self.start.peer(&self.pods.peer_urls(pod));
+        let answer = match timeout(self.patience(), client.admit(request)).await {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
                 return Answer::IsOlder;

@@ -7,15 +7,14 @@
 //! |---|---|
 //! | [`folder`] | the data directory of a stopped member: that nobody uses it, that it is whole, what it holds |
 //! | [`replay`] | the last entries, carried out as commands |
-//! | [`volume`] | a Quorate that is started on that directory takes its place |
-//! | [`founders`] [`meeting`] | the same of several members: which has the newest data, and how the others get them |
+//! | [`mod@take_over`] | `--take-over-etcd`: members that start on such directories replace etcd |
+//! | [`meeting`] | how they talk to each other meanwhile |
 
 mod folder;
-mod founders;
 mod meeting;
 mod replay;
-mod volume;
+mod take_over;
 
-pub use folder::{Folder, Moved, is_folder};
+pub use folder::{Folder, Moved};
 pub use replay::Tail;
-pub use volume::settle;
+pub(super) use take_over::{finish_take_over, take_over};

@@ -1,0 +1,204 @@
+//! A member whose disk is full takes no more log entries, so it passes its clients' calls on to the leader.
+//!
+//! The calls travel over the peer port, unchanged. The leader checks tokens, rights and limits as for its own clients.
+
+use super::service::EtcdService;
+use crate::api::grpc::stream::{Messages, Replies};
+use crate::api::messages::status;
+use crate::raft::{RELAYED_FOR, RelayedCall, was_never_sent};
+use bytes::{Buf, BufMut, Bytes};
+use futures_util::{Stream, stream};
+use http::HeaderMap;
+use http::uri::PathAndQuery;
+use prost::encoding::{DecodeContext, WireType, skip_field};
+use prost::{DecodeError, Message};
+use std::error::Error;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tonic::client::Grpc;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Request, Status, Streaming};
+use tonic_prost::ProstCodec;
+
+/// The name in the client's certificate.
+const COMMON_NAME: &str = "quorate-common-name-bin";
+/// No other header of the client is passed on, because the leader trusts what a peer says.
+const CLIENT_HEADERS: [&str; 4] = ["token", "authorization", "hasleader", "grpc-timeout"];
+/// As HTTP/2 counts them, with 32 bytes for each. Far more would close the connection that all relayed calls share.
+const HEADER_BYTES_MAX: usize = 12 << 10;
+
+/// Whether a call is about the member that receives it.
+pub(super) fn is_local(path: &str) -> bool {
+    let method = path.strip_prefix("/etcdserverpb.Maintenance/");
+    method.is_some_and(|method| method != "Alarm") || path.starts_with("/grpc.health.")
+}
+
+/// Whether the leader can answer this call. No call is relayed twice.
+pub(super) fn is_possible(path: &str, headers: &HeaderMap) -> bool {
+    !is_local(path) && !headers.contains_key(RELAYED_FOR)
+}
+
+impl EtcdService {
+    /// Answers the calls that other members relay, until it is dropped.
+    pub async fn answer_relayed(self, mut calls: mpsc::Receiver<RelayedCall>) {
+        let mut running = JoinSet::new();
+        while let Some(RelayedCall {
+            request,
+            mut answer,
+        }) = calls.recv().await
+        {
+            while running.try_join_next().is_some() {}
+            let metadata = MetadataMap::from_headers(request.headers().clone());
+            let text = |name| {
+                let bytes = metadata.get_bin(name)?.to_bytes().ok()?;
+                Some(Arc::from(str::from_utf8(&bytes).ok()?))
+            };
+            let service = self.for_client(text(RELAYED_FOR).unwrap_or_default(), text(COMMON_NAME));
+            running.spawn(async move {
+                tokio::select! {
+                    response = service.answer(request) => drop(answer.send(response.map(tonic::body::Body::new))),
+                    () = answer.closed() => {}
+                }
+            });
+        }
+    }
+
+    pub(super) async fn relay_unary(
+        &self,
+        path: &'static str,
+        headers: &HeaderMap,
+        question: Bytes,
+    ) -> Result<Encoded, Status> {
+        let mut answers = self
+            .call_leader(path, headers, stream::iter([Encoded(question)]))
+            .await?;
+        let answer = answers
+            .message()
+            .await
+            .map_err(|status| for_client(&status))?;
+        // Dropping the stream before its end would reset it.
+        answers.trailers().await.ok();
+        answer.ok_or_else(status::connection_lost)
+    }
+
+    pub(super) async fn relay_stream(
+        self,
+        path: &'static str,
+        headers: HeaderMap,
+        mut messages: Messages,
+        replies: Replies,
+    ) -> Result<(), Status> {
+        let (questions, asked) = mpsc::channel(1);
+        let ask = async move {
+            while let Some(message) = messages.next().await?
+                && questions.send(message).await.is_ok()
+            {}
+            Ok(())
+        };
+        let answer = async {
+            let asked = tokio_stream::wrappers::ReceiverStream::new(asked);
+            let mut answers = self.call_leader(path, &headers, asked).await?;
+            while let Some(answer) = answers
+                .message()
+                .await
+                .map_err(|status| for_client(&status))?
+                && replies.send(&answer).await.is_ok()
+            {}
+            Ok(())
+        };
+        tokio::select! {
+            Err(status) = ask => Err(status),
+            ended = answer => ended,
+        }
+    }
+
+    async fn call_leader(
+        &self,
+        path: &'static str,
+        headers: &HeaderMap,
+        questions: impl Stream<Item = Encoded> + Send + 'static,
+    ) -> Result<Streaming<Encoded>, Status> {
+        let channel = self.inner.node.relay_channel().await;
+        let mut leader =
+            Grpc::new(channel.ok_or_else(status::disk_full)?).max_decoding_message_size(usize::MAX);
+        let passed = headers
+            .iter()
+            .filter(|(name, _)| CLIENT_HEADERS.contains(&name.as_str()));
+        let passed: HeaderMap = passed
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
+        let bytes = passed
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len() + 32);
+        if bytes.sum::<usize>() > HEADER_BYTES_MAX {
+            return Err(status::disk_full());
+        }
+        let mut metadata = MetadataMap::from_headers(passed);
+        let address = self.inner.remote.as_deref().unwrap_or_default();
+        metadata.insert_bin(RELAYED_FOR, MetadataValue::from_bytes(address.as_bytes()));
+        if let Some(name) = &self.inner.common_name {
+            metadata.insert_bin(COMMON_NAME, MetadataValue::from_bytes(name.as_bytes()));
+        }
+        let request = Request::from_parts(metadata, http::Extensions::new(), questions);
+        leader.ready().await.map_err(|_| status::disk_full())?;
+        match leader
+            .streaming(
+                request,
+                PathAndQuery::from_static(path),
+                ProstCodec::default(),
+            )
+            .await
+        {
+            Ok(response) => Ok(response.into_inner()),
+            // The leader is out of reach, or takes no relayed calls.
+            Err(status)
+                if was_never_sent(&status)
+                    || (status.code() == Code::Unimplemented && status.message().is_empty()) =>
+            {
+                Err(status::disk_full())
+            }
+            Err(status) => Err(for_client(&status)),
+        }
+    }
+}
+
+fn for_client(status: &Status) -> Status {
+    match status.source() {
+        Some(_) => status::connection_lost(),
+        None => Status::new(status.code(), status.message()),
+    }
+}
+
+/// Any message, left as it is on the wire.
+#[derive(Debug, Default)]
+pub(super) struct Encoded(Bytes);
+
+impl Message for Encoded {
+    fn encode_raw(&self, buffer: &mut impl BufMut) {
+        buffer.put_slice(&self.0);
+    }
+
+    fn merge(&mut self, mut buffer: impl Buf) -> Result<(), DecodeError> {
+        self.0 = buffer.copy_to_bytes(buffer.remaining());
+        Ok(())
+    }
+
+    fn merge_field(
+        &mut self,
+        tag: u32,
+        kind: WireType,
+        buffer: &mut impl Buf,
+        context: DecodeContext,
+    ) -> Result<(), DecodeError> {
+        skip_field(kind, tag, buffer, context)
+    }
+
+    fn encoded_len(&self) -> usize {
+        self.0.len()
+    }
+
+    fn clear(&mut self) {
+        self.0.clear();
+    }
+}

@@ -1,0 +1,81 @@
+//! `member/committed`: a recent log position that is known to be committed.
+//!
+//! A crash takes the state back to its last flush, and normally a leader says how much of the log to replay. A lone survivor
+//! has no leader, so without this mark operators would read and back up old data. Raft does not depend on it: it is never
+//! synced, and a missing or damaged one is ignored.
+
+use crate::env::disk::read_file;
+use crate::env::{Disk, Worker};
+use crate::raft::Consensus;
+use crate::types::Position;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+use xxhash_rust::xxh3::xxh3_64;
+
+pub(super) const FILE: &str = "committed";
+/// The shortest time between two writes.
+const INTERVAL: Duration = Duration::from_millis(100);
+
+pub(super) fn read(disk: &dyn Disk, path: &Path) -> Option<Position> {
+    decode(&read_file(disk, path).ok()??)
+}
+
+/// Follows the applied position, until it is dropped.
+pub(super) async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBuf, worker: Worker) {
+    let mut applied = consensus.applied();
+    while applied.changed().await.is_ok() {
+        let Some(position) = consensus.store().load().applied() else {
+            continue;
+        };
+        let (disk, path) = (disk.clone(), path.clone());
+        if let Ok(Err(error)) = worker
+            .run(move || write(disk.as_ref(), &path, position))
+            .await
+        {
+            tracing::debug!(%error, "cannot write the commit mark");
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn write(disk: &dyn Disk, path: &Path, position: Position) -> io::Result<()> {
+    let file = disk.open(path).or_else(|_| disk.create(path))?;
+    file.write_all_at(&encode(position), 0)
+}
+
+fn encode(position: Position) -> Vec<u8> {
+    let mut bytes = [position.term, position.index]
+        .map(u64::to_le_bytes)
+        .concat();
+    bytes.extend(xxh3_64(&bytes).to_le_bytes());
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Option<Position> {
+    let (term, rest) = bytes.split_first_chunk()?;
+    let position = Position {
+        term: u64::from_le_bytes(*term),
+        index: u64::from_le_bytes(*rest.first_chunk()?),
+    };
+    (encode(position) == bytes).then_some(position)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_torn_or_damaged_mark_is_ignored() {
+        let position = Position { term: 3, index: 77 };
+        let bytes = encode(position);
+        assert_eq!(decode(&bytes), Some(position));
+        for at in 0..bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[at] ^= 1;
+            assert_eq!((decode(&damaged), decode(&bytes[..at])), (None, None));
+        }
+    }
+}

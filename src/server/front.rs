@@ -1,0 +1,163 @@
+//! The ports for clients, from the first moment of the process to its last answer.
+
+use super::ports::ClientPorts;
+use crate::api::{self, EtcdService, Gate, Port, ServingThreads};
+use crate::config::Config;
+use crate::env::{Env, Listener};
+use crate::http::{Site, Starting};
+use crate::node::{Node, Progress};
+use crate::rights::ROOT;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+/// Processors for what all clients need: consensus and the API's own tasks.
+const COMMON_CORES: usize = 2;
+/// When a member stops, its streams get this long to report the writes that are under way.
+const LAST_EVENTS: Duration = Duration::from_millis(200);
+/// In the data directory.
+const ADMIN_SOCKET: &str = "member/admin.sock";
+
+pub(super) struct Front {
+    /// For clients, HTTP-only clients and metrics.
+    gates: [Gate; 3],
+    /// What to log when the gates open, and for which address.
+    addresses: Vec<(&'static str, String)>,
+    progress: Progress,
+    threads: ServingThreads,
+    closing: watch::Sender<bool>,
+    tasks: JoinSet<()>,
+}
+
+impl Front {
+    /// Answers the health pages at once. Clients stay out until [`Self::open`].
+    pub(super) async fn start(
+        ports: ClientPorts,
+        config: &Config,
+        env: &Env,
+        progress: &Progress,
+    ) -> anyhow::Result<Self> {
+        let threads = match env.threads.cores().saturating_sub(COMMON_CORES) {
+            // A single extra thread would only add a wake-up to each request.
+            0 | 1 => 0,
+            left => left,
+        };
+        let mut front = Self {
+            gates: [(); 3]
+                .map(|()| Gate::closed(starting(progress, None), config.max_concurrent_streams)),
+            addresses: Vec::new(),
+            progress: progress.clone(),
+            threads: ServingThreads::start(threads, env.threads.as_ref()).await?,
+            closing: watch::Sender::new(false),
+            tasks: JoinSet::new(),
+        };
+        let ports = [
+            (ports.grpc, "serving client traffic"),
+            (ports.http, "serving HTTP client traffic"),
+            (ports.metrics, "serving metrics"),
+        ];
+        for ((listeners, what), gate) in ports.into_iter().zip(front.gates.clone()) {
+            for listener in listeners {
+                front.addresses.push((what, listener.local_address()));
+                front.listen(listener, gate.clone());
+            }
+        }
+        Ok(front)
+    }
+
+    fn listen(&mut self, listener: Box<dyn Listener>, gate: Gate) {
+        self.tasks.spawn(api::serve(
+            listener,
+            gate,
+            self.threads.clone(),
+            self.closing.subscribe(),
+        ));
+    }
+
+    /// Opens the operators' socket, which has no gate. Logging in needs a quorum, so its callers count as `root`: they can
+    /// read and change the data directory anyway.
+    pub(super) async fn open_admin_socket(
+        &mut self,
+        service: &EtcdService,
+        site: &Site,
+        config: &Config,
+        env: &Env,
+    ) {
+        let path = config.data_dir.join(ADMIN_SOCKET);
+        let port = Port {
+            grpc: Some(service.for_client(Arc::default(), Some(ROOT.into()))),
+            http: Arc::new(site.for_metrics()),
+        };
+        match env.network.listen_for_owner(&path).await {
+            Ok(Some(listener)) => self.listen(listener, Gate::open(port)),
+            Ok(None) => {}
+            Err(error) => {
+                tracing::warn!(path = %path.display(), %error, "cannot open the admin socket")
+            }
+        }
+    }
+
+    /// Shows only health and metrics.
+    pub(super) fn show_progress(&self, site: &Site) {
+        for (gate, site) in self
+            .gates
+            .iter()
+            .zip([site.clone(), site.clone(), site.for_metrics()])
+        {
+            gate.set(starting(&self.progress, Some(site)), false);
+        }
+    }
+
+    /// Answers every request that arrives, but still keeps away clients that can choose another member.
+    pub(super) fn show_data(&self, service: &EtcdService, site: &Site) {
+        self.set(service, site, false);
+    }
+
+    pub(super) fn open(&self, service: &EtcdService, site: &Site) {
+        self.set(service, site, true);
+        for (what, address) in &self.addresses {
+            tracing::info!(%address, "{what}");
+        }
+    }
+
+    fn set(&self, service: &EtcdService, site: &Site, is_open: bool) {
+        let ports = [
+            (Some(service.clone()), site.clone()),
+            (None, site.clone()),
+            (None, site.for_metrics()),
+        ];
+        for (gate, (grpc, site)) in self.gates.iter().zip(ports) {
+            gate.set(
+                Port {
+                    grpc,
+                    http: Arc::new(site),
+                },
+                is_open,
+            );
+        }
+    }
+
+    /// Takes no more calls, and lets the running ones finish.
+    pub(super) async fn close(mut self, node: &Node) {
+        self.closing.send_replace(true);
+        let last_events = async {
+            sleep(LAST_EVENTS).await;
+            node.end_streams();
+            pending::<()>().await;
+        };
+        tokio::select! {
+            () = async { while self.tasks.join_next().await.is_some() {} } => node.end_streams(),
+            () = last_events => {}
+        }
+    }
+}
+
+fn starting(progress: &Progress, site: Option<Site>) -> Port {
+    Port {
+        grpc: None,
+        http: Arc::new(Starting::new(progress.follow(), site)),
+    }
+}

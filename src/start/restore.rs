@@ -1,0 +1,233 @@
+//! Turns a snapshot file into the data directory of a founder. Every member of the new cluster restores the same file.
+
+use super::Start;
+use super::staging::Staging;
+pub use super::staging::{Filled, Made};
+use crate::backup::etcd::{self, EtcdError, HashKv, Imported};
+use crate::backup::read::{self, Sink};
+use crate::backup::{Report, Summary};
+use crate::config::Config;
+use crate::env::{Disk, DiskFile, Env};
+use crate::node::data_dir::{RESTORING, sync_parent};
+use crate::node::{Founding, InitialCluster};
+use crate::state_machine::{StateOptions, Writer};
+use crate::types::Revision;
+use anyhow::{Context, ensure};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// How a backup is restored.
+#[derive(Clone, Debug)]
+pub struct Restore {
+    pub backup: PathBuf,
+    /// Of the new member: name, data directory, initial cluster, token.
+    pub config: Config,
+    pub skip_hash_check: bool,
+    /// By how much the revision rises; above 0, what is older counts as compacted.
+    pub bump_revision: Revision,
+}
+
+/// What was restored from a file; of an etcd's also what it held.
+pub type Restored = Made<Option<Imported>>;
+
+/// `quorate snapshot restore FILE`. Blocking.
+///
+/// # Errors
+/// One sentence; the data directory is then as it was.
+pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<Restored> {
+    make(&plan.config, plan.bump_revision, env, |state| {
+        fill(
+            env.disk.as_ref(),
+            &plan.backup,
+            !plan.skip_hash_check,
+            state,
+            report,
+        )
+    })
+}
+
+/// The chart's `startFromSnapshot`.
+pub(super) async fn at_start(
+    start: &Start<'_>,
+    backup: &Path,
+    founding: &Founding,
+) -> anyhow::Result<()> {
+    let (disk, data_dir) = (start.env.disk.clone(), &start.config.data_dir);
+    let member_dir = data_dir.join("member");
+    ensure!(
+        !disk.exists(&member_dir)?,
+        "cannot restore the snapshot: {} exists",
+        member_dir.display()
+    );
+    let staging = Staging::open(data_dir, start.env)?;
+    let (file, founding) = (backup.to_owned(), founding.clone());
+    let mut report = start.reporter("restoring the snapshot");
+    let restore = move || {
+        let fill = |state: &Path| fill(disk.as_ref(), &file, true, state, &mut report);
+        let made = staging.build(&founding, 0, None, fill)?;
+        staging.install()?;
+        anyhow::Ok(made.revision)
+    };
+    let revision = start
+        .worker
+        .run(restore)
+        .await?
+        .context("cannot restore the snapshot")?;
+    sync_parent(start.env.disk.as_ref(), data_dir)?;
+    tracing::info!(revision, backup = %backup.display(), "restored");
+    Ok(())
+}
+
+/// Makes a founder in an empty data directory. `fill` writes its state into the directory that it is given. Blocking.
+///
+/// # Errors
+/// One sentence; the data directory is then as it was.
+pub fn make<T>(
+    config: &Config,
+    bump_revision: Revision,
+    env: &Env,
+    fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
+) -> anyhow::Result<Made<T>> {
+    let founding = Founding::of(&InitialCluster::of(config))?;
+    let (disk, data_dir) = (env.disk.as_ref(), &config.data_dir);
+    let occupied = || {
+        format!(
+            "data-dir \"{}\" not empty or could not be read",
+            data_dir.display()
+        )
+    };
+    let is_new = !disk.exists(data_dir).with_context(occupied)?;
+    if !is_new {
+        let names = disk.list(data_dir).with_context(occupied)?;
+        ensure!(names.iter().all(|name| name == RESTORING), occupied());
+    }
+    let staging = Staging::open(data_dir, env)?;
+    if is_new {
+        sync_parent(disk, data_dir)?;
+    }
+    let made = staging.build(&founding, bump_revision, None, fill);
+    match made {
+        Ok(_) => staging.install()?,
+        // An empty directory that stays does no harm.
+        Err(_) if is_new => disk.remove_dir_all(data_dir).unwrap_or_default(),
+        Err(_) => {}
+    }
+    made
+}
+
+/// Fills a state directory from a backup in Quorate's format or in etcd's.
+fn fill(
+    disk: &dyn Disk,
+    backup: &Path,
+    check_hash: bool,
+    state: &Path,
+    report: Report<'_>,
+) -> anyhow::Result<Filled<Option<Imported>>> {
+    let mut read = || {
+        let is_ours = read::is_ours(disk, backup)?;
+        let file = disk.open_to_read(backup)?;
+        if is_ours {
+            let mut files = Files {
+                disk,
+                dir: state.to_owned(),
+                open: None,
+                done: 0,
+                total: file.len()?,
+                report,
+            };
+            return anyhow::Ok((
+                None,
+                read::read(disk, backup, check_hash, &mut files)?.sha256,
+            ));
+        }
+        let mut writer = Writer::open(state, &StateOptions::filling())?;
+        let (imported, sha256) = etcd::import(file.as_ref(), check_hash, &mut writer, report)?;
+        Ok((Some(imported), sha256))
+    };
+    let (what, contents) = read().with_context(|| backup.display().to_string())?;
+    Ok(Filled {
+        contents,
+        is_checked: what.is_some(),
+        what,
+    })
+}
+
+/// Writes a backup's files into a directory, durably but for their names.
+struct Files<'d> {
+    disk: &'d dyn Disk,
+    dir: PathBuf,
+    open: Option<(Box<dyn DiskFile>, u64)>,
+    done: u64,
+    total: u64,
+    report: Report<'d>,
+}
+
+impl Sink for Files<'_> {
+    fn begin(&mut self, name: &str) -> io::Result<()> {
+        self.open = Some((self.disk.create(&self.dir.join(name))?, 0));
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if let Some((file, written)) = &mut self.open {
+            file.write_all_at(bytes, *written)?;
+            *written += bytes.len() as u64;
+        }
+        self.done += bytes.len() as u64;
+        (self.report)(self.done * 1000 / self.total.max(1))
+    }
+
+    fn end(&mut self) -> io::Result<()> {
+        match self.open.take() {
+            Some((file, _)) => file.sync(),
+            None => Ok(()),
+        }
+    }
+}
+
+/// `HashKV` of a backup in etcd's format, at a revision; 0: the latest. Blocking.
+///
+/// # Errors
+/// One sentence why it cannot be told.
+pub fn hash_kv(backup: &Path, revision: Revision, disk: &Arc<dyn Disk>) -> anyhow::Result<HashKv> {
+    let disk = disk.as_ref();
+    let shown = || backup.display().to_string();
+    ensure!(
+        !read::is_ours(disk, backup).with_context(shown)?,
+        "{}: only a backup in etcd's format has its HashKV in it: `snapshot save --format etcd`",
+        shown()
+    );
+    let hash = || -> Result<HashKv, EtcdError> {
+        let file = disk.open_to_read(backup)?;
+        let database = etcd::open(file.as_ref())?;
+        etcd::hash_kv(&database, revision)
+    };
+    hash().with_context(shown)
+}
+
+/// Goes through a backup and tells what it holds. Blocking.
+///
+/// # Errors
+/// One sentence why it cannot be used.
+pub fn inspect(backup: &Path, disk: &Arc<dyn Disk>) -> anyhow::Result<Summary> {
+    let disk = disk.as_ref();
+    let shown = || backup.display().to_string();
+    if read::is_ours(disk, backup).with_context(shown)? {
+        let verified = read::read(disk, backup, true, &mut read::Discard).with_context(shown)?;
+        return Ok(Summary {
+            hash: verified.hash,
+            revision: verified.manifest.revision,
+            keys: verified.manifest.live_keys,
+            bytes: verified.bytes,
+            version: verified.manifest.storage_version,
+        });
+    }
+    let summary = || -> Result<Summary, EtcdError> {
+        let file = disk.open_to_read(backup)?;
+        // As etcdutl, which tells of copies too.
+        let database = etcd::open(file.as_ref())?;
+        etcd::summary(&database)
+    };
+    summary().with_context(shown)
+}
