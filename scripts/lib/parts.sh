@@ -148,6 +148,9 @@ part_ui() {
     ui_stories
 }
 
+part sick-member "one member of three is sick, and no request of etcdctl, quorate, Go's client or jetcd fails"
+part_sick-member() { needs_etcd; sick_member; }
+
 part python "the client etcd3 for Python"
 part_python() {
     setup_python
