@@ -222,9 +222,12 @@ part_adoption() {
 
 part upgrade "members of a released version are upgraded one after the other, under load"
 part_upgrade() {
-    setup_released
-    "$LAB" run "${BUSY[@]}" --upgrade-from "$RELEASED" --nemesis rolling-restart --time 40s \
-        --report target/partition/upgrade
+    local commit
+    for commit in d5ad30e 3b66a21; do
+        setup_released "$commit"
+        "$LAB" run "${BUSY[@]}" --upgrade-from "$RELEASED" --nemesis rolling-restart --time 40s \
+            --report "target/partition/upgrade-$commit"
+    done
 }
 
 # Nothing of what only the canaries' build has is in the shipped binary: not a name, not the variable

@@ -112,9 +112,12 @@ setup_old_etcd() {
 }
 
 # A program of an earlier release: those lie beside the checkout on machines of the project.
+# setup_released [COMMIT] unpacks one as $RELEASED.
 RELEASED="$QUORATE_CACHE/released-d5ad30e"
 setup_released() {
-    local packed="$ROOT/../shared/data/released/d5ad30e/quorate-$(uname -m).xz"
+    local commit="${1:-d5ad30e}"
+    RELEASED="$QUORATE_CACHE/released-$commit"
+    local packed="$ROOT/../shared/data/released/$commit/quorate-$(uname -m).xz"
     [ ! -x "$RELEASED" ] || return 0
     [ -f "$packed" ] || skip "the released program is not here: $packed"
     mkdir -p "$QUORATE_CACHE"

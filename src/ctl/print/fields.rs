@@ -11,11 +11,8 @@ use crate::proto::mvccpb::KeyValue;
 use std::fmt::Display;
 
 /// `None` for what has no such format.
-pub(super) fn render(hex: bool, answer: &Answer) -> Option<String> {
-    let mut out = Fields {
-        lines: String::new(),
-        hex,
-    };
+pub(super) fn render(answer: &Answer) -> Option<String> {
+    let mut out = Fields(String::new());
     match answer {
         Answer::Range(response, _) => out.range(response),
         Answer::Put(response) => out.put(response),
@@ -33,7 +30,7 @@ pub(super) fn render(hex: bool, answer: &Answer) -> Option<String> {
         Answer::Leases(response) => {
             out.header(response.header.as_ref());
             for lease in &response.leases {
-                out.lease_id("ID", lease.id);
+                out.field("ID", lease.id);
             }
         }
         Answer::Members(response) => {
@@ -50,12 +47,12 @@ pub(super) fn render(hex: bool, answer: &Answer) -> Option<String> {
         Answer::Role(response, _) => out.role(response),
         Answer::Roles(response) => {
             out.header(response.header.as_ref());
-            out.lines.push_str("\"Roles\" :");
+            out.0.push_str("\"Roles\" :");
             for name in &response.roles {
-                out.lines.push(' ');
-                out.lines.push_str(&go::quote(name.as_bytes()));
+                out.0.push(' ');
+                out.0.push_str(&go::quote(name.as_bytes()));
             }
-            out.lines.push('\n');
+            out.0.push('\n');
         }
         Answer::Changed(header, _) => out.header(header.as_ref()),
         Answer::MemberAdd(_)
@@ -67,32 +64,14 @@ pub(super) fn render(hex: bool, answer: &Answer) -> Option<String> {
         | Answer::User(..)
         | Answer::Users(_) => return None,
     }
-    Some(out.lines)
+    Some(out.0)
 }
 
-struct Fields {
-    lines: String,
-    /// Whether IDs are printed in hex.
-    hex: bool,
-}
+struct Fields(String);
 
 impl Fields {
     fn field(&mut self, name: &str, value: impl Display) {
-        self.lines.push_str(&format!("\"{name}\" : {value}\n"));
-    }
-
-    fn id(&mut self, name: &str, id: u64) {
-        match self.hex {
-            true => self.field(name, format_args!("{id:x}")),
-            false => self.field(name, id),
-        }
-    }
-
-    fn lease_id(&mut self, name: &str, id: i64) {
-        match self.hex {
-            true => self.field(name, format_args!("{id:016x}")),
-            false => self.field(name, id),
-        }
+        self.0.push_str(&format!("\"{name}\" : {value}\n"));
     }
 
     fn text(&mut self, name: &str, value: &str) {
@@ -101,8 +80,8 @@ impl Fields {
 
     fn header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
-        self.id("ClusterID", header.cluster_id);
-        self.id("MemberID", header.member_id);
+        self.field("ClusterID", header.cluster_id);
+        self.field("MemberID", header.member_id);
         self.field("Revision", header.revision);
         self.field("RaftTerm", header.raft_term);
     }
@@ -113,7 +92,7 @@ impl Fields {
         self.field(&format!("{prefix}ModRevision"), kv.mod_revision);
         self.field(&format!("{prefix}Version"), kv.version);
         self.field(&format!("{prefix}Value"), go::quote(&kv.value));
-        self.lease_id(&format!("{prefix}Lease"), kv.lease);
+        self.field(&format!("{prefix}Lease"), kv.lease);
     }
 
     fn range(&mut self, response: &RangeResponse) {
@@ -167,7 +146,7 @@ impl Fields {
 
     fn lease(&mut self, header: Option<&ResponseHeader>, id: i64, ttl: i64) {
         self.header(header);
-        self.lease_id("ID", id);
+        self.field("ID", id);
         self.field("TTL", ttl);
     }
 
@@ -182,9 +161,9 @@ impl Fields {
     fn alarms(&mut self, response: &AlarmResponse) {
         self.header(response.header.as_ref());
         for alarm in &response.alarms {
-            self.id("MemberID", alarm.member_id);
+            self.field("MemberID", alarm.member_id);
             self.field("AlarmType", alarm.alarm().as_str_name());
-            self.lines.push('\n');
+            self.0.push('\n');
         }
     }
 
@@ -203,11 +182,11 @@ impl Fields {
         self.header(of.hash.header.as_ref());
         self.text("Endpoint", &of.endpoint);
         self.field("Hash", of.hash.hash);
-        self.lines.push('\n');
+        self.0.push('\n');
     }
 
     fn member(&mut self, member: &Member) {
-        self.id("ID", member.id);
+        self.field("ID", member.id);
         self.text("Name", &member.name);
         for url in &member.peer_ur_ls {
             self.text("PeerURL", url);
@@ -216,7 +195,7 @@ impl Fields {
             self.text("ClientURL", url);
         }
         self.field("IsLearner", member.is_learner);
-        self.lines.push('\n');
+        self.0.push('\n');
     }
 
     fn status(&mut self, of: &EndpointStatus) {
@@ -231,7 +210,7 @@ impl Fields {
         self.field("RaftAppliedIndex", status.raft_applied_index);
         self.field("Errors", format!("[{}]", status.errors.join(" ")));
         self.text("Endpoint", &of.endpoint);
-        self.lines.push('\n');
+        self.0.push('\n');
     }
 
     fn health(&mut self, health: &EndpointHealth) {
@@ -239,6 +218,6 @@ impl Fields {
         self.field("Health", health.error.is_none());
         self.field("Took", go::duration(health.took));
         self.field("Error", health.error.as_deref().unwrap_or(""));
-        self.lines.push('\n');
+        self.0.push('\n');
     }
 }

@@ -143,6 +143,47 @@ async fn directories_of_released_versions_open_whole() {
     }
 }
 
+/// The figures are those that 3b66a21 itself reported.
+async fn holds_all_of_3b66a21(cluster: &Cluster, number: usize) {
+    eventually("a login", async || {
+        cluster.authenticate(number, "ann", "secret").await.ok()
+    })
+    .await;
+    let root = cluster.token(number, "root").await;
+    let hashed = cluster
+        .maintenance(number)
+        .hash_kv(of(&root, HashKvRequest { revision: 50 }))
+        .await
+        .unwrap()
+        .into_inner();
+    assert_eq!((hashed.hash, hashed.compact_revision), (3_625_172_237, 40));
+    let lease = LeaseTimeToLiveRequest {
+        id: 0x706f_6417_2646_ddc2,
+        keys: true,
+    };
+    let lease = cluster
+        .lease(number)
+        .lease_time_to_live(of(&root, lease))
+        .await;
+    assert_eq!(lease.unwrap().into_inner().keys, ["leased"]);
+    refused(cluster.kv(number).range(get("app/x")).await, NAMELESS);
+}
+
+#[tokio::test]
+async fn directories_and_the_backup_of_3b66a21_open_whole() {
+    let samples = ["killed.tar.xz", "stopped.tar.xz"].map(|file| unpack("3b66a21", file));
+    for data in &samples {
+        let mut cluster = Cluster::new(3);
+        for number in 0..3 {
+            cluster.start_with(number, member(&cluster, number, data.path()));
+        }
+        for number in 0..3 {
+            holds_all_of_3b66a21(&cluster, number).await;
+        }
+    }
+    holds_all_of_3b66a21(&restored(&samples[0].path().join("backup.db")), 0).await;
+}
+
 /// The member that was alone, on its old data.
 fn only_member(cluster: &Cluster, data_dir: &Path) -> Config {
     let url = "http://127.0.0.1:25380".to_owned();
