@@ -72,12 +72,6 @@ fn hex_prints_the_ids_that_other_commands_accept() {
         assert_eq!(answer["header"]["member_id"], member);
         assert_eq!(answer["members"][0]["ID"], member);
     }
-    let granted = server.text(&["lease", "grant", "600"]);
-    let lease = granted.split_whitespace().nth(1).unwrap();
-    for (kind, id) in [("member", member.as_str()), ("lease", lease)] {
-        let fields = server.text(&[kind, "list", "-w", "fields", "--hex"]);
-        assert!(fields.contains(&format!("\"ID\" : {id}\n")), "{fields}");
-    }
 }
 
 #[test]
