@@ -9,13 +9,17 @@ use crate::proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
 use crate::types::Revision;
+use std::time::Duration;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status, Streaming};
 
 /// Questions on their way to the member: the creation, and those for progress.
 const QUESTIONS_MAX: usize = 16;
+/// Reports of a missing leader that are this close together count as one outage.
+const SAME_OUTAGE: Duration = Duration::from_secs(120);
 /// The id of an answer that is for every watcher of a stream.
 const EVERY_WATCHER: i64 = -1;
 /// Until 3.5 an etcd says the same of a token that has ended and of a right that never was.
@@ -31,8 +35,8 @@ pub struct Watch<'c> {
     parts: Option<WatchResponse>,
     /// How often in a row a member did not take the token.
     refusals: usize,
-    /// How many members have reported that they have no leader, since the last event.
-    leaderless: usize,
+    /// When members reported that they have no leader.
+    leaderless: Vec<Instant>,
     has_ended: bool,
 }
 
@@ -51,7 +55,7 @@ impl<'c> Watch<'c> {
             open: None,
             parts: None,
             refusals: 0,
-            leaderless: 0,
+            leaderless: Vec::new(),
             has_ended: false,
         }
     }
@@ -154,8 +158,9 @@ impl<'c> Watch<'c> {
             return Ok(());
         }
         let has_no_leader = status.code() == Code::Unavailable && status.message() == NO_LEADER;
-        self.leaderless += usize::from(has_no_leader);
-        let may_pass = is_passing(&status) && self.leaderless < self.client.endpoint_count();
+        self.leaderless.retain(|at| at.elapsed() < SAME_OUTAGE);
+        self.leaderless.extend(has_no_leader.then(Instant::now));
+        let may_pass = is_passing(&status) && self.leaderless.len() < self.client.endpoint_count();
         match may_pass || self.has_another(identity, status.message()) {
             true => Ok(()),
             false => Err(connection.refusal(status)),
@@ -183,7 +188,6 @@ impl<'c> Watch<'c> {
             self.next_is(header_revision + 1, self.request.start_revision == 0);
             return None;
         }
-        self.leaderless = 0;
         let answer = match self.parts.take() {
             Some(mut first) => {
                 first.events.extend(answer.events);

@@ -7,12 +7,14 @@ use super::read::Barrier;
 use super::{Node, NodeError};
 use crate::config::request_timeout;
 use crate::raft::{Consensus, Room};
+use crate::types::NodeId;
 use std::future::{Future, pending};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Election timeouts without a leader before calls are refused. Calls wait through an ordinary election.
+/// Election timeouts without a leader before calls are refused, after the two that it takes to miss one. So calls wait
+/// through an ordinary election.
 const ELECTIONS_MAX: u32 = 2;
 /// Spaces the retries of a client that has no other member to go to. Go's client retries a hundred times, so it still rides
 /// out five seconds without a leader.
@@ -50,6 +52,7 @@ impl Availability {
 /// Keeps `state` up to date, until it is dropped.
 pub(super) async fn follow(
     consensus: Consensus,
+    me: NodeId,
     barrier: Barrier,
     state: watch::Sender<Availability>,
 ) {
@@ -57,7 +60,7 @@ pub(super) async fn follow(
     loop {
         let now = *state.borrow();
         let next = tokio::select! {
-            next = setback(&consensus, now, &mut led_at) => next,
+            next = setback(&consensus, me, now, &mut led_at) => next,
             () = caught_up(&consensus, &barrier), if now != Serving => Serving,
         };
         if now.has_started() {
@@ -68,11 +71,20 @@ pub(super) async fn follow(
 }
 
 /// Returns the next state that follows from the leader and the disk alone.
-async fn setback(consensus: &Consensus, now: Availability, led_at: &mut Instant) -> Availability {
+async fn setback(
+    consensus: &Consensus,
+    me: NodeId,
+    now: Availability,
+    led_at: &mut Instant,
+) -> Availability {
     let election = consensus.timers().election;
     loop {
         let status = consensus.status();
-        let next = if status.leader.is_some() {
+        let next = if now == Starting && status.membership.get_node(&me).is_none() {
+            // A new member has nothing to read, and takes itself for a learner.
+            *led_at = Instant::now();
+            now
+        } else if status.leader.is_some() {
             *led_at = Instant::now();
             match now {
                 _ if consensus.room() == Room::StandsBy => Relaying,
@@ -83,11 +95,8 @@ async fn setback(consensus: &Consensus, now: Availability, led_at: &mut Instant)
             now
         } else if now.has_started() {
             CutOff
-        } else if consensus.store().load().applied().is_some() {
-            Stranded
         } else {
-            // A new member has nothing to read.
-            now
+            Stranded
         };
         if next != now {
             return next;

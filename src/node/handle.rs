@@ -155,6 +155,7 @@ impl Node {
         let (state, availability) = tokio::sync::watch::channel(Availability::Starting);
         tasks.spawn(availability::follow(
             consensus.clone(),
+            running.identity.member_id,
             barrier.clone(),
             state,
         ));

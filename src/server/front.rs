@@ -95,7 +95,7 @@ impl Front {
             Ok(Some(listener)) => self.listen(listener, Gate::open(port)),
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "cannot open the admin socket")
+                tracing::warn!(path = %path.display(), %error, "cannot open the admin socket");
             }
         }
     }

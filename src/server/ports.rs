@@ -115,7 +115,8 @@ fn with_own_certificate(
     let mut settings = settings.clone();
     if settings.makes_own {
         let files = tls::own_certificate(dir, addresses, settings.own_valid_years, env);
-        let files = files.with_context(|| format!("make a certificate in {}", dir.display()))?;
+        let files =
+            files.with_context(|| format!("cannot create a certificate in {}", dir.display()))?;
         settings.certificate = Some(files);
     }
     Ok(settings)

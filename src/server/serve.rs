@@ -193,7 +193,7 @@ impl<'a> Member<'a> {
             match state {
                 _ if state.has_started() => break,
                 Availability::Stranded if password.is_none() || node.is_guarded() => {
-                    front.show_data(&self.service, &self.site)
+                    front.show_data(&self.service, &self.site);
                 }
                 _ => front.show_progress(&self.site),
             }
@@ -311,7 +311,7 @@ async fn publish(node: &Node, config: &Config, vitals: &Vitals) {
     loop {
         let deadline = Instant::now() + config.request_timeout();
         match node
-            .propose(
+            .propose_and_wait(
                 &Caller::Nobody,
                 Command::PublishMember(attributes.clone()),
                 deadline,

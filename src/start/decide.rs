@@ -87,22 +87,21 @@ async fn without_data(start: &Start<'_>, incarnation: u64) -> anyhow::Result<Beg
     let config = start.config;
     let (initial, state) = listed(start, Some(incarnation)).await?;
     let is_running = state == ClusterState::Existing;
-    if is_running && start.snapshot.is_none() {
-        return join::find_cluster(start, &initial)
-            .await
-            .map(Beginning::Join);
-    }
     if (is_running || config.looks_for_cluster)
-        && let Some(joining) = join::look_for_cluster(start, &initial).await?
+        && let Some(joining) = join::find_cluster(start, &initial, is_running).await?
     {
         return Ok(Beginning::Join(joining));
     }
+    ensure!(
+        !is_running || start.snapshot.is_some(),
+        "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs"
+    );
     let founding = Founding::of(&initial)?;
     match start.snapshot {
         Some(snapshot) => restore::at_start(start, snapshot, &founding).await?,
         None => ensure!(
             !config.take_over_etcd,
-            "--take-over-etcd is set, but {} has no data: is the volume there?",
+            "--take-over-etcd is set, but {} has no data: is the volume mounted?",
             config.data_dir.display()
         ),
     }

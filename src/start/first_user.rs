@@ -31,7 +31,7 @@ pub async fn ensure(node: &Node, password: &Secret, progress: &Progress) -> anyh
                 bail!("make the user root: {error}")
             }
             Err(error) => {
-                progress.is_at(&format!("the user root cannot be made yet: {error}"));
+                progress.is_at(&format!("cannot create the root user yet: {error}"));
                 sleep(RETRY).await;
             }
         }

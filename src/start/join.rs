@@ -13,47 +13,34 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Asks the members of `--initial-cluster` for the cluster, and finds this one in it.
+/// Asks the listed members for their cluster: once, or for a while if it `is_expected`. `None`: no leader answered.
 ///
 /// # Errors
-/// One sentence, etcd's where it has one: no member answers, or the flags and the cluster disagree.
+/// There is a cluster, and the list does not match it.
 pub(super) async fn find_cluster(
     start: &Start<'_>,
     initial: &InitialCluster,
-) -> anyhow::Result<Joining> {
+    is_expected: bool,
+) -> anyhow::Result<Option<Joining>> {
+    start.progress.is_at("looking for the cluster");
     let until = Instant::now() + TIMEOUT;
-    start.progress.is_at("joining: looking for the cluster");
     loop {
-        if let Some(joining) = look_for_cluster(start, initial).await? {
-            return Ok(joining);
+        for (_, urls) in initial
+            .members
+            .iter()
+            .filter(|(name, _)| *name != initial.name)
+        {
+            if let Some(roster) = confirmed_roster(start, urls).await {
+                // The pods of a StatefulSet can come and go meanwhile.
+                let is_exact = start.config.stateful_set.is_none();
+                return find_itself(initial, is_exact, roster).map(Some);
+            }
         }
-        if Instant::now() >= until {
-            bail!(
-                "cannot fetch cluster info from peer urls: could not retrieve cluster information \
-                 from the given URLs"
-            );
+        if !is_expected || Instant::now() >= until {
+            return Ok(None);
         }
         sleep(RETRY).await;
     }
-}
-
-/// Asks each of them once; `None`: no leader speaks for a cluster yet.
-///
-/// # Errors
-/// There is one, and the flags do not fit it.
-pub(super) async fn look_for_cluster(
-    start: &Start<'_>,
-    initial: &InitialCluster,
-) -> anyhow::Result<Option<Joining>> {
-    let members = initial.members.iter();
-    for (_, urls) in members.filter(|(name, _)| *name != initial.name) {
-        if let Some(roster) = confirmed_roster(start, urls).await {
-            // The pods of a StatefulSet can come and go meanwhile.
-            let is_exact = start.config.stateful_set.is_none();
-            return find_itself(initial, is_exact, roster).map(Some);
-        }
-    }
-    Ok(None)
 }
 
 /// The roster in the leader's words, asked of the member behind `urls` and then of its leader.

@@ -48,7 +48,7 @@ fn allow_tls(settings: &[u8]) -> der::Result<bool> {
         match field.tag() {
             Tag::Sequence => is_allowed &= lists_tls(field)?,
             Tag::ContextSpecific { number, .. } if number.value() == 0 => {
-                is_allowed &= !lists_tls(field)?
+                is_allowed &= !lists_tls(field)?;
             }
             _ => {}
         }

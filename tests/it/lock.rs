@@ -386,3 +386,22 @@ async fn a_holder_of_the_past_is_fenced_off_by_its_token() {
     let done = kv.txn(write(&next, next_token, "too late")).await.unwrap();
     assert!(!done.into_inner().succeeded);
 }
+
+#[tokio::test]
+async fn a_waiter_on_a_member_whose_disk_fills_up_leaves_the_line_and_can_ask_again() {
+    let cluster = started().await;
+    for id in [0xa, 0xb] {
+        grant(&cluster, id, 600).await;
+    }
+    lock(&cluster, 0, "l", 0xa).await.unwrap().unwrap();
+    let full = if cluster.leader().await == 1 { 2 } else { 1 };
+    let waiter = lock(&cluster, full, "l", 0xb);
+    stand(&cluster, "l/", 2).await;
+    cluster.converged().await;
+    cluster.gates[full].occupy(u64::MAX);
+    assert_eq!(waiter.await.unwrap().unwrap_err().code(), Code::Unavailable);
+    stand(&cluster, "l/", 1).await;
+    let again = lock(&cluster, full, "l", 0xb);
+    unlock(&cluster, full, "l/a").await.unwrap();
+    assert_eq!(again.await.unwrap().unwrap().key, "l/b");
+}

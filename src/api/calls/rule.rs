@@ -1,5 +1,6 @@
 //! Who may make a call, and which members answer it. What is written is judged once more where it is applied.
 
+use crate::api::messages::status::is_unserved;
 use crate::rights::{Refusal, Rights};
 use crate::state_machine::Caller;
 use tonic::Status;
@@ -45,8 +46,9 @@ impl Rule {
     }
 
     /// A refusal as such a call says it.
-    pub(super) fn said(self, status: Status) -> Status {
+    pub(in crate::api) fn said(self, status: Status) -> Status {
         match self {
+            Self::PassedOn if is_unserved(&status) => status,
             Self::PassedOn => Status::unknown(status.message()),
             Self::Anybody | Self::ByContent | Self::Named | Self::Root => status,
         }

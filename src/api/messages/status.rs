@@ -224,6 +224,11 @@ pub(in crate::api) fn is_disk_full(status: &Status) -> bool {
     status.message() == DISK_FULL
 }
 
+/// Whether this member could not serve the call, and did nothing.
+pub(in crate::api) fn is_unserved(status: &Status) -> bool {
+    is_disk_full(status) || status.message().starts_with(NOT_SERVING)
+}
+
 /// Marks a response that is to be sent as HTTP/2's `REFUSED_STREAM`.
 #[derive(Clone)]
 pub(in crate::api) struct RefuseStream;
@@ -232,7 +237,7 @@ pub(in crate::api) struct RefuseStream;
 /// library try another member, even with a write.
 pub(in crate::api) fn refusal_for(headers: &HeaderMap, status: &Status) -> Response<ReplyBody> {
     let mut response = framing::refuse(status);
-    if is_disk_full(status) || status.message().starts_with(NOT_SERVING) {
+    if is_unserved(status) {
         let agent = headers
             .get(USER_AGENT)
             .and_then(|agent| agent.to_str().ok());

@@ -11,6 +11,7 @@
 //! the others, and pass on their errors as text.
 
 use crate::api::calls::Call;
+use crate::api::calls::rule::Rule;
 use crate::api::messages::status;
 use crate::api::services::kv;
 use crate::node::Node;
@@ -32,7 +33,7 @@ const WITHDRAW_PATIENCE: Duration = Duration::from_secs(10);
 
 /// The same refusal, as these services say it.
 pub(in crate::api) fn passed_on(status: &Status) -> Status {
-    Status::unknown(status.message())
+    Rule::PassedOn.said(status.clone())
 }
 
 /// The lease of a key: the one that the client named, renewed, or a new one. A lease that does not exist
@@ -277,7 +278,9 @@ impl Drop for QueuedKey {
         let txn = if_created_at(&self.key, self.create_revision, vec![delete(&self.key)]);
         runtime.spawn(async move {
             let deadline = Instant::now() + WITHDRAW_PATIENCE;
-            let withdrawn = node.propose(&caller, Command::Txn(txn), deadline).await;
+            let withdrawn = node
+                .propose_and_wait(&caller, Command::Txn(txn), deadline)
+                .await;
             if let Err(error) = withdrawn {
                 tracing::debug!(%error, "a place in line was left to its lease");
             }

@@ -50,6 +50,8 @@ enum End {
     Gone,
     /// What it showed of itself does not count any more.
     Unknown,
+    /// This member cannot tell who the client is.
+    Unserved(Status),
 }
 
 impl From<Gone> for End {
@@ -88,7 +90,7 @@ pub(in crate::api) async fn watch(
     loop {
         let told = tokio::select! {
             message = messages.next::<WatchRequest>(), if listens => match message? {
-                Some(message) => session.take(message).await.map_err(End::from),
+                Some(message) => session.take(message).await,
                 None => {
                     listens = false;
                     Ok(())
@@ -118,6 +120,7 @@ pub(in crate::api) async fn watch(
         };
         match told {
             Ok(()) => {}
+            Err(End::Unserved(status)) => return Err(status),
             Err(End::Gone) => return Ok(()),
             Err(End::Unknown) => return Err(status::who_are_you()),
         }
@@ -125,10 +128,10 @@ pub(in crate::api) async fn watch(
 }
 
 impl Session {
-    async fn take(&mut self, message: WatchRequest) -> Result<(), Gone> {
+    async fn take(&mut self, message: WatchRequest) -> Result<(), End> {
         match message.request_union {
             Some(RequestUnion::CreateRequest(request)) => self.create(request).await,
-            Some(RequestUnion::CancelRequest(request)) => self.cancel(request.watch_id).await,
+            Some(RequestUnion::CancelRequest(request)) => Ok(self.cancel(request.watch_id).await?),
             Some(RequestUnion::ProgressRequest(_)) => {
                 // If it cannot be told now, the client asks again.
                 self.stream.request_progress(None);
@@ -178,13 +181,15 @@ impl Session {
         }
     }
 
-    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Gone> {
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), End> {
         let (fragment, progress) = (request.fragment, request.progress_notify);
         let ask = ask(request);
         let range = ask.interest.range.clone();
-        let caller = admit(&self.call, &range)
-            .await
-            .map_err(|status| reason(&status));
+        let caller = match admit(&self.call, &range).await {
+            // Clients take a cancelled watcher as final, but reopen a stream.
+            Err(status) if status::is_unserved(&status) => return Err(End::Unserved(status)),
+            admitted => admitted.map_err(|status| reason(&status)),
+        };
         let outcome = caller.and_then(|caller| match ask.start {
             0.. => match self.stream.create(&ask) {
                 Ok(created) => Ok((caller, created)),
@@ -215,7 +220,7 @@ impl Session {
                 ..self.head(NO_ID, self.call.node().revision())
             },
         };
-        self.replies.send(&answer).await
+        Ok(self.replies.send(&answer).await?)
     }
 
     async fn cancel(&mut self, id: WatchId) -> Result<(), Gone> {

@@ -60,7 +60,7 @@ impl ResolvConf {
         match (name, value.parse::<u16>()) {
             ("ndots", Ok(dots)) => self.ndots = dots.min(15).into(),
             ("timeout", Ok(seconds)) => {
-                self.timeout = Duration::from_secs(seconds.clamp(1, 30).into())
+                self.timeout = Duration::from_secs(seconds.clamp(1, 30).into());
             }
             ("attempts", Ok(attempts)) => self.attempts = attempts.clamp(1, 5).into(),
             ("use-vc", _) => self.uses_tcp = true,

@@ -77,7 +77,7 @@ impl Tokens<'_> {
         };
         let mut encoded = Vec::new();
         let mut add = |message: Vec<u8>| {
-            prost::encoding::bytes::encode(field.number(), &message, &mut encoded)
+            prost::encoding::bytes::encode(field.number(), &message, &mut encoded);
         };
         if field.is_list() {
             ensure!(self.skip("["), "field {}: expected a list", field.name());

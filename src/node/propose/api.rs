@@ -16,10 +16,18 @@ impl Node {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
-        // What a member says of itself at its start is for the others.
-        if !matches!(command, Command::PublishMember(_)) {
-            self.can_serve().await?;
-        }
+        self.can_serve().await?;
+        self.propose_and_wait(caller, command, deadline).await
+    }
+
+    /// Like [`Self::propose`], for a command that no client would repeat elsewhere: it waits for a leader until the deadline,
+    /// and is forwarded even if this member's disk is full.
+    pub async fn propose_and_wait(
+        &self,
+        caller: &Caller,
+        command: Command,
+        deadline: Instant,
+    ) -> Result<Reply, NodeError> {
         let meters = &self.inner.meters;
         let _pending = meters.proposals_pending.raised();
         let proposed = match self.refused(caller, &command, deadline).await {

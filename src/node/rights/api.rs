@@ -146,8 +146,11 @@ impl Node {
             return Ok(());
         }
         let deadline = deadline.min(Instant::now() + CATCH_UP);
-        if let Err(error) = self.read_barrier(deadline).await {
-            tracing::debug!(%error, "refused by rights that may be old");
+        match self.read_barrier(deadline).await {
+            Ok(()) => {}
+            // The leader judges instead.
+            Err(NodeError::DiskFull) => return Err(NodeError::DiskFull),
+            Err(error) => tracing::debug!(%error, "refused by rights that may be old"),
         }
         let rights = self.rights();
         if rights.is_enabled() {

@@ -43,7 +43,7 @@ pub(super) async fn find(
     let own = records.iter().find(|record| record.leads_to(&own)).with_context(|| {
         let urls = config.advertise_peer_urls.join(",");
         format!(
-            "this member is not in the SRV records of {plain} or {secure}: none leads to {urls}, its \
+            "this member is not in the SRV records of {plain} or {secure}: none resolves to {urls}, its \
              --initial-advertise-peer-urls"
         )
     })?;
@@ -114,7 +114,7 @@ async fn own_addresses(config: &Config) -> anyhow::Result<Own> {
         let (scheme, address) = url
             .split_once("://")
             .filter(|(scheme, _)| ["http", "https"].contains(scheme))
-            .with_context(|| format!("{url} is in no DNS"))?;
+            .with_context(|| format!("cannot resolve {url}"))?;
         let found = resolve(address).await;
         let found =
             found.with_context(|| format!("resolve {url} of --initial-advertise-peer-urls"))?;

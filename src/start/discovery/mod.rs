@@ -24,7 +24,7 @@ pub(super) async fn find(
     let mut found = node::InitialCluster::of(start.config);
     match discovery {
         Discovery::Dns(domain) => {
-            (found.members, found.name) = dns::find(start.config, domain).await?
+            (found.members, found.name) = dns::find(start.config, domain).await?;
         }
         Discovery::Token(meeting) => {
             found.members = token::find(start.config, meeting, start.env).await?;

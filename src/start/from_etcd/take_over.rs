@@ -106,7 +106,7 @@ impl Takeover<'_> {
     /// Returns when every founder has staged the data of the newest.
     async fn agree(&self) -> anyhow::Result<()> {
         while let Some(awaited) = self.step().await? {
-            let stage = format!("{TASK}: nothing is changed yet; waiting for {awaited}");
+            let stage = format!("{TASK}: nothing has changed yet; waiting for {awaited}");
             self.start.progress.is_at(&stage);
             sleep(RETRY).await;
         }
@@ -182,7 +182,7 @@ impl Takeover<'_> {
             revision,
             keys,
             hash_kv,
-            "took over the data of etcd; its files are kept in {ETCD_DIR}"
+            "took over etcd's data; its files are kept in {ETCD_DIR}"
         );
         self.offer_staged()
     }
@@ -209,7 +209,7 @@ fn check(founder: &Founder<'_>, theirs: Standing, mine: Standing) -> anyhow::Res
     );
     ensure!(
         theirs.etcd == mine.etcd,
-        "{founder} has the data of another etcd cluster ({}, here {})",
+        "{founder} has data from a different etcd cluster ({}; this member has {})",
         HexId(theirs.etcd),
         HexId(mine.etcd)
     );

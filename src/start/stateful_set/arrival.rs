@@ -100,7 +100,7 @@ pub(in crate::start) async fn arrive(
                 }
             }
             Err(error) => progress.is_at(&format!(
-                "this pod has no data, and cannot know whether it is wanted: {error:#}"
+                "this pod has no data and cannot read the StatefulSet's size: {error:#}"
             )),
         }
         sleep(PAUSE).await;
@@ -137,7 +137,7 @@ pub(in crate::start) async fn wait_for_same_cluster(
             return Ok(());
         };
         start.progress.is_at(&format!(
-            "this pod has data of cluster {}, but {} is in cluster {}: delete this volume to join that cluster",
+            "this pod has data from cluster {}, but {} is in cluster {}: delete this volume to join that cluster",
             HexId(own),
             pods.name(pod),
             HexId(theirs)

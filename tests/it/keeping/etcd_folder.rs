@@ -275,7 +275,7 @@ fn a_volume_that_is_not_there_is_not_taken_for_an_empty_etcd() {
     let flags = [&words(&flags)[..], &["--take-over-etcd"]].concat();
     let mut server = Server::spawn(serve(), place, &flags);
     let refusal = server.last_words().concat();
-    assert!(refusal.contains("is the volume there?"), "{refusal}");
+    assert!(refusal.contains("is the volume mounted?"), "{refusal}");
     assert!(!server.place.data_dir.exists());
 }
 
@@ -369,7 +369,7 @@ fn the_newest_of_several_members_feeds_the_others_once_all_are_there() {
     };
     take_over(&mut servers[0], "n1");
     take_over(&mut servers[2], "n3");
-    let waits = servers[0].says_in_its_log("nothing is changed yet");
+    let waits = servers[0].says_in_its_log("nothing has changed yet");
     let there = format!("n2 at {} (an etcd runs there", servers[1].place.peer_url);
     assert!(waits.contains(&there), "{waits}");
     for server in &servers {

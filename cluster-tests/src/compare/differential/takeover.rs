@@ -58,5 +58,5 @@ pub(super) async fn check(lockstep: &Lockstep, dir: &Path) -> Result<()> {
 fn take(path: &Path, state: &Path) -> Result<Imported> {
     let file = RealDisk.open_to_read(path)?;
     let mut writer = Writer::open(state, &StoreOptions::default())?;
-    Ok(import(file.as_ref(), true, &mut writer, &mut |_| ())?.0)
+    Ok(import(file.as_ref(), true, &mut writer, &mut |_| Ok(()))?.0)
 }
