@@ -194,7 +194,8 @@ function historyView(box, address) {
       ),
       andMore(total),
     );
-    if (!(await ask(`Put ${counted(total, "key", "keys")} back to how they were at ${since}?`, question, "Put it back"))) return;
+    if (!(await ask(`Put ${counted(total, "key", "keys")} back to how they were at ${since}?`, question, "Put it back")))
+      return;
     const unchecked = new Set(boxes.filter(({ check }) => !check.checked).map(({ row }) => row.key));
     const chosen = total - unchecked.size;
     if (!chosen) return;
