@@ -94,9 +94,10 @@ impl Sampler {
                 ticks.tick().await;
                 let boot = board.boots.of(node);
                 let at = board.recorder.now();
-                // A member that does not answer is known by its silence.
+                // A member that does not answer is known by its silence. One that replays its log reports no term yet.
                 if let Ok(seen) = observer.look(false, GLANCE).await
                     && board.boots.of(node) == boot
+                    && seen.role != "starting"
                 {
                     board.note(sample(at, node, boot, &seen));
                 } else {
