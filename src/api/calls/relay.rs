@@ -68,10 +68,10 @@ impl EtcdService {
         &self,
         path: &'static str,
         headers: &HeaderMap,
-        question: Bytes,
+        question: &Bytes,
     ) -> Result<Encoded, Status> {
         let mut answers = self
-            .call_leader(path, headers, stream::iter([Encoded(question)]))
+            .call_leader(path, headers, stream::iter([Encoded(question.clone())]))
             .await?;
         let answer = answers
             .message()

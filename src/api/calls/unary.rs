@@ -45,46 +45,48 @@ impl EtcdService {
                 .receive(&headers, body, learner, metered.path())
                 .await?;
             metered.received(bytes.len());
-            let is_asked = rule != Rule::Anybody && received.node().is_guarded();
-            let let_in = match is_asked {
-                true => Box::pin(received.let_in(rule, &headers)).await,
-                false => Ok(()),
-            };
-            let mut record = received.begin_record(&bytes);
-            let answer = match let_in.and_then(|()| decode(bytes.clone())) {
-                Ok(asked) => call(received.clone(), asked).await,
-                Err(status) => Err(status),
-            };
-            let answer = match answer {
-                // It has no name because this member did not know yet that one is needed. Nothing was done.
-                Err(status) if !is_asked && status::is_nameless(&status) => {
-                    Box::pin(async {
-                        record.withdraw();
-                        let let_in = received.let_in(rule, &headers).await;
-                        record = received.begin_record(&bytes);
-                        let asked = let_in.and_then(|()| decode(bytes.clone()))?;
-                        call(received.clone(), asked).await
-                    })
-                    .await
+            // A scope of its own, so that the task keeps no room for the local answer while it relays.
+            {
+                let is_asked = rule != Rule::Anybody && received.node().is_guarded();
+                let let_in = match is_asked {
+                    true => Box::pin(received.let_in(rule, &headers)).await,
+                    false => Ok(()),
+                };
+                let mut record = received.begin_record(&bytes);
+                let answer = match let_in.and_then(|()| decode(bytes.clone())) {
+                    Ok(asked) => call(received.clone(), asked).await,
+                    Err(status) => Err(status),
+                };
+                let answer = match answer {
+                    // It has no name because this member did not know yet that one is needed. Nothing was done.
+                    Err(status) if !is_asked && status::is_nameless(&status) => {
+                        Box::pin(async {
+                            record.withdraw();
+                            let let_in = received.let_in(rule, &headers).await;
+                            record = received.begin_record(&bytes);
+                            let asked = let_in.and_then(|()| decode(bytes.clone()))?;
+                            call(received.clone(), asked).await
+                        })
+                        .await
+                    }
+                    answer => answer,
+                };
+                record.decide(answer.as_ref().err());
+                request_log::answered(&received, &answer);
+                match answer {
+                    Ok(answer) => return Ok(framing::reply(&answer)),
+                    Err(status)
+                        if status::is_disk_full(&status)
+                            && relay::is_possible(metered.path(), &headers) => {}
+                    Err(status) => return Err(status),
                 }
-                answer => answer,
-            };
-            record.decide(answer.as_ref().err());
-            request_log::answered(&received, &answer);
-            let refusal = match answer {
-                Ok(answer) => return Ok(framing::reply(&answer)),
-                Err(status) => status,
-            };
-            if !status::is_disk_full(&refusal) || !relay::is_possible(metered.path(), &headers) {
-                return Err(refusal);
             }
-            let relayed = Box::pin(
+            let relay = Box::pin(
                 received
                     .service
-                    .relay_unary(metered.path(), &headers, bytes),
-            )
-            .await?;
-            Ok(framing::reply(&relayed))
+                    .relay_unary(metered.path(), &headers, &bytes),
+            );
+            relay.await.map(|answer| framing::reply(&answer))
         };
         match answer.await {
             Ok(response) => {

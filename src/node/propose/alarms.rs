@@ -59,13 +59,14 @@ impl Node {
         if self.objection(caller, command).is_none() {
             return Ok(None);
         }
-        self.read_barrier(deadline).await?;
+        // Boxed, because this is rare and the task of every write would have room for it.
+        Box::pin(self.read_barrier(deadline)).await?;
         Ok(match self.objection(caller, command) {
             None => None,
             Some(Objection::Refusal(refusal)) => Some(refusal),
             Some(Objection::Quota) => {
                 let raised = self.raise_no_space("the quota is used up", deadline);
-                if let Err(error) = raised.await {
+                if let Err(error) = Box::pin(raised).await {
                     // Refused all the same; the next command tries again.
                     tracing::warn!(%error, "alarm NOSPACE not raised");
                 }

@@ -10,14 +10,13 @@ impl Node {
     ///
     /// # Errors
     /// After [`NodeError::is_unknown_outcome`] errors the command may or may not take effect.
-    pub async fn propose(
+    pub fn propose(
         &self,
         caller: &Caller,
         command: Command,
         deadline: Instant,
-    ) -> Result<Reply, NodeError> {
-        self.can_serve().await?;
-        self.propose_and_wait(caller, command, deadline).await
+    ) -> impl Future<Output = Result<Reply, NodeError>> {
+        self.submit(caller, command, deadline, false)
     }
 
     /// Like [`Self::propose`], for a command that no client would repeat elsewhere: it waits for a leader until the deadline,
@@ -28,6 +27,19 @@ impl Node {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
+        self.submit(caller, command, deadline, true).await
+    }
+
+    async fn submit(
+        &self,
+        caller: &Caller,
+        command: Command,
+        deadline: Instant,
+        waits: bool,
+    ) -> Result<Reply, NodeError> {
+        if !waits {
+            self.can_serve().await?;
+        }
         let meters = &self.inner.meters;
         let _pending = meters.proposals_pending.raised();
         let proposed = match self.refused(caller, &command, deadline).await {

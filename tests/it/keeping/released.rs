@@ -181,7 +181,7 @@ async fn directories_and_the_backup_of_3b66a21_open_whole() {
             holds_all_of_3b66a21(&cluster, number).await;
         }
     }
-    holds_all_of_3b66a21(&restored(&samples[0].path().join("backup.db")), 0).await;
+    holds_all_of_3b66a21(&restored(&samples[0].path().join("three/backup.db")), 0).await;
 }
 
 /// The member that was alone, on its old data.
