@@ -75,6 +75,8 @@ impl Health {
         match self.node.range(&me, query, serializable, deadline).await {
             // What the store refuses it has read.
             Ok(_) | Err(NodeError::Refused(_)) => Ok(()),
+            // It has relayed calls and not caught up yet. A restart would not help.
+            Err(NodeError::DiskFull | NodeError::NoQuorum) if serializable => Ok(()),
             Err(error) => Err(error),
         }
     }

@@ -123,7 +123,44 @@ async fn caught_up(consensus: &Consensus, barrier: &Barrier) {
     }
 }
 
+/// Counts the answers that the leader gave in this member's name. They can be newer than its own state.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Relayed {
+    answers: u64,
+    /// How many of them the state has caught up with.
+    covered: u64,
+}
+
+/// Keeps `covered` up to date, until it is dropped.
+pub(super) async fn cover_relayed(
+    consensus: Consensus,
+    barrier: Barrier,
+    relayed: watch::Sender<Relayed>,
+) {
+    let mut changes = relayed.subscribe();
+    while changes
+        .wait_for(|now| now.answers > now.covered)
+        .await
+        .is_ok()
+    {
+        let answers = changes.borrow().answers;
+        caught_up(&consensus, &barrier).await;
+        relayed.send_modify(|now| now.covered = answers);
+    }
+}
+
 impl Node {
+    /// To be called before a relayed answer goes to the client.
+    pub fn note_relayed(&self) {
+        self.inner.relayed.send_modify(|now| now.answers += 1);
+    }
+
+    /// Whether a local read could show a client something older than this member has already answered.
+    pub(super) fn is_behind_its_answers(&self) -> bool {
+        let relayed = self.inner.relayed.borrow();
+        relayed.answers > relayed.covered
+    }
+
     pub fn availability(&self) -> Availability {
         match *self.inner.availability.borrow() {
             // The log takes no more entries from this very moment.

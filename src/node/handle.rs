@@ -55,6 +55,7 @@ pub(super) struct Inner {
     pub(super) readers: Worker,
     pub(super) recovered: tokio::sync::watch::Receiver<bool>,
     pub(super) availability: tokio::sync::watch::Receiver<Availability>,
+    pub(super) relayed: tokio::sync::watch::Sender<availability::Relayed>,
     pub(super) hub: Arc<Hub>,
     pub(super) randomness: Arc<dyn Randomness>,
     pub(super) meters: Arc<NodeMeters>,
@@ -159,7 +160,14 @@ impl Node {
             barrier.clone(),
             state,
         ));
+        let relayed = tokio::sync::watch::Sender::default();
+        tasks.spawn(availability::cover_relayed(
+            consensus.clone(),
+            barrier.clone(),
+            relayed.clone(),
+        ));
         let inner = Inner {
+            relayed,
             availability,
             identity: running.identity.clone(),
             consensus,

@@ -321,10 +321,16 @@ async fn the_others_write_on_while_one_disk_is_full() {
         }
     }
     assert_eq!(list(&cluster, others[0], AlarmType::None).await, []);
-    // The leader answers for the full one, but serializable reads stay local.
+    // The leader answers for the full one, which stays alive and never goes back in time.
     cluster.kv(full).put(put("a", b"2")).await.unwrap();
     assert_eq!(cluster.get(full, "a", false).await.unwrap(), "2");
-    assert_ne!(cluster.get(full, "a", true).await.unwrap(), "2");
+    assert_eq!(cluster.get(full, "a", true).await.unwrap(), "2");
+    assert_eq!(
+        crate::common::http::get(&cluster, full, "/livez")
+            .await
+            .status,
+        200
+    );
     let status = cluster.maintenance(full).status(StatusRequest {}).await;
     let errors = status.unwrap().into_inner().errors;
     assert!(errors.iter().any(|error| error.contains("no space left")));

@@ -3,6 +3,7 @@
 //! The calls travel over the peer port, unchanged. The leader checks tokens, rights and limits as for its own clients.
 
 use super::service::EtcdService;
+use crate::api::grpc::framing::{self, ReplyBody};
 use crate::api::grpc::stream::{Messages, Replies};
 use crate::api::messages::status;
 use crate::raft::{RELAYED_FOR, RelayedCall, was_never_sent};
@@ -10,12 +11,14 @@ use bytes::{Buf, BufMut, Bytes};
 use futures_util::{Stream, stream};
 use http::HeaderMap;
 use http::uri::PathAndQuery;
+use hyper::body::Incoming;
 use prost::encoding::{DecodeContext, WireType, skip_field};
 use prost::{DecodeError, Message};
 use std::error::Error;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::Instant;
 use tonic::client::Grpc;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Status, Streaming};
@@ -57,10 +60,22 @@ impl EtcdService {
             let service = self.for_client(text(RELAYED_FOR).unwrap_or_default(), text(COMMON_NAME));
             running.spawn(async move {
                 tokio::select! {
-                    response = service.answer(request) => drop(answer.send(response.map(tonic::body::Body::new))),
+                    response = service.answer_when_current(request) => drop(answer.send(response.map(tonic::body::Body::new))),
                     () = answer.closed() => {}
                 }
             });
+        }
+    }
+
+    /// Even a serializable read must not be older than what the relaying member has answered before.
+    async fn answer_when_current(
+        self,
+        request: http::Request<Incoming>,
+    ) -> http::Response<ReplyBody> {
+        let deadline = Instant::now() + self.inner.limits.request_timeout;
+        match self.inner.node.read_barrier(deadline).await {
+            Ok(()) => self.answer(request).await,
+            Err(_) => framing::refuse(&status::disk_full()),
         }
     }
 
@@ -79,6 +94,7 @@ impl EtcdService {
             .map_err(|status| for_client(&status))?;
         // Dropping the stream before its end would reset it.
         answers.trailers().await.ok();
+        self.inner.node.note_relayed();
         answer.ok_or_else(status::connection_lost)
     }
 
@@ -103,8 +119,12 @@ impl EtcdService {
                 .message()
                 .await
                 .map_err(|status| for_client(&status))?
-                && replies.send(&answer).await.is_ok()
-            {}
+            {
+                self.inner.node.note_relayed();
+                if replies.send(&answer).await.is_err() {
+                    break;
+                }
+            }
             Ok(())
         };
         tokio::select! {

@@ -67,7 +67,7 @@ impl Node {
         deadline: Instant,
     ) -> Result<(), NodeError> {
         // Planted: no barrier.
-        if !serializable && !planted(Canary::StaleRead) {
+        if (!serializable && !planted(Canary::StaleRead)) || self.is_behind_its_answers() {
             return self.read_barrier(deadline).await;
         }
         match timeout_at(deadline, self.readable()).await {
