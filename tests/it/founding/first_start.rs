@@ -84,3 +84,13 @@ async fn flags_may_be_corrected_until_the_cluster_is_founded() {
     (0..3).for_each(|number| cluster.start(number));
     cluster.put(0, "a", "1").await;
 }
+
+#[test]
+fn a_data_directory_that_cannot_be_read_is_named() {
+    let mut cluster = Cluster::new(1);
+    let data_dir = cluster.data_dir(0);
+    std::fs::write(&data_dir, "not a directory").unwrap();
+    cluster.start(0);
+    let reason = cluster.take(0).end().unwrap_err().to_string();
+    assert!(reason.contains(data_dir.to_str().unwrap()), "{reason}");
+}
