@@ -5,7 +5,7 @@
 //! _etcd-server-ssl._tcp.example.com. SRV 0 0 2380 infra0.example.com.    a member at https://infra0.example.com:2380
 //! ```
 //!
-//! The records name nobody, and every founder must describe the cluster alike: it is the first entry of
+//! The records have no member names, and all founders must describe the cluster the same way: it is the first entry of
 //! each one's log. So members are called by their addresses, until they publish their names.
 
 use super::InitialCluster;

@@ -1,8 +1,8 @@
 //! How the founders of a cluster find each other, where no flag lists them.
 //!
 //! Two ways, both etcd's: [`dns`] asks for the SRV records of a domain, [`token`] meets the others at an etcd that
-//! runs already. Either ends in what `--initial-cluster` would have said, so nobody behind this floor
-//! knows the difference. It happens once: a member that has its data asks nobody.
+//! runs already. Both produce the list that `--initial-cluster` would have given. A member that
+//! restarts skips discovery.
 
 mod dns;
 mod token;
