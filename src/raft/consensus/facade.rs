@@ -117,7 +117,7 @@ pub(super) struct Inner {
 }
 
 impl Consensus {
-    /// Builds and runs Raft on the current runtime.
+    /// Builds and runs Raft on the current runtime. Returns once Raft reports the stored term, log and members.
     pub async fn start(parts: Parts) -> io::Result<Self> {
         let Parts {
             log,
@@ -144,6 +144,7 @@ impl Consensus {
         );
         let networks = PeerNetworks::new(links.clone(), times, stream_resets.clone(), refresher);
         let node = pins.me().node;
+        let stored_term = log.state().vote.map_or(0, |vote| vote.term);
         let raft = Raft::new(
             node,
             Arc::new(config),
@@ -176,6 +177,11 @@ impl Consensus {
         let consensus = Self {
             inner: Arc::new(inner),
         };
+        // Until its task has run, openraft's metrics describe a learner in term 0 with an empty log.
+        if !consensus.has_a_turn().await {
+            return Err(io::Error::other(consensus.stopped().await));
+        }
+        debug_assert!(consensus.term() >= stored_term, "Raft reports an old term");
         tokio::spawn(membership::follow_addresses(
             consensus.inner.raft.server_metrics(),
             consensus.inner.links.clone(),
