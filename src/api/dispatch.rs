@@ -129,6 +129,9 @@ impl EtcdService {
             "/quorate.v1.Insight/Past" => unary!(Never, ByContent, insight::past),
             "/quorate.v1.Insight/Diff" => unary!(Never, ByContent, insight::diff),
             "/quorate.v1.Insight/Leases" => unary!(Never, ByContent, insight::leases),
+            "/quorate.v1.Insight/Deletions" => unary!(Itself, ByContent, insight::deletions),
+            "/quorate.v1.Insight/Usage" => unary!(Itself, ByContent, insight::usage),
+            "/quorate.v1.Insight/Writers" => unary!(Itself, Root, insight::writers),
             "/grpc.health.v1.Health/Check" => unary!(Itself, Anybody, health::check),
             "/grpc.health.v1.Health/Watch" => lasting!(Itself, Anybody, health::watch),
             path => {

@@ -3,8 +3,8 @@
 use super::retry::{Client, ClientError, Repeat};
 use crate::proto::quorate::insight_client::InsightClient;
 use crate::proto::quorate::{
-    ChangesRequest, ChangesResponse, DiffRequest, DiffResponse, PastRequest, PastResponse,
-    TimesRequest, TimesResponse,
+    ChangesRequest, ChangesResponse, DeletionsRequest, DeletionsResponse, DiffRequest,
+    DiffResponse, PastRequest, PastResponse, TimesRequest, TimesResponse,
 };
 use tonic::transport::Channel;
 
@@ -25,6 +25,19 @@ impl Client {
             Repeat::WhileUnavailable,
             request,
             |channel, request| async move { insight(channel).changes(request).await },
+        )
+        .await
+    }
+
+    /// Mass deletions in a range, newest first.
+    pub async fn deletions(
+        &self,
+        request: DeletionsRequest,
+    ) -> Result<DeletionsResponse, ClientError> {
+        self.call(
+            Repeat::WhileUnavailable,
+            request,
+            |channel, request| async move { insight(channel).deletions(request).await },
         )
         .await
     }

@@ -196,7 +196,7 @@ async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {
 /// For commands that are programs of their own.
 pub(super) fn elsewhere(commands: &str) -> Failure {
     Failure::error(format!(
-        "{commands} are written in full and come first, and flags follow"
+        "{commands} must be spelled out and come before any flags"
     ))
 }
 
@@ -264,11 +264,10 @@ pub(super) fn misunderstanding(error: &clap::Error) -> String {
         }
         _ => {
             let text = error.to_string();
-            text.lines()
-                .next()
-                .unwrap_or("")
-                .trim_start_matches("error: ")
-                .to_owned()
+            // clap lists missing arguments and possible values on the lines after the first.
+            let message = text.trim_start_matches("error: ").lines().map(str::trim);
+            let lines: Vec<_> = message.take_while(|line| !line.is_empty()).collect();
+            lines.join(" ")
         }
     }
 }

@@ -62,7 +62,10 @@ pub use membership::{
 };
 pub use meters::NodeMeters;
 pub use queues::QueueLevel;
-pub use read::{Backup, BackupFailure, BackupFormat, Level, PastChange, PastPut, RangeStream};
+pub use read::{
+    Backup, BackupFailure, BackupFormat, ChangesQuery, Level, MassDeletions, PastChange, PastPut,
+    PrefixUsage, RangeStream,
+};
 pub use rights::{Credentials, check_tokens};
 pub use times::Note;
 pub use watch::WatchStream;

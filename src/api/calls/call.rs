@@ -3,6 +3,7 @@
 use super::record::Record;
 use super::rule::Rule;
 use super::service::{EtcdService, Limits};
+use super::writers::Client;
 use crate::api::grpc::request_log::Question;
 use crate::api::messages::{credentials, status};
 use crate::node::{Credentials, Node};
@@ -63,10 +64,24 @@ impl Call {
         self.service.inner.remote.as_deref()
     }
 
-    /// Where the client is, without its port.
+    /// The client's address without its port.
     pub(in crate::api) fn address(&self) -> &str {
+        host(self.remote().unwrap_or(""))
+    }
+
+    /// Counts this call as a write by its client.
+    pub(in crate::api) fn count_write(&self) {
+        let inner = &self.service.inner;
         let remote = self.remote().unwrap_or("");
-        remote.rsplit_once(':').map_or(remote, |(host, _)| host)
+        let user = self.caller.name().unwrap_or("");
+        let own = &mut inner.own_counters.lock();
+        inner.writers.count(own, remote, user, self.question.begun);
+    }
+
+    /// The clients that recently sent the most writes to this member.
+    pub(in crate::api) fn busiest_writers(&self, limit: usize) -> Vec<(Client, u64)> {
+        let writers = &self.service.inner.writers;
+        writers.busiest(limit, self.question.begun)
     }
 
     /// Who asks now: what a stream was opened with may be over.
@@ -114,6 +129,11 @@ impl Call {
     pub(in crate::api) fn next_deadline(&self) -> Deadline {
         Deadline::new(Instant::now(), None, self.limits().request_timeout)
     }
+}
+
+/// An address without its port.
+pub(super) fn host(remote: &str) -> &str {
+    remote.rsplit_once(':').map_or(remote, |(host, _)| host)
 }
 
 #[cfg(test)]

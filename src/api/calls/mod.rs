@@ -12,6 +12,7 @@
 //! | [`streamed`] | calls with a task of their own: one question and many answers, or many of both |
 //! | [`relay`] | calls that the leader answers, because this member's disk is full |
 //! | [`record`] | a call's line in the audit log |
+//! | [`writers`] | recent writes, counted by client |
 
 mod call;
 mod record;
@@ -20,6 +21,8 @@ pub(super) mod rule;
 mod service;
 mod streamed;
 mod unary;
+mod writers;
 
 pub(super) use call::{Call, Deadline};
 pub use service::{EtcdService, Limits};
+pub(super) use writers::WINDOW_SECONDS;

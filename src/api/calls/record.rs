@@ -116,7 +116,7 @@ impl Pending {
 impl Drop for Pending {
     fn drop(&mut self) {
         if !*self.is_written.get_mut() {
-            let why = "its client left before that was known";
+            let why = "the client disconnected before the outcome was known";
             self.call.write(&|| self.asked(), None, Some(why));
         }
     }

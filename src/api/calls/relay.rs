@@ -42,6 +42,17 @@ pub(super) fn is_possible(path: &str, headers: &HeaderMap) -> bool {
     !is_local(path) && !headers.contains_key(RELAYED_FOR)
 }
 
+/// Whether a call that this member has rejected goes on to the leader. As in etcd, a follower rejects MoveLeader, unless the
+/// client asks for the relay: the page can't reach any other member.
+pub(super) fn is_due(rejected: &Status, path: &str, headers: &HeaderMap) -> bool {
+    match path {
+        "/etcdserverpb.Maintenance/MoveLeader" => {
+            status::is_not_leader(rejected) && headers.contains_key("quorate-relay")
+        }
+        _ => status::is_disk_full(rejected) && is_possible(path, headers),
+    }
+}
+
 impl EtcdService {
     /// Answers the calls that other members relay, until it is dropped.
     pub async fn answer_relayed(self, mut calls: mpsc::Receiver<RelayedCall>) {

@@ -2,6 +2,7 @@
 
 use super::call::Deadline;
 use super::rule::{Learner, Rule};
+use super::writers::{OwnCounters, Writers};
 use crate::api::grpc::framing::Metadata;
 use crate::api::grpc::meters::CallMeters;
 use crate::api::messages::{credentials, status};
@@ -9,6 +10,7 @@ use crate::config::Config;
 use crate::node::Node;
 use crate::telemetry::audit::AuditLog;
 use http::HeaderMap;
+use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -69,6 +71,9 @@ pub(super) struct Inner {
     /// Whom its certificate names, if names count.
     pub(super) common_name: Option<Arc<str>>,
     pub(super) audit: Option<Arc<AuditLog>>,
+    pub(super) writers: Arc<Writers>,
+    /// Only this client's connection takes the lock, so it is never contended.
+    pub(super) own_counters: Mutex<OwnCounters>,
 }
 
 impl EtcdService {
@@ -82,6 +87,8 @@ impl EtcdService {
                 remote: None,
                 common_name: None,
                 audit,
+                writers: Arc::new(Writers::new(Instant::now())),
+                own_counters: Mutex::default(),
             }),
         }
     }
@@ -93,6 +100,7 @@ impl EtcdService {
             limits,
             meters,
             audit,
+            writers,
             ..
         } = &*self.inner;
         let inner = Inner {
@@ -103,6 +111,8 @@ impl EtcdService {
             // The admin socket has a name for all its clients.
             common_name: common_name.or_else(|| self.inner.common_name.clone()),
             audit: audit.clone(),
+            writers: writers.clone(),
+            own_counters: Mutex::default(),
         };
         Self {
             inner: Arc::new(inner),

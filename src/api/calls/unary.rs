@@ -75,9 +75,7 @@ impl EtcdService {
                 request_log::answered(&received, &answer);
                 match answer {
                     Ok(answer) => return Ok(framing::reply(&answer)),
-                    Err(status)
-                        if status::is_disk_full(&status)
-                            && relay::is_possible(metered.path(), &headers) => {}
+                    Err(status) if relay::is_due(&status, metered.path(), &headers) => {}
                     Err(status) => return Err(status),
                 }
             }

@@ -85,6 +85,9 @@ const CALLS: &[(&str, CallKind)] = &[
     ("/quorate.v1.Insight/Past", CallKind::Unary),
     ("/quorate.v1.Insight/Diff", CallKind::Unary),
     ("/quorate.v1.Insight/Leases", CallKind::Unary),
+    ("/quorate.v1.Insight/Deletions", CallKind::Unary),
+    ("/quorate.v1.Insight/Usage", CallKind::Unary),
+    ("/quorate.v1.Insight/Writers", CallKind::Unary),
     ("/grpc.health.v1.Health/Check", CallKind::Unary),
     ("/grpc.health.v1.Health/Watch", CallKind::ServerStream),
 ];

@@ -24,7 +24,7 @@ const KEPT_BYTES_MAX: usize = 16 << 10;
 pub(in crate::api) struct Question {
     pub(in crate::api) path: &'static str,
     /// When it was here whole.
-    begun: Instant,
+    pub(in crate::api) begun: Instant,
     pub(in crate::api) message_bytes: usize,
     text: Text,
 }

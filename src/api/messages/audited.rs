@@ -56,6 +56,13 @@ pub(in crate::api) fn text(path: &str, message: &Bytes) -> String {
         ("quorate.v1.Insight", "Changes") => read(message, |it: &quorate::ChangesRequest| {
             range(&it.key, &it.range_end)
         }),
+        ("quorate.v1.Insight", "Usage") => read(message, |it: &quorate::UsageRequest| {
+            let below = KeyRange::prefix(it.prefix.clone());
+            range(&below.start, &below.wire_end())
+        }),
+        ("quorate.v1.Insight", "Deletions") => read(message, |it: &quorate::DeletionsRequest| {
+            range(&it.key, &it.range_end)
+        }),
         ("quorate.v1.Insight", "Diff") => read(message, |it: &quorate::DiffRequest| {
             range(&it.key, &it.range_end)
         }),

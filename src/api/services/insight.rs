@@ -1,17 +1,23 @@
-//! `quorate.v1.Insight`: what people ask who look round, and no call of etcd's answers cheaply.
+//! `quorate.v1.Insight`: reads for browsing and undo that etcd's API can't answer cheaply.
 
-use crate::api::calls::Call;
+use crate::api::calls::{Call, WINDOW_SECONDS};
 use crate::api::messages::convert::{key_value, key_values};
 use crate::api::messages::status;
 use crate::api::messages::validate::Invalid;
-use crate::mvcc::Child;
+use crate::mvcc::read::deletions::{Deletion, DeletionQuery};
 use crate::mvcc::read::diff::Difference;
+use crate::mvcc::read::usage::Usage;
+use crate::mvcc::{Child, Refusal};
+use crate::node::{ChangesQuery, NodeError};
 use crate::proto::quorate as wire;
 use crate::types::{KeyRange, KeyValue};
 use tonic::Status;
 
 const LIMIT: u32 = 200;
 const LIMIT_MAX: u32 = 1000;
+/// The default size of a mass deletion.
+const DELETED_KEYS_MIN: u64 = 100;
+const WRITERS_MAX: usize = 20;
 
 fn limit(asked: u32) -> usize {
     let limit = match asked {
@@ -21,7 +27,18 @@ fn limit(asked: u32) -> usize {
     usize::try_from(limit).unwrap_or(0)
 }
 
-/// Local: other members may have noted something else.
+/// Like [`status::failed`], but an error about a compacted revision names the oldest one that is left.
+fn history_failed(call: &Call, error: NodeError) -> Status {
+    let status = status::failed(error, call.deadline);
+    if !matches!(error, NodeError::Refused(Refusal::Compacted)) {
+        return status;
+    }
+    let (message, oldest) = (status.message(), call.node().oldest_revision());
+    let message = format!("{message}; the oldest available revision is {oldest}");
+    Status::new(status.code(), message)
+}
+
+/// Each member records its own times, so other members can answer differently.
 #[allow(
     clippy::needless_pass_by_value,
     reason = "the shape that every call has"
@@ -84,12 +101,14 @@ pub(in crate::api) async fn changes(
     if request.key.is_empty() {
         return Err(status::invalid(Invalid::EmptyKey));
     }
-    let range = KeyRange::from_wire(request.key, request.range_end);
-    let before = (request.before, request.before_part);
-    let limit = limit(request.limit);
-    let read = call
-        .node()
-        .changes(&call.caller, range, before, limit, call.deadline.at);
+    let query = ChangesQuery {
+        range: KeyRange::from_wire(request.key, request.range_end),
+        before: (request.before, request.before_part),
+        limit: limit(request.limit),
+        keys_only: request.keys_only,
+        deletes_only: request.deletes_only,
+    };
+    let read = call.node().changes(&call.caller, query, call.deadline.at);
     let (changes, next) = read
         .await
         .map_err(|error| status::failed(error, call.deadline))?;
@@ -106,6 +125,7 @@ pub(in crate::api) async fn changes(
             None => base,
             Some(put) => wire::Change {
                 value: put.value,
+                value_bytes: put.value_bytes as u64,
                 version: put.version,
                 lease: put.lease,
                 ..base
@@ -133,9 +153,7 @@ pub(in crate::api) async fn past(
     let read = call
         .node()
         .past(&call.caller, range, revision, limit, call.deadline.at);
-    let (pairs, more) = read
-        .await
-        .map_err(|error| status::failed(error, call.deadline))?;
+    let (pairs, more) = read.await.map_err(|error| history_failed(&call, error))?;
     Ok(wire::PastResponse {
         pairs: key_values(pairs),
         more,
@@ -154,9 +172,7 @@ pub(in crate::api) async fn diff(
     let read = call
         .node()
         .diff(&call.caller, range, revisions, call.deadline.at);
-    let page = read
-        .await
-        .map_err(|error| status::failed(error, call.deadline))?;
+    let page = read.await.map_err(|error| history_failed(&call, error))?;
     let pair = |mut pair: KeyValue, keys_only: bool| {
         if keys_only {
             pair.value.clear();
@@ -174,6 +190,88 @@ pub(in crate::api) async fn diff(
         from: page.from,
         to: page.to,
     })
+}
+
+pub(in crate::api) async fn deletions(
+    call: Call,
+    request: wire::DeletionsRequest,
+) -> Result<wire::DeletionsResponse, Status> {
+    if request.key.is_empty() {
+        return Err(status::invalid(Invalid::EmptyKey));
+    }
+    let query = DeletionQuery {
+        range: KeyRange::from_wire(request.key, request.range_end),
+        keys_min: match request.keys_min {
+            0 => DELETED_KEYS_MIN,
+            asked => asked,
+        },
+        after: request.after,
+        until: request.until,
+        limit: limit(request.limit),
+    };
+    let read = call
+        .node()
+        .mass_deletions(&call.caller, query, call.deadline.at);
+    let search = read
+        .await
+        .map_err(|error| status::failed(error, call.deadline))?;
+    let deletion = |(deletion, user): (Deletion, Option<String>)| wire::Deletion {
+        revision: deletion.revision,
+        last_revision: deletion.last_revision,
+        keys: deletion.keys,
+        prefix: deletion.folder.into(),
+        user: user.unwrap_or_default(),
+    };
+    Ok(wire::DeletionsResponse {
+        deletions: search.found.into_iter().map(deletion).collect(),
+        revision: search.revision,
+        next: search.unsearched.unwrap_or(0),
+    })
+}
+
+pub(in crate::api) async fn usage(
+    call: Call,
+    request: wire::UsageRequest,
+) -> Result<wire::UsageResponse, Status> {
+    let read = call
+        .node()
+        .usage(&call.caller, request.prefix, call.deadline.at);
+    let usage = read
+        .await
+        .map_err(|error| status::failed(error, call.deadline))?;
+    let child = |child: Usage| wire::ChildUsage {
+        key: child.key,
+        folder: child.is_folder,
+        keys: child.keys,
+        bytes: child.bytes,
+    };
+    Ok(wire::UsageResponse {
+        keys: usage.total.keys,
+        bytes: usage.total.bytes,
+        complete: usage.is_complete,
+        children: usage.largest.into_iter().map(child).collect(),
+        history_bytes: usage.history_bytes,
+    })
+}
+
+#[allow(
+    clippy::needless_pass_by_value,
+    reason = "the shape that every call has"
+)]
+pub(in crate::api) fn writers(
+    call: Call,
+    _request: wire::WritersRequest,
+) -> std::future::Ready<Result<wire::WritersResponse, Status>> {
+    let writer = |((address, user), writes)| wire::Writer {
+        address,
+        user,
+        writes,
+    };
+    let busiest = call.busiest_writers(WRITERS_MAX);
+    std::future::ready(Ok(wire::WritersResponse {
+        seconds: WINDOW_SECONDS,
+        writers: busiest.into_iter().map(writer).collect(),
+    }))
 }
 
 pub(in crate::api) async fn leases(

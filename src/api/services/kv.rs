@@ -139,6 +139,9 @@ pub(in crate::api) async fn propose(
 ) -> Result<(Revision, Outcome), Status> {
     validate::entry_size(call.message_bytes(), call.limits().max_request_bytes)
         .map_err(status::invalid)?;
+    if let Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) = command {
+        call.count_write();
+    }
     let node = call.node();
     let proposed = node.propose(&call.caller, command, call.deadline.at).await;
     node.meters().writes.observe(call.question.elapsed());
@@ -151,6 +154,6 @@ pub(in crate::api) async fn propose(
 
 /// An answer to another question: a bug of ours that must not look like a refusal.
 pub(in crate::api) fn wrong_outcome(outcome: &Outcome) -> Status {
-    tracing::error!(?outcome, "an outcome of the wrong kind");
-    Status::internal("quorate: an outcome of the wrong kind")
+    tracing::error!(?outcome, "unexpected outcome type for request");
+    Status::internal("quorate: unexpected outcome type for this request")
 }

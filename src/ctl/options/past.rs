@@ -8,7 +8,7 @@ use std::ffi::OsString;
 pub(in crate::ctl) struct PastRange {
     /// <key>
     pub(in crate::ctl) arguments: Vec<OsString>,
-    /// All keys that begin so
+    /// Use all keys that start with <key>
     #[arg(long)]
     pub(in crate::ctl) prefix: bool,
 }
@@ -17,26 +17,29 @@ pub(in crate::ctl) struct PastRange {
 pub(in crate::ctl) struct History {
     #[command(flatten)]
     pub(in crate::ctl) range: PastRange,
-    /// So many changes at most, the newest ones
+    /// Maximum number of changes to show, newest first
     #[arg(long, default_value_t = 20)]
     pub(in crate::ctl) limit: usize,
-    /// Only what came after this revision or time
-    #[arg(long, default_value = "0")]
+    /// Show only changes after this revision or time, such as 10m (ago) or 2006-01-02T15:04:05Z
+    #[arg(long, value_name = "REVISION|TIME", default_value = "0")]
     pub(in crate::ctl) from: Moment,
-    /// Only what came up to this revision or time; 0 is now
-    #[arg(long, default_value = "0")]
+    /// Show only changes up to this revision or time (0 means now)
+    #[arg(long, value_name = "REVISION|TIME", default_value = "0")]
     pub(in crate::ctl) to: Moment,
+    /// Show only deletions
+    #[arg(long)]
+    pub(in crate::ctl) deleted: bool,
 }
 
 #[derive(Args, Debug)]
 pub(in crate::ctl) struct Diff {
     #[command(flatten)]
     pub(in crate::ctl) range: PastRange,
-    /// The older one: a revision, or a time as 10m (ago) or 2006-01-02T15:04:05Z
-    #[arg(long)]
+    /// The older revision, or a time such as 10m (ago) or 2006-01-02T15:04:05Z
+    #[arg(long, value_name = "REVISION|TIME")]
     pub(in crate::ctl) from: Moment,
-    /// The newer one; 0 is now
-    #[arg(long, default_value = "0")]
+    /// The newer revision or time (0 means now)
+    #[arg(long, value_name = "REVISION|TIME", default_value = "0")]
     pub(in crate::ctl) to: Moment,
 }
 
@@ -44,10 +47,13 @@ pub(in crate::ctl) struct Diff {
 pub(in crate::ctl) struct Revert {
     #[command(flatten)]
     pub(in crate::ctl) range: PastRange,
-    /// When all was well: a revision, or a time as 10m (ago) or 2006-01-02T15:04:05Z
-    #[arg(long)]
+    /// The revision to go back to, or a time such as 10m (ago) or 2006-01-02T15:04:05Z
+    #[arg(long, value_name = "REVISION|TIME")]
     pub(in crate::ctl) to: Moment,
-    /// Ask nobody
+    /// Restore only deleted keys, and leave changed and new keys as they are
+    #[arg(long)]
+    pub(in crate::ctl) missing: bool,
+    /// Don't ask for confirmation
     #[arg(long, short = 'y')]
     pub(in crate::ctl) yes: bool,
 }

@@ -1,6 +1,6 @@
 //! Compares two revisions in the client, for etcd and for members without the `Diff` call. Holds one page of each in memory.
 
-use super::is_foreign;
+use super::{is_foreign, watched};
 use crate::client::{Client, ClientError};
 use crate::ctl::session::insist::insist;
 use crate::proto::etcdserverpb::RangeRequest;
@@ -10,7 +10,7 @@ use crate::types::Revision;
 use bytes::{BufMut, BytesMut};
 use std::cmp::Ordering;
 use std::vec;
-use tonic::Code;
+use tonic::{Code, Status};
 
 /// Keys asked for at first. A member counts all that is left of the range for each page, so later ones are larger: as many
 /// keys as are likely to come to [`PAGE_BYTES`].
@@ -49,22 +49,28 @@ impl<'c> Pages<'c> {
         }
     }
 
-    /// Asks for the first pairs, and whether there are more. What clients can no longer read the cluster may keep for people.
+    /// Returns the first pairs, and whether there are more. A compacted revision can still be retained for undo.
     async fn page(&self, request: &RangeRequest) -> Result<(Vec<KeyValue>, bool), ClientError> {
         let refused = match self.client.range(request.clone()).await {
             Ok(answer) => return Ok((answer.kvs, answer.more)),
             Err(error) if is_compacted(&error) => error,
             Err(error) => return Err(error),
         };
-        let request = PastRequest {
+        let past = PastRequest {
             key: request.key.clone(),
             range_end: request.range_end.clone(),
             revision: request.revision,
             limit: u32::try_from(request.limit).unwrap_or(0),
         };
-        match self.client.past(request).await {
+        match self.client.past(past).await {
             Ok(answer) => Ok((answer.pairs, answer.more)),
-            Err(error) if is_foreign(&error) => Err(refused),
+            Err(error) if is_foreign(&error) => {
+                let Some(oldest) = watched::oldest_revision(self.client, request).await else {
+                    return Err(refused);
+                };
+                let text = format!("{refused}; the oldest available revision is {oldest}");
+                Err(Status::out_of_range(text).into())
+            }
             Err(error) => Err(error),
         }
     }

@@ -38,6 +38,7 @@ pub(super) struct Differences<'c> {
     is_last_page: bool,
     fallback: Option<Box<Compared<'c>>>,
     insists: bool,
+    missing_only: bool,
 }
 
 impl<'c> Differences<'c> {
@@ -60,6 +61,7 @@ impl<'c> Differences<'c> {
             is_last_page: false,
             fallback: None,
             insists: false,
+            missing_only: false,
         }
     }
 
@@ -75,7 +77,22 @@ impl<'c> Differences<'c> {
         self
     }
 
+    /// With `true`, skips the keys that exist at the newer revision.
+    pub(super) fn missing_only(mut self, missing_only: bool) -> Self {
+        self.missing_only = missing_only;
+        self
+    }
+
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
+        loop {
+            match self.next_of_any_kind().await? {
+                Some(difference) if self.missing_only && difference.now.is_some() => {}
+                next => return Ok(next),
+            }
+        }
+    }
+
+    async fn next_of_any_kind(&mut self) -> Result<Option<Difference>, ClientError> {
         loop {
             if let Some(fallback) = &mut self.fallback {
                 return fallback.next().await;

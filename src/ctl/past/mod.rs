@@ -1,4 +1,4 @@
-//! `history`, `diff`, `revert`: what was, and back to it.
+//! `history`, `diff`, `revert`: look at earlier revisions, and go back to one.
 //!
 //! * [`difference`]: two revisions of a range, compared key by key; [`compared`]: the same for an etcd.
 //! * [`moment`]: a revision, or a time at which one was the newest.
@@ -31,7 +31,7 @@ impl PastRange {
         match self.arguments.as_slice() {
             [key] => Ok(range(key, None, self.prefix, false)),
             _ => Err(Failure::bad_arguments(
-                "one key is needed, or --prefix and what keys begin with",
+                "expected exactly one argument: a key, or a prefix with --prefix",
             )),
         }
     }
@@ -42,7 +42,17 @@ fn is_foreign(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if status.code() == Code::Unimplemented)
 }
 
-/// A key in a line of its own: quoted, if it would be more than that.
+/// A number with its noun, such as `1 key` or `20,000 keys`.
+fn counted(number: u64, noun: &str) -> String {
+    let mut digits = number.to_string();
+    for at in (1..digits.len()).rev().skip(2).step_by(3) {
+        digits.insert(at, ',');
+    }
+    let plural = if number == 1 { "" } else { "s" };
+    format!("{digits} {noun}{plural}")
+}
+
+/// A key for display, quoted unless it is one printable word.
 fn shown(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if !text.is_empty() && text.chars().all(|it| !it.is_control() && it != ' ') => {

@@ -38,7 +38,7 @@ impl FromStr for Moment {
         }
         let time = DateTime::parse_from_rfc3339(text).ok();
         let ms = time.and_then(|time| u64::try_from(time.timestamp_millis()).ok());
-        let wrong = "neither a revision nor a time as 10m, 2h30m or 2006-01-02T15:04:05Z";
+        let wrong = "expected a revision, or a time such as 10m, 2h30m or 2006-01-02T15:04:05Z";
         ms.map(Self::At).ok_or_else(|| wrong.to_owned())
     }
 }
@@ -78,27 +78,27 @@ impl Times {
             Moment::At(time) => time,
         };
         if time > self.now {
-            let text = format!("{} is yet to come", time_text(time));
+            let text = format!("{} is in the future", time_text(time));
             return Err(Failure::bad_arguments(text));
         }
         let after = self.notes.partition_point(|note| note.unix_ms <= time);
         let (before, next) = (after.checked_sub(1), self.notes.get(after));
         let Some(before) = before.map(|at| &self.notes[at]) else {
             let known = next.map_or_else(
-                || "it has not noted anything yet".to_owned(),
-                |note| format!("its notes begin at {}", time_text(note.unix_ms)),
+                || "it has no records yet".to_owned(),
+                |note| format!("its records start at {}", time_text(note.unix_ms)),
             );
             return Err(Failure::error(format!(
-                "the member that was asked does not know which revision was the newest at {}: {known}. Name a revision, or \
-                 ask another member with --endpoints",
+                "this member doesn't know which revision was current at {}: {known}. Specify a revision, or \
+                 try another member with --endpoints",
                 time_text(time)
             )));
         };
         match next {
             Some(next) if next.revision > before.revision && self.is_gap(before, next) => {
                 Err(Failure::error(format!(
-                    "the member that was asked was away at {}: it knows revision {} at {}, and {} at {}. Name one of them, or \
-                     ask another member with --endpoints",
+                    "this member has no record for {}: it saw revision {} at {}, then revision {} at {}. Specify one of \
+                     these revisions, or try another member with --endpoints",
                     time_text(time),
                     before.revision,
                     time_text(before.unix_ms),
@@ -128,15 +128,15 @@ impl Times {
         (!self.is_gap(before, noted)).then_some(noted.unix_ms)
     }
 
-    /// For a sentence about a revision: when it was the newest, if a time was asked for.
-    pub(super) fn told(&self, revision: Revision) -> String {
+    /// A remark on when a revision was current. Empty unless the user gave a time.
+    pub(super) fn remark(&self, revision: Revision) -> String {
         let last = self
             .notes
             .iter()
             .rev()
             .find(|note| note.revision == revision);
         last.map_or_else(String::new, |note| {
-            format!(", the newest at {}", time_text(note.unix_ms))
+            format!(" (current at {})", time_text(note.unix_ms))
         })
     }
 }
@@ -144,7 +144,7 @@ impl Times {
 fn not_known(error: ClientError) -> Failure {
     match is_foreign(&error) {
         true => Failure::error(
-            "this member does not note when its revisions came: it is an etcd, or a Quorate of an older version. Name a revision",
+            "this member runs etcd or an older version of Quorate, and doesn't record the times of revisions. Specify a revision instead",
         ),
         false => error.into(),
     }
@@ -193,10 +193,18 @@ mod tests {
         assert!(
             at(Moment::At(9_999))
                 .unwrap_err()
-                .contains("its notes begin at 1970-01-01T00:00:10")
+                .contains("its records start at 1970-01-01T00:00:10")
         );
-        assert!(at(Moment::At(70_000)).unwrap_err().contains("was away"));
-        assert!(at(Moment::At(91_000)).unwrap_err().contains("yet to come"));
+        assert!(
+            at(Moment::At(70_000))
+                .unwrap_err()
+                .contains("has no record for")
+        );
+        assert!(
+            at(Moment::At(91_000))
+                .unwrap_err()
+                .contains("in the future")
+        );
         assert_eq!(
             [4, 5, 6, 9, 15, 21].map(|revision| times.when(revision)),
             [None, None, Some(11_000), Some(11_000), None, Some(90_500),]

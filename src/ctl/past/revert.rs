@@ -6,7 +6,7 @@
 
 use super::difference::Differences;
 use super::moment::Times;
-use super::shown;
+use super::{counted, shown};
 use crate::client::{Client, ClientError};
 use crate::ctl::options::Revert;
 use crate::ctl::run::{Done, Failure, write_out};
@@ -29,8 +29,8 @@ use std::collections::HashMap;
 /// Of a transaction: no cluster takes fewer, unless somebody lowered its limit.
 const KEYS_A_STEP: usize = 64;
 const BYTES_A_STEP: usize = 512 << 10;
-/// Shown before anybody is asked.
-const LINES: usize = 20;
+/// Keys listed before the confirmation prompt.
+const LINES: u64 = 20;
 
 pub(in crate::ctl) async fn revert(session: &Session, options: &Revert) -> Result<Done, Failure> {
     let range = options.range.of()?;
@@ -48,14 +48,21 @@ pub(in crate::ctl) async fn revert(session: &Session, options: &Revert) -> Resul
         .map_or(0, |header| header.revision);
     let times = Times::of(client, [&options.to]).await?;
     let revisions = (times.at(&options.to)?, now);
-    let total = show(client, &range, revisions, &times).await?;
-    if total == 0 {
-        return Ok(Done::text("all is as it was\n"));
+    let plan = || {
+        let differences = Differences::new(client, &range, revisions);
+        differences.missing_only(options.missing).insisting()
+    };
+    let target = format!("revision {}{}", revisions.0, times.remark(revisions.0));
+    if show(plan().keys_only(), &target).await? == 0 {
+        return Ok(Done::text(match options.missing {
+            true => format!("nothing to restore: no keys from {target} are missing\n"),
+            false => format!("nothing to revert: the keys already match {target}\n"),
+        }));
     }
     if !options.yes {
-        write_out(b"Go on? [y/N] ")?;
+        write_out(b"Continue? [y/N] ")?;
         if !matches!(read_word()?.as_str(), "y" | "Y" | "yes") {
-            return Err(Failure::interrupted("nothing was changed"));
+            return Err(Failure::interrupted("canceled, nothing was changed"));
         }
     }
     let mut reverting = Reverting {
@@ -66,7 +73,7 @@ pub(in crate::ctl) async fn revert(session: &Session, options: &Revert) -> Resul
         without_lease: 0,
         revision: now,
     };
-    let mut differences = Differences::new(client, &range, revisions).insisting();
+    let mut differences = plan();
     let (mut step, mut bytes) = (Vec::new(), 0);
     while let Some(difference) = differences.next().await? {
         bytes += difference.then.as_ref().map_or(0, |pair| pair.value.len());
@@ -77,23 +84,15 @@ pub(in crate::ctl) async fn revert(session: &Session, options: &Revert) -> Resul
         }
     }
     reverting.carry_out(&step).await?;
-    Ok(Done::text(reverting.told()))
+    Ok(Done::text(reverting.summary()))
 }
 
-/// What would change. Answers how many keys.
-async fn show(
-    client: &Client,
-    range: &(Bytes, Bytes),
-    revisions: (Revision, Revision),
-    times: &Times,
-) -> Result<usize, Failure> {
-    let mut differences = Differences::new(client, range, revisions)
-        .keys_only()
-        .insisting();
+/// Prints what would change, and returns the number of keys.
+async fn show(mut differences: Differences<'_>, target: &str) -> Result<u64, Failure> {
     let (mut back, mut other, mut gone) = (0, 0, 0);
     let mut text = String::new();
     while let Some(difference) = differences.next().await? {
-        // The way back: what came since then goes.
+        // A revert is the diff in reverse: keys that were added get deleted.
         let (mark, count) = match difference.mark() {
             '+' => ('-', &mut gone),
             '-' => ('+', &mut back),
@@ -106,13 +105,22 @@ async fn show(
     }
     let total = back + other + gone;
     if total > LINES {
-        text.push_str(&format!("and {} more\n", total - LINES));
+        text.push_str(&format!("and {}\n", counted(total - LINES, "more key")));
     }
     if total > 0 {
+        let actions = [
+            ("restore", back, "deleted key"),
+            ("overwrite", other, "changed key"),
+            ("delete", gone, "new key"),
+        ];
+        let actions: Vec<_> = actions
+            .into_iter()
+            .filter(|(_, keys, _)| *keys > 0)
+            .map(|(verb, keys, noun)| format!("{verb} {}", counted(keys, noun)))
+            .collect();
         text.push_str(&format!(
-            "{back} keys come back, {other} get their old value, {gone} go: as at revision {}{}\n",
-            revisions.0,
-            times.told(revisions.0)
+            "going back to {target} will {}\n",
+            actions.join(", ")
         ));
         write_out(text.as_bytes())?;
     }
@@ -231,21 +239,24 @@ impl Reverting<'_> {
         Ok(is_there)
     }
 
-    fn told(&self) -> String {
+    fn summary(&self) -> String {
+        let keys = |number: usize| counted(number as u64, "key");
+        // No separators in this number: scripts read it.
+        let plural = if self.done == 1 { "" } else { "s" };
         let mut text = format!(
-            "reverted {} keys, up to revision {}\n",
+            "reverted {} key{plural}, now at revision {}\n",
             self.done, self.revision
         );
         if self.kept > 0 {
             text.push_str(&format!(
-                "{} were changed meanwhile and stay as they are\n",
-                self.kept
+                "skipped {} that another client changed in the meantime\n",
+                keys(self.kept)
             ));
         }
         if self.without_lease > 0 {
             text.push_str(&format!(
-                "{} had a lease that has ended, and come back without one: nothing deletes them by itself\n",
-                self.without_lease
+                "restored {} without a lease, because the original lease is gone. Keys without a lease never expire\n",
+                keys(self.without_lease)
             ));
         }
         text

@@ -1,4 +1,4 @@
-//! The past of an etcd, which has no question for it: a watcher is told every change again, from the oldest one on.
+//! The history of an etcd. It has no call for that, so a watch replays every change from the oldest one on.
 
 use crate::client::{Client, Watch};
 use crate::ctl::run::Failure;
@@ -13,8 +13,22 @@ use tokio::time::timeout;
 
 /// A watcher that hears nothing for so long is asked how far it is.
 const SILENCE: Duration = Duration::from_millis(200);
+/// etcd cancels a watch of a compacted revision within 100 ms.
+const CANCEL_PATIENCE: Duration = Duration::from_secs(2);
 
-/// What a Quorate answers to the same request; only changes after `from`.
+/// The oldest revision that is left, for a read that failed because of a compaction.
+pub(super) async fn oldest_revision(client: &Client, read: &RangeRequest) -> Option<Revision> {
+    let request = WatchCreateRequest {
+        key: read.key.clone(),
+        start_revision: read.revision,
+        ..WatchCreateRequest::default()
+    };
+    let mut watch = Watch::new(client, request);
+    let answer = timeout(CANCEL_PATIENCE, watch.next()).await.ok()??.ok()?;
+    Some(answer.compact_revision).filter(|oldest| *oldest > 0)
+}
+
+/// The same response as Quorate's, without values, for the changes after `from`.
 pub(super) async fn changes(
     client: &Client,
     request: &ChangesRequest,
@@ -35,6 +49,7 @@ pub(super) async fn changes(
     let mut found = Newest {
         changes: VecDeque::new(),
         most: usize::try_from(request.limit).unwrap_or(usize::MAX),
+        deletes_only: request.deletes_only,
         has_more: false,
         last,
     };
@@ -44,7 +59,11 @@ pub(super) async fn changes(
     while !is_told {
         let answer = match timeout(SILENCE, watch.next()).await {
             Ok(Some(answer)) => answer?,
-            Ok(None) => return Err(Failure::error("the watch for the past has ended")),
+            Ok(None) => {
+                return Err(Failure::error(
+                    "cannot read the history: the server closed the watch",
+                ));
+            }
             Err(_) => {
                 watch.request_progress();
                 continue;
@@ -81,6 +100,7 @@ fn begin<'c>(client: &'c Client, request: &ChangesRequest, start: Revision) -> W
 struct Newest {
     changes: VecDeque<Change>,
     most: usize,
+    deletes_only: bool,
     /// Whether there are older ones than these.
     has_more: bool,
     last: Revision,
@@ -94,7 +114,7 @@ impl Newest {
         for event in answer.events {
             let change = change(event);
             told = change.revision;
-            if change.revision <= self.last {
+            if change.revision <= self.last && (change.deleted || !self.deletes_only) {
                 self.changes.push_front(change);
                 self.has_more |= self.changes.len() > self.most;
                 self.changes.truncate(self.most);
@@ -108,10 +128,10 @@ fn change(event: Event) -> Change {
     let deleted = event.r#type() == EventType::Delete;
     let pair = event.kv.unwrap_or_default();
     Change {
-        key: pair.key,
+        // A copy, so that the response with its values can be freed.
+        key: pair.key.to_vec().into(),
         revision: pair.mod_revision,
         deleted,
-        value: pair.value,
         version: pair.version,
         lease: pair.lease,
         ..Change::default()
@@ -147,6 +167,7 @@ mod tests {
         let mut newest = Newest {
             changes: VecDeque::new(),
             most: 3,
+            deletes_only: false,
             has_more: false,
             last: 9,
         };

@@ -1,5 +1,4 @@
-//! What the page gets to its questions: the answers of `quorate.v1.Insight` as JSON for JavaScript, with numbers as numbers
-//! and bytes as base64.
+//! The responses of `quorate.v1.Insight` as JSON for the page, with numbers as numbers and bytes as base64.
 
 use super::super::gateway;
 use super::super::query::Query;
@@ -14,10 +13,11 @@ use http::header::HeaderMap;
 use serde_json::{Value, json};
 use tonic::Status;
 
-/// Each is a read of its own.
+/// Keys in one `past` request. Each is a separate read.
 const KEYS_MAX: usize = 128;
+const DELETIONS_MAX: u32 = 20;
 
-/// Whoever asks, and what.
+/// A request from the page.
 pub(super) struct Question<'q> {
     pub(super) service: EtcdService,
     pub(super) headers: &'q HeaderMap,
@@ -28,14 +28,14 @@ fn text(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
 }
 
-/// In either alphabet, with or without its end: a page puts it into an address.
+/// Accepts both base64 alphabets, with or without padding, because the text comes from a URL.
 fn decoded(name: &str, text: &str) -> Result<Bytes, Status> {
     let text = text.replace(' ', "+");
     let bare = text.trim_end_matches('=');
     let decoded = STANDARD_NO_PAD
         .decode(bare)
         .or_else(|_| URL_SAFE_NO_PAD.decode(bare));
-    let wrong = |_| Status::invalid_argument(format!("{name} is not in base64: {text:?}"));
+    let wrong = |_| Status::invalid_argument(format!("{name} is not valid base64: {text:?}"));
     decoded.map(Bytes::from).map_err(wrong)
 }
 
@@ -48,7 +48,7 @@ impl Question<'_> {
         match self.query.first(name) {
             None | Some("") => Ok(N::default()),
             Some(text) => text.parse().map_err(|_| {
-                Status::invalid_argument(format!("{name} is no number that can be: {text:?}"))
+                Status::invalid_argument(format!("{name} is not a valid number: {text:?}"))
             }),
         }
     }
@@ -148,6 +148,8 @@ impl Question<'_> {
             before: self.number("before")?,
             before_part: self.number("part")?,
             limit: self.number("limit")?,
+            keys_only: self.query.is_true("keys_only"),
+            deletes_only: self.query.is_true("deletes_only"),
         };
         let asked = gateway::ask(self.service, path, self.headers, &question).await?;
         let answer: wire::ChangesResponse = asked.0;
@@ -156,7 +158,8 @@ impl Question<'_> {
                 "key": text(&change.key),
                 "revision": change.revision,
                 "kind": if change.deleted { "delete" } else { "put" },
-                "value": (!change.deleted).then(|| text(&change.value)),
+                "value": (!change.deleted && !question.keys_only).then(|| text(&change.value)),
+                "value_bytes": change.value_bytes,
                 "version": change.version,
                 "lease": lease_text(change.lease),
                 "previous": change.previous,
@@ -172,14 +175,79 @@ impl Question<'_> {
         }))
     }
 
-    /// Values of some keys as they were at a revision; keys that were not there are left out.
+    pub(super) async fn deletions(self) -> Result<Value, Status> {
+        let path = "/quorate.v1.Insight/Deletions";
+        let range = self.range()?;
+        let question = wire::DeletionsRequest {
+            range_end: range.wire_end(),
+            key: range.start,
+            keys_min: self.number("min")?,
+            after: self.number("after")?,
+            until: 0,
+            limit: DELETIONS_MAX,
+        };
+        let asked = gateway::ask(self.service, path, self.headers, &question).await?;
+        let answer: wire::DeletionsResponse = asked.0;
+        let deletion = |deletion: &wire::Deletion| {
+            json!({
+                "revision": deletion.revision,
+                "last_revision": deletion.last_revision,
+                "keys": deletion.keys,
+                "prefix": text(&deletion.prefix),
+                "by": deletion.user,
+            })
+        };
+        Ok(json!({
+            "deletions": answer.deletions.iter().map(deletion).collect::<Vec<_>>(),
+            "revision": answer.revision,
+            "complete": answer.next == 0,
+        }))
+    }
+
+    pub(super) async fn usage(self) -> Result<Value, Status> {
+        let path = "/quorate.v1.Insight/Usage";
+        let question = wire::UsageRequest {
+            prefix: self.bytes("prefix")?,
+        };
+        let asked = gateway::ask(self.service, path, self.headers, &question).await?;
+        let answer: wire::UsageResponse = asked.0;
+        let child = |child: &wire::ChildUsage| {
+            json!({
+                "key": text(&child.key),
+                "folder": child.folder,
+                "keys": child.keys,
+                "bytes": child.bytes,
+            })
+        };
+        Ok(json!({
+            "keys": answer.keys,
+            "bytes": answer.bytes,
+            "complete": answer.complete,
+            "children": answer.children.iter().map(child).collect::<Vec<_>>(),
+            "history_bytes": answer.history_bytes,
+        }))
+    }
+
+    pub(super) async fn writers(self) -> Result<Value, Status> {
+        let path = "/quorate.v1.Insight/Writers";
+        let question = wire::WritersRequest::default();
+        let asked = gateway::ask(self.service, path, self.headers, &question).await?;
+        let answer: wire::WritersResponse = asked.0;
+        let writers = answer.writers.iter();
+        let writers: Vec<_> = writers
+            .map(|it| json!({"address": it.address, "user": it.user, "writes": it.writes}))
+            .collect();
+        Ok(json!({"seconds": answer.seconds, "writers": writers}))
+    }
+
+    /// The values of some keys at a revision. Keys that didn't exist then are omitted.
     pub(super) async fn past(self) -> Result<Value, Status> {
         let path = "/quorate.v1.Insight/Past";
         let revision = self.number("revision")?;
         let keys = self.query.all("key").map(|text| decoded("key", text));
         let keys = keys.collect::<Result<Vec<_>, _>>()?;
         if keys.len() > KEYS_MAX {
-            let text = format!("at most {KEYS_MAX} keys are read at once");
+            let text = format!("too many keys: the limit is {KEYS_MAX} per request");
             return Err(Status::invalid_argument(text));
         }
         let asked = keys.into_iter().map(|key| {
@@ -243,7 +311,7 @@ impl Question<'_> {
     }
 }
 
-/// JavaScript cannot hold such a number: 16 digits, as ids; none is nothing.
+/// A lease ID as 16 hex digits, because it doesn't fit in a JavaScript number. Empty if there is no lease.
 fn lease_text(id: i64) -> String {
     match id {
         0 => String::new(),

@@ -47,7 +47,7 @@ impl ReadView<'_> {
         let (mut told, mut unrelated) = (before, 0);
         while let Some((key, row)) = rows.row() {
             let at = keys::split_event(key).ok_or(Error::Corrupt {
-                what: "events: a key",
+                what: "events: invalid key",
             })?;
             if at.0 < oldest {
                 return Ok(None);

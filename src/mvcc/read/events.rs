@@ -39,7 +39,7 @@ impl<'a> EventCursor<'a> {
             return Ok(None);
         };
         let corrupt = Error::Corrupt {
-            what: "events: a key",
+            what: "events: invalid key",
         };
         let place = keys::split_event(key).ok_or(corrupt)?;
         Ok(Some((place, read_event(row)?.0)))

@@ -79,7 +79,7 @@ pub(super) fn written<'r>(
 
 pub(super) fn lost() -> Error {
     Error::Corrupt {
-        what: "events: a version that a later one leads to",
+        what: "events: an earlier version of a key is missing",
     }
 }
 
@@ -309,7 +309,7 @@ impl<'a> HistoryCursor<'a> {
 }
 
 const MALFORMED: Error = Error::Corrupt {
-    what: "history: a key",
+    what: "history: invalid key",
 };
 
 /// The first key behind all that start with a [`keys::history_prefix`], which ends in 0x00 0x00.

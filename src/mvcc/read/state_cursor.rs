@@ -277,7 +277,7 @@ impl<'a> StateCursor<'a> {
 
     fn found(&mut self, winner: &Winner) -> Result<Found<'_>, Error> {
         let lost = Error::Corrupt {
-            what: "a cursor lost its row",
+            what: "a row disappeared during a read",
         };
         match winner {
             Winner::Touched => {

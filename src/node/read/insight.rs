@@ -1,9 +1,10 @@
-//! What [`Node`] offers to people who look round: the tree of keys, and its past. All on the readers' thread, and none of it
-//! for long.
+//! Reads for browsing: the key tree, its history and its size. They run on the readers' thread, and never hold it for long.
 
 use crate::mvcc::read::changes::Visitor;
+use crate::mvcc::read::deletions::{Deletion, DeletionQuery, DeletionSearch};
 use crate::mvcc::read::diff::DiffPage;
-use crate::mvcc::{Change, Child, Event};
+use crate::mvcc::read::usage::{Usage, UsageScan};
+use crate::mvcc::{self, Change, Child, Event, ReadView};
 use crate::node::{Node, NodeError};
 use crate::state_machine::{Caller, verdict};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
@@ -11,13 +12,17 @@ use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// One look into the past may take so long, and bring so much; then the client asks again.
+/// A page of history ends after this much time or this many bytes.
 const TIME_MAX: Duration = Duration::from_millis(20);
 const BYTES_MAX: usize = 4 << 20;
-/// A revision is told whole, unless it is longer: somebody may have deleted a million keys at once.
+/// A page ends in the middle of a revision only after this many changes. One delete can remove a million keys.
 const CHANGES_MAX: usize = 10_000;
 /// Keys compared for one page of a diff.
 const DIFF_KEYS_MAX: usize = 4096;
+/// A long scan lets other reads run after each step: 16,000 small rows or 8 MiB of large ones.
+const STEP_BUDGET: usize = 8 << 20;
+/// It ends after this many steps, or when half of the time to its deadline has passed.
+const STEPS_MAX: usize = 256;
 
 /// One level of the tree.
 pub struct Level {
@@ -26,7 +31,33 @@ pub struct Level {
     pub more: bool,
 }
 
-/// A change of a key, as the past tells it.
+pub struct ChangesQuery {
+    pub range: KeyRange,
+    /// Revision 0 starts at the newest change.
+    pub before: Place,
+    pub limit: usize,
+    pub keys_only: bool,
+    pub deletes_only: bool,
+}
+
+pub struct MassDeletions {
+    /// Newest first, each with the name of its author.
+    pub found: Vec<(Deletion, Option<String>)>,
+    /// The newest revision that was searched.
+    pub revision: Revision,
+    /// If a limit ended the search, the newest revision that it did not reach.
+    pub unsearched: Option<Revision>,
+}
+
+pub struct PrefixUsage {
+    pub total: Usage,
+    pub largest: Vec<Usage>,
+    pub is_complete: bool,
+    /// The part of the quota that a compaction can free. It covers all keys, so it is 0 unless the prefix is empty.
+    pub history_bytes: u64,
+}
+
+/// One change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastChange {
     pub key: Bytes,
@@ -40,7 +71,9 @@ pub struct PastChange {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PastPut {
+    /// Empty if only keys were requested.
     pub value: Bytes,
+    pub value_bytes: usize,
     pub version: i64,
     pub lease: LeaseId,
 }
@@ -74,31 +107,29 @@ impl Node {
         self.read(read, deadline).await
     }
 
-    /// Changes of `range` before a place (0: from now), newest first, and before which place to go on.
+    /// One page of changes, newest first, and the `before` of the next page.
     pub async fn changes(
         &self,
         caller: &Caller,
-        range: KeyRange,
-        before: Place,
-        limit: usize,
+        query: ChangesQuery,
         deadline: Instant,
     ) -> Result<(Vec<PastChange>, Option<Place>), NodeError> {
         self.current_enough(true, deadline).await?;
         let (store, caller) = (self.store(), caller.clone());
         let read = move || {
             let view = store.view()?;
-            verdict::may_read(view.rights(), &caller, &range)?;
-            let before = match before {
+            verdict::may_read(view.rights(), &caller, &query.range)?;
+            let before = match query.before {
                 (..=0, _) => (Revision::MAX, u32::MAX),
                 before => before,
             };
             let mut found = Found {
                 changes: Vec::new(),
-                limit,
+                query: &query,
                 bytes: 0,
                 until: Instant::now() + TIME_MAX,
             };
-            let next = view.changes_before(&range, before, &mut found)?;
+            let next = view.changes_before(&query.range, before, &mut found)?;
             let mut changes = Vec::with_capacity(found.changes.len());
             for (mut change, author) in found.changes {
                 change.user = view.author(author)?;
@@ -148,26 +179,145 @@ impl Node {
         };
         self.read(read, deadline).await
     }
+
+    /// Searches the history for mass deletions. An `until` of 0 means the latest revision.
+    pub async fn mass_deletions(
+        &self,
+        caller: &Caller,
+        mut query: DeletionQuery,
+        deadline: Instant,
+    ) -> Result<MassDeletions, NodeError> {
+        self.current_enough(true, deadline).await?;
+        let revision = match query.until {
+            ..=0 => self.revision(),
+            until => until.min(self.revision()),
+        };
+        query.until = revision;
+        let (range, search) = (query.range.clone(), DeletionSearch::new(query));
+        let (search, _) = self.scan(caller, range, search, deadline).await?;
+        let store = self.store();
+        let read = move || {
+            let view = store.view()?;
+            let (deletions, unsearched) = search.finish();
+            let mut found = Vec::with_capacity(deletions.len());
+            for deletion in deletions {
+                let user = view.author(deletion.author)?;
+                found.push((deletion, user));
+            }
+            Ok(MassDeletions {
+                found,
+                revision,
+                unsearched,
+            })
+        };
+        self.read(read, deadline).await
+    }
+
+    /// How much space the keys under `prefix` take up.
+    pub async fn usage(
+        &self,
+        caller: &Caller,
+        prefix: Bytes,
+        deadline: Instant,
+    ) -> Result<PrefixUsage, NodeError> {
+        self.current_enough(true, deadline).await?;
+        let (range, scan) = (KeyRange::prefix(prefix.clone()), UsageScan::new(prefix));
+        let (scan, is_complete) = self.scan(caller, range, scan, deadline).await?;
+        let (total, largest) = scan.finish();
+        let store = self.store();
+        let view = store.view().map_err(|error| super::unreadable(&error))?;
+        let history_bytes = match total.key.is_empty() {
+            true => view.head().bytes_in_use() - view.head().live_bytes,
+            false => 0,
+        };
+        Ok(PrefixUsage {
+            total,
+            largest,
+            is_complete,
+            history_bytes,
+        })
+    }
+
+    /// Runs a scan of `range` step by step. Also returns whether it finished within the limits.
+    async fn scan<S: Stepped>(
+        &self,
+        caller: &Caller,
+        range: KeyRange,
+        mut scan: S,
+        deadline: Instant,
+    ) -> Result<(S, bool), NodeError> {
+        let begun = Instant::now();
+        let until = begun + deadline.duration_since(begun) / 2;
+        let mut steps = 0;
+        loop {
+            let (store, caller, range) = (self.store(), caller.clone(), range.clone());
+            let read = move || {
+                let view = store.view()?;
+                verdict::may_read(view.rights(), &caller, &range)?;
+                let is_done = scan.run_step(&view)?;
+                Ok((scan, is_done))
+            };
+            let is_done;
+            (scan, is_done) = self.read(read, deadline).await?;
+            steps += 1;
+            let is_spent = steps >= STEPS_MAX || Instant::now() >= until;
+            if is_done || (is_spent && scan.can_stop()) {
+                return Ok((scan, is_done));
+            }
+        }
+    }
+}
+
+/// A scan that is too long to run in one go.
+trait Stepped: Send + 'static {
+    /// Returns whether the scan is over.
+    fn run_step(&mut self, view: &ReadView<'_>) -> Result<bool, mvcc::Error>;
+
+    fn can_stop(&self) -> bool {
+        true
+    }
+}
+
+impl Stepped for UsageScan {
+    fn run_step(&mut self, view: &ReadView<'_>) -> Result<bool, mvcc::Error> {
+        self.step(view, STEP_BUDGET)
+    }
+}
+
+impl Stepped for DeletionSearch {
+    fn run_step(&mut self, view: &ReadView<'_>) -> Result<bool, mvcc::Error> {
+        self.step(view, STEP_BUDGET)
+    }
+
+    /// A part of a revision would give too narrow a prefix, and with it an undo that misses keys.
+    fn can_stop(&self) -> bool {
+        !self.is_within_revision()
+    }
 }
 
 /// Collects changes with the numbers of their authors.
-struct Found {
+struct Found<'q> {
     changes: Vec<(PastChange, u32)>,
-    limit: usize,
+    query: &'q ChangesQuery,
     bytes: usize,
     until: Instant,
 }
 
-impl Visitor for Found {
+impl Visitor for Found<'_> {
     fn visit(&mut self, (revision, _): Place, event: &Event<&[u8]>) {
         let put = match event.change {
+            Change::Put { .. } if self.query.deletes_only => return,
             Change::Put {
                 version,
                 lease,
                 value,
                 ..
             } => Some(PastPut {
-                value: Bytes::copy_from_slice(value),
+                value: match self.query.keys_only {
+                    true => Bytes::new(),
+                    false => Bytes::copy_from_slice(value),
+                },
+                value_bytes: value.len(),
                 version,
                 lease,
             }),
@@ -188,6 +338,8 @@ impl Visitor for Found {
         if is_within {
             return self.changes.len() >= CHANGES_MAX || self.bytes >= 4 * BYTES_MAX;
         }
-        self.changes.len() >= self.limit || self.bytes >= BYTES_MAX || Instant::now() >= self.until
+        self.changes.len() >= self.query.limit
+            || self.bytes >= BYTES_MAX
+            || Instant::now() >= self.until
     }
 }

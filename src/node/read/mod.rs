@@ -10,7 +10,7 @@
 //! | [`read_cost`] | which reads are short |
 //! | [`range_stream`] | a range that is sent while it is read |
 //! | [`hashing`] | hashes of the whole state |
-//! | [`insight`] | the tree of keys and its past, for people |
+//! | [`insight`] | the key tree, its history and its size, for browsing |
 //! | [`backup`] | the whole state as one file |
 
 mod api;
@@ -22,7 +22,7 @@ mod range_stream;
 mod read_cost;
 
 pub use backup::{Backup, BackupFailure, BackupFormat};
-pub use insight::{Level, PastChange, PastPut};
+pub use insight::{ChangesQuery, Level, MassDeletions, PastChange, PastPut, PrefixUsage};
 pub use range_stream::RangeStream;
 
 pub(super) use api::unreadable;

@@ -6,6 +6,7 @@ mod corruption;
 mod etcd_folder;
 mod lost_log;
 mod past;
+mod past_insight;
 mod past_reads;
 mod released;
 mod snapshots;

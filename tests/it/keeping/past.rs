@@ -1,6 +1,6 @@
 //! What was, and back to it: the commands `history`, `diff` and `revert` against a member, and what members keep for them.
 
-use crate::common::process::{Server, serve};
+use crate::common::process::{Server, command, etcd, serve};
 use crate::common::{Cluster, eventually};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::{CompactionRequest, HashKvRequest, PutRequest, RangeRequest};
@@ -48,7 +48,7 @@ fn a_deleted_prefix_comes_back_and_what_others_wrote_since_is_shown() {
 
     let reverted = server.text(&["revert", "--prefix", "job/", "--to", "152", "--yes"]);
     assert!(
-        reverted.contains("149 keys come back, 1 get their old value, 1 go"),
+        reverted.contains("restore 149 deleted keys, overwrite 1 changed key, delete 1 new key"),
         "{reverted}"
     );
     assert!(reverted.contains("reverted 151 keys"), "{reverted}");
@@ -59,7 +59,10 @@ fn a_deleted_prefix_comes_back_and_what_others_wrote_since_is_shown() {
         server.text(&["get", "--prefix", "job/", "--rev", &rev])
     );
     let again = server.text(&["revert", "--prefix", "job/", "--to", "152", "--yes"]);
-    assert_eq!(again, "all is as it was\n");
+    assert_eq!(
+        again,
+        "nothing to revert: the keys already match revision 152\n"
+    );
 }
 
 #[test]
@@ -71,7 +74,7 @@ fn a_key_whose_lease_has_ended_comes_back_without_one() {
     server.text(&["lease", "revoke", &lease]);
     let reverted = server.text(&["revert", "k", "--to", "2", "--yes"]);
     assert!(
-        reverted.contains("1 had a lease that has ended"),
+        reverted.contains("restored 1 key without a lease"),
         "{reverted}"
     );
     assert_eq!(server.text(&["get", "k"]), "k\nv\n");
@@ -80,7 +83,8 @@ fn a_key_whose_lease_has_ended_comes_back_without_one() {
     assert_eq!(server.text(&["get", "k"]), "");
     server.text(&["compaction", "4"]);
     let refused = server.fails(&["revert", "k", "--to", "2", "--yes"]);
-    assert!(refused.0.contains("compacted"), "{refused:?}");
+    let oldest = "has been compacted; the oldest available revision is 4";
+    assert!(refused.0.ends_with(oldest), "{refused:?}");
     let history = server.text(&["history", "k"]);
     assert!(
         history.contains("before revision 4 has been compacted"),
@@ -89,9 +93,44 @@ fn a_key_whose_lease_has_ended_comes_back_without_one() {
 }
 
 #[test]
+fn an_error_names_the_missing_argument() {
+    let server = Server::started(&[]);
+    for (words, missing) in [
+        (&["revert", "--prefix", "a/", "-y"][..], "--to"),
+        (&["diff", "a"], "--from"),
+        (&["completion"], "<SHELL>"),
+    ] {
+        let (error, _) = server.fails(words);
+        assert!(error.contains(&format!("provided: {missing}")), "{error}");
+    }
+}
+
+#[test]
+fn the_commands_also_work_against_etcd() {
+    let Some(etcd) = etcd() else { return };
+    let server = Server::start(command(&etcd), &["--name=old"]);
+    for key in ["a/0", "a/1", "a/2"] {
+        server.text(&["put", key, "old"]);
+    }
+    server.text(&["del", "a/1"]);
+    server.text(&["put", "a/2", "new"]);
+    let deleted = server.text(&["history", "--prefix", "a/", "--deleted"]);
+    assert_eq!(
+        deleted.split_whitespace().collect::<Vec<_>>(),
+        ["5", "-", "deleted", "a/1"]
+    );
+    server.text(&["revert", "--prefix", "a/", "--to", "4", "--missing", "-y"]);
+    let now = server.text(&["get", "a/1", "a/3"]);
+    assert_eq!(now, "a/1\nold\na/2\nnew\n");
+    server.text(&["compaction", "4"]);
+    let (error, _) = server.fails(&["diff", "a/1", "--from", "2"]);
+    assert!(error.ends_with("oldest available revision is 4"), "{error}");
+}
+
+#[test]
 fn what_clients_can_no_longer_read_comes_back_as_long_as_it_is_kept() {
     let mut server = Server::started(&["--undo-retention=1h"]);
-    server.says_in_its_log("what is compacted is kept for undo");
+    server.says_in_its_log("undo retention enabled");
     server.text(&["put", "a/1", "one"]);
     server.text(&["put", "a/2", "two"]);
     server.text(&["del", "--prefix", "a/"]);
@@ -106,12 +145,12 @@ fn what_clients_can_no_longer_read_comes_back_as_long_as_it_is_kept() {
         "- a/1\n- a/2\n+ b\n"
     );
     let reverted = server.text(&["revert", "--prefix", "a/", "--to", "3", "--yes"]);
-    assert!(reverted.contains("2 keys come back"), "{reverted}");
+    assert!(reverted.contains("restore 2 deleted keys"), "{reverted}");
     assert_eq!(server.text(&["get", "a/1"]), "a/1\none\n");
 
     server.give_way_to(serve(), &["--undo-retention=0"]);
     server.becomes_ready();
-    server.says_in_its_log("what is compacted is no longer kept for undo");
+    server.says_in_its_log("undo retention disabled");
     let refused = server.fails(&["revert", "--prefix", "a/", "--to", "4", "--yes"]);
     assert!(refused.0.contains("compacted"), "{refused:?}");
     let history = server.text(&["history", "--prefix", "a/"]);

@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use quorate::mvcc::read::changes::Visitor;
+use quorate::mvcc::read::deletions::{DeletionQuery, DeletionSearch};
+use quorate::mvcc::read::usage::UsageScan;
 use quorate::mvcc::{Event, StoreOptions, WriteTxn, Writer};
 use quorate::storage::EngineOptions;
 use quorate::types::{KeyRange, Position, Revision};
@@ -233,4 +235,132 @@ fn large_values_make_smaller_pages() {
     assert_eq!(store.check_diff(&everything, (1, full), 100), 3);
     store.delete(&everything);
     assert_eq!(store.check_diff(&everything, (full, full + 1), 100), 3);
+}
+
+/// The first revision, the last revision, the number of keys and their folder.
+type Mass = (Revision, Revision, u64, String);
+
+impl Recorded {
+    /// Searches for deletions of at least 3 keys, with the same result at every step size.
+    fn mass_deletions(
+        &self,
+        prefix: &'static str,
+        after: Revision,
+        limit: usize,
+    ) -> (Vec<Mass>, Option<Revision>) {
+        let view = self.writer.store().view().unwrap();
+        let [first, second] = [1, usize::MAX].map(|budget| {
+            let mut search = DeletionSearch::new(DeletionQuery {
+                range: KeyRange::prefix(prefix.into()),
+                keys_min: 3,
+                after,
+                until: view.revision(),
+                limit,
+            });
+            while !search.step(&view, budget).unwrap() {}
+            search.finish()
+        });
+        assert_eq!(first, second);
+        let found = first.0.into_iter().map(|it| {
+            let folder = String::from_utf8(it.folder).unwrap();
+            (it.revision, it.last_revision, it.keys, folder)
+        });
+        (found.collect(), first.1)
+    }
+
+    fn delete_key(&mut self, key: &'static str) {
+        self.delete(&KeyRange::single(key.into()));
+    }
+}
+
+#[test]
+fn a_burst_of_deletes_is_one_mass_deletion_and_a_queue_is_none() {
+    let mut store = Recorded::new();
+    let keys = "a/x/1 a/x/2 a/y/1 a/y/2 b/c/1 b/c/2 b/c/3 b/d z";
+    for key in keys.split(' ') {
+        store.put(key, "v");
+    }
+    assert_eq!(store.revision(), 10);
+    for key in ["a/x/1", "a/x/2", "a/y/1", "a/y/2"] {
+        store.delete_key(key);
+        store.put("busy/key", "v");
+    }
+    // Neither an unrelated key nor a neighbor of a large delete widens a prefix.
+    store.delete_key("z");
+    store.delete(&KeyRange::prefix("b/c/".into()));
+    store.delete_key("b/d");
+    for _ in 0..5 {
+        store.put("queue/job", "v");
+        store.delete_key("queue/job");
+    }
+    let large = (20, 20, 3, "b/c/".to_owned());
+    let burst = (11, 17, 4, "a/".to_owned());
+    let both = (vec![large.clone(), burst.clone()], None);
+    assert_eq!(store.mass_deletions("", 0, 20), both);
+    // A poll that sees only the end of a burst reports all of it.
+    assert_eq!(store.mass_deletions("", 16, 20), both);
+    assert_eq!(store.mass_deletions("", 17, 20).0, both.0[..1]);
+    assert_eq!(store.mass_deletions("a", 0, 20), (vec![burst], None));
+    assert_eq!(store.mass_deletions("a/x/", 0, 20), (vec![], None));
+    assert_eq!(
+        store.mass_deletions("", 0, 1),
+        (vec![large.clone()], Some(19))
+    );
+    store.command(|txn| txn.compact(20).unwrap());
+    assert_eq!(store.mass_deletions("", 0, 20), (vec![large], None));
+}
+
+#[test]
+fn a_poll_for_mass_deletions_reads_only_new_events() {
+    let mut store = Recorded::new();
+    for number in 0..3 {
+        store.put(format!("a/{number}"), "v");
+    }
+    store.delete(&KeyRange::prefix("a/".into()));
+    for _ in 0..2000 {
+        store.put("a/busy", "v");
+    }
+    assert_eq!(store.mass_deletions("", 0, 20).0, [(5, 5, 3, "a/".into())]);
+    let view = store.writer.store().view().unwrap();
+    let search = |after| {
+        let mut search = DeletionSearch::new(DeletionQuery {
+            range: KeyRange::prefix(Bytes::new()),
+            keys_min: 3,
+            after,
+            until: view.revision(),
+            limit: 20,
+        });
+        // The smallest budget reads one event.
+        search.step(&view, 1).unwrap();
+        search.finish().1
+    };
+    assert_eq!(search(view.revision() - 1), None);
+    assert_eq!(search(0), Some(view.revision() - 1));
+}
+
+#[test]
+fn usage_is_the_same_at_any_step_size() {
+    let mut store = Recorded::new();
+    for key in ["a", "a/", "a//", "a/b", "a/b/1", "a/b/c/2", "a/b0", "b"] {
+        store.put(key, "v");
+    }
+    let view = store.writer.store().view().unwrap();
+    for budget in [1, 1000, usize::MAX] {
+        let mut scan = UsageScan::new("a/".into());
+        while !scan.step(&view, budget).unwrap() {}
+        let (total, largest) = scan.finish();
+        assert_eq!((total.keys, total.bytes), (6, 30));
+        let largest: Vec<_> = largest
+            .iter()
+            .map(|it| (str::from_utf8(&it.key).unwrap(), it.is_folder, it.bytes))
+            .collect();
+        let expected = [
+            ("a/b/", true, 14),
+            ("a/b0", false, 5),
+            ("a//", true, 4),
+            ("a/b", false, 4),
+            ("a/", false, 3),
+        ];
+        assert_eq!(largest, expected);
+    }
 }
