@@ -1,15 +1,17 @@
 //! All of it together, from the first process to the last file.
 
+use super::chaos::{Chaos, Door};
+use super::console::{self, grouped};
 use super::home::Home;
 use super::live::Live;
 use super::load::Load;
-use super::mean::{Door, Mean};
 use super::members::{MEMBERS, Members, Settings, name};
-use super::onward::Onward;
 use super::options::Options;
 use super::places::Places;
 use super::samples;
 use super::site::Site;
+use super::storm::Storm;
+use super::upstream::Upstream;
 use crate::api::{self, HttpFallback, Port, ServingThreads};
 use crate::client::Client;
 use crate::env::{Env, Listener};
@@ -24,9 +26,9 @@ use tokio::process::Command;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// A machine that needs longer for three members is not able to run them.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Of the load: a member that is silent for longer is left for another one.
+/// How long the members get to start.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+/// For the load's requests.
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Of what changes the leader.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,6 +43,8 @@ pub(super) struct Cluster {
     places: Places,
     members: Arc<Mutex<Members>>,
     load: Arc<Load>,
+    live: Live,
+    storm: Arc<Storm>,
     /// Of all members.
     client: Client,
     leader: usize,
@@ -73,12 +77,12 @@ impl Cluster {
         }
         let settings = Settings {
             home: home.path(),
-            behind: options.mean,
+            behind: options.chaos,
             flags: &flags,
         };
-        let members = Members::start(places, &settings).await?;
+        let members = Arc::new(Mutex::new(Members::start(places, &settings).await?));
         // Past what may stand before the members.
-        let address = |member| match options.mean {
+        let address = |member| match options.chaos {
             true => places.behind(member),
             false => places.client(member),
         };
@@ -89,10 +93,21 @@ impl Cluster {
         };
         let all: Vec<_> = (1..=MEMBERS).map(address).collect();
         let (stop, stopped) = watch::channel(false);
+        let load = Arc::new(Load::new(clients(CALL_TIMEOUT), members.clone()));
+        let live = Live::new(env, members.clone(), load.clone());
+        let storm = Storm::new(
+            members.clone(),
+            live.clone(),
+            load.clone(),
+            is_for_tests,
+            env.randomness.clone(),
+        );
         let mut cluster = Self {
             places,
-            members: Arc::new(Mutex::new(members)),
-            load: Arc::new(Load::new(clients(CALL_TIMEOUT))),
+            members,
+            load,
+            live,
+            storm,
             client: Client::new(&env.network, &all, CALL_TIMEOUT, CALL_TIMEOUT),
             leader: 0,
             took: Duration::ZERO,
@@ -101,38 +116,40 @@ impl Cluster {
         };
         cluster.leader = cluster.serves(&clients(CALL_TIMEOUT)).await?;
         cluster.took = begun.elapsed();
-        if options.mean {
+        if options.chaos {
             let seed = options
                 .seed
                 .unwrap_or_else(|| env.randomness.next_u64() % 100_000);
-            super::say(&format!("mean, with --seed {seed}"));
-            let mean = Arc::new(Mean::new(seed, clients(CHANGE_TIMEOUT), |what| {
+            super::say(&format!(
+                "chaos is on. To repeat this run, use --seed {seed}"
+            ));
+            let chaos = Arc::new(Chaos::new(seed, clients(CHANGE_TIMEOUT), |what| {
                 super::say(&what);
             }));
             for member in 1..=MEMBERS {
                 let door = Door {
-                    mean: mean.clone(),
-                    member: Onward::to(&env.network, &address(member))?,
+                    chaos: chaos.clone(),
+                    member: Upstream::to(&env.network, &address(member))?,
                 };
                 let listener = env.network.listen(&places.client(member)).await;
                 serve(listener.context("listen for clients")?, door, &stopped);
             }
         }
-        let onward = (1..=MEMBERS).map(|member| Onward::to(&env.network, &address(member)));
-        let live = Live::new(env, cluster.members.clone(), cluster.load.clone());
+        let upstream = (1..=MEMBERS).map(|member| Upstream::to(&env.network, &address(member)));
         let site = Site::new(
             cluster.members.clone(),
-            live.clone(),
-            onward.collect::<Result<_>>()?,
+            cluster.live.clone(),
+            cluster.storm.clone(),
+            upstream.collect::<Result<_>>()?,
         );
-        drop(tokio::spawn(live.run(env.clone(), places)));
+        drop(tokio::spawn(cluster.live.clone().run(env.clone(), places)));
         serve(page, site, &stopped);
         Ok(cluster)
     }
 
     /// Waits until every member answers a linearizable read, learns their ids, and answers who leads.
     async fn serves(&self, clients: &[Client]) -> Result<usize> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + START_TIMEOUT;
         let mut leader = 0;
         let mut ids = Vec::new();
         for (client, member) in clients.iter().zip(1..) {
@@ -144,14 +161,14 @@ impl Cluster {
                 self.members.lock().all_run()?;
                 ensure!(
                     Instant::now() < deadline,
-                    "{} does not answer after {PATIENCE:?}",
+                    "{} did not start within {START_TIMEOUT:?}",
                     name(member)
                 );
             }
             let status = client
                 .status(StatusRequest {})
                 .await
-                .context("ask a member who it is")?;
+                .context("get a member's status")?;
             let id = status.header.map_or(0, |header| header.member_id);
             self.members.lock().learn_id(member, id);
             ids.push(id);
@@ -166,6 +183,11 @@ impl Cluster {
     /// Runs for ever.
     pub(super) async fn load(&self) {
         tokio::join!(self.load.run(), samples::run(&self.client));
+    }
+
+    /// Returns when the user quits from the keyboard.
+    pub(super) async fn console(&self) -> Result<()> {
+        console::run(&self.live, &self.load, &self.storm).await
     }
 
     /// What the page's address begins with.
@@ -188,18 +210,20 @@ impl Cluster {
         let (leader, took) = (name(self.leader), self.took.as_secs_f32());
         let (page, endpoints) = (self.page(), self.endpoints());
         format!(
-            "Three members run, and {leader} leads ({took:.1} s).\n\n  \
+            "Started 3 members in {took:.1} s. The leader is {leader}.\n\n  \
              page     {page}\n  \
              clients  export ETCDCTL_ENDPOINTS={endpoints}\n\n\
-             Kill one in the page, and watch. Ctrl-C ends it all and leaves nothing behind.\n"
+             Kill a member and see what happens.\n\
+             Ctrl-C stops the cluster and deletes its data.\n"
         )
     }
 
     pub(super) fn farewell(&self) -> String {
         let tally = self.load.tally();
         format!(
-            "\n{} writes were acknowledged, {} lost.\n",
-            tally.acknowledged, tally.lost
+            "\n{} writes acknowledged, {} lost.\n",
+            grouped(tally.acknowledged),
+            grouped(tally.lost)
         )
     }
 

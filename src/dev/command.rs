@@ -33,9 +33,9 @@ pub(super) async fn run(
     (endpoints, page): (&str, &str),
     signals: &mut Signals,
 ) -> Result<u8> {
-    adopt_orphans().context("take in what a command leaves")?;
-    let before = children().context("look for processes")?;
-    let (program, arguments) = words.split_first().context("no command")?;
+    adopt_orphans().context("adopt the command's orphaned processes")?;
+    let before = children().context("list child processes")?;
+    let (program, arguments) = words.split_first().context("no command given")?;
     let mut command = Command::new(program);
     command.args(arguments);
     for name in foreign_variables() {
@@ -48,7 +48,10 @@ pub(super) async fn run(
     let mut child = match command.spawn() {
         Ok(child) => child,
         Err(error) => {
-            super::say(&format!("{}: {error}", program.to_string_lossy()));
+            super::say(&format!(
+                "cannot run {}: {error}",
+                program.to_string_lossy()
+            ));
             return Ok(if error.kind() == ErrorKind::NotFound {
                 127
             } else {
@@ -58,7 +61,7 @@ pub(super) async fn run(
     };
     let mut limit: Option<Instant> = None;
     let status = loop {
-        let patience = async {
+        let grace_over = async {
             match limit {
                 Some(limit) => sleep_until(limit).await,
                 None => std::future::pending().await,
@@ -72,7 +75,7 @@ pub(super) async fn run(
                     limit.get_or_insert(Instant::now() + GRACE);
                 }
             }
-            () = patience => {
+            () = grace_over => {
                 send(child.id(), Signal::KILL);
                 limit = None;
             }

@@ -1,4 +1,4 @@
-//! What `POST /dev/fault` can do to a member or a line, and how it is told.
+//! What `POST /dev/fault` can do to a member or a link, and the event that reports it.
 
 use super::members::{Members, name};
 use crate::http::ui::happened::Event;
@@ -14,8 +14,8 @@ pub(super) enum Fault {
     /// No other member hears it, nor it them.
     Cut(usize),
     Heal(usize),
-    /// Cuts the line between two, or heals it.
-    Wire(usize, usize),
+    /// Cuts the link between two members, or restores it if it is cut.
+    ToggleLink(usize, usize),
     HealAll,
 }
 
@@ -34,14 +34,14 @@ impl Fault {
     /// Reads the body of a request.
     ///
     /// # Errors
-    /// A sentence for whoever sent it.
+    /// A message for the client.
     pub(super) fn read(body: &[u8], members: &Members) -> Result<Self, String> {
         let asked: Asked = serde_json::from_slice(body)
-            .map_err(|error| format!("the body is no fault: {error}"))?;
+            .map_err(|error| format!("invalid request body: {error}"))?;
         let find = |word: &str| {
             members
                 .find(word)
-                .ok_or_else(|| format!("there is no member {word:?}"))
+                .ok_or_else(|| format!("unknown member {word:?}: use n1, n2, n3 or a member ID"))
         };
         let member = || find(&asked.member);
         Ok(match asked.fault.as_str() {
@@ -51,91 +51,61 @@ impl Fault {
             "resume" => Self::Resume(member()?),
             "cut" => Self::Cut(member()?),
             "heal" => Self::Heal(member()?),
-            "wire" => match (member()?, find(&asked.other)?) {
-                (a, b) if a == b => return Err("a line has two ends".to_owned()),
-                (a, b) => Self::Wire(a, b),
+            // `wire` is the old name.
+            "toggle-link" | "wire" => match (member()?, find(&asked.other)?) {
+                (a, b) if a == b => return Err("a link needs two different members".to_owned()),
+                (a, b) => Self::ToggleLink(a, b),
             },
             "heal-all" => Self::HealAll,
-            other => return Err(format!("there is no fault {other:?}")),
+            other => {
+                let known = "kill, restart, pause, resume, cut, heal, toggle-link or heal-all";
+                return Err(format!("unknown fault {other:?}: use {known}"));
+            }
         })
     }
 
-    /// What it did, without a time. `is_cut`: of a line, what it is now.
-    pub(super) fn told(self, is_cut: bool) -> Event {
-        let (kind, text, detail, mark) = match self {
-            Self::Kill(n) => {
-                let detail = "SIGKILL: it could say nothing, and tidy up nothing.";
-                (
-                    "fault",
-                    format!("{} was killed", name(n)),
-                    detail,
-                    format!("{} killed", name(n)),
-                )
-            }
-            Self::Restart(n) => {
-                let detail = "With the data that it had.";
-                (
-                    "healed",
-                    format!("{} is started again", name(n)),
-                    detail,
-                    String::new(),
-                )
-            }
-            Self::Pause(n) => {
-                let detail = "SIGSTOP: it keeps its connections, and answers nobody.";
-                (
-                    "fault",
-                    format!("{} was paused", name(n)),
-                    detail,
-                    format!("{} paused", name(n)),
-                )
-            }
-            Self::Resume(n) => {
-                let detail = "It believes what it believed, until it hears of a newer term.";
-                (
-                    "healed",
-                    format!("{} goes on", name(n)),
-                    detail,
-                    String::new(),
-                )
-            }
-            Self::Cut(n) => {
-                let detail = "Clients reach it, and no other member does.";
-                (
-                    "fault",
-                    format!("{} was cut off", name(n)),
-                    detail,
-                    format!("{} cut off", name(n)),
-                )
-            }
-            Self::Heal(n) => (
-                "healed",
-                format!("{} is connected again", name(n)),
-                "",
-                String::new(),
-            ),
-            Self::Wire(a, b) if is_cut => {
-                let text = format!("The line between {} and {} was cut", name(a), name(b));
-                let mark = format!("{}–{} cut", name(a), name(b));
-                ("fault", text, "Both may still reach the third.", mark)
-            }
-            Self::Wire(a, b) => {
-                let text = format!("{} and {} hear each other again", name(a), name(b));
-                ("healed", text, "", String::new())
-            }
-            Self::HealAll => (
-                "healed",
-                "Every member runs, and every line is open".to_owned(),
-                "",
-                String::new(),
-            ),
-        };
-        Event {
+    /// The event that reports it, without a time. `is_cut` is the new state of a toggled link.
+    pub(super) fn event(self, is_cut: bool) -> Event {
+        let event = |kind, text, detail: &str, mark| Event {
             t: 0,
             kind,
             text,
             detail: detail.to_owned(),
             mark,
+        };
+        let fault = |member, what: &str, detail| {
+            let name = name(member);
+            let mark = format!("{name} {what}");
+            event("fault", format!("{name} was {what}"), detail, mark)
+        };
+        let healed = |text, detail| event("healed", text, detail, String::new());
+        let link = |a, b| format!("The link between {} and {}", name(a), name(b));
+        match self {
+            Self::Kill(n) => fault(n, "killed", "SIGKILL, without a clean shutdown."),
+            Self::Restart(n) => healed(format!("{} was restarted", name(n)), "It kept its data."),
+            Self::Pause(n) => fault(
+                n,
+                "paused",
+                "SIGSTOP: its connections stay open, but it doesn't respond.",
+            ),
+            Self::Resume(n) => healed(
+                format!("{} was resumed", name(n)),
+                "SIGCONT: it picks up where it left off.",
+            ),
+            Self::Cut(n) => fault(
+                n,
+                "cut off",
+                "Clients can still reach it, but the other members can't.",
+            ),
+            Self::Heal(n) => healed(format!("{} was reconnected", name(n)), ""),
+            Self::ToggleLink(a, b) if is_cut => event(
+                "fault",
+                format!("{} was cut", link(a, b)),
+                "Their links to the third member are not affected.",
+                format!("{}–{} cut", name(a), name(b)),
+            ),
+            Self::ToggleLink(a, b) => healed(format!("{} was restored", link(a, b)), ""),
+            Self::HealAll => healed("All members are running and connected".to_owned(), ""),
         }
     }
 }

@@ -112,9 +112,9 @@ impl Identity {
 
 impl Running {
     fn signal(&self, signal: Signal) -> Result<()> {
-        let pid = self.pid.context("it does not run")?;
+        let pid = self.pid.context("the process is not running")?;
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let pid = pid.context("a process id beyond the kernel's")?;
+        let pid = pid.context("the process id is out of range")?;
         kill_process(pid, signal).with_context(|| format!("send {signal:?}"))
     }
 

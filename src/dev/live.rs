@@ -1,11 +1,13 @@
-//! What the page shows, made here and not by a member: three members, seen from outside.
+//! What the page and the terminal show: the three members, observed from outside.
 //!
-//! While somebody looks, each is asked fifty times a second, so that an election can be watched slowly afterwards. Each has a
-//! task of its own: one that stands still must not hold up the picture of the others.
+//! While anyone is watching, each member is polled fifty times a second, so that an election can be replayed in slow motion.
+//! Each has its own task, so that a paused member doesn't delay the picture of the others.
 
+use super::fault::Fault;
 use super::load::Load;
 use super::members::{Life, MEMBERS, Members};
 use super::places::Places;
+use super::status::Status;
 use crate::config::{ETCD_VERSION, QUORATE_VERSION};
 use crate::env::Env;
 use crate::http::ui::feed::{Feed, Hello};
@@ -15,19 +17,27 @@ use crate::node::Seen;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{broadcast, watch};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// While somebody looks, and while nobody does.
+/// The polling interval with and without viewers.
 const TICK: Duration = Duration::from_millis(20);
 const IDLE_TICK: Duration = Duration::from_secs(1);
 /// Half a minute of the former.
 const FRAMES_MAX: usize = 1_500;
-/// Who does not answer within this is silent.
-const PATIENCE: Duration = Duration::from_millis(150);
+/// A member that takes longer to answer counts as unreachable.
+const POLL_TIMEOUT: Duration = Duration::from_millis(150);
 /// Between two looks at who the members are.
 const ROSTER_TICKS: usize = 100;
-/// The members': by default.
+/// How much longer a leader receives traffic after it is cut off. Well below the election timeout.
+///
+/// A leader has one entry in flight at a time. If the cut dropped the acknowledgement of an entry that the followers already have,
+/// the leader would never append one that only it has, and the page would have no unconfirmed entry to show.
+const LAST_ACKNOWLEDGEMENTS: Duration = Duration::from_millis(150);
+/// Events that the terminal can fall behind by.
+const EVENTS_MAX: usize = 256;
+/// The members' default.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// What pages are shown. Cheap to clone.
@@ -37,6 +47,8 @@ pub(super) struct Live {
     clock: Arc<dyn crate::env::Clock>,
     members: Arc<Mutex<Members>>,
     load: Arc<Load>,
+    status: watch::Sender<Status>,
+    events: broadcast::Sender<Event>,
 }
 
 impl Live {
@@ -46,6 +58,8 @@ impl Live {
             clock: env.clock.clone(),
             members,
             load,
+            status: watch::Sender::default(),
+            events: broadcast::Sender::new(EVENTS_MAX),
         }
     }
 
@@ -63,25 +77,56 @@ impl Live {
         })
     }
 
-    /// Something that happens just now.
-    pub(super) fn tell(&self, event: Event) {
-        let t = self.clock.unix_ms();
-        self.feed.tell(&Event { t, ..event });
+    /// The latest status. Holding the receiver counts as watching.
+    pub(super) fn status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
     }
 
-    /// Looks on until it is dropped.
+    /// The events from now on.
+    pub(super) fn events(&self) -> broadcast::Receiver<Event> {
+        self.events.subscribe()
+    }
+
+    /// Injects a fault and reports it as an event.
+    ///
+    /// # Errors
+    /// As [`Members::inject`].
+    pub(super) fn inject(&self, fault: Fault) -> anyhow::Result<()> {
+        let mut members = self.members.lock();
+        let leader = self.status.borrow().leader;
+        let cut_leader =
+            leader.filter(|leader| fault == Fault::Cut(*leader) && members.cuts().next().is_none());
+        let event = members.inject(fault)?;
+        members.enforce_cuts(cut_leader);
+        drop(members);
+        if cut_leader.is_some() {
+            let members = self.members.clone();
+            drop(tokio::spawn(async move {
+                sleep(LAST_ACKNOWLEDGEMENTS).await;
+                members.lock().enforce_cuts(None);
+            }));
+        }
+        let t = self.clock.unix_ms();
+        self.publish(Event { t, ..event });
+        Ok(())
+    }
+
+    /// Polls the members until it is dropped.
     pub(super) async fn run(self, env: Env, places: Places) {
         let latest: Arc<Mutex<Vec<Option<Seen>>>> = Arc::new(Mutex::new(vec![None; MEMBERS]));
-        let mut lookers = JoinSet::new();
+        let mut pollers = JoinSet::new();
         for member in 1..=MEMBERS {
             let mut onlooker =
                 Onlooker::new(&env.network, [vec![places.peer(member)]], ELECTION_TIMEOUT);
-            let (latest, feed) = (latest.clone(), self.feed.clone());
-            lookers.spawn(async move {
+            // Without this the first frame would show an outage, and the second would report a recovery.
+            let first = onlooker.look(IDLE_TICK).await.pop();
+            latest.lock()[member - 1] = first;
+            let (latest, live) = (latest.clone(), self.clone());
+            pollers.spawn(async move {
                 loop {
-                    let seen = onlooker.look(PATIENCE).await.pop();
+                    let seen = onlooker.look(POLL_TIMEOUT).await.pop();
                     latest.lock()[member - 1] = seen;
-                    sleep(tick(&feed)).await;
+                    sleep(live.tick()).await;
                 }
             });
         }
@@ -90,7 +135,7 @@ impl Live {
         let (mut frames, mut chronicle) = (Frames::new(None), Chronicle::default());
         for turn in 0_usize.. {
             if turn.is_multiple_of(ROSTER_TICKS) {
-                let mut members = roster.members(PATIENCE).await;
+                let mut members = roster.members(POLL_TIMEOUT).await;
                 members.sort_by(|a, b| a.name.cmp(&b.name));
                 // Without a majority nobody can tell: then it is as it was.
                 if !members.is_empty() {
@@ -102,14 +147,46 @@ impl Live {
             let mut frame = frames.next(self.clock.unix_ms(), &seen);
             self.complete(&mut frame);
             for event in chronicle.read(&frame, frames.members()) {
-                self.feed.tell(&event);
+                self.publish(event);
             }
             self.feed.show(&frame);
-            sleep(tick(&self.feed)).await;
+            let status = Status::of(&frame, &self.members.lock());
+            self.status.send_replace(status);
+            self.write_to_cut_off_leaders(&frame);
+            sleep(self.tick()).await;
         }
     }
 
-    /// With what only this process knows.
+    /// Sends one write per frame to a leader that is cut off, so that it always appends an entry that no majority has. It only
+    /// accepts writes until it notices the cut, and the load's writers may all be waiting elsewhere during that time.
+    fn write_to_cut_off_leaders(&self, frame: &Frame) {
+        let members = self.members.lock();
+        for member in (1..=MEMBERS).filter(|member| members.is_cut_off(*member)) {
+            let id = members.id(member);
+            if frame.of.iter().any(|it| it.id == id && it.role == "leader") {
+                let load = self.load.clone();
+                // The client's timeout ends the task.
+                drop(tokio::spawn(
+                    async move { load.write_nothing(member).await },
+                ));
+            }
+        }
+    }
+
+    fn publish(&self, event: Event) {
+        self.feed.tell(&event);
+        // This fails when there is no terminal to show it.
+        drop(self.events.send(event));
+    }
+
+    fn tick(&self) -> Duration {
+        match self.feed.is_read() || self.status.receiver_count() > 0 {
+            true => TICK,
+            false => IDLE_TICK,
+        }
+    }
+
+    /// Adds what only this process knows.
     fn complete(&self, frame: &mut Frame) {
         let mut members = self.members.lock();
         for member in 1..=MEMBERS {
@@ -129,8 +206,4 @@ impl Live {
         frame.acknowledged = Some(tally.acknowledged);
         frame.lost = Some(tally.lost);
     }
-}
-
-fn tick(feed: &Feed) -> Duration {
-    if feed.is_read() { TICK } else { IDLE_TICK }
 }

@@ -1,55 +1,80 @@
-//! A little load, so that there is something to see, and the proof that nothing acknowledged is lost.
+//! A light write load that gives the page something to show and checks that no acknowledged write is lost.
 //!
-//! Every write has a key of its own, so what a member must still hold is known even after writes whose outcome is not. Each
-//! acknowledged write is read back at once, and again with all others of the last seconds, until it makes room for new ones.
+//! Every write has its own key, so the keys that must exist are known even when the outcome of other writes isn't. Each
+//! acknowledged write is read back at once, then once a second until it is deleted to make room. During a storm nothing is
+//! deleted: a [`Recording`] collects the writes for one check at the end.
 
-use super::members::MEMBERS;
-use crate::client::{Client, ClientError, prefix_end};
+use super::members::{MEMBERS, Members};
+use crate::client::{Client, ClientError};
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use serde::Serialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-const WRITERS: usize = 4;
-/// Of each writer: together some 200 a second.
-const PAUSE: Duration = Duration::from_millis(20);
-const PREFIX: &str = "load/";
-/// Between two looks at everything that must be there.
-const LOOK: Duration = Duration::from_secs(1);
-/// So many of the last writes stay.
+/// Two per member, so that a member that hangs never holds up all of them.
+const WRITERS: usize = 2 * MEMBERS;
+/// Per writer: about 200 writes a second in total.
+const WRITE_INTERVAL: Duration = Duration::from_millis(30);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How many of the latest writes the clean-up keeps.
 const KEPT: usize = 2_000;
+/// Keys per read, few enough to fit into a call's timeout on a slow machine.
+const READ_KEYS_MAX: usize = 500;
+/// Keys per deletion. The page announces 100 or more in one revision as a mass deletion.
+const DELETE_KEYS_MAX: i64 = 20;
+/// How long a storm's check keeps retrying one read.
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What has become of the writes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+/// Counts of writes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) acknowledged: u64,
-    /// Acknowledged, and gone.
+    /// Acknowledged, but later found to be missing or to have the wrong value.
     pub(super) lost: u64,
 }
 
-/// Writes and reads while it is awaited.
+/// Does nothing unless one of its methods is awaited.
 pub(super) struct Load {
-    /// One for each member; calls end within its deadline.
+    /// One per member, each with a timeout.
     clients: Vec<Client>,
+    members: Arc<Mutex<Members>>,
     books: Mutex<Books>,
 }
 
+/// Writes are identified by their number.
 #[derive(Default)]
 struct Books {
     tally: Tally,
     next: u64,
-    /// The writes that must be there.
-    there: BTreeSet<u64>,
+    /// The writes that must exist.
+    expected: BTreeSet<u64>,
+    /// Of the current or the last storm.
+    recording: Recording,
+}
+
+/// The writes that were acknowledged during a storm.
+#[derive(Default)]
+struct Recording {
+    /// Those that haven't been found missing.
+    writes: BTreeSet<u64>,
+    tally: Tally,
+    /// The last acknowledgement, or the start. `None` once the recording has stopped.
+    waiting_since: Option<Instant>,
+    longest_wait: Duration,
+    /// Suspends the clean-up until the writes have been read back.
+    is_held: bool,
 }
 
 impl Load {
-    pub(super) fn new(clients: Vec<Client>) -> Self {
+    pub(super) fn new(clients: Vec<Client>, members: Arc<Mutex<Members>>) -> Self {
         Self {
             clients,
+            members,
             books: Mutex::default(),
         }
     }
@@ -58,16 +83,54 @@ impl Load {
         self.books.lock().tally
     }
 
-    /// Goes on for ever.
+    /// Writes, checks and cleans up forever.
     pub(super) async fn run(&self) {
-        let writers = (0..WRITERS).map(|first| self.write(first));
-        tokio::join!(join_all(writers), self.look());
+        tokio::join!(self.write(), self.check());
     }
 
-    /// Through one member, until it fails; then through the next.
-    async fn write(&self, first: usize) {
-        let mut at = first;
-        let mut turns = interval(PAUSE);
+    /// Writes forever.
+    pub(super) async fn write(&self) {
+        join_all((0..WRITERS).map(|writer| self.writer(writer))).await;
+    }
+
+    /// Makes `member` append a log entry if it is the leader. The entry deletes a key that never exists, so it changes nothing
+    /// even if it commits.
+    pub(super) async fn write_nothing(&self, member: usize) {
+        let nothing = DeleteRangeRequest {
+            key: key(0),
+            ..DeleteRangeRequest::default()
+        };
+        drop(self.clients[member - 1].delete_range(nothing).await);
+    }
+
+    /// Starts a new recording, and suspends the clean-up until [`Self::check_recording`] returns.
+    pub(super) fn start_recording(&self) {
+        self.books.lock().recording = Recording {
+            waiting_since: Some(Instant::now()),
+            is_held: true,
+            ..Recording::default()
+        };
+    }
+
+    /// The recording's counts so far, and its longest time without an acknowledgement.
+    pub(super) fn recorded(&self) -> (Tally, Duration) {
+        let recording = &self.books.lock().recording;
+        (recording.tally, recording.longest_wait())
+    }
+
+    /// Stops the recording and reads back every write in it. [`Self::recorded`] has the result.
+    ///
+    /// # Errors
+    /// Some writes could not be read, so the count of lost ones is incomplete.
+    pub(super) async fn check_recording(&self) -> Result<(), ClientError> {
+        let writes = self.books.lock().recording.stop();
+        let checked = self.read_back(&writes, READ_BACK_TIMEOUT).await;
+        self.books.lock().recording.is_held = false;
+        checked
+    }
+
+    async fn writer(&self, writer: usize) {
+        let mut turns = interval(WRITE_INTERVAL);
         turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             turns.tick().await;
@@ -78,90 +141,148 @@ impl Load {
             };
             let put = PutRequest {
                 key: key(number),
-                value: Bytes::from(format!("write {number}")),
+                value: value(number),
                 ..PutRequest::default()
             };
-            if self.client(at).put(put).await.is_err() {
-                at += 1;
-                continue;
-            }
-            {
-                let mut books = self.books.lock();
-                books.tally.acknowledged += 1;
-                books.there.insert(number);
-            }
-            // By another member.
-            let one = RangeRequest {
-                key: key(number),
-                ..RangeRequest::default()
-            };
-            if let Ok(answer) = self.client(at + 1).range(one).await
-                && answer.kvs.is_empty()
-            {
-                self.books.lock().miss(&[number]);
+            if self.client(writer).put(put).await.is_ok() {
+                self.books.lock().acknowledge(number);
+                // Through another member. If the read fails, a later check covers this write.
+                drop(self.compare(writer + 1, &[number]).await);
             }
         }
     }
 
-    async fn look(&self) {
-        let mut turns = interval(LOOK);
-        turns.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for at in 0.. {
-            turns.tick().await;
-            // A member that cannot answer is asked again later.
-            self.compare(at).await.unwrap_or_default();
+    async fn check(&self) {
+        for turn in 0.. {
+            sleep(CHECK_INTERVAL).await;
+            // After an error, the next turn tries again.
+            drop(self.check_and_clean_up(turn).await);
         }
     }
 
-    /// Reads all that there is, and makes room.
-    async fn compare(&self, at: usize) -> Result<(), ClientError> {
-        let expected = self.books.lock().there.clone();
-        let all = RangeRequest {
-            key: Bytes::from_static(PREFIX.as_bytes()),
-            range_end: prefix_end(PREFIX.as_bytes()),
-            keys_only: true,
-            ..RangeRequest::default()
+    async fn check_and_clean_up(&self, turn: usize) -> Result<(), ClientError> {
+        let expected: Vec<u64> = match &*self.books.lock() {
+            books if books.recording.is_held => return Ok(()),
+            books => books.expected.iter().copied().collect(),
         };
-        let answer = self.client(at).range(all).await?;
-        let found: BTreeSet<Bytes> = answer.kvs.into_iter().map(|pair| pair.key).collect();
-        let missing = expected
-            .iter()
-            .copied()
-            .filter(|number| !found.contains(&key(*number)));
-        self.books.lock().miss(&missing.collect::<Vec<_>>());
+        self.read_back(&expected, CHECK_INTERVAL).await?;
+        // A storm that has started meanwhile only records later writes than this one.
         let Some(first_kept) = expected.iter().rev().nth(KEPT).copied() else {
             return Ok(());
         };
-        // Whatever becomes of the deletion, they need not be there any more.
-        {
-            let mut books = self.books.lock();
-            books.there = books.there.split_off(&first_kept);
+        let is_kept = |number: &u64| *number >= first_kept;
+        self.books.lock().expected.retain(is_kept);
+        loop {
+            // Ask which keys exist, because writes that timed out may have been applied too.
+            let oldest = RangeRequest {
+                key: key(0),
+                range_end: key(first_kept),
+                limit: DELETE_KEYS_MAX,
+                keys_only: true,
+                ..RangeRequest::default()
+            };
+            let oldest = self.client(turn).range(oldest).await?;
+            let Some(last) = oldest.kvs.last() else {
+                return Ok(());
+            };
+            let batch = DeleteRangeRequest {
+                key: key(0),
+                range_end: [&last.key[..], b"\0"].concat().into(),
+                ..DeleteRangeRequest::default()
+            };
+            self.client(turn).delete_range(batch).await?;
         }
-        let old = DeleteRangeRequest {
-            key: Bytes::from_static(PREFIX.as_bytes()),
-            range_end: key(first_kept),
-            ..DeleteRangeRequest::default()
-        };
-        self.client(at).delete_range(old).await?;
+    }
+
+    /// Compares all of `writes` with the store, retrying each read for up to `timeout`.
+    async fn read_back(&self, writes: &[u64], timeout: Duration) -> Result<(), ClientError> {
+        let mut turn = 0;
+        for batch in writes.chunks(READ_KEYS_MAX) {
+            let deadline = Instant::now() + timeout;
+            while let Err(error) = self.compare(turn, batch).await {
+                if !error.is_passing() || Instant::now() >= deadline {
+                    return Err(error);
+                }
+                turn += 1;
+                sleep(RETRY_INTERVAL).await;
+            }
+        }
         Ok(())
     }
 
-    fn client(&self, at: usize) -> &Client {
-        &self.clients[at % MEMBERS]
+    /// Reads `writes`, which are sorted, in one linearizable request. Counts those with no key or the wrong value as lost.
+    async fn compare(&self, turn: usize, writes: &[u64]) -> Result<(), ClientError> {
+        let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
+            return Ok(());
+        };
+        let range = RangeRequest {
+            key: key(*first),
+            range_end: key(last + 1),
+            ..RangeRequest::default()
+        };
+        let pairs = self.client(turn).range(range).await?.kvs.into_iter();
+        let found: BTreeMap<_, _> = pairs.map(|pair| (pair.key, pair.value)).collect();
+        let mut books = self.books.lock();
+        for number in writes.iter().copied() {
+            if found.get(&key(number)) != Some(&value(number)) {
+                books.lose(number);
+            }
+        }
+        Ok(())
+    }
+
+    /// Spreads calls over the members that are running and not cut off, so that waits measure the cluster and not our timeout.
+    fn client(&self, turn: usize) -> &Client {
+        let mut members = self.members.lock();
+        let mut usable = members.living();
+        usable.retain(|member| !members.is_cut_off(*member));
+        match usable.len() {
+            0 => &self.clients[turn % MEMBERS],
+            count => &self.clients[usable[turn % count] - 1],
+        }
     }
 }
 
 impl Books {
-    /// Each is lost once.
-    fn miss(&mut self, numbers: &[u64]) {
-        for number in numbers {
-            if self.there.remove(number) {
-                self.tally.lost += 1;
-            }
+    fn acknowledge(&mut self, number: u64) {
+        self.tally.acknowledged += 1;
+        self.expected.insert(number);
+        let recording = &mut self.recording;
+        if recording.waiting_since.is_some() {
+            recording.longest_wait = recording.longest_wait();
+            recording.waiting_since = Some(Instant::now());
+            recording.tally.acknowledged += 1;
+            recording.writes.insert(number);
         }
+    }
+
+    /// Counts each write only once.
+    fn lose(&mut self, number: u64) {
+        self.tally.lost += u64::from(self.expected.remove(&number));
+        self.recording.tally.lost += u64::from(self.recording.writes.remove(&number));
     }
 }
 
+impl Recording {
+    /// Includes a wait that is still going on.
+    fn longest_wait(&self) -> Duration {
+        let current = self.waiting_since.map(|since| since.elapsed());
+        self.longest_wait.max(current.unwrap_or_default())
+    }
+
+    /// Returns the writes to check, in order.
+    fn stop(&mut self) -> Vec<u64> {
+        self.longest_wait = self.longest_wait();
+        self.waiting_since = None;
+        self.writes.iter().copied().collect()
+    }
+}
+
+/// Writes are numbered from 1.
 fn key(number: u64) -> Bytes {
-    Bytes::from(format!("{PREFIX}{number:012}"))
+    Bytes::from(format!("load/{number:012}"))
+}
+
+fn value(number: u64) -> Bytes {
+    Bytes::from(format!("write {number}"))
 }

@@ -74,7 +74,7 @@ pub(super) fn foreign_variables() -> Vec<String> {
 
 impl Members {
     pub(super) async fn start(places: Places, settings: &Settings<'_>) -> Result<Self> {
-        let program = std::env::current_exe().context("where this program is")?;
+        let program = std::env::current_exe().context("find the path of this program")?;
         let conditions = NetworkConditions::new(0);
         let (mut members, mut proxies) = (Vec::new(), Vec::new());
         for member in 1..=MEMBERS {
@@ -114,14 +114,14 @@ impl Members {
     }
 
     /// # Errors
-    /// One has ended by itself: its last words.
+    /// A member has exited. The error quotes the last line of its log.
     pub(super) fn all_run(&mut self) -> Result<()> {
         for (member, number) in self.members.iter_mut().zip(1..) {
             if member.process.pid().is_none() {
                 bail!(
-                    "{} has ended: {}",
+                    "{} exited: {}",
                     name(number),
-                    last_words(member.process.log())
+                    last_line(member.process.log())
                 );
             }
         }
@@ -168,7 +168,17 @@ impl Members {
         self.cuts.iter().copied()
     }
 
-    /// Those that run, first those that others hear.
+    /// Whether the link between two members is cut.
+    pub(super) fn is_cut(&self, a: usize, b: usize) -> bool {
+        self.cuts.contains(&(a, b))
+    }
+
+    /// Whether all of a member's links are cut.
+    pub(super) fn is_cut_off(&self, member: usize) -> bool {
+        (1..=MEMBERS).all(|other| other == member || self.is_cut(member, other))
+    }
+
+    /// The running members, the best connected first.
     pub(super) fn living(&mut self) -> Vec<usize> {
         let mut living: Vec<_> = (1..=MEMBERS)
             .filter(|member| self.life(*member) == Life::Runs)
@@ -177,16 +187,35 @@ impl Members {
         living
     }
 
-    /// Does it, and tells in the page's words what happened.
+    /// Whether the cluster is already in the state that `fault` leads to. For a link, that means cut.
+    pub(super) fn is_in_effect(&mut self, fault: Fault) -> bool {
+        match fault {
+            Fault::Kill(member) => self.life(member) == Life::Killed,
+            Fault::Pause(member) => self.life(member) == Life::Paused,
+            Fault::Restart(member) | Fault::Resume(member) => self.life(member) == Life::Runs,
+            Fault::Cut(member) => self.is_cut_off(member),
+            Fault::Heal(member) => self.cuts().all(|(from, _)| from != member),
+            Fault::ToggleLink(a, b) => self.is_cut(a, b),
+            Fault::HealAll => self.cuts.is_empty() && self.living().len() == MEMBERS,
+        }
+    }
+
+    /// Makes the proxies enforce the cuts, except for traffic to `still_hearing`.
+    pub(super) fn enforce_cuts(&self, still_hearing: Option<usize>) {
+        let cuts = self.cuts().filter(|(_, to)| Some(*to) != still_hearing);
+        self.conditions.set(&LinkStates::cut(cuts, Cut::Drop));
+    }
+
+    /// Injects a fault and returns the event that reports it. Changes to links take effect with [`Self::enforce_cuts`].
     ///
     /// # Errors
-    /// It makes no sense as things are; nothing has changed.
-    pub(super) fn inflict(&mut self, fault: Fault) -> Result<Event> {
+    /// The fault doesn't apply to the member's current state, or a process cannot be started.
+    pub(super) fn inject(&mut self, fault: Fault) -> Result<Event> {
         match fault {
             Fault::Kill(member) => {
                 ensure!(
                     self.life(member) != Life::Killed,
-                    "{} does not run",
+                    "{} is not running",
                     name(member)
                 );
                 self.process(member)?.kill();
@@ -199,7 +228,7 @@ impl Members {
             Fault::Pause(member) => {
                 ensure!(
                     self.life(member) == Life::Runs,
-                    "{} does not run",
+                    "{} is not running",
                     name(member)
                 );
                 self.process(member)?.pause()?;
@@ -220,7 +249,7 @@ impl Members {
             Fault::Heal(member) => self
                 .cuts
                 .retain(|(from, to)| *from != member && *to != member),
-            Fault::Wire(a, b) => {
+            Fault::ToggleLink(a, b) => {
                 let both = [(a, b), (b, a)];
                 let was_cut = both.iter().any(|way| self.cuts.contains(way));
                 self.cuts.retain(|way| !both.contains(way));
@@ -230,6 +259,8 @@ impl Members {
             }
             Fault::HealAll => {
                 self.cuts.clear();
+                // Now, because starting a member can fail.
+                self.enforce_cuts(None);
                 for member in 1..=MEMBERS {
                     match self.life(member) {
                         Life::Runs => {}
@@ -239,10 +270,8 @@ impl Members {
                 }
             }
         }
-        self.conditions
-            .set(&LinkStates::cut(self.cuts(), Cut::Drop));
-        let is_cut = matches!(fault, Fault::Wire(a, b) if self.cuts.contains(&(a, b)));
-        Ok(fault.told(is_cut))
+        let is_cut = matches!(fault, Fault::ToggleLink(a, b) if self.is_cut(a, b));
+        Ok(fault.event(is_cut))
     }
 
     fn process(&mut self, member: usize) -> Result<&mut Process> {
@@ -250,7 +279,7 @@ impl Members {
             .checked_sub(1)
             .and_then(|at| self.members.get_mut(at));
         Ok(&mut found
-            .with_context(|| format!("there is no member {member}"))?
+            .with_context(|| format!("unknown member {member}"))?
             .process)
     }
 }
@@ -299,10 +328,10 @@ fn arguments(places: Places, settings: &Settings<'_>, member: usize, dials: &str
     clippy::disallowed_methods,
     reason = "a log, read once, of a process that has ended"
 )]
-fn last_words(log: &Path) -> String {
+fn last_line(log: &Path) -> String {
     let text = std::fs::read_to_string(log).unwrap_or_default();
     text.lines()
         .next_back()
-        .unwrap_or("it said nothing")
+        .unwrap_or("its log is empty")
         .to_owned()
 }

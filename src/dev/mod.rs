@@ -11,31 +11,37 @@
 //! | [`home`] [`places`] | where the data lies; who listens where |
 //! | [`members`] [`fault`] | the three processes and the lines between them; what can be done to them |
 //! | [`load`] [`samples`] | writes, and the count of those that were lost; keys to look at |
-//! | [`site`] [`live`] [`onward`] | what this process answers browsers; what the page shows; what goes on to a member |
+//! | [`storm`] | random faults, then a check of every acknowledged write |
+//! | [`console`] [`terminal`] [`status`] | keys and a status line; the terminal's modes; the cluster's state in a few words |
+//! | [`site`] [`live`] [`upstream`] | the HTTP endpoints; what the page shows; forwarding to a member |
 //! | [`command`] [`signals`] | somebody's tests, from their start to what they leave running; what asks for the end |
-//! | [`mean`] | trouble for a client, the same for the same seed |
+//! | [`chaos`] | failures for clients, repeatable with a seed |
 //!
 //! **What the laboratory has of it.** `cluster-tests/local` makes larger clusters, of etcd too, of the same parts: [`process`]
 //! and [`identity`], a child process that signals cannot miss, and [`lines`], the proxies and what each line does. They are
 //! public for that reason alone. Addresses, packet filters, schedules of faults and judges are the laboratory's own.
 
+mod chaos;
 mod cluster;
 mod command;
+mod console;
 mod fault;
 mod home;
 pub mod identity;
 pub mod lines;
 mod live;
 mod load;
-mod mean;
 mod members;
-mod onward;
 mod options;
 mod places;
 pub mod process;
 mod samples;
 mod signals;
 mod site;
+mod status;
+mod storm;
+mod terminal;
+mod upstream;
 
 pub use members::MEMBER;
 
@@ -83,7 +89,7 @@ async fn play(options: Options, env: &Env) -> anyhow::Result<u8> {
     };
     if !options.command.is_empty() {
         say(&format!(
-            "three members run; the page is at {}",
+            "started 3 members. The page is at {}",
             cluster.page()
         ));
         let places = (&*cluster.endpoints(), &*cluster.origin());
@@ -95,14 +101,16 @@ async fn play(options: Options, env: &Env) -> anyhow::Result<u8> {
     }
     tokio::select! {
         never = cluster.load() => never,
+        quit = cluster.console() => quit?,
         _ = signals.next() => {}
     }
     print(&cluster.farewell());
     Ok(0)
 }
 
-/// A line for whoever looks on: of the command's output nothing is ours.
+/// Writes a line to stderr, because stdout belongs to the command.
 fn say(text: &str) {
+    terminal::erase_status();
     let line = format!("quorate dev: {text}\n");
     std::io::stderr()
         .write_all(line.as_bytes())
@@ -110,8 +118,8 @@ fn say(text: &str) {
 }
 
 fn print(text: &str) {
-    // A reader that is gone has read enough.
-    std::io::stdout()
-        .write_all(text.as_bytes())
-        .unwrap_or_default();
+    let mut stdout = std::io::stdout();
+    // The status line has no newline, so it needs a flush. A closed pipe is not an error.
+    let written = stdout.write_all(text.as_bytes());
+    written.and_then(|()| stdout.flush()).unwrap_or_default();
 }

@@ -3,25 +3,26 @@
 use clap::Parser;
 use std::ffi::OsString;
 
-/// Three real members on this machine, a page that shows them at work, and faults at a click.
+/// Run a local three-member cluster, watch it in your browser, and inject faults.
 ///
-/// Nothing is left behind when it ends: no process and no file.
+/// In a terminal you can also inject faults from the keyboard: press ? for the keys.
+/// All processes and data are removed on exit.
 #[derive(Debug, Parser)]
 #[command(name = "quorate dev", bin_name = "quorate dev")]
 pub(super) struct Options {
-    /// Only prints the page's address, and opens no browser
+    /// Print the page's URL without opening a browser
     #[arg(long)]
     pub(super) no_open: bool,
 
-    /// Plays leader changes, lost leases, compactions, and timeouts of what was done all the same
-    #[arg(long)]
-    pub(super) mean: bool,
+    /// Disrupt some client requests with leader changes, lost leases, compactions and timeouts
+    #[arg(long, alias = "mean")]
+    pub(super) chaos: bool,
 
-    /// Decides what happens to the first, the second, ... request; without it every run is another
-    #[arg(long, value_name = "N", requires = "mean")]
+    /// Seed for --chaos: the same seed disrupts the same requests [default: random]
+    #[arg(long, value_name = "N", requires = "chaos")]
     pub(super) seed: Option<u64>,
 
-    /// Runs against the cluster, which ends with it: ETCDCTL_ENDPOINTS in its environment says where
+    /// Run this command with ETCDCTL_ENDPOINTS set, then stop the cluster
     #[arg(last = true, value_name = "COMMAND")]
     pub(super) command: Vec<OsString>,
 }
@@ -34,19 +35,28 @@ mod tests {
     fn what_follows_two_dashes_is_the_command() {
         let words = [
             "quorate dev",
-            "--mean",
+            "--chaos",
             "--seed",
             "7",
             "--",
             "go",
             "test",
-            "--mean",
+            "--chaos",
             "--",
             "x",
         ];
         let options = Options::try_parse_from(words).unwrap();
-        assert_eq!((options.mean, options.seed), (true, Some(7)));
-        assert_eq!(options.command, ["go", "test", "--mean", "--", "x"]);
+        assert_eq!((options.chaos, options.seed), (true, Some(7)));
+        assert_eq!(options.command, ["go", "test", "--chaos", "--", "x"]);
+    }
+
+    #[test]
+    fn the_old_name_of_chaos_is_a_hidden_alias() {
+        let options = Options::try_parse_from(["quorate dev", "--mean", "--seed", "7"]).unwrap();
+        assert!(options.chaos);
+        let help = Options::try_parse_from(["quorate dev", "--help"]).unwrap_err();
+        assert!(help.to_string().contains("--chaos"));
+        assert!(!help.to_string().contains("--mean"));
     }
 
     #[test]

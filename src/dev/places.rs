@@ -55,7 +55,7 @@ impl Places {
                 return Ok((places, listener));
             }
         }
-        bail!("no free loopback address for a cluster");
+        bail!("cannot find a free loopback address for the cluster");
     }
 
     async fn are_free(self, env: &Env) -> bool {

@@ -201,13 +201,13 @@ fn spawn(mut command: Command) -> Result<Child> {
     let spawner = SPAWNER
         .as_ref()
         .ok()
-        .context("no thread to start processes on")?;
+        .context("cannot create the thread that starts processes")?;
     let (answer, child) = mpsc::channel();
     // The caller waits: nobody can have gone away.
     spawner.post(move || answer.send(command.spawn()).unwrap_or_default());
     let child = child
         .recv()
-        .context("the thread that starts processes is gone")?;
+        .context("the thread that starts processes has exited")?;
     Ok(child?)
 }
 

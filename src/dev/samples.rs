@@ -11,7 +11,10 @@ const DOCUMENTS: [(&str, &str); 6] = [
         "config/mail/sender.json",
         r#"{"from":"orders@shop.example","rate_per_minute":600}"#,
     ),
-    ("config/shop/banner.txt", "Free delivery from 50 euros"),
+    (
+        "config/shop/banner.txt",
+        "Free shipping on orders over 50 euros",
+    ),
     (
         "config/shop/limits.json",
         r#"{"max_items":40,"max_total":5000,"currency":"EUR"}"#,
@@ -21,7 +24,7 @@ const DOCUMENTS: [(&str, &str); 6] = [
         r#"{"providers":["card","transfer"],"timeout_ms":2500}"#,
     ),
     ("flags/dark-mode", "on"),
-    ("flags/new-basket", "0 %"),
+    ("flags/new-basket", "0%"),
 ];
 /// What changes, by so much, and how often.
 const ROLLOUT: &str = "flags/new-basket";
@@ -44,7 +47,7 @@ async fn write(client: &Client) {
     for percent in (0..=100).step_by(STEP).cycle() {
         sleep(PAUSE).await;
         // One step less in its history.
-        put(client, ROLLOUT, &format!("{percent} %"))
+        put(client, ROLLOUT, &format!("{percent}%"))
             .await
             .unwrap_or_default();
     }

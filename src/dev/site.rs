@@ -4,7 +4,8 @@
 use super::fault::Fault;
 use super::live::Live;
 use super::members::Members;
-use super::onward::Onward;
+use super::storm::{self, Storm};
+use super::upstream::Upstream;
 use crate::api::{HttpBody, HttpFallback};
 use crate::env::network::BoxFuture;
 use crate::http::ui::assets;
@@ -16,8 +17,8 @@ use hyper::body::Incoming;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
-/// A fault is a word and two names.
-const FAULT_BYTES_MAX: usize = 4096;
+/// Requests to `/dev/` are only a few words long.
+const BODY_BYTES_MAX: usize = 4096;
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 const SEC_FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
 
@@ -31,17 +32,24 @@ struct Inner {
     guard: Guard,
     members: Arc<Mutex<Members>>,
     live: Live,
-    /// To each member, in their order.
-    onward: Vec<Onward>,
+    storm: Arc<Storm>,
+    /// One per member, in order.
+    upstream: Vec<Upstream>,
 }
 
 impl Site {
-    pub(super) fn new(members: Arc<Mutex<Members>>, live: Live, onward: Vec<Onward>) -> Self {
+    pub(super) fn new(
+        members: Arc<Mutex<Members>>,
+        live: Live,
+        storm: Arc<Storm>,
+        upstream: Vec<Upstream>,
+    ) -> Self {
         let inner = Inner {
             guard: Guard::new(&[], &[]),
             members,
             live,
-            onward,
+            storm,
+            upstream,
         };
         Self {
             inner: Arc::new(inner),
@@ -71,11 +79,16 @@ impl HttpFallback for Site {
 impl Inner {
     async fn answer(&self, mut request: Request<Incoming>) -> Response<HttpBody> {
         let path = request.uri().path();
-        if path == "/dev/fault" {
-            return match *request.method() {
-                Method::POST => self.inflict(request.into_body()).await,
-                _ => refusal(StatusCode::METHOD_NOT_ALLOWED, "a fault is posted"),
-            };
+        let not_allowed = |text| refusal(StatusCode::METHOD_NOT_ALLOWED, text);
+        match (path, request.method()) {
+            ("/dev/fault", &Method::POST) => return self.inject(request.into_body()).await,
+            ("/dev/fault", _) => return not_allowed("use POST to inject a fault"),
+            ("/dev/storm", &Method::POST) => return self.start_storm(request.into_body()).await,
+            ("/dev/storm", &Method::GET) => return self.storm_report(),
+            ("/dev/storm", _) => {
+                return not_allowed("use POST to start a storm, or GET for its report");
+            }
+            _ => {}
         }
         if path == "/ui/api/live" {
             return self.live.stream();
@@ -96,33 +109,45 @@ impl Inner {
     /// To a member that runs, first those that others hear.
     async fn pass(&self, request: Request<Incoming>) -> Response<HttpBody> {
         let living = self.members.lock().living().first().copied();
-        let member = living.and_then(|member| self.onward.get(member - 1));
+        let member = living.and_then(|member| self.upstream.get(member - 1));
         let Some(member) = member else {
-            return refusal(StatusCode::SERVICE_UNAVAILABLE, "no member runs");
+            return refusal(StatusCode::SERVICE_UNAVAILABLE, "no member is running");
         };
         let answered = member.pass(request).await;
         answered.unwrap_or_else(|why| refusal(StatusCode::BAD_GATEWAY, &why))
     }
 
-    async fn inflict(&self, body: Incoming) -> Response<HttpBody> {
-        let body = match read(body, FAULT_BYTES_MAX).await {
-            Ok(body) => body,
-            Err(status) => return refusal(StatusCode::BAD_REQUEST, status.message()),
-        };
-        let mut members = self.members.lock();
-        let told = Fault::read(&body, &members).and_then(|fault| {
-            let told = members.inflict(fault);
-            told.map_err(|error| format!("{error:#}"))
+    async fn inject(&self, body: Incoming) -> Response<HttpBody> {
+        let injected = read_body(body).await.and_then(|body| {
+            let fault = Fault::read(&body, &self.members.lock())?;
+            let injected = self.live.inject(fault);
+            injected.map_err(|error| format!("{error:#}"))
         });
-        drop(members);
-        match told {
+        match injected {
+            Ok(()) => whole(StatusCode::OK, JSON, "{}"),
             Err(why) => refusal(StatusCode::BAD_REQUEST, &why),
-            Ok(event) => {
-                self.live.tell(event);
-                whole(StatusCode::OK, JSON, "{}")
-            }
         }
     }
+
+    async fn start_storm(&self, body: Incoming) -> Response<HttpBody> {
+        let body = read_body(body).await;
+        let seconds = body.and_then(|body| storm::read_seconds(&body));
+        match seconds.map(|seconds| self.storm.start(seconds)) {
+            Ok(Ok(())) => self.storm_report(),
+            Ok(Err(busy)) => refusal(StatusCode::CONFLICT, &busy.to_string()),
+            Err(why) => refusal(StatusCode::BAD_REQUEST, &why),
+        }
+    }
+
+    fn storm_report(&self) -> Response<HttpBody> {
+        let report = serde_json::json!(self.storm.report());
+        whole(StatusCode::OK, JSON, report.to_string())
+    }
+}
+
+async fn read_body(body: Incoming) -> Result<Vec<u8>, String> {
+    let body = read(body, BODY_BYTES_MAX).await;
+    body.map_err(|status| status.message().to_owned())
 }
 
 /// Somebody follows a link to the page, wherever it stands: that asks for nothing but the page.
@@ -134,10 +159,7 @@ fn is_visit<B>(request: &Request<B>) -> bool {
 
 fn to_the_page(path: &str) -> Response<HttpBody> {
     if !matches!(path, "/" | "/ui") {
-        return refusal(
-            StatusCode::NOT_FOUND,
-            "there is nothing here; the page is at /ui/",
-        );
+        return refusal(StatusCode::NOT_FOUND, "not found: the page is at /ui/");
     }
     let mut response = whole(StatusCode::PERMANENT_REDIRECT, JSON, "");
     let page = HeaderValue::from_static("ui/");

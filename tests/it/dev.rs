@@ -2,11 +2,13 @@
 
 use crate::common::process::{BINARY, PATIENCE, command};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
-use std::time::Instant;
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
 
 /// Runs it with a directory for temporary files of its own.
 struct Dev {
@@ -97,6 +99,172 @@ fn ask(page: &str, request: &str, headers: &str, body: &str) -> (u16, String) {
     (status, answer.split_once("\r\n\r\n").unwrap().1.to_owned())
 }
 
+/// Polls until `check` returns something.
+fn until<T>(mut check: impl FnMut() -> Option<T>) -> T {
+    let begun = Instant::now();
+    loop {
+        if let Some(found) = check() {
+            return found;
+        }
+        assert!(begun.elapsed() < PATIENCE);
+        std::thread::sleep(Duration::from_millis(20));
+    }
+}
+
+/// A running `quorate dev`, stopped on drop.
+struct Running {
+    child: Child,
+    page: String,
+    endpoints: String,
+    _dev: Dev,
+}
+
+impl Running {
+    /// With a COMMAND, so without the load.
+    fn idle() -> Self {
+        let script = "echo $QUORATE_PAGE; echo =$ETCDCTL_ENDPOINTS; exec sleep 600";
+        Self::start(&["--", "sh", "-c", script])
+    }
+
+    fn start(arguments: &[&str]) -> Self {
+        let dev = Dev::new();
+        let mut child = dev.command(arguments).spawn().unwrap();
+        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
+        let mut lines = lines.map(Result::unwrap);
+        let page = lines.find_map(|line| Some(line[line.find("http://")?..].to_owned()));
+        let endpoints = lines.next().unwrap().split_once('=').unwrap().1.to_owned();
+        Self {
+            child,
+            page: page.unwrap(),
+            endpoints,
+            _dev: dev,
+        }
+    }
+
+    fn post(&self, path: &str, body: &Value) -> (u16, Value) {
+        let (status, body) = ask(&self.page, &format!("POST {path}"), "", &body.to_string());
+        (status, serde_json::from_str(&body).unwrap())
+    }
+
+    fn inject(&self, fault: &Value) {
+        assert_eq!(self.post("/dev/fault", fault), (200, json!({})));
+    }
+
+    /// Runs a client command until it succeeds, and returns its output.
+    fn client(&self, words: &str) -> String {
+        until(|| {
+            let mut client = command(Path::new(BINARY));
+            client.args(["--endpoints", &self.endpoints, "--command-timeout=2s"]);
+            let output = client.args(words.split(' ')).output().unwrap();
+            output.status.success().then(|| text(&output.stdout))
+        })
+    }
+
+    fn storm(&self) -> Value {
+        serde_json::from_str(&ask(&self.page, "GET /dev/storm", "", "").1).unwrap()
+    }
+
+    fn storm_result(&self) -> Value {
+        let is_over = |report: &Value| report["state"] == "done" || report["state"] == "failed";
+        until(|| Some(self.storm()).filter(is_over))
+    }
+
+    /// Runs a storm, and calls `sabotage` once it has acknowledged writes. Returns their number at that point, and the result.
+    /// If the storm was over before `sabotage` returned, it calls `undo` and tries a longer one.
+    fn sabotaged_storm(&self, sabotage: impl Fn(), undo: impl Fn()) -> (u64, Value) {
+        for seconds in [3, 10, 40] {
+            assert_eq!(self.post("/dev/storm", &json!({"seconds": seconds})).0, 200);
+            let is_ready = |it: &Value| it["acknowledged"] != 0 || it["state"] != "running";
+            let before = until(|| Some(self.storm()).filter(is_ready));
+            sabotage();
+            let was_in_time = self.storm()["state"] == "running";
+            let result = self.storm_result();
+            if was_in_time {
+                return (before["acknowledged"].as_u64().unwrap(), result);
+            }
+            undo();
+        }
+        panic!("every storm was over before it could be sabotaged");
+    }
+
+    /// Opens the page's stream. The returned function waits for a frame or an event that matches.
+    fn watch(&self) -> impl FnMut(&dyn Fn(&Value) -> bool) -> Value {
+        let address = self.page.split('/').nth(2).unwrap();
+        let mut stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        // HTTP/1.0, so that the response isn't chunked.
+        let request = format!("GET /ui/api/live HTTP/1.0\r\nHost: {address}\r\n\r\n");
+        stream.write_all(request.as_bytes()).unwrap();
+        let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+        move |matches| {
+            let begun = Instant::now();
+            let found = lines.find_map(|line| {
+                assert!(begun.elapsed() < PATIENCE, "{line}");
+                let data = serde_json::from_str(line.strip_prefix("data: ")?).ok();
+                data.filter(|data| matches(data))
+            });
+            found.unwrap()
+        }
+    }
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        signal(&self.child, Signal::TERM);
+        self.child.wait().unwrap();
+    }
+}
+
+/// A shell script on a real pseudo-terminal, which util-linux's `script` provides. `dev` starts the cluster.
+struct Pty {
+    child: Child,
+    output: mpsc::Receiver<u8>,
+}
+
+impl Pty {
+    fn run(dev: &Dev, script: &str) -> Self {
+        let script = format!("dev='{BINARY} dev --no-open'; {script}");
+        let mut pty = command(Path::new("script"));
+        pty.args(["-qec", &script, "/dev/null"])
+            .env("TMPDIR", dev.temp.path())
+            .env("PATH", std::env::var_os("PATH").unwrap());
+        let pty = pty.stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = pty.spawn().unwrap();
+        let bytes = BufReader::new(child.stdout.take().unwrap()).bytes();
+        let (sender, output) = mpsc::channel();
+        std::thread::spawn(move || {
+            bytes
+                .map_while(Result::ok)
+                .try_for_each(|it| sender.send(it))
+        });
+        Self { child, output }
+    }
+
+    fn press(&mut self, keys: &str) {
+        let stdin = self.child.stdin.as_mut().unwrap();
+        stdin.write_all(keys.as_bytes()).unwrap();
+    }
+
+    /// Waits for `expected`, and returns the output before it.
+    fn expect(&self, expected: &str) -> String {
+        let (begun, mut seen) = (Instant::now(), Vec::new());
+        while !seen.ends_with(expected.as_bytes()) {
+            let left = PATIENCE.checked_sub(begun.elapsed());
+            let byte = left.and_then(|left| self.output.recv_timeout(left).ok());
+            seen.push(byte.unwrap_or_else(|| panic!("no {expected:?} in {:?}", text(&seen))));
+        }
+        text(&seen[..seen.len() - expected.len()])
+    }
+}
+
+impl Drop for Pty {
+    /// Closing the terminal hangs up on whatever still runs in it.
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        self.child.wait().unwrap();
+    }
+}
+
 #[test]
 fn it_says_where_it_is_survives_a_killed_leader_and_leaves_nothing() {
     let dev = Dev::new();
@@ -105,7 +273,7 @@ fn it_says_where_it_is_survives_a_killed_leader_and_leaves_nothing() {
         .lines()
         .map(Result::unwrap);
     let first = lines.next().unwrap();
-    let leader = first.strip_prefix("Three members run, and ").unwrap();
+    let (_, leader) = first.split_once("The leader is ").unwrap();
     let leader = &leader[..2];
     let page = lines
         .find_map(|line| Some(line.strip_prefix("  page     ")?.to_owned()))
@@ -127,7 +295,12 @@ fn it_says_where_it_is_survives_a_killed_leader_and_leaves_nothing() {
         "Host: evil.example\r\n",
         "Sec-Fetch-Site: cross-site\r\n",
     ] {
-        for path in ["POST /dev/fault", "POST /v3/kv/range", "GET /ui/api/live"] {
+        for path in [
+            "POST /dev/fault",
+            "POST /dev/storm",
+            "POST /v3/kv/range",
+            "GET /ui/api/live",
+        ] {
             let (status, body) = ask(&page, path, foreign, &kill);
             assert!(
                 matches!(status, 403 | 421),
@@ -142,7 +315,11 @@ fn it_says_where_it_is_survives_a_killed_leader_and_leaves_nothing() {
     );
     assert_eq!(dev.members().len(), 2);
     let (status, why) = ask(&page, "POST /dev/fault", "", &kill);
-    assert_eq!((status, why.contains("does not run")), (400, true), "{why}");
+    assert_eq!(
+        (status, why.contains("is not running")),
+        (400, true),
+        "{why}"
+    );
     let begun = Instant::now();
     while put("2").stdout != b"OK\n" {
         assert!(begun.elapsed() < PATIENCE);
@@ -167,7 +344,7 @@ fn it_says_where_it_is_survives_a_killed_leader_and_leaves_nothing() {
     signal(&child, Signal::HUP);
     let farewell = lines.last().unwrap();
     assert!(
-        farewell.ends_with(" writes were acknowledged, 0 lost."),
+        farewell.ends_with(" writes acknowledged, 0 lost."),
         "{farewell}"
     );
     assert!(child.wait().unwrap().success());
@@ -223,7 +400,7 @@ fn members_end_with_a_killed_parent_and_the_next_one_tidies_up() {
     dev.left_nothing();
 }
 
-/// Which request meets what is in `src/dev/mean/dice.rs`.
+/// Which request meets what is in `src/dev/chaos/dice.rs`.
 #[test]
 fn the_same_seed_is_the_same_trouble() {
     let dev = Dev::new();
@@ -232,7 +409,7 @@ fn the_same_seed_is_the_same_trouble() {
         for n in $(seq 3 22); do q put $n 1 > /dev/null 2>&1 || echo $n failed; done
         q get '' --from-key --keys-only | grep .";
     let run = |seed| {
-        let output = dev.runs(&["--mean", "--seed", seed], script);
+        let output = dev.runs(&["--chaos", "--seed", seed], script);
         let said = text(&output.stderr);
         let troubles = said
             .lines()
@@ -259,12 +436,216 @@ fn the_same_seed_is_the_same_trouble() {
     );
     let put = "/etcdserverpb.KV/Put";
     let expected = [
-        format!("13, {put}: before it all history was compacted"),
-        format!("15, {put}: not done, for the leader changed"),
-        format!("20, {put}: done, and answered that it timed out"),
+        format!("13, {put}: all history was compacted just before it"),
+        format!("15, {put}: not applied, because the leader changed"),
+        format!("20, {put}: applied, but the client got a timeout"),
     ];
     assert_eq!(troubles, expected);
     assert_eq!(run("14"), (said, troubles));
     assert_eq!(run("13").0, format!("OK\n21 failed\n{}", keys("held")));
     dev.left_nothing();
+}
+
+#[test]
+fn wire_is_an_alias_of_toggle_link() {
+    let dev = Running::idle();
+    let mut next = dev.watch();
+    next(&|frame| frame["of"].is_array());
+    for (fault, outcome) in [("toggle-link", "cut"), ("wire", "restored")] {
+        dev.inject(&json!({"fault": fault, "member": "n1", "other": "n3"}));
+        next(&|event| event["text"] == format!("The link between n1 and n3 was {outcome}"));
+    }
+}
+
+#[test]
+fn a_cut_off_leader_appends_an_unconfirmed_entry_and_later_drops_it() {
+    let dev = Running::idle();
+    let mut next = dev.watch();
+    let find = |frame: &Value, matches: &dyn Fn(&Value) -> bool| {
+        frame["of"]
+            .as_array()?
+            .iter()
+            .find(|it| matches(it))
+            .cloned()
+    };
+    // Two frames in a row, less than an idle tick apart, show that polling has sped up.
+    let last = std::cell::Cell::new(0);
+    let frame = next(&|frame| {
+        let is_led = find(frame, &|it| {
+            it["role"] == "leader" && it["id"] == frame["leader"]
+        })
+        .is_some();
+        let t = frame["t"].as_u64().unwrap_or(0);
+        is_led && t - last.replace(t) < 500
+    });
+    let id = &frame["leader"];
+    dev.inject(&json!({"fault": "cut", "member": id}));
+    next(&|frame| {
+        frame["leader"] != *id && find(frame, &|it| it["id"] == *id && it["own"] != 0).is_some()
+    });
+    dev.inject(&json!({"fault": "heal-all"}));
+    next(&|frame| find(frame, &|it| it["id"] == *id && it["own"] == 0).is_some());
+    assert_eq!(dev.client("get load/ --prefix"), "");
+}
+
+#[test]
+fn a_storm_finds_every_write_and_the_clean_up_is_no_mass_deletion() {
+    let dev = Running::start(&["--no-open"]);
+    let idle = json!({
+        "state": "idle", "seconds": 0, "elapsed_ms": 0, "faults": 0,
+        "acknowledged": 0, "missing": 0, "longest_wait_ms": 0, "error": "",
+    });
+    assert_eq!(dev.storm(), idle);
+    assert_eq!(dev.post("/dev/storm", &json!({"seconds": 601})).0, 400);
+    let mut next = dev.watch();
+    next(&|frame| frame["of"].is_array());
+    // Long enough for more writes than the clean-up keeps.
+    let (status, started) = dev.post("/dev/storm", &json!({"seconds": 20}));
+    assert_eq!((status, &started["state"]), (200, &json!("running")));
+    assert_eq!(dev.post("/dev/storm", &json!({})).0, 409);
+    next(&|event| event["kind"] == "fault");
+    drop(next);
+    let result = dev.storm_result();
+    assert_eq!(result["state"], "done", "{result}");
+    assert_eq!(result["missing"], 0, "{result}");
+    for count in ["faults", "acknowledged", "longest_wait_ms"] {
+        assert_ne!(result[count], 0, "{result}");
+    }
+
+    let mut watch = command(Path::new(BINARY));
+    watch.args(["--endpoints", &dev.endpoints]);
+    watch.args("watch load/ --prefix --rev 1 -w json".split(' '));
+    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
+    let mut deleted = std::collections::BTreeMap::new();
+    let begun = Instant::now();
+    while deleted.values().sum::<u64>() < 500 {
+        assert!(begun.elapsed() < 5 * PATIENCE, "{deleted:?}");
+        let response: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
+        let events = response["Events"].as_array().unwrap().iter();
+        for deletion in events.filter(|event| event["type"] == 1) {
+            *deleted
+                .entry(deletion["kv"]["mod_revision"].as_u64())
+                .or_default() += 1;
+        }
+    }
+    watch.kill().unwrap();
+    watch.wait().unwrap();
+    assert!(deleted.values().all(|keys| *keys < 50), "{deleted:?}");
+    assert_eq!(dev.storm(), result);
+}
+
+#[test]
+fn a_storm_counts_deleted_and_overwritten_keys_as_missing() {
+    let dev = Running::idle();
+    let delete = || drop(dev.client("del load/ --prefix"));
+    let (deleted, result) = dev.sabotaged_storm(delete, || {});
+    assert_eq!(result["state"], "done", "{result}");
+    assert!(result["missing"].as_u64().unwrap() >= deleted, "{result}");
+
+    // Several keys, because a key can exist without its write having been acknowledged.
+    let overwrite = || {
+        let keys = dev.client("get load/ --prefix --keys-only --limit 7");
+        for key in keys.split_whitespace() {
+            dev.client(&format!("put {key} changed"));
+        }
+    };
+    delete();
+    let (_, result) = dev.sabotaged_storm(overwrite, delete);
+    assert_eq!(result["state"], "done", "{result}");
+    assert!(
+        (1..=7).contains(&result["missing"].as_u64().unwrap()),
+        "{result}"
+    );
+}
+
+#[test]
+fn a_storm_that_cannot_read_its_writes_back_fails() {
+    let dev = Running::idle();
+    dev.client("user add root:secret");
+    dev.client("user grant-role root root");
+    let lock_out = || drop(dev.client("--user root:secret auth enable"));
+    let let_in = || drop(dev.client("--user root:secret auth disable"));
+    let (_, result) = dev.sabotaged_storm(lock_out, let_in);
+    assert_eq!(result["state"], "failed", "{result}");
+    let error = result["error"].as_str().unwrap();
+    assert!(
+        error.starts_with("cannot read the writes back: "),
+        "{error}"
+    );
+
+    // Now it can't write either, and zero missing out of zero proves nothing.
+    assert_eq!(dev.post("/dev/storm", &json!({"seconds": 1})).0, 200);
+    assert_eq!(dev.storm_result()["state"], "failed");
+}
+
+#[test]
+fn keys_inject_faults_and_the_status_line_follows() {
+    let dev = Dev::new();
+    let mut pty = Pty::run(&dev, "stty cols 50; $dev; echo exit $?");
+    let page = pty.expect("/ui/");
+    let page = &page[page.find("http://").unwrap()..];
+    pty.expect("Healthy");
+    assert_eq!("Healthy".len() + pty.expect("\x1b[m").len(), 49);
+    for (key, fault) in [("k", "killed"), ("p", "paused"), ("c", "cut off")] {
+        // On a busy machine there can be an election at any time, and then the key is refused.
+        until(|| {
+            pty.press(&format!("{key}?"));
+            let output = pty.expect("q  quit") + &pty.expect("\x1b[m");
+            output.contains(&format!(" was {fault}. ")).then_some(())
+        });
+        until(|| {
+            pty.expect("At risk");
+            pty.expect("\x1b[m").contains(fault).then_some(())
+        });
+        pty.press("h");
+        pty.expect("All members are running and connected");
+        pty.expect("Healthy");
+    }
+    for member in ["n1", "n2"] {
+        let kill = json!({"fault": "kill", "member": member}).to_string();
+        assert_eq!(ask(page, "POST /dev/fault", "", &kill).0, 200);
+    }
+    pty.expect("Writes blocked | n1 killed, n2 killed");
+    pty.press("h");
+    pty.expect("Healthy");
+    assert_eq!(ask(page, "POST /dev/storm", "", "{\"seconds\":3}").0, 200);
+    pty.expect("Storm finished: ");
+    pty.expect(" 0 missing, longest wait ");
+    pty.press("s");
+    pty.expect("Storm started: 60 s");
+    pty.press("q");
+    pty.expect("exit 0");
+    dev.left_nothing();
+}
+
+#[test]
+fn the_terminal_is_restored_on_every_exit() {
+    // q, Ctrl-C, Ctrl-\, and Ctrl-Z followed by SIGTERM in the background.
+    for key in ["q", "\x03", "\x1c", "\x1a"] {
+        let dev = Dev::new();
+        let script = "set -m; before=$(stty -g); $dev; test $before = $(stty -g); echo restored $?
+            kill %1 && bg && wait; echo over";
+        let mut pty = Pty::run(&dev, script);
+        pty.expect("Healthy");
+        pty.press(key);
+        pty.expect("restored 0");
+        pty.expect("over");
+        dev.left_nothing();
+    }
+}
+
+#[test]
+fn a_background_job_and_a_pipe_get_plain_output() {
+    for script in [
+        "set -m; $dev & read line; kill $!; wait",
+        "trap : INT; $dev | (trap '' INT; cat)",
+    ] {
+        let dev = Dev::new();
+        let mut pty = Pty::run(&dev, script);
+        let mut output = pty.expect("deletes its data.");
+        pty.press(if script.contains('|') { "\x03" } else { "\n" });
+        output += &pty.expect(" writes acknowledged, 0 lost.");
+        assert!(!output.contains('\x1b'), "{output:?}");
+    }
 }

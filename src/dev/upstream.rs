@@ -1,4 +1,4 @@
-//! Passes a client's requests on to a member: gRPC, JSON and pages alike, for members speak HTTP/2 to all of them.
+//! Forwards a client's requests to a member. gRPC, JSON and page requests all go over HTTP/2.
 
 use crate::api::HttpBody;
 use crate::env::Network;
@@ -25,15 +25,15 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
 /// One connection to a member, dialled when it is needed. Cheap to clone.
 #[derive(Clone, Debug)]
-pub(super) struct Onward {
+pub(super) struct Upstream {
     channel: Channel,
 }
 
-impl Onward {
+impl Upstream {
     /// `address`: `host:port` of a member's client port.
     pub(super) fn to(network: &Arc<dyn Network>, address: &str) -> Result<Self> {
-        let endpoint =
-            Endpoint::from_shared(format!("http://{address}")).context("a member's address")?;
+        let endpoint = Endpoint::from_shared(format!("http://{address}"))
+            .context("parse a member's address")?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)

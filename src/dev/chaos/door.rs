@@ -1,9 +1,9 @@
 //! A request's way to a member, and what becomes of its answer.
 
-use super::Mean;
+use super::Chaos;
 use super::dice::Trouble;
 use crate::api::{HttpBody, HttpFallback};
-use crate::dev::onward::Onward;
+use crate::dev::upstream::Upstream;
 use crate::env::network::BoxFuture;
 use crate::http::refuse;
 use crate::proto::etcdserverpb::LeaseGrantResponse;
@@ -55,8 +55,8 @@ const PREFIX_BYTES: usize = 5;
 /// In front of one member. Cheap to clone.
 #[derive(Clone)]
 pub(in crate::dev) struct Door {
-    pub(in crate::dev) mean: Arc<Mean>,
-    pub(in crate::dev) member: Onward,
+    pub(in crate::dev) chaos: Arc<Chaos>,
+    pub(in crate::dev) member: Upstream,
 }
 
 impl HttpFallback for Door {
@@ -75,11 +75,11 @@ impl Door {
             return self.passed(request, is_grpc).await;
         }
         let is_stream = is_among(&STREAMS);
-        let (number, mut trouble) = self.mean.next();
+        let (number, mut trouble) = self.chaos.next();
         if let Some(drawn) = trouble {
             let fits = !is_stream || matches!(drawn, Trouble::LostLease | Trouble::Compaction);
             trouble = trouble.filter(|_| fits);
-            if fits && !self.mean.befall(drawn).await {
+            if fits && !self.chaos.befall(drawn).await {
                 trouble = None;
             }
         }
@@ -93,7 +93,7 @@ impl Door {
                 whole
                     .lease(is_grpc)
                     .into_iter()
-                    .for_each(|id| self.mean.note_lease(id));
+                    .for_each(|id| self.chaos.note_lease(id));
             }
             let is_done = whole.is_done();
             response = whole.response();
@@ -105,7 +105,7 @@ impl Door {
             }
         }
         if let Some(trouble) = trouble {
-            (self.mean.tell)(format!("request {number}, {path}: {trouble}"));
+            (self.chaos.tell)(format!("request {number}, {path}: {trouble}"));
         }
         response
     }

@@ -1,8 +1,8 @@
-//! `--mean`: what stands between a client and the members, and lets happen what seldom does.
+//! `--chaos`: a proxy between clients and members that makes rare failures common.
 //!
-//! Requests are counted as they come, and [`dice`] tells by the seed and that number what happens to each. So a test that asks
-//! for the same things in the same order meets the same trouble. What clients send by the clock and not by their program
-//! (renewals, questions for members and health) is passed on and not counted, and neither is the load.
+//! Requests are numbered as they arrive, and [`dice`] picks each one's fate from the seed and that number. A test that sends the
+//! same requests in the same order therefore gets the same failures. Requests that clients send on a timer (keep-alives, member
+//! lists, health checks) are forwarded without being counted. The built-in load bypasses the proxy.
 //!
 //! | file | idea |
 //! |---|---|
@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// What the members' doors share.
-pub(super) struct Mean {
+pub(super) struct Chaos {
     seed: u64,
     requests: AtomicU64,
     /// A client of each member, past the doors.
@@ -37,7 +37,7 @@ pub(super) struct Mean {
     tell: Box<dyn Fn(String) + Send + Sync>,
 }
 
-impl Mean {
+impl Chaos {
     /// `tell` hears what happened to which request.
     pub(super) fn new(
         seed: u64,

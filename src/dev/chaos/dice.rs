@@ -39,10 +39,10 @@ pub(super) fn trouble(seed: u64, request: u64) -> Option<Trouble> {
 impl fmt::Display for Trouble {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
-            Self::TimedOutAfterwards => "done, and answered that it timed out",
-            Self::LeaderChange => "not done, for the leader changed",
-            Self::LostLease => "before it the last lease ended",
-            Self::Compaction => "before it all history was compacted",
+            Self::TimedOutAfterwards => "applied, but the client got a timeout",
+            Self::LeaderChange => "not applied, because the leader changed",
+            Self::LostLease => "the newest lease was revoked just before it",
+            Self::Compaction => "all history was compacted just before it",
         })
     }
 }

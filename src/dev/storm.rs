@@ -1,0 +1,253 @@
+//! The storm: random faults under load, followed by a check of every write that was acknowledged meanwhile.
+//!
+//! Faults come one at a time, and each is healed before the next. They go through [`Live::inject`], so the page and the terminal
+//! show them like any other.
+
+use super::fault::Fault;
+use super::live::Live;
+use super::load::Load;
+use super::members::{MEMBERS, Members};
+use crate::env::Randomness;
+use anyhow::{Context as _, Result, ensure};
+use parking_lot::Mutex;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+pub(super) const SECONDS_DEFAULT: u64 = 60;
+const SECONDS_MAX: u64 = 600;
+/// Short enough that even the shortest storm has a fault.
+const FIRST_FAULT_AFTER: Duration = Duration::from_millis(500);
+/// How long a fault lasts, and the calm after it: three seconds on average, or 20 faults a minute.
+const FAULT_MS: Range<u64> = 1_000..2_500;
+const CALM_MS: Range<u64> = 500..2_000;
+/// The chance that a fault targets the leader. Otherwise it hits any member.
+const LEADER_CHANCE: f64 = 0.6;
+
+/// Runs one storm at a time, and remembers the last.
+pub(super) struct Storm {
+    members: Arc<Mutex<Members>>,
+    live: Live,
+    load: Arc<Load>,
+    /// With a COMMAND the load isn't running, so the storm has to drive it.
+    drives_load: bool,
+    randomness: Arc<dyn Randomness>,
+    /// The report without its live numbers, and when the storm started.
+    progress: Mutex<(Report, Instant)>,
+}
+
+/// The response of `/dev/storm`.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(super) struct Report {
+    pub(super) state: State,
+    pub(super) seconds: u64,
+    /// Excludes the check at the end.
+    pub(super) elapsed_ms: u64,
+    pub(super) faults: u64,
+    pub(super) acknowledged: u64,
+    /// Final only in [`State::Done`].
+    pub(super) missing: u64,
+    pub(super) longest_wait_ms: u64,
+    pub(super) error: String,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum State {
+    #[default]
+    Idle,
+    Running,
+    Checking,
+    Done,
+    Failed,
+}
+
+impl Storm {
+    pub(super) fn new(
+        members: Arc<Mutex<Members>>,
+        live: Live,
+        load: Arc<Load>,
+        drives_load: bool,
+        randomness: Arc<dyn Randomness>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            members,
+            live,
+            load,
+            drives_load,
+            randomness,
+            progress: Mutex::new((Report::default(), Instant::now())),
+        })
+    }
+
+    /// Starts a storm in the background.
+    ///
+    /// # Errors
+    /// One is already running.
+    pub(super) fn start(self: &Arc<Self>, seconds: u64) -> Result<()> {
+        let mut progress = self.progress.lock();
+        let is_busy = matches!(progress.0.state, State::Running | State::Checking);
+        ensure!(!is_busy, "a storm is already running");
+        let report = Report {
+            state: State::Running,
+            seconds,
+            ..Report::default()
+        };
+        *progress = (report, Instant::now());
+        self.load.start_recording();
+        // The task ends with the runtime at the latest.
+        drop(tokio::spawn(self.clone().run(seconds)));
+        Ok(())
+    }
+
+    pub(super) fn report(&self) -> Report {
+        let (report, started) = self.progress.lock().clone();
+        let (tally, longest_wait) = self.load.recorded();
+        Report {
+            elapsed_ms: millis(started.elapsed()).min(report.seconds * 1000),
+            acknowledged: tally.acknowledged,
+            missing: tally.lost,
+            longest_wait_ms: millis(longest_wait),
+            ..report
+        }
+    }
+
+    async fn run(self: Arc<Self>, seconds: u64) {
+        tokio::select! {
+            () = sleep(Duration::from_secs(seconds)) => {}
+            () = self.inject_faults() => {}
+            () = self.load.write(), if self.drives_load => {}
+        }
+        self.progress.lock().0.state = State::Checking;
+        let checked = self.check().await;
+        let report = &mut self.progress.lock().0;
+        (report.state, report.error) = match checked {
+            Ok(()) => (State::Done, String::new()),
+            Err(error) => (State::Failed, format!("{error:#}")),
+        };
+    }
+
+    /// Runs forever. A step that fails is skipped: the user can inject and heal faults at the same time.
+    async fn inject_faults(&self) {
+        let mut random = StdRng::seed_from_u64(self.randomness.next_u64());
+        let status = self.live.status();
+        drop(self.heal_all());
+        sleep(FIRST_FAULT_AFTER).await;
+        loop {
+            let (fault, repair) = draw(&mut random, status.borrow().leader);
+            if !self.is_in_effect(fault) && self.live.inject(fault).is_ok() {
+                self.progress.lock().0.faults += 1;
+                sleep(Duration::from_millis(random.random_range(FAULT_MS))).await;
+                if self.is_in_effect(fault) {
+                    drop(self.live.inject(repair));
+                }
+            }
+            sleep(Duration::from_millis(random.random_range(CALM_MS))).await;
+        }
+    }
+
+    async fn check(&self) -> Result<()> {
+        let healed = self.heal_all();
+        // Even if healing failed, because this also resumes the load's clean-up.
+        let checked = self.load.check_recording().await;
+        healed.context("cannot heal the cluster")?;
+        // The error's source would only repeat its text.
+        checked.map_err(|error| anyhow::anyhow!("cannot read the writes back: {error}"))?;
+        ensure!(
+            self.report().acknowledged > 0,
+            "no writes were acknowledged, so there was nothing to check"
+        );
+        Ok(())
+    }
+
+    fn heal_all(&self) -> Result<()> {
+        match self.is_in_effect(Fault::HealAll) {
+            true => Ok(()),
+            false => self.live.inject(Fault::HealAll),
+        }
+    }
+
+    fn is_in_effect(&self, fault: Fault) -> bool {
+        self.members.lock().is_in_effect(fault)
+    }
+}
+
+/// Reads the storm's length from the body of `POST /dev/storm`.
+///
+/// # Errors
+/// A message for the client.
+pub(super) fn read_seconds(body: &[u8]) -> Result<u64, String> {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Body {
+        seconds: Option<u64>,
+    }
+    let body = if body.is_empty() { b"{}" } else { body };
+    let body: Body =
+        serde_json::from_slice(body).map_err(|error| format!("invalid request body: {error}"))?;
+    match body.seconds.unwrap_or(SECONDS_DEFAULT) {
+        seconds @ 1..=SECONDS_MAX => Ok(seconds),
+        _ => Err(format!("seconds must be between 1 and {SECONDS_MAX}")),
+    }
+}
+
+/// A random fault, and its repair.
+fn draw(random: &mut StdRng, leader: Option<usize>) -> (Fault, Fault) {
+    let leader = leader.filter(|_| random.random_bool(LEADER_CHANCE));
+    let member = leader.unwrap_or_else(|| random.random_range(1..=MEMBERS));
+    match random.random_range(0..4) {
+        0 => (Fault::Kill(member), Fault::Restart(member)),
+        1 => (Fault::Pause(member), Fault::Resume(member)),
+        2 => (Fault::Cut(member), Fault::Heal(member)),
+        _ => {
+            let other = (member - 1 + random.random_range(1..MEMBERS)) % MEMBERS + 1;
+            let toggle = Fault::ToggleLink(member.min(other), member.max(other));
+            (toggle, toggle)
+        }
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_storm_lasts_a_minute_by_default_and_ten_at_most() {
+        assert_eq!(read_seconds(b""), Ok(60));
+        assert_eq!(read_seconds(b"{}"), Ok(60));
+        assert_eq!(read_seconds(br#"{"seconds":1}"#), Ok(1));
+        assert_eq!(read_seconds(br#"{"seconds":600}"#), Ok(600));
+        for seconds in ["0", "601", "-1", "1.5", "\"9\""] {
+            let body = format!("{{\"seconds\":{seconds}}}");
+            assert!(read_seconds(body.as_bytes()).is_err(), "{body}");
+        }
+        assert!(read_seconds(br#"{"minutes":1}"#).is_err());
+    }
+
+    #[test]
+    fn every_fault_is_drawn_and_most_hit_the_leader() {
+        let mut random = StdRng::seed_from_u64(1);
+        let drawn: Vec<_> = (0..2000).map(|_| draw(&mut random, Some(2)).0).collect();
+        let count = |fault| drawn.iter().filter(|drawn| **drawn == fault).count();
+        let mut counted = 0;
+        for kind in [Fault::Kill, Fault::Pause, Fault::Cut] {
+            let [first, leader, third] = [1, 2, 3].map(|member| count(kind(member)));
+            assert!(first.min(third) > 0);
+            assert!(leader > first + third);
+            counted += first + leader + third;
+        }
+        for (a, b) in [(1, 2), (1, 3), (2, 3)] {
+            assert!(count(Fault::ToggleLink(a, b)) > 0);
+            counted += count(Fault::ToggleLink(a, b));
+        }
+        assert_eq!(counted, drawn.len());
+    }
+}
