@@ -1,11 +1,11 @@
 #!/bin/sh
-# Installs Quorate @VERSION@: fetches the archive for this machine, compares its SHA-256, and copies the program, its man
-# pages and completions below PREFIX. It starts nothing and changes nothing else.
+# Installs Quorate @VERSION@: downloads the archive for this machine, verifies its SHA-256, and copies the binary, man
+# pages and completions to PREFIX. It starts nothing and changes nothing else.
 #
-#   sh install.sh                           below /usr/local for root, else below ~/.local
-#   PREFIX=/opt/quorate sh install.sh       elsewhere
-#   FROM=/media/quorate sh install.sh       from a folder or an address of your own
-#   NAMES="etcd etcdctl" sh install.sh      under these names too: etcd, etcdctl, etcdutl
+#   sh install.sh                           to /usr/local as root, otherwise to ~/.local
+#   PREFIX=/opt/quorate sh install.sh       to another directory
+#   FROM=/media/quorate sh install.sh       from your own directory or URL
+#   NAMES="etcd etcdctl" sh install.sh      also under these names: etcd, etcdctl, etcdutl
 set -eu
 
 VERSION='@VERSION@'
@@ -24,7 +24,7 @@ fail() {
 
 fetch() {
     case "$FROM" in
-        '<'*) fail "Quorate has no public address yet: say FROM=FOLDER, with what scripts/release made" ;;
+        '<'*) fail "Quorate has no public download URL yet: set FROM to a directory with the output of scripts/release" ;;
         http://* | https://*)
             if command -v curl > /dev/null; then
                 curl --fail --silent --show-error --location --output "$work/$1" "$FROM/$1"
@@ -35,16 +35,16 @@ fetch() {
     esac || fail "cannot fetch $FROM/$1"
 }
 
-[ "$(uname -s)" = Linux ] || fail "there are programs for Linux only; others build from source"
+[ "$(uname -s)" = Linux ] || fail "binaries are only available for Linux; on other systems, build from source"
 case "$(uname -m)" in
     x86_64) machine=amd64 ;;
     aarch64) machine=arm64 ;;
-    *) fail "there is no program for $(uname -m); build from source" ;;
+    *) fail "no binary is available for $(uname -m); build from source" ;;
 esac
 for name in $NAMES; do
     case "$name" in
         etcd | etcdctl | etcdutl) ;;
-        *) fail "NAMES: $name is none of etcd, etcdctl and etcdutl" ;;
+        *) fail "NAMES: $name is not etcd, etcdctl or etcdutl" ;;
     esac
 done
 

@@ -14,14 +14,14 @@ use std::process::ExitCode;
 const USAGE: &str = "\
 Usage:
 
-  quorate dev [-- COMMAND]             three members to try and to break, or for tests
+  quorate dev [-- COMMAND]             run a local three-member cluster for experiments or tests
   quorate serve [flags]                start a member (see: quorate serve --help)
   quorate get|put|del|txn|compaction   read and write
-  quorate history|diff|revert          what was, and back to it
-  quorate watch                        events as they come, and a command for each
+  quorate history|diff|revert          inspect and undo past changes
+  quorate watch                        stream events, or run a command for each
   quorate lease grant|revoke|timetolive|list|keep-alive
-  quorate lock|elect                   one at a time: hold, or run a command that may
-  quorate status                       the state of the endpoints
+  quorate lock|elect                   hold a lock or leadership, optionally around a command
+  quorate status                       show the status of the endpoints
   quorate endpoint status|health|hashkv
   quorate member list|add|remove|update|promote
   quorate auth enable|disable|status
@@ -29,15 +29,14 @@ Usage:
   quorate role add|delete|get|list|grant-permission|revoke-permission
   quorate alarm list|disarm
   quorate defrag|move-leader
-  quorate snapshot save                a backup
-  quorate snapshot restore|status      backups of Quorate and of etcd, without a cluster
-  quorate snapshot hashkv              what a member with these keys answers to endpoint hashkv
+  quorate snapshot save                save a backup
+  quorate snapshot restore|status      restore or verify a Quorate or etcd backup, offline
+  quorate snapshot hashkv              hash the keys in a backup, like endpoint hashkv
   quorate adopt --from ENDPOINTS       follow another cluster until its clients move over
-  quorate check perf                   what the cluster bears
-  quorate completion bash|zsh|fish     what a shell needs to complete all this
+  quorate check perf                   measure the cluster's performance
+  quorate completion bash|zsh|fish     print a shell completion script
 
-Called by the name `etcd` it takes etcd's command line, called `etcdctl` etcdctl's, called `etcdutl`
-etcdutl's.
+When invoked as `etcd`, `etcdctl` or `etcdutl`, it accepts that program's command line.
 ";
 
 /// The whole process: its command line and environment in, its exit code out.
@@ -68,7 +67,10 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
         (_, Some(dev::MEMBER)) => {
             match word(1).and_then(|parent| parent.parse().ok()).map(end_with) {
                 Some(Ok(())) => serve(arguments.split_off(2)),
-                _ => fail("this is for `quorate dev`, which is gone", 1),
+                _ => fail(
+                    "this command is internal to `quorate dev`, which is not running",
+                    1,
+                ),
             }
         }
         (_, Some("help" | "-h" | "--help")) => print(USAGE),
@@ -90,7 +92,7 @@ fn pass_on(words: &[OsString]) -> ExitCode {
     let error = user::become_program(words);
     fail(
         &format!(
-            "start {:?}: {error} (there is no shell in this image)",
+            "cannot start {:?}: {error} (this image has no shell)",
             words[0]
         ),
         127,
@@ -118,7 +120,7 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
     let arguments = arguments.into_iter().map(OsString::into_string);
     let arguments: Vec<String> = match arguments.collect() {
         Ok(arguments) => arguments,
-        Err(word) => return fail(&format!("{word:?} is no text"), 2),
+        Err(word) => return fail(&format!("argument {word:?} is not valid UTF-8"), 2),
     };
     let mut environment = environment();
     let mut member = match Member::read(&arguments, &environment, &Env::real()) {
@@ -148,11 +150,11 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
     };
     let env = match env {
         Ok(env) => env,
-        Err(error) => return fail(&format!("open the sync journal: {error}"), 1),
+        Err(error) => return fail(&format!("cannot open the sync journal: {error}"), 1),
     };
     let _log = match telemetry::start(&config, &env) {
         Ok(guard) => guard,
-        Err(error) => return fail(&format!("start logging: {error:#}"), 1),
+        Err(error) => return fail(&format!("cannot start logging: {error:#}"), 1),
     };
     end_on_panic();
     for warning in command_line.warnings.into_iter().chain(canary::note()) {

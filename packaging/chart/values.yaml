@@ -1,51 +1,51 @@
-# Names and defaults are those of Bitnami's chart `etcd`, as far as Quorate has a use for them. What is new has a comment
-# that says so. Strings may hold templates.
+# Names and defaults match Bitnami's `etcd` chart wherever they apply to Quorate. Values that Bitnami's chart lacks are
+# marked "New". Strings can contain templates.
 
 global:
-  # Win over the chart's own.
+  # These override the chart's own values.
   imageRegistry: ""
   imagePullSecrets: []
   defaultStorageClass: ""
   compatibility:
     openshift:
-      # Leaves users and groups to OpenShift: auto, force or disabled.
+      # Lets OpenShift assign user and group IDs: auto, force or disabled.
       adaptSecurityContext: auto
 
 nameOverride: ""
 fullnameOverride: ""
 commonLabels: {}
 commonAnnotations: {}
-# More objects, as they are.
+# Extra objects to deploy with the release.
 extraDeploy: []
-# Read by parent charts, too.
+# Parent charts also read this.
 clusterDomain: cluster.local
 
 # Must be Quorate's image, or a mirror of it.
 image:
   registry: ""
   repository: <images>/etcd
-  # Empty: the release that the chart came with.
+  # Defaults to the chart's appVersion.
   tag: ""
   digest: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
   debug: false
 
-# Members: 1, 3 or 5. Change it whenever you like: the cluster follows, without a restart.
+# Number of members: 1, 3 or 5. You can change it at any time, and the cluster resizes without a restart.
 replicaCount: 1
 
 auth:
   rbac:
-    # Whoever calls must be a user. The first one is root.
+    # Requires clients to authenticate, and creates the root user.
     create: true
-    # Made up at the first installation if empty. `helm template` and Argo CD cannot see what was made up: give them one.
+    # If empty, generated on first install. Set it if you use `helm template` or Argo CD, which cannot read the generated one.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
-    # With `create: false`: let everybody in.
+    # With `create: false`: allow access without authentication.
     allowNoneAuthentication: true
   token:
-    # Members share their tokens by themselves. `jwt` counts only with a key.
+    # Members share tokens automatically. `jwt` only takes effect if a key is set.
     type: simple
     signMethod: RS256
     ttl: 10m
@@ -54,14 +54,14 @@ auth:
       existingSecret: ""
   client:
     secureTransport: false
-    # Members make their certificates. Nobody can verify them.
+    # Members generate self-signed certificates, which cannot be verified.
     useAutoTLS: false
-    # Demand certificates.
+    # Require client certificates.
     enableAuthentication: false
     existingSecret: ""
     certFilename: cert.pem
     certKeyFilename: key.pem
-    # Empty: ca.crt where certificates are demanded.
+    # Defaults to ca.crt if client certificates are required.
     caFilename: ""
   peer:
     secureTransport: false
@@ -76,12 +76,12 @@ autoCompactionMode: ""
 autoCompactionRetention: ""
 initialClusterToken: etcd-cluster-k8s
 logLevel: info
-# New: who did what, as a line of JSON for each call, among the pod's log.
+# New: writes an audit log to the pod's log, with one JSON line per request.
 auditLog: false
 # New: takes over the etcd data on the volumes. Scale the etcd pods to 0 first: see docs/installing.md.
 takeOverEtcd: false
 
-# The configuration file, in etcd's format. It speaks for all of etcd's settings.
+# A configuration file in etcd's format. If set, all etcd settings come from it.
 configuration: ""
 existingConfigmap: ""
 extraEnvVars: []
@@ -94,7 +94,7 @@ lifecycleHooks: {}
 containerPorts:
   client: 2379
   peer: 2380
-  # Metrics, and the probes: without TLS and users.
+  # Serves metrics and probes, without TLS or authentication.
   metrics: 9090
 
 service:
@@ -177,7 +177,7 @@ customStartupProbe: {}
 podLabels: {}
 podAnnotations: {}
 podAffinityPreset: ""
-# soft: other nodes if there are any. hard: or not at all.
+# soft: prefer a separate node for each member. hard: require one.
 podAntiAffinityPreset: soft
 nodeAffinityPreset:
   type: ""
@@ -191,7 +191,7 @@ hostAliases: []
 priorityClassName: ""
 schedulerName: ""
 runtimeClassName: ""
-# A member finishes what is under way and hands over leadership, in 25 s at most.
+# A member takes at most 25 s to finish its requests and hand over leadership.
 terminationGracePeriodSeconds: 30
 podManagementPolicy: Parallel
 updateStrategy:
@@ -201,7 +201,7 @@ sidecars: []
 extraVolumes: []
 extraVolumeMounts: []
 extraVolumeClaimTemplates: []
-# Pods that follow replicaCount have their token in any case.
+# Pods that follow replicaCount always get the token.
 automountServiceAccountToken: false
 serviceAccount:
   create: true
@@ -209,20 +209,20 @@ serviceAccount:
   annotations: {}
   automountServiceAccountToken: false
 
-# New: lets the pods read their StatefulSet, and nothing else, to know how many of them are wanted. Without it, and while
+# New: lets the pods read their StatefulSet, and nothing else, to learn its replica count. Without it, or while
 # startFromSnapshot is on, the cluster does not follow replicaCount.
 rbac:
   create: true
 
 pdb:
-  # With one member there is none: its node could never be drained.
+  # Not created for a single member, because its node could never be drained.
   create: true
   minAvailable: 51%
   maxUnavailable: ""
 
 networkPolicy:
   enabled: true
-  # false: only pods labelled `<full name>-client: "true"` reach the client port. The peer port is for members either way.
+  # false: only pods labelled `<full name>-client: "true"` can reach the client port. The peer port is always members-only.
   allowExternal: true
   allowExternalEgress: true
   extraIngress: []
@@ -246,16 +246,16 @@ metrics:
     enabled: false
     namespace: ""
     additionalLabels: {}
-    # More groups of rules, beside the chart's own.
+    # Extra rules, in addition to the chart's own.
     rules: []
 
-# Restores a snapshot where a member has no data yet. Turn it off once the cluster runs.
+# Restores a snapshot on members that have no data yet. Turn it off once the cluster is running.
 startFromSnapshot:
   enabled: false
   existingClaim: ""
   snapshotFilename: ""
 
-# Snapshots on a schedule, each read again once it is there. Nothing restores them by itself.
+# Saves snapshots on a schedule and verifies each one. They are never restored automatically.
 disasterRecovery:
   enabled: false
   cronjob:

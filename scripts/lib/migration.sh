@@ -101,7 +101,7 @@ smoke_migration() (
     done
 
     "$quorate" snapshot restore old.db --data-dir new.quorate | tee restored
-    says "HashKV at revision .* is $expected in the file and here" cat restored
+    says "HashKV at revision .* is $expected in both the file and the restored data" cat restored
     start_quorate new.quorate 23790
     expect "HashKV of Quorate" "$expected" "$(hash_kv "$AT")"
     expect "ann reads" $'n/00500\nthird500' "$(etcdctl --endpoints "$AT" --user ann:annpw get n/00500)"
@@ -136,7 +136,7 @@ smoke_migration() (
     stop
 
     "$quorate" snapshot restore again.db --data-dir again.quorate > restored
-    says "is $expected in the file and here" cat restored
+    says "is $expected in both the file and the restored data" cat restored
     "$quorate" snapshot restore own.db --data-dir own.quorate
 )
 

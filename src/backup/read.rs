@@ -18,17 +18,17 @@ const READ_BYTES: usize = 1 << 20;
 pub enum BackupError {
     #[error("{0}")]
     Io(#[from] io::Error),
-    #[error("this is no backup of Quorate")]
+    #[error("not a Quorate backup")]
     Unknown,
     #[error(
-        "the backup has format {found}, newer than the {BACKUP_FORMAT_VERSION} this build knows"
+        "the backup has format {found}, newer than this version supports (up to {BACKUP_FORMAT_VERSION})"
     )]
     NewerFormat { found: u32 },
-    #[error("the backup is cut off: {found} bytes are there, {expected} are expected")]
+    #[error("the backup is truncated: found {found} bytes, expected {expected}")]
     Truncated { found: u64, expected: u64 },
     #[error("the backup is damaged: {what}")]
     Damaged { what: String },
-    #[error("the backup is damaged: its SHA-256 is {found}, not {expected} as it says")]
+    #[error("the backup is damaged: its SHA-256 is {found}, expected {expected}")]
     Sha { found: String, expected: String },
 }
 
@@ -168,20 +168,20 @@ impl Reader<'_> {
         }
         let length = self.u32()?;
         if length > MANIFEST_BYTES_MAX {
-            return Err(damaged("its manifest has no length that could be"));
+            return Err(damaged("invalid manifest length"));
         }
         let mut json = vec![0; usize::try_from(length).map_err(io::Error::other)?];
         self.take(&mut json)?;
         // Up to here the sum of the whole is the sum of the head.
         let crc = u32::try_from(self.crc.finalize()).map_err(io::Error::other)?;
         if self.u32()? != crc {
-            return Err(damaged("its manifest has another checksum"));
+            return Err(damaged("manifest checksum mismatch"));
         }
         let manifest: Manifest = serde_json::from_slice(&json)
-            .map_err(|error| damaged(&format!("its manifest cannot be read: {error}")))?;
+            .map_err(|error| damaged(&format!("cannot parse the manifest: {error}")))?;
         let is_name = |name: &str| !name.is_empty() && !name.contains('/') && name != "..";
         if !manifest.files.iter().all(|file| is_name(&file.name)) {
-            return Err(damaged("its manifest names a file outside"));
+            return Err(damaged("the manifest names a file outside the backup"));
         }
         Ok(manifest)
     }
@@ -194,7 +194,7 @@ impl Reader<'_> {
                 .checked_add(file.bytes)
                 .and_then(|sum| sum.checked_add(4))
                 .filter(|sum| *sum < 1 << 60)
-                .ok_or_else(|| damaged("its manifest has no sizes that could be"))?;
+                .ok_or_else(|| damaged("invalid file sizes in the manifest"))?;
         }
         let expected = expected.next_multiple_of(BLOCK_BYTES) + SHA_BYTES as u64;
         if self.bytes < expected {
@@ -204,7 +204,7 @@ impl Reader<'_> {
             });
         }
         if self.bytes > expected {
-            return Err(damaged("something follows its end"));
+            return Err(damaged("unexpected data after its end"));
         }
         Ok(())
     }
@@ -225,7 +225,7 @@ impl Reader<'_> {
         if self.u32()? == crc {
             Ok(())
         } else {
-            Err(damaged(&format!("{name} has another checksum")))
+            Err(damaged(&format!("checksum mismatch in {name}")))
         }
     }
 
@@ -238,7 +238,7 @@ impl Reader<'_> {
         if end == *END && zeros.iter().all(|byte| *byte == 0) {
             Ok(())
         } else {
-            Err(damaged("it does not end as it should"))
+            Err(damaged("invalid trailer"))
         }
     }
 }

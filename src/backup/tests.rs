@@ -150,7 +150,10 @@ fn no_byte_may_be_missing() {
     }
     let longer = [&whole[..], b"x"].concat();
     let error = read_bytes(dir.path(), &longer, true).unwrap_err();
-    assert!(error.to_string().contains("follows"), "{error}");
+    assert!(
+        error.to_string().contains("unexpected data after its end"),
+        "{error}"
+    );
 }
 
 #[test]

@@ -120,7 +120,7 @@ impl BackupWriter {
         self.remaining = self
             .remaining
             .checked_sub(filled as u64)
-            .ok_or_else(|| io::Error::other("a backup became longer than announced"))?;
+            .ok_or_else(|| io::Error::other("the backup exceeded its announced size"))?;
         Ok(Some(Piece {
             bytes: piece.into(),
             remaining: self.remaining,
@@ -162,7 +162,7 @@ impl BackupWriter {
                 *filled += take;
                 if open.offset == open.bytes {
                     if open.read.finalize() != u64::from(open.crc) {
-                        let what = "a file of the state is not what was written";
+                        let what = "checksum mismatch in a state file";
                         return Err(io::Error::new(io::ErrorKind::InvalidData, what));
                     }
                     *part = Part::bytes(open.crc.to_le_bytes());

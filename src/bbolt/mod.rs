@@ -30,11 +30,11 @@ use std::io;
 pub enum Error {
     #[error(transparent)]
     Io(#[from] io::Error),
-    #[error("this is no database of etcd (bbolt)")]
+    #[error("not an etcd (bbolt) database")]
     Unknown,
-    #[error("the database was written by a machine with another byte order")]
+    #[error("the database was written on a machine with a different byte order")]
     OtherByteOrder,
-    #[error("the database is cut off: {found} bytes are there, {expected} are expected")]
+    #[error("the database is truncated: found {found} bytes, expected {expected}")]
     Truncated { found: u64, expected: u64 },
     #[error("the database is damaged: page {page}: {what}")]
     Damaged { page: u64, what: &'static str },

@@ -67,10 +67,10 @@ impl<'f> Database<'f> {
                     what,
                 };
                 if !rows.is_bucket() {
-                    return Err(damaged("a bucket is an ordinary value"));
+                    return Err(damaged("expected a bucket, found a plain value"));
                 }
                 let value = rows.value();
-                let root = u64_at(value, 0).ok_or_else(|| damaged("a bucket is cut off"))?;
+                let root = u64_at(value, 0).ok_or_else(|| damaged("truncated bucket"))?;
                 if root != 0 {
                     return Rows::of_page(self, root).map(Some);
                 }
@@ -87,17 +87,17 @@ impl<'f> Database<'f> {
         let damaged = |what| Error::Damaged { page: id, what };
         let page_bytes = u64::from(self.meta.page_bytes);
         if id < 2 || id >= self.meta.pages {
-            return Err(damaged("there is no such page"));
+            return Err(damaged("no such page"));
         }
         let mut bytes = vec![0; self.meta.page_bytes as usize];
         self.file.read_exact_at(&mut bytes, id * page_bytes)?;
-        let header = Header::read(&bytes).ok_or_else(|| damaged("it is cut off"))?;
+        let header = Header::read(&bytes).ok_or_else(|| damaged("truncated page"))?;
         if header.id != id {
-            return Err(damaged("it has the number of another one"));
+            return Err(damaged("page ID mismatch"));
         }
         let overflow = u64::from(header.overflow);
         if id + overflow >= self.meta.pages {
-            return Err(damaged("it is longer than the database"));
+            return Err(damaged("the page extends past the end of the database"));
         }
         *left = left
             .checked_sub(1 + overflow)
@@ -155,13 +155,13 @@ struct Page {
 impl Page {
     fn new(id: u64, bytes: Vec<u8>) -> Result<Self, Error> {
         let damaged = |what| Error::Damaged { page: id, what };
-        let header = Header::read(&bytes).ok_or_else(|| damaged("it is cut off"))?;
+        let header = Header::read(&bytes).ok_or_else(|| damaged("truncated page"))?;
         Ok(Self {
             id,
             is_leaf: match header.kind {
                 Some(Kind::Leaf) => true,
                 Some(Kind::Branch) => false,
-                _ => return Err(damaged("it is of another kind")),
+                _ => return Err(damaged("unexpected page type")),
             },
             elements: header.elements.into(),
             bytes,
@@ -185,13 +185,13 @@ impl Page {
             let end = value + word(3)? as usize;
             (end <= self.bytes.len()).then_some((word(0)?, key, value, end))
         };
-        read().ok_or_else(|| self.damaged("an element is outside"))
+        read().ok_or_else(|| self.damaged("element is out of bounds"))
     }
 
     /// A branch's.
     fn child(&self, number: usize) -> Result<u64, Error> {
         let at = HEADER_BYTES + number * ELEMENT_BYTES;
-        u64_at(&self.bytes, at + 8).ok_or_else(|| self.damaged("an element is outside"))
+        u64_at(&self.bytes, at + 8).ok_or_else(|| self.damaged("element is out of bounds"))
     }
 }
 
@@ -243,7 +243,7 @@ impl<'d> Rows<'d> {
             if number >= page.elements {
                 // Only a whole tree may be empty; else a small file could make us walk for ever.
                 if page.elements == 0 && depth > 1 {
-                    return Err(page.damaged("it is empty"));
+                    return Err(page.damaged("empty page"));
                 }
                 self.path.pop();
                 continue;
@@ -260,10 +260,10 @@ impl<'d> Rows<'d> {
             let (flags, key, value, end) = page.leaf_element(number)?;
             let found = page.bytes.get(key..value).unwrap_or_default();
             if found.is_empty() || found.len() > KEY_BYTES_MAX {
-                return Err(page.damaged("a key has a length that cannot be"));
+                return Err(page.damaged("invalid key length"));
             }
             if self.has_row && found <= &self.key[..] {
-                return Err(page.damaged("its keys are not in order"));
+                return Err(page.damaged("keys are out of order"));
             }
             self.key.clear();
             self.key.extend_from_slice(found);

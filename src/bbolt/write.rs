@@ -99,7 +99,9 @@ impl Writer {
         if self.tree.finish(output)? == self.layout {
             Ok(())
         } else {
-            Err(io::Error::other("the rows changed while they were written"))
+            Err(io::Error::other(
+                "the rows changed while they were being written",
+            ))
         }
     }
 }
@@ -188,7 +190,7 @@ impl Tree {
             .last()
             .is_some_and(|(last, _)| &last[..] >= name)
         {
-            return Err(io::Error::other("the buckets are not in order"));
+            return Err(io::Error::other("buckets are out of order"));
         }
         self.buckets.push((name.to_vec(), 0));
         self.levels.push(Open::default());
@@ -203,7 +205,7 @@ impl Tree {
         output: &mut Output<'_>,
     ) -> io::Result<()> {
         let Some(leaf) = self.levels.first_mut() else {
-            return Err(io::Error::other("a row needs a bucket"));
+            return Err(io::Error::other("a row has no bucket"));
         };
         if !leaf.elements.is_empty() && !leaf.takes(key.len() + value_bytes) {
             self.write_leaf(output)?;
@@ -306,7 +308,7 @@ fn write_open(
     let id = *next_page;
     let pages = page.bytes().div_ceil(PAGE_BYTES);
     *next_page += pages as u64;
-    let too_long = |_| io::Error::other("a row is too long for a database of etcd");
+    let too_long = |_| io::Error::other("a row is too large for an etcd database");
     let overflow = u32::try_from(pages - 1).map_err(too_long)?;
     let count = u16::try_from(page.elements.len()).map_err(too_long)?;
     let mut head = Vec::with_capacity(page.bytes().min(PAGE_BYTES));

@@ -68,7 +68,9 @@ impl Credentials {
     /// # Errors
     /// It cannot stand in a request.
     pub fn token(token: &str) -> Result<Self, &'static str> {
-        let token = token.parse().map_err(|_| "a token is one line of ASCII")?;
+        let token = token
+            .parse()
+            .map_err(|_| "the token must be a single line of ASCII")?;
         Ok(Self::new(Proof::Token, Some(Identity(Some(token)))))
     }
 
@@ -196,7 +198,10 @@ impl Client {
         match asked.await {
             Ok(answer) => match answer.token.parse() {
                 Ok(token) => Ok(Identity(Some(token))),
-                Err(_) => Err(Status::internal("the member's token is no line of ASCII").into()),
+                Err(_) => Err(Status::internal(
+                    "the member returned a token that is not a single line of ASCII",
+                )
+                .into()),
             },
             Err(ClientError::Status(status)) if status.message() == NOT_ENABLED => Ok(nobody),
             Err(error) => Err(error),

@@ -26,7 +26,7 @@ pub fn address(endpoint: &str) -> Result<String, &'static str> {
     match scheme.as_str() {
         "http" => tcp(rest),
         "https" => tcp(rest).map(|address| secure_address(&address)),
-        "unix" | "unixs" if rest.is_empty() => Err("no path of a socket"),
+        "unix" | "unixs" if rest.is_empty() => Err("missing socket path"),
         "unix" => Ok(format!("unix:{rest}")),
         "unixs" => Ok(secure_address(&format!("unix:{rest}"))),
         _ => Err("unknown scheme"),
@@ -55,7 +55,7 @@ fn tcp(rest: &str) -> Result<String, &'static str> {
     });
     match is_address && !authority.contains('@') {
         true => Ok(authority),
-        false => Err("not host:port"),
+        false => Err("expected host:port"),
     }
 }
 
@@ -91,15 +91,15 @@ mod tests {
             assert_eq!(address(typed), Ok(secure_address(dialled)), "{typed}");
         }
         for (typed, why) in [
-            ("https://a", "not host:port"),
-            ("unixs://", "no path of a socket"),
+            ("https://a", "expected host:port"),
+            ("unixs://", "missing socket path"),
             ("ftp://a:1", "unknown scheme"),
-            ("a", "not host:port"),
-            ("a b:1", "not host:port"),
-            ("root:secret@a:1", "not host:port"),
-            ("a:70000", "not host:port"),
-            ("unix://", "no path of a socket"),
-            ("", "not host:port"),
+            ("a", "expected host:port"),
+            ("a b:1", "expected host:port"),
+            ("root:secret@a:1", "expected host:port"),
+            ("a:70000", "expected host:port"),
+            ("unix://", "missing socket path"),
+            ("", "expected host:port"),
         ] {
             assert_eq!(address(typed), Err(why), "{typed}");
         }

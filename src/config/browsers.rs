@@ -23,7 +23,7 @@ pub(super) fn ui(given: &Given) -> Result<UiMode, ConfigError> {
         "read" => Ok(UiMode::Read),
         "write" => Ok(UiMode::Write),
         other => Err(ConfigError::new(format!(
-            "invalid value {other:?} for --ui: neither \"off\" nor \"read\" nor \"write\""
+            "invalid value {other:?} for --ui: expected \"off\", \"read\" or \"write\""
         ))),
     }
 }

@@ -174,7 +174,7 @@ fn etcd_wal_dir(given: &Given) -> Result<Option<PathBuf>, ConfigError> {
         "" => Ok(None),
         dir if given.is_on("take-over-etcd", false) => Ok(Some(PathBuf::from(dir))),
         _ => Err(ConfigError::new(
-            "--wal-dir cannot be obeyed: the log is in --data-dir",
+            "--wal-dir is not supported: the log is always stored in --data-dir",
         )),
     }
 }
@@ -197,7 +197,7 @@ fn cluster_state(text: Option<&str>) -> Result<ClusterState, ConfigError> {
         None | Some("new") => Ok(ClusterState::New),
         Some("existing") => Ok(ClusterState::Existing),
         Some(other) => Err(ConfigError::new(format!(
-            "invalid value {other:?} for --initial-cluster-state: neither \"new\" nor \"existing\""
+            "invalid value {other:?} for --initial-cluster-state: expected \"new\" or \"existing\""
         ))),
     }
 }
@@ -207,7 +207,7 @@ fn extensive_metrics(text: Option<&str>) -> Result<bool, ConfigError> {
         None | Some("basic") => Ok(false),
         Some("extensive") => Ok(true),
         Some(other) => Err(ConfigError::new(format!(
-            "invalid value {other:?} for --metrics: neither \"basic\" nor \"extensive\""
+            "invalid value {other:?} for --metrics: expected \"basic\" or \"extensive\""
         ))),
     }
 }
@@ -359,7 +359,7 @@ fn request_bytes(given: &Given) -> Result<usize, ConfigError> {
     let bytes = size(given, "max-request-bytes", REQUEST_BYTES)?;
     if bytes > REQUEST_BYTES_MAX {
         return Err(ConfigError::new(format!(
-            "--max-request-bytes={bytes} is too large: members hand each other requests of at most \
+            "--max-request-bytes={bytes} is too large: members can forward requests of at most \
              {REQUEST_BYTES_MAX} bytes"
         )));
     }
@@ -398,7 +398,7 @@ fn parse_cluster(text: &str) -> Result<Cluster, ConfigError> {
         }
     }
     if cluster.is_empty() {
-        return Err(wrong("it names nobody".to_owned()));
+        return Err(wrong("it lists no members".to_owned()));
     }
     let mut seen: Vec<&CheckedUrl> = cluster.iter().flat_map(|(_, urls)| urls).collect();
     seen.sort();

@@ -18,8 +18,8 @@ enum Gate {
 fn gate(name: &str) -> Option<Gate> {
     Some(match name {
         "InitialCorruptCheck" => Gate::InitialCorruptCheck,
-        "SetMemberLocalAddr" => Gate::Never("members are called from any address of this machine"),
-        "AllAlpha" => Gate::Never("name the gates one by one"),
+        "SetMemberLocalAddr" => Gate::Never("peer connections can use any local address"),
+        "AllAlpha" => Gate::Never("enable each gate by name"),
         "AllBeta"
         | "CompactHashCheck"
         | "FastLeaseKeepAlive"
@@ -60,7 +60,7 @@ pub(super) fn initial(given: &Given) -> Result<bool, ConfigError> {
             Some(Gate::InitialCorruptCheck) => by_gate = on,
             Some(Gate::Never(why)) if on => {
                 return Err(ConfigError::new(format!(
-                    "feature gate {name} cannot be turned on: {why}"
+                    "feature gate {name} cannot be enabled: {why}"
                 )));
             }
             Some(Gate::Never(_) | Gate::Inside) => {}

@@ -9,8 +9,9 @@ pub(crate) fn serve_command() -> Command {
     Command::new("serve")
         .about("Starts a member")
         .long_about(
-            "Starts a member. Every flag --a-b may be given as the environment variable ETCD_A_B instead. Every other flag \
-             of etcd 3.7 is taken too, where its value says what is so here or where it changes nothing.",
+            "Starts a member. Any flag --a-b can also be set with the environment variable \
+             ETCD_A_B. The other etcd 3.7 flags are accepted too, if they have no effect or \
+             their value matches what Quorate does.",
         )
         .args(shown.map(described))
 }

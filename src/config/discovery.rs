@@ -75,7 +75,7 @@ pub(super) fn discovery(given: &Given) -> Result<Option<Discovery>, ConfigError>
     }
     if domain.is_empty() && !service_name.is_empty() {
         return Err(ConfigError::new(
-            "--discovery-srv-name needs the domain of --discovery-srv",
+            "--discovery-srv-name requires --discovery-srv",
         ));
     }
     let ways = [
@@ -131,12 +131,12 @@ fn user(given: &Given) -> Result<Option<DiscoveryUser>, ConfigError> {
         ("", "") => return Ok(None),
         ("", _) => {
             return Err(ConfigError::new(
-                "--discovery-password needs the name of --discovery-user",
+                "--discovery-password requires --discovery-user",
             ));
         }
         (user, "") => user.split_once(':').ok_or_else(|| {
             ConfigError::new(
-                "--discovery-user needs a password, behind a colon or as --discovery-password",
+                "--discovery-user requires a password: use name:password or --discovery-password",
             )
         })?,
         both => both,
@@ -154,7 +154,7 @@ fn nameserver(text: &str) -> Result<Option<SocketAddr>, ConfigError> {
     let address = text.parse().map(Some);
     address.map_err(|_| {
         ConfigError::new(format!(
-            "invalid value {text:?} for --nameserver: not an address and a port"
+            "invalid value {text:?} for --nameserver: expected IP:port"
         ))
     })
 }

@@ -27,8 +27,8 @@ impl Environment {
         let set: Vec<_> = variables.filter(|(_, value)| !value.is_empty()).collect();
         match set.iter().find(|(name, _)| PASSWORDS.contains(&&**name)) {
             Some((name, _)) => Err(ConfigError::new(format!(
-                "{name} cannot be obeyed: a cluster gets its users once it runs, and until then everybody could \
-                 read and write"
+                "{name} is not supported: users can only be added to a running cluster, and \
+                 until then anyone could read and write"
             ))),
             None => Ok(Self(set)),
         }
@@ -117,7 +117,7 @@ fn refuse_what_protects(variable: &str, value: String) -> Result<(), ConfigError
     match flag_table::find(&name.to_lowercase().replace('_', "-")) {
         Some(flag) if protects(flag.name) && !["", flag.default].contains(&value.as_str()) => {
             Err(ConfigError::new(format!(
-                "{variable} cannot be obeyed: it is no setting of etcd's. Say ETCD_{name}"
+                "{variable} is not supported: it is not an etcd setting. Use ETCD_{name}"
             )))
         }
         Some(flag) => flag.accept(variable, value).map(drop),

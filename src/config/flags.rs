@@ -241,8 +241,8 @@ fn printed(name: &str) -> Option<fn() -> String> {
 fn not_a_flag(word: &str) -> ConfigError {
     let hint = match word {
         "gateway" | "grpc-proxy" => {
-            ": there are no proxies here. Point clients at the members themselves, or at a TCP \
-             load balancer in front of them; etcd's own proxies work with Quorate too"
+            ": Quorate has no proxy mode. Point clients directly at the members or at a TCP load \
+             balancer, or use etcd's own proxies, which work with Quorate"
         }
         _ => "",
     };
@@ -262,9 +262,9 @@ fn version_text() -> String {
 
 fn help_text() -> String {
     let mut text = String::from(
-        "Usage:\n\n  quorate serve [flags]\n    Start a member. Called by the name `etcd`, `serve` \
-         may be left out.\n\n  quorate serve --version\n    Show the version.\n\n\
-         Every flag --a-b may be given as the environment variable ETCD_A_B instead.\n\nFlags:\n\n",
+        "Usage:\n\n  quorate serve [flags]\n    Start a member. When invoked as `etcd`, `serve` \
+         is optional.\n\n  quorate serve --version\n    Show the version.\n\nAny flag --a-b can \
+         also be set with the environment variable ETCD_A_B.\n\nFlags:\n\n",
     );
     let shown = FLAGS.iter().filter(|flag| !flag.help.is_empty());
     for flag in shown {
@@ -272,8 +272,8 @@ fn help_text() -> String {
         text.push_str(&format!("  --{name} '{default}'\n    {help}.\n"));
     }
     text.push_str(
-        "\nEvery other flag of etcd 3.7 is taken too, where its value says what is so here or where \
-         it changes\nnothing; the log then says so.\n",
+        "\nThe other etcd 3.7 flags are accepted too, if their value matches what Quorate does \
+         or they have\nno effect. Flags that have no effect are logged.\n",
     );
     text
 }

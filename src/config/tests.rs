@@ -118,7 +118,7 @@ fn what_protects_works_or_nothing_starts() {
         let error = read_with(&[], &[(variable, value)]).unwrap_err();
         let sentence = error.to_string();
         assert!(sentence.starts_with(variable), "{sentence}");
-        assert!(sentence.contains("cannot be obeyed"), "{sentence}");
+        assert!(sentence.contains("is not supported"), "{sentence}");
         assert!(!sentence.contains("s3cret"), "{sentence}");
         // Bitnami's image sets most of them to nothing.
         assert!(read_with(&[], &[(variable, "")]).is_ok());
@@ -172,7 +172,7 @@ fn what_changes_nothing_is_taken_and_told() {
         let [warning] = &read.warnings[..] else {
             panic!("{:?}", read.warnings)
         };
-        let expected = format!("{name} changes nothing here: ");
+        let expected = format!("{name} has no effect: ");
         assert!(warning.starts_with(&expected), "{warning}");
     }
 }
@@ -186,7 +186,7 @@ fn an_older_name_gives_way_to_the_newest() {
     assert_eq!(learners(&[old, new]), 2);
     assert_eq!(learners(&[new, old]), 2);
     let tracing = sentence(&["--experimental-enable-distributed-tracing"]).0;
-    assert!(tracing.contains("cannot be obeyed"), "{tracing}");
+    assert!(tracing.contains("is not supported"), "{tracing}");
 }
 
 #[test]
@@ -263,7 +263,7 @@ fn a_socket_is_a_path() {
 #[test]
 fn etcd_s_proxies_are_said_to_be_missing() {
     let (sentence, code) = sentence(&["gateway", "start", "--endpoints=a:1"]);
-    assert!(sentence.contains("there are no proxies here"), "{sentence}");
+    assert!(sentence.contains("Quorate has no proxy mode"), "{sentence}");
     assert_eq!(code, 1);
 }
 
@@ -313,7 +313,7 @@ fn the_corruption_checks_have_the_names_of_every_etcd() {
         refused("Nothing=true"),
         "unrecognized feature gate: Nothing"
     );
-    assert!(refused("SetMemberLocalAddr=true").contains("cannot be turned on"));
+    assert!(refused("SetMemberLocalAddr=true").contains("cannot be enabled"));
     // etcd's own defaults, and what nobody could see.
     let gates =
         "--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=false,AllAlpha=false";
@@ -341,7 +341,7 @@ fn browsers_may_do_what_the_flags_say() {
     assert_eq!(some.host_whitelist, ["etcd.example", "n1"]);
     assert_eq!(some.ui, UiMode::Write);
     assert!(sentence(&["--cors=a.example"]).0.contains("for --cors"));
-    assert!(sentence(&["--ui=yes"]).0.contains("neither \"off\""));
+    assert!(sentence(&["--ui=yes"]).0.contains("expected \"off\""));
 }
 
 #[test]
@@ -511,7 +511,7 @@ fn every_mistake_is_one_sentence() {
         ),
         (
             &["--initial-cluster-state=old"],
-            "invalid value \"old\" for --initial-cluster-state: neither \"new\" nor \"existing\"",
+            "invalid value \"old\" for --initial-cluster-state: expected \"new\" or \"existing\"",
             1,
         ),
         (
@@ -584,14 +584,14 @@ fn every_mistake_is_one_sentence() {
         ),
         (
             &["--max-request-bytes=25165825"],
-            "--max-request-bytes=25165825 is too large: members hand each other requests of at \
+            "--max-request-bytes=25165825 is too large: members can forward requests of at \
              most 25165824 bytes",
             1,
         ),
         (&["--log-level=loud"], "unrecognized level: \"loud\"", 1),
         (
             &["--max-wals=many"],
-            "invalid value \"many\" for -max-wals: not a whole number from 0 on",
+            "invalid value \"many\" for -max-wals: not a non-negative whole number",
             2,
         ),
         (
@@ -601,18 +601,17 @@ fn every_mistake_is_one_sentence() {
         ),
         (
             &["--wal-dir=/fast"],
-            "--wal-dir cannot be obeyed: the log is in --data-dir",
+            "--wal-dir is not supported: the log is always stored in --data-dir",
             1,
         ),
         (
             &["--initial-cluster=,"],
-            "invalid value \",\" for --initial-cluster: it names nobody",
+            "invalid value \",\" for --initial-cluster: it lists no members",
             1,
         ),
         (
             &["--listen-peer-urls=unix://"],
-            "invalid value \"unix://\" for --listen-peer-urls: URL must name a socket, as \
-             unix:///run/etcd.sock: unix://",
+            "invalid value \"unix://\" for --listen-peer-urls: URL must name a socket, such as unix:///run/etcd.sock: unix://",
             1,
         ),
         (
@@ -773,12 +772,15 @@ fn founders_are_named_in_one_way_only() {
     let listed = "--initial-cluster=default=http://localhost:2380";
     for (line, words) in [
         (&["--discovery-token=t"][..], "both --discovery-token and"),
-        (&["--discovery-srv-name=a"], "needs the domain"),
+        (&["--discovery-srv-name=a"], "requires --discovery-srv"),
         (&[listed, "--discovery-srv=a"], "Choose one of"),
         (&[listed, meeting[0], meeting[1]], "Choose one of"),
-        (&["--discovery-srv=a", "--nameserver=b"], "not an address"),
-        (&met("--discovery-password=s3cret"), "needs the name"),
-        (&met("--discovery-user=u"), "needs a password"),
+        (&["--discovery-srv=a", "--nameserver=b"], "expected IP:port"),
+        (
+            &met("--discovery-password=s3cret"),
+            "requires --discovery-user",
+        ),
+        (&met("--discovery-user=u"), "requires a password"),
         (&met("--discovery-cert=/cert"), "must both be present"),
     ] {
         let sentence = sentence(line).0;
@@ -894,7 +896,7 @@ fn certificates_and_urls_fit_together_or_nothing_starts() {
         // Trap 36: etcd would ask nobody.
         (
             [&client[..], &["--auto-tls", "--client-cert-auth"]].concat(),
-            "--auto-tls makes a certificate that nobody signed",
+            "--auto-tls generates a self-signed certificate",
         ),
         (
             with(&["--tls-min-version=1.2"]),
@@ -917,7 +919,7 @@ fn certificates_and_urls_fit_together_or_nothing_starts() {
         ),
         (
             with(&["--cipher-suites=TLS_RSA_WITH_AES_128_GCM_SHA256"]),
-            "none of --cipher-suites is strong enough",
+            "all cipher suites in --cipher-suites are too weak",
         ),
     ] {
         let sentence = sentence(&line).0;

@@ -88,7 +88,7 @@ pub(super) fn settings(given: &mut Given) -> Result<(TlsSettings, TlsSettings), 
     let peer = side(given, "peer-", &protocol)?;
     if client.client_certificate.is_some() {
         given.note(
-            "--client-cert-file changes nothing here: members call no client port".to_owned(),
+            "--client-cert-file has no effect: members never connect to a client port".to_owned(),
         );
     }
     Ok((client, peer))
@@ -163,14 +163,15 @@ impl TlsSettings {
         let asks = self.client_cert_auth || self.trusted_ca_file.is_some();
         if self.makes_own && asks {
             return Err(ConfigError::new(format!(
-                "--{side}auto-tls makes a certificate that nobody signed, and cannot be used together with \
-                 --{side}client-cert-auth or --{side}trusted-ca-file: give the member a certificate with \
-                 --{side}cert-file and --{side}key-file"
+                "--{side}auto-tls generates a self-signed certificate and cannot be combined \
+                 with --{side}client-cert-auth or --{side}trusted-ca-file: provide a certificate \
+                 with --{side}cert-file and --{side}key-file"
             )));
         }
         if let Some(flag) = self.choice(side).filter(|_| !asks) {
             return Err(ConfigError::new(format!(
-                "{flag} needs certificates to choose from: add --{side}trusted-ca-file or --{side}client-cert-auth"
+                "{flag} has no effect unless certificates are required: add \
+                 --{side}trusted-ca-file or --{side}client-cert-auth"
             )));
         }
         Ok(())
@@ -272,7 +273,7 @@ impl Listening<'_> {
         for (settings, side, whose, url) in ports {
             if let Some(flag) = settings.guard(side).filter(|_| url.is_none()) {
                 return Err(ConfigError::new(format!(
-                    "{flag} would protect nothing: no URL in --listen-{whose}-urls begins with https"
+                    "{flag} would protect nothing: no URL in --listen-{whose}-urls uses https"
                 )));
             }
             if settings.certificate.is_some() && given.is_on(&format!("{side}auto-tls"), false) {
@@ -282,8 +283,8 @@ impl Listening<'_> {
         let is_plain = self.client.iter().any(|url| !url.is_secure());
         if !is_plain && self.advertised.iter().any(|url| !url.is_secure()) {
             given.note(
-                "--advertise-client-urls has a URL without TLS, and --listen-client-urls takes none: clients that are \
-                 told of it will fail"
+                "--advertise-client-urls has a URL without TLS, but --listen-client-urls only \
+                 accepts TLS: clients that use that URL will fail"
                     .to_owned(),
             );
         }
@@ -304,7 +305,7 @@ fn own_valid_years(given: &Given) -> Result<u32, ConfigError> {
     let years = text.parse().ok().filter(|years| (1..=1000).contains(years));
     years.ok_or_else(|| {
         ConfigError::new(format!(
-            "invalid value {text:?} for --{flag}: not a number of years from 1 to 1000"
+            "invalid value {text:?} for --{flag}: expected 1 to 1000 years"
         ))
     })
 }
@@ -346,7 +347,9 @@ fn protocol(given: &mut Given) -> Result<TlsProtocol, ConfigError> {
         match suite(name) {
             Some(Suite::Known(name)) => known.push(name.to_owned()),
             Some(Suite::Weak) => {
-                given.note(format!("--cipher-suites: {name} is too weak, and left out"));
+                given.note(format!(
+                    "--cipher-suites: ignoring {name} because it is too weak"
+                ));
             }
             None => {
                 return Err(ConfigError::new(format!(
@@ -357,7 +360,7 @@ fn protocol(given: &mut Given) -> Result<TlsProtocol, ConfigError> {
     }
     if known.is_empty() && !asked.is_empty() {
         return Err(ConfigError::new(format!(
-            "none of --cipher-suites is strong enough to be used: {}",
+            "all cipher suites in --cipher-suites are too weak: {}",
             asked.join(", ")
         )));
     }

@@ -91,7 +91,7 @@ pub(super) fn list(flag: &str, text: &str) -> Result<Vec<CheckedUrl>, ConfigErro
         .map(|url| parse(url).map_err(|reason| wrong(flag, text, &reason)))
         .collect::<Result<Vec<_>, _>>()?;
     if urls.is_empty() {
-        return Err(wrong(flag, text, "no URL in it"));
+        return Err(wrong(flag, text, "it contains no URL"));
     }
     urls.sort();
     urls.dedup();
@@ -145,7 +145,7 @@ pub(super) fn parse(url: &str) -> Result<CheckedUrl, String> {
 fn parse_unix(url: &str, path: &str, is_secure: bool) -> Result<CheckedUrl, String> {
     if path.is_empty() || path.ends_with('/') || path.contains('\0') {
         return Err(format!(
-            "URL must name a socket, as unix:///run/etcd.sock: {url}"
+            "URL must name a socket, such as unix:///run/etcd.sock: {url}"
         ));
     }
     Ok(CheckedUrl::Unix {

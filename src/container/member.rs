@@ -88,7 +88,8 @@ fn translate(
     let root_password = variables.take("ETCD_ROOT_PASSWORD").map(Secret);
     if root_password.is_none() && !may_be_open {
         return Err(
-            "ETCD_ROOT_PASSWORD is empty. To let everybody in without one, say ALLOW_NONE_AUTHENTICATION=yes"
+            "ETCD_ROOT_PASSWORD is empty. To allow access without a password, set \
+             ALLOW_NONE_AUTHENTICATION=yes"
                 .to_owned(),
         );
     }
@@ -150,11 +151,13 @@ fn stateful_set(variables: &mut Variables) -> Result<Option<StatefulSet>, String
         .and_then(|rest| rest.strip_prefix('-'));
     let ordinal = ordinal.and_then(|ordinal| ordinal.parse().ok());
     let ordinal = ordinal.ok_or_else(|| {
-        format!("MY_POD_NAME is {pod:?}, which is no pod of QUORATE_STATEFULSET, {name:?}")
+        format!("MY_POD_NAME is {pod:?}, which is not a pod of QUORATE_STATEFULSET ({name:?})")
     })?;
     let host = variables.get("KUBERNETES_SERVICE_HOST");
-    let host = host
-        .ok_or("QUORATE_STATEFULSET is set, and KUBERNETES_SERVICE_HOST is not: this is no pod")?;
+    let host = host.ok_or(
+        "QUORATE_STATEFULSET is set, but KUBERNETES_SERVICE_HOST is not: this setting only \
+             works in a pod",
+    )?;
     let port = variables.get("KUBERNETES_SERVICE_PORT").unwrap_or("443");
     Ok(Some(StatefulSet {
         api_server: match host.contains(':') {
@@ -178,9 +181,9 @@ fn snapshot(variables: &mut Variables) -> Result<Option<PathBuf>, String> {
             let folder = folder.unwrap_or_else(|| "/init-snapshot".to_owned());
             Ok(Some(PathBuf::from(folder).join(file)))
         }
-        None => {
-            Err("ETCD_START_FROM_SNAPSHOT needs a file: say ETCD_INIT_SNAPSHOT_FILENAME".to_owned())
-        }
+        None => Err(
+            "ETCD_START_FROM_SNAPSHOT requires a file: set ETCD_INIT_SNAPSHOT_FILENAME".to_owned(),
+        ),
     }
 }
 
@@ -367,7 +370,11 @@ mod tests {
         for stranger in ["my-etcd", "my-etcd-a", "my-etcd-1-2", "other-1"] {
             assert!(set(&pod(stranger)).unwrap_err().contains("MY_POD_NAME"));
         }
-        assert!(set(&pod("my-etcd-0")[..3]).unwrap_err().contains("no pod"));
+        assert!(
+            set(&pod("my-etcd-0")[..3])
+                .unwrap_err()
+                .contains("only works in a pod")
+        );
         assert_eq!(set(&[OPEN, ("MY_STS_NAME", "my-etcd")]), Ok(None));
     }
 

@@ -15,19 +15,20 @@ pub fn give_up_root(data_dir: &Path) -> Result<(), String> {
         return Ok(());
     }
     let shown = data_dir.display();
-    let owner = User::owning(data_dir).map_err(|error| format!("look at {shown}: {error}"))?;
+    let owner = User::owning(data_dir)
+        .map_err(|error| format!("cannot check the owner of {shown}: {error}"))?;
     let owner = match owner {
         Some(owner) if owner.is_root() => return Ok(()),
         Some(owner) => owner,
         None => {
             let made = ETCD.make_folder(data_dir);
-            made.map_err(|error| format!("make {shown} for user {}: {error}", ETCD.id))?;
+            made.map_err(|error| format!("cannot create {shown} for user {}: {error}", ETCD.id))?;
             ETCD
         }
     };
     let error = owner.start_again();
     Err(format!(
-        "go on as user {} instead of root: {error}",
+        "cannot switch from root to user {}: {error}",
         owner.id
     ))
 }

@@ -65,7 +65,7 @@ fn health_check(variables: &Variables) -> Vec<OsString> {
 /// The first healthy member's, read again once it is there; then what is too old goes.
 fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     let kept = variables.get("ETCD_SNAPSHOT_HISTORY_LIMIT").unwrap_or("1");
-    let wrong = |_| format!("ETCD_SNAPSHOT_HISTORY_LIMIT is {kept:?}, and no number");
+    let wrong = |_| format!("invalid value {kept:?} for ETCD_SNAPSHOT_HISTORY_LIMIT: not a number");
     let kept: usize = kept.parse().map_err(wrong)?;
     let folder = PathBuf::from(variables.get("ETCD_SNAPSHOTS_DIR").unwrap_or("/snapshots"));
     let name = name_at(env.clock.unix_ms());
@@ -84,8 +84,12 @@ fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     let read = ctl::run_data(&["status".into(), path.clone().into()], env);
     if read == ExitCode::SUCCESS {
         let removed = remove_old(&folder, &name, kept, env);
-        removed
-            .map_err(|error| format!("remove old snapshots of {}: {error}", folder.display()))?;
+        removed.map_err(|error| {
+            format!(
+                "cannot remove old snapshots in {}: {error}",
+                folder.display()
+            )
+        })?;
     }
     Ok(read)
 }

@@ -27,11 +27,11 @@ use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-/// Works on a stopped member's files and on backups.
+/// Works on backups and on the files of a stopped member.
 #[derive(Parser)]
 #[command(name = "quorate snapshot", arg_required_else_help = true)]
 struct DataOptions {
-    /// Scripts have those of a cluster in front of every command.
+    /// Accepted because scripts often pass the cluster flags to every command.
     #[command(flatten)]
     global: Global,
     #[command(subcommand)]
@@ -45,11 +45,11 @@ enum DataCommand {
     Hashkv(HashKvOptions),
 }
 
-/// etcdutl, as far as it works on backups.
+/// The etcdutl commands that work on backups.
 #[derive(Parser)]
 #[command(name = "etcdutl", arg_required_else_help = true)]
 struct EtcdutlOptions {
-    /// simple, fields, json or table.
+    /// Output format: simple, fields, json or table.
     #[arg(long, short = 'w', global = true, default_value = "simple")]
     write_out: String,
     #[command(subcommand)]
@@ -68,55 +68,57 @@ enum EtcdutlCommand {
     Version,
 }
 
-/// Makes a data directory of a new cluster's member from a backup.
+/// Creates the data directory for a member of a new cluster from a backup.
 #[derive(Args)]
 struct RestoreOptions {
-    /// The backup, as `snapshot save` wrote it: Quorate's or etcd's. Or the data directory of an etcd that has stopped.
+    /// A Quorate or etcd backup written by `snapshot save`, or the data directory of a stopped
+    /// etcd.
     file: PathBuf,
-    /// Of the member.
+    /// Name of this member.
     #[arg(long, default_value = "default")]
     name: String,
-    /// The directory to make [default: NAME.etcd].
+    /// The directory to create [default: NAME.etcd].
     #[arg(long, default_value = "", hide_default_value = true)]
     data_dir: String,
-    /// Every member of the new cluster.
+    /// All members of the new cluster, as name=URL.
     #[arg(long, default_value = "default=http://localhost:2380")]
     initial_cluster: String,
-    /// Keeps apart clusters with the same URLs.
+    /// Token that distinguishes clusters with the same URLs.
     #[arg(long, default_value = "etcd-cluster")]
     initial_cluster_token: String,
     /// This member's peer URLs.
     #[arg(long, default_value = "http://localhost:2380")]
     initial_advertise_peer_urls: String,
-    /// Ignore the SHA-256 at the end of the backup; its other checksums still count.
+    /// Ignore the SHA-256 at the end of the backup. Its other checksums are still verified.
     #[arg(long)]
     skip_hash_check: bool,
     /// How much to increase the latest revision after restore.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..1 << 40))]
     bump_revision: i64,
-    /// Count what is older as compacted (required if --bump-revision > 0, disallowed otherwise).
+    /// Mark all earlier revisions as compacted (required if --bump-revision > 0, disallowed
+    /// otherwise).
     #[arg(long)]
     mark_compacted: bool,
-    /// Where the etcd that has stopped had its log, if not in its data directory.
+    /// WAL directory of the stopped etcd, if it is outside its data directory.
     #[arg(long, default_value = "", hide_default_value = true)]
     wal_dir: String,
-    /// Go on though a data directory of etcd has keys of the v2 API, which stay behind.
+    /// Continue even if etcd's data directory has v2 API keys. They are not restored.
     #[arg(long)]
     leave_v2_keys: bool,
 }
 
-/// Checks a backup and tells what it holds.
+/// Verifies a backup and summarizes its contents.
 #[derive(Args)]
 struct StatusOptions {
     file: PathBuf,
 }
 
-/// Prints the hash of a backup's keys and their history, as `endpoint hashkv` does of a member.
+/// Prints the hash of a backup's keys and their history, like `endpoint hashkv` for a member.
 #[derive(Args)]
 struct HashKvOptions {
     /// A backup in etcd's format.
     file: PathBuf,
-    /// Up to which revision [default: the latest].
+    /// Maximum revision to hash [default: the latest].
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     rev: i64,
 }
@@ -246,13 +248,13 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
     let is_folder = is_etcds(env.disk.as_ref(), &options.file);
     if !is_folder && env.disk.list(&options.file).is_ok() {
         return Err(Failure::error(format!(
-            "{} is a directory, but not the data directory of an etcd: that one has `member/snap/db` in it",
+            "{} is not an etcd data directory: it has no `member/snap/db`",
             options.file.display()
         )));
     }
     if !options.wal_dir.is_empty() && !is_folder {
         return Err(Failure::bad_arguments(
-            "--wal-dir: the log of a Quorate is in its data directory",
+            "--wal-dir is not supported here: Quorate always stores its log in the data directory",
         ));
     }
     if (options.bump_revision > 0) != options.mark_compacted {
@@ -312,7 +314,8 @@ fn restore_folder(
         let mut text = from_etcd(&moved.imported);
         if let Some(tail) = &moved.tail {
             text.push_str(&format!(
-                "{} requests were in the log alone, and are carried out: HashKV at revision {} is {} now, of {} keys\n",
+                "replayed {} requests that were only in the log: HashKV at revision {} is now \
+                 {}, with {} keys\n",
                 tail.requests, tail.revision, tail.hash, tail.keys
             ));
         }
@@ -330,7 +333,8 @@ fn from_etcd(imported: &Imported) -> String {
         without_lease,
     } = imported;
     let mut text = format!(
-        "HashKV at revision {revision} is {} in the file and here: {keys} keys, {} leases\n",
+        "HashKV at revision {revision} is {} in both the file and the restored data: {keys} \
+         keys, {} leases\n",
         hash.hash,
         contents.leases.len()
     );
@@ -338,23 +342,26 @@ fn from_etcd(imported: &Imported) -> String {
         let (users, roles) = (rights.users().count(), rights.roles().count());
         let state = if rights.is_enabled() { "on" } else { "off" };
         text.push_str(&format!(
-            "{users} users and {roles} roles came along; authentication is {state}, as it was\n"
+            "restored {users} users and {roles} roles; authentication is still {state}\n"
         ));
     }
     if hash.of_etcd != hash.hash {
         text.push_str(&format!(
-            "the old cluster answers {}: it counts a revision that --bump-revision made\n",
+            "the old cluster reports HashKV {}, because it includes a revision created by \
+             --bump-revision\n",
             hash.of_etcd
         ));
     }
     if *without_lease > 0 {
         text.push_str(&format!(
-            "{without_lease} keys name a lease that is not there, and stay for ever, as in etcd\n"
+            "{without_lease} keys refer to a missing lease and will never expire, as in etcd\n"
         ));
     }
     if !contents.alarms.is_empty() {
         let alarms = contents.alarms.len();
-        text.push_str(&format!("{alarms} alarms of the old cluster stay behind\n"));
+        text.push_str(&format!(
+            "{alarms} alarms from the old cluster were not restored\n"
+        ));
     }
     text
 }

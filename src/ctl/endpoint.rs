@@ -158,7 +158,7 @@ pub(super) async fn endpoints(session: &Session, of_cluster: bool) -> Result<Vec
     // Nothing to ask is no good news.
     match endpoints.is_empty() {
         true => Err(Failure::error(
-            "no member of the cluster has told its client URLs yet",
+            "no member has published its client URLs yet",
         )),
         false => Ok(endpoints),
     }

@@ -89,7 +89,7 @@ async fn keep_alive(session: &Session, id: LeaseId) -> Result<Done, Failure> {
     }
     if let Some(refusal) = keep_alive.refusal() {
         complain(&format!(
-            "lease {id:016x} is not renewed any more: {refusal}"
+            "lease {id:016x} is no longer being renewed: {refusal}"
         ));
     }
     if session.format == Format::Simple {

@@ -101,7 +101,9 @@ pub(super) async fn run_held(
     };
     match ended {
         Err(ended) => Err(Failure::new(ended.text, ended.code)),
-        Ok(()) if is_expired => Err(Failure::error("session expired while the command ran")),
+        Ok(()) if is_expired => Err(Failure::error(
+            "session expired while the command was running",
+        )),
         Ok(()) => Ok(()),
     }
 }

@@ -14,7 +14,8 @@ use crate::proto::etcdserverpb::{
 pub(super) async fn defrag(session: &Session, options: &Defrag) -> Result<Done, Failure> {
     if !options.data_dir.is_empty() {
         return Err(Failure::bad_arguments(
-            "--data-dir cannot be obeyed: a stopped member's space comes back by itself",
+            "--data-dir is not supported: Quorate reclaims space automatically, without offline \
+             defragmentation",
         ));
     }
     session.client().await?;

@@ -35,7 +35,7 @@ pub(super) fn page(name: Option<&str>) -> Result<Vec<u8>, Failure> {
         return Ok(names.collect::<String>().into_bytes());
     };
     let known = pages.into_iter().find(|page| name_of(page) == name);
-    let command = known.ok_or_else(|| Failure::error(format!("no page {name:?}")))?;
+    let command = known.ok_or_else(|| Failure::error(format!("no man page named {name:?}")))?;
     let page = Man::new(command.clone().version(QUORATE_VERSION))
         .title(name.to_uppercase())
         .manual("Quorate");

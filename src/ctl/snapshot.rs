@@ -144,7 +144,8 @@ async fn write(
         };
         if length == 0 && format == SnapshotFormat::Etcd && begins_as_ours(&answer.blob) {
             return Err(Failure::error(
-                "a member of this cluster is older and could not restore etcd's format: it begins when all are upgraded",
+                "a member runs an older version that cannot restore etcd's format: upgrade all \
+                 members first",
             ));
         }
         let (offset, blob, file) = (length, answer.blob, Arc::clone(&file));
@@ -197,7 +198,7 @@ impl Check {
         if self.sum.finalize().as_slice() == self.tail {
             Ok(())
         } else {
-            Err("the snapshot's checksum does not match: it ended too early or is damaged")
+            Err("snapshot checksum mismatch: it is truncated or damaged")
         }
     }
 }

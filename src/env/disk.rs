@@ -112,6 +112,6 @@ pub fn write_file_durably(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Res
     disk.rename(&beside, path)?;
     let dir = path
         .parent()
-        .ok_or_else(|| io::Error::other("a file has a directory"))?;
+        .ok_or_else(|| io::Error::other("the path has no parent directory"))?;
     disk.sync_dir(dir)
 }

@@ -75,7 +75,7 @@ impl DirectFile {
         let aligned = buffer.as_ptr().align_offset(BLOCK);
         let blocks = buffer
             .get_mut(aligned..aligned + length)
-            .ok_or_else(|| io::Error::other("no aligned memory"))?;
+            .ok_or_else(|| io::Error::other("cannot allocate aligned memory"))?;
         let (head, rest) = blocks.split_at_mut(before);
         let (middle, behind) = rest.split_at_mut(bytes.len());
         head.copy_from_slice(tail);

@@ -141,7 +141,7 @@ impl RotatedFile {
         let clean = move || {
             while let Ok(()) = calls.recv() {
                 if let Err(error) = clean(&seen, &rotation, time.unix_ms()) {
-                    tracing::warn!(%error, "old log files could not be tidied up");
+                    tracing::warn!(%error, "cannot clean up old log files");
                 }
             }
         };

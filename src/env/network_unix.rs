@@ -59,7 +59,7 @@ async fn bind(path: &Path) -> io::Result<UnixListener> {
         Ok(found) if !found.file_type().is_socket() => {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
-                "there is a file of that name, and it is no socket",
+                "the path exists and is not a socket",
             ));
         }
         Ok(_) => match UnixStream::connect(path).await {

@@ -66,7 +66,7 @@ pub fn usage() -> io::Result<ProcessUsage> {
     let ticks = rustix::param::clock_ticks_per_second();
     let page_bytes = rustix::param::page_size() as u64;
     let read = read_stat(&stat, &machine, ticks, page_bytes);
-    let usage = read.ok_or_else(|| io::Error::other(format!("{STAT} reads strangely")))?;
+    let usage = read.ok_or_else(|| io::Error::other(format!("cannot parse {STAT}")))?;
     Ok(ProcessUsage {
         open_files: open_files()?,
         open_files_max: open_files_max(),
@@ -82,11 +82,9 @@ pub fn end_with(parent: u32) -> io::Result<()> {
     set_parent_process_death_signal(Some(Signal::KILL))?;
     let is_there =
         getppid().is_some_and(|now| now.as_raw_nonzero().get().cast_unsigned() == parent);
-    is_there.then_some(()).ok_or_else(|| {
-        io::Error::other(format!(
-            "process {parent}, which this one is to end with, is gone"
-        ))
-    })
+    is_there
+        .then_some(())
+        .ok_or_else(|| io::Error::other(format!("parent process {parent} has already exited")))
 }
 
 /// From here on what descendants of this process leave running belongs to this process: [`children`] tells it.

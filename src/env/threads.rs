@@ -110,7 +110,7 @@ impl Worker {
             }
             RunsOn::Thread(jobs) => jobs,
         };
-        let gone = || io::Error::other("a worker thread is gone");
+        let gone = || io::Error::other("a worker thread has exited");
         let room = self.room.clone().acquire_owned().await;
         let room = room.map_err(|_| gone())?;
         let (sender, receiver) = oneshot::channel();

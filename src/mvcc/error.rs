@@ -19,7 +19,7 @@ pub enum Refusal {
     LeaseExists,
     /// A leader's decision about a lease reached the log in a later term, or after the lease was granted anew. Clients
     /// never get this answer.
-    #[error("the lease is not this leader's to decide about any more")]
+    #[error("this leader is no longer responsible for the lease")]
     Fenced,
     #[error("key not found")]
     KeyNotFound,
@@ -36,7 +36,7 @@ pub enum Refusal {
     #[error("the member has been permanently removed from the cluster")]
     MemberRemoved,
     /// The member's id belongs to another data directory.
-    #[error("the member is known with another data directory")]
+    #[error("the member is registered with a different data directory")]
     MemberKnownElsewhere,
     /// The history of another cluster does not follow on what is here.
     #[error("the cluster holds something else than the beginning of this history")]
@@ -91,8 +91,8 @@ pub enum Error {
     #[error("the state on disk is damaged: {what}")]
     Corrupt { what: &'static str },
     #[error(
-        "the state on disk was written by a newer version: {what} has format {found}, this one \
-         reads up to {supported}"
+        "the state on disk was written by a newer version: {what} has format {found}, but this \
+         version only supports up to {supported}"
     )]
     NewerFormat {
         what: &'static str,
@@ -101,12 +101,12 @@ pub enum Error {
     },
     /// By a log entry or a row: see [`feature_level`].
     #[error(
-        "the cluster has feature level {found}, and this version knows levels up to {known}: \
+        "the cluster has feature level {found}, but this version only supports up to {known}: \
          upgrade this member",
         known = feature_level::KNOWN
     )]
     NewerLevel { found: FeatureLevel },
-    #[error("entry {next} was to be applied after {applied}")]
+    #[error("entry {next} is out of order: the last applied entry is {applied}")]
     OutOfOrder { applied: Position, next: Position },
 }
 

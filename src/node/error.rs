@@ -35,7 +35,8 @@ pub enum NodeError {
     #[error("password length exceeds 72 bytes")]
     PasswordTooLong,
     #[error(
-        "the cluster has {TOKENS_MAX} tokens and gives no more; one that nobody uses ends after --auth-token-ttl"
+        "the cluster has reached its limit of {TOKENS_MAX} tokens; unused tokens expire after \
+         --auth-token-ttl"
     )]
     TooManyTokens,
     /// Tokens are signed elsewhere: this member has no private key.
@@ -43,7 +44,8 @@ pub enum NodeError {
     VerifyOnly,
     /// A member of an older version would not know what users and roles are.
     #[error(
-        "users and roles need feature level {level}, which begins when every member runs a version that knows it",
+        "users and roles require feature level {level}: upgrade all members to a version that \
+         supports it",
         level = feature_level::RIGHTS
     )]
     RightsTooNew,

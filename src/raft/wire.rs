@@ -32,7 +32,10 @@ const COMMANDS_MAX: u8 = 0x7f;
 
 #[derive(Debug, thiserror::Error)]
 pub enum WireError {
-    #[error("a log entry has format {found}, newer than the {known} this build knows: upgrade it")]
+    #[error(
+        "a log entry has format {found}, newer than this version supports (up to {known}): upgrade \
+         this member"
+    )]
     NewerFormat { found: u8, known: u8 },
     #[error("malformed {0}")]
     Malformed(&'static str),
@@ -264,7 +267,7 @@ pub(in crate::raft) fn answer_from_proto(
     use peer::append_response::Answer;
     match answer
         .answer
-        .ok_or(WireError::Malformed("append: no answer"))?
+        .ok_or(WireError::Malformed("append: no response"))?
     {
         Answer::Matched(matched) => Ok(Ok(matched.last.map(log_id_from_proto))),
         Answer::Conflict(at) => Ok(Err(StreamAppendError::Conflict(log_id_from_proto(at)))),

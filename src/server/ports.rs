@@ -67,7 +67,11 @@ fn protection(
     {
         return Ok(None);
     }
-    let worker = |_| env.threads.worker("tls").context("start a thread for TLS");
+    let worker = |_| {
+        env.threads
+            .worker("tls")
+            .context("cannot start a TLS thread")
+    };
     let workers = (0..threads).map(worker).collect::<Result<_, _>>()?;
     let tls = ServerTls::new(settings.clone(), callers, workers);
     tls.check()?;
@@ -129,7 +133,7 @@ fn for_calls_to_peers(settings: &TlsSettings, env: &Env) -> anyhow::Result<Env> 
     let worker = env
         .threads
         .worker("tls-calls")
-        .context("start a thread for TLS")?;
+        .context("cannot start a TLS thread")?;
     let tls = ClientTls::new(settings, worker);
     if is_given {
         tls.check()?;

@@ -63,7 +63,7 @@ pub(super) async fn run(supervisor: Arc<Supervisor>, vitals: Vitals) {
                 Ok(()) => (is_told, is_deaf, last) = (true, false, state),
                 Err(error) if !is_deaf => {
                     is_deaf = true;
-                    tracing::warn!(%error, "the service manager does not listen");
+                    tracing::warn!(%error, "cannot notify the service manager");
                 }
                 // It is told again and again all the same.
                 Err(_) => {}
@@ -107,7 +107,7 @@ pub(super) fn end(supervisor: &Supervisor, served: &anyhow::Result<()>) {
     };
     let told = supervisor.tell(&format!("STOPPING=1\nSTATUS={state}\n"));
     if let Err(error) = told {
-        tracing::debug!(%error, "the service manager was not told of the end");
+        tracing::debug!(%error, "cannot notify the service manager of shutdown");
     }
 }
 

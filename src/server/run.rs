@@ -24,17 +24,17 @@ pub(crate) fn run_with_snapshot(
     env: Env,
 ) -> anyhow::Result<()> {
     if let Err(error) = process::raise_open_files_max() {
-        tracing::warn!(%error, "the limit of open files stays as it is");
+        tracing::warn!(%error, "cannot raise the open file limit");
     }
     let supervisor = Supervisor::of_this_process().unwrap_or_else(|error| {
-        tracing::warn!(%error, "NOTIFY_SOCKET cannot be used: the service manager is told nothing");
+        tracing::warn!(%error, "cannot use NOTIFY_SOCKET; the service manager will not be notified");
         None
     });
     let supervisor = supervisor.map(Arc::new);
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .context("make the API's runtime")?;
+        .context("cannot create the API runtime")?;
     runtime.block_on(async {
         let (stop, stopping) = watch::channel(false);
         let threads = env.threads.clone();

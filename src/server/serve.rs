@@ -116,9 +116,10 @@ impl<'a> Member<'a> {
         env: &'a Env,
         vitals: &'a Vitals,
     ) -> anyhow::Result<Self> {
-        let node = Node::start(&running, config, env).context("start the API's tasks")?;
+        let node = Node::start(&running, config, env).context("cannot start the API tasks")?;
         let audit = config.audit_log.as_ref();
-        let audit = audit.map(|output| AuditLog::open(output, env).context("open the audit log"));
+        let audit =
+            audit.map(|output| AuditLog::open(output, env).context("cannot open the audit log"));
         let service = EtcdService::new(
             node.clone(),
             Limits::of(config),
@@ -149,7 +150,7 @@ impl<'a> Member<'a> {
         let (config, env, node) = (self.config, self.env, &self.node);
         let mut tasks = JoinSet::new();
         let background = BackgroundTasks::new(node.clone(), config, env)
-            .context("start the background tasks")?;
+            .context("cannot start the background tasks")?;
         tasks.spawn(background.run());
         if config.stateful_set.is_some() {
             tasks.spawn(follow_set(config.clone(), node.clone(), env.clone()));
@@ -263,7 +264,7 @@ impl Life {
         } else {
             env.threads
                 .runtime("raft", Box::pin(life))
-                .context("start Raft's thread")?;
+                .context("cannot start the Raft thread")?;
         }
         Ok(Self {
             halt,
@@ -285,13 +286,16 @@ impl Life {
     /// Stops it, if it has not ended.
     async fn end(self) -> anyhow::Result<()> {
         self.halt.send_replace(true);
-        self.ended.await.context("Raft's thread is gone")?
+        self.ended.await.context("the Raft thread has exited")?
     }
 }
 
 async fn follow_set(config: Config, node: Node, env: Env) {
     if let Err(error) = stateful_set::follow(config, node, env).await {
-        tracing::warn!("the cluster does not follow its StatefulSet: {error:#}");
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "cannot follow the StatefulSet"
+        );
     }
 }
 
@@ -320,7 +324,7 @@ async fn publish(node: &Node, config: &Config, vitals: &Vitals) {
         {
             Ok(_) => break,
             Err(NodeError::Stopped) => return,
-            Err(error) => tracing::warn!(%error, "not published yet"),
+            Err(error) => tracing::warn!(%error, "cannot publish local member to cluster yet"),
         }
         sleep(PUBLISH_RETRY).await;
     }

@@ -58,9 +58,9 @@ pub(super) async fn listen(
     };
     threads
         .runtime("signals", Box::pin(life))
-        .context("start the thread for signals")?;
-    let listening = listening.await.context("the thread for signals is gone")?;
-    listening.context("listen for signals")?;
+        .context("cannot start the signal thread")?;
+    let listening = listening.await.context("the signal thread has exited")?;
+    listening.context("cannot listen for signals")?;
     Ok(Listening { _until: until })
 }
 
@@ -91,7 +91,7 @@ async fn first(mut terminate: Signal, mut interrupt: Signal) -> &'static str {
 pub(super) fn limit_stop(threads: &dyn Threads) {
     let limited = threads.spawn("stop-limit", Box::new(|| exit_after(STOP_LIMIT)));
     if let Err(error) = limited {
-        tracing::warn!(%error, "the stop has no time limit");
+        tracing::warn!(%error, "cannot enforce the shutdown timeout");
     }
 }
 

@@ -59,7 +59,7 @@ pub async fn decide(
              another --data-dir"
         ),
         Contents::UnfinishedRestore if start.snapshot.is_none() => {
-            bail!("a restore into data directory {shown} was not finished: run the restore again")
+            bail!("a restore into data directory {shown} did not finish: run the restore again")
         }
         Contents::UnfinishedRestore => {
             let staging = Staging::open(&config.data_dir, start.env)?;
@@ -156,8 +156,8 @@ fn check_restored_for(
     names.sort_unstable();
     ensure!(
         listed.members.len() <= names.len(),
-        "data directory {} was restored for a cluster of {}, and --initial-cluster names {} members: remove it, and restore \
-         each member with the full --initial-cluster",
+        "data directory {} was restored for a cluster of {}, but --initial-cluster lists {} \
+         members: remove it, and restore each member with the full --initial-cluster",
         config.data_dir.display(),
         names.join(", "),
         listed.members.len()

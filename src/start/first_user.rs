@@ -28,7 +28,7 @@ pub async fn ensure(node: &Node, password: &Secret, progress: &Progress) -> anyh
             // Another founder was quicker.
             Ok(false) => {}
             Err(error @ (NodeError::PasswordTooLong | NodeError::Stopped)) => {
-                bail!("make the user root: {error}")
+                bail!("cannot create the root user: {error}")
             }
             Err(error) => {
                 progress.is_at(&format!("cannot create the root user yet: {error}"));
@@ -49,7 +49,8 @@ async fn attempt(node: &Node, password: &Secret, deadline: Instant) -> Result<bo
     }
     if rights.state().disabled_at > 0 {
         tracing::warn!(
-            "there is a root password, but `auth disable` was called: everybody is let in"
+            "a root password is set, but authentication was turned off with `auth disable`; \
+             anyone can connect"
         );
         return Ok(true);
     }

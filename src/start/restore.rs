@@ -195,7 +195,7 @@ pub fn hash_kv(backup: &Path, revision: Revision, disk: &Arc<dyn Disk>) -> anyho
     let shown = || backup.display().to_string();
     ensure!(
         !read::is_ours(disk, backup).with_context(shown)?,
-        "{}: only a backup in etcd's format has its HashKV in it: `snapshot save --format etcd`",
+        "{}: HashKV requires a backup in etcd's format: use `snapshot save --format etcd`",
         shown()
     );
     let hash = || -> Result<HashKv, EtcdError> {

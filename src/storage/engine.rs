@@ -187,7 +187,7 @@ impl Engine {
         // Zero: always flush, for without a log what is in memory would be missing.
         checkpoint
             .create_checkpoint_with_log_size(dir, 0)
-            .map_err(Error::engine("make a checkpoint"))?;
+            .map_err(Error::engine("create a checkpoint"))?;
         format::create(dir)
     }
 

@@ -29,7 +29,7 @@ pub(super) fn check_or_create(dir: &Path) -> Result<(), Error> {
         };
         RealDisk
             .sync_dir(parent)
-            .map_err(io(parent, "make a new directory durable"))?;
+            .map_err(io(parent, "sync the new directory"))?;
     }
     create(dir)
 }

@@ -42,7 +42,7 @@ use std::path::PathBuf;
 /// What can go wrong below the state. All of it is fatal to the member that meets it.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("state engine: {action}")]
+    #[error("state engine: cannot {action}")]
     Engine {
         action: &'static str,
         #[source]
@@ -50,7 +50,7 @@ pub enum Error {
     },
     #[error("too many deleted rows for a read that must not block")]
     TooManyTombstones,
-    #[error("state directory {}: {action}", .path.display())]
+    #[error("state directory {}: cannot {action}", .path.display())]
     Io {
         action: &'static str,
         path: PathBuf,
@@ -58,15 +58,15 @@ pub enum Error {
         source: std::io::Error,
     },
     #[error(
-        "state directory {} has format {found}, written by a newer version; this one reads up to \
-         {supported}", .path.display()
+        "state directory {} has format {found}, written by a newer version; this version only \
+         supports up to {supported}", .path.display()
     )]
     NewerFormat {
         path: PathBuf,
         found: u64,
         supported: u64,
     },
-    #[error("state directory {}: its FORMAT file is not a number", .path.display())]
+    #[error("state directory {}: its FORMAT file does not contain a number", .path.display())]
     UnreadableFormat { path: PathBuf },
 }
 

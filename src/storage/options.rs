@@ -107,7 +107,7 @@ impl EngineOptions {
         if !self.serves {
             options = with(&mut options, FILLING)?;
         }
-        let env = Env::new().map_err(Error::engine("make an environment"))?;
+        let env = Env::new().map_err(Error::engine("create an environment"))?;
         if self.serves {
             let mut env = env.clone();
             giving_way(NICE, move || {

@@ -101,13 +101,13 @@ impl<W: Write> Write for Watched<W> {
         match self.output.write_all(line) {
             Ok(()) => {
                 if std::mem::take(&mut self.fails) {
-                    tracing::info!("the audit log is written again");
+                    tracing::info!("audit log is writable again");
                 }
             }
             Err(error) => {
                 self.lost.increment();
                 if !std::mem::replace(&mut self.fails, true) {
-                    tracing::error!(%error, "the audit log cannot be written: lines are lost");
+                    tracing::error!(%error, "cannot write audit log; lines are being lost");
                 }
             }
         }

@@ -38,8 +38,8 @@ pub fn start(config: &Config, env: &Env) -> anyhow::Result<Guard> {
     let outputs = config.log_outputs.iter();
     let outputs = outputs.map(|output| open(output, SHARED, config.log_rotation, env));
     let outputs = Outputs(outputs.collect::<anyhow::Result<_>>()?);
-    let (queue, guard) =
-        writer::start(outputs, env.threads.as_ref()).context("start its thread")?;
+    let (queue, guard) = writer::start(outputs, env.threads.as_ref())
+        .context("cannot start the log writer thread")?;
     let subscriber = tracing_subscriber::registry()
         .with(json::JsonLines::new(
             config.log_format,
@@ -72,7 +72,7 @@ fn open(
             file.map(|file| Box::new(file) as Output)
         }
     };
-    opened.with_context(|| format!("open the log file {}", path.display()))
+    opened.with_context(|| format!("cannot open log file {}", path.display()))
 }
 
 /// Every line goes to each of them, also if another one fails.
@@ -140,7 +140,7 @@ mod tests {
             .err()
             .unwrap()
             .to_string();
-        assert!(error.starts_with("open the log file"), "{error}");
+        assert!(error.starts_with("cannot open log file"), "{error}");
     }
 
     #[test]

@@ -50,9 +50,11 @@ pub fn own_certificate(
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
     let now = i64::try_from(env.clock.unix_ms())?;
-    let now = DateTime::from_timestamp_millis(now).context("the clock is wrong")?;
+    let now = DateTime::from_timestamp_millis(now).context("the system clock is invalid")?;
     let days = Days::new(DAYS_A_YEAR * u64::from(valid_years));
-    let end = now.checked_add_days(days).context("valid for too long")?;
+    let end = now
+        .checked_add_days(days)
+        .context("the validity period is too long")?;
     let midnight = |time: DateTime<Utc>| {
         let (month, day) = (u8::try_from(time.month()), u8::try_from(time.day()));
         anyhow::Ok(date_time_ymd(time.year(), month?, day?))
@@ -65,6 +67,6 @@ pub fn own_certificate(
     // The certificate last: with it the pair is there.
     disk::write_file_durably(disk, &files.key, key.serialize_pem().as_bytes())?;
     disk::write_file_durably(disk, &files.cert, certificate.pem().as_bytes())?;
-    tracing::info!(cert = %files.cert.display(), "made a certificate that nobody signed");
+    tracing::info!(cert = %files.cert.display(), "generated a self-signed certificate");
     Ok(files)
 }

@@ -121,7 +121,7 @@ async fn match_names(
         }
     }
     if !lookups.is_empty() {
-        failure = Some(io::Error::other("DNS did not answer"));
+        failure = Some(io::Error::other("DNS did not respond"));
     }
     let why = failure
         .map(|error| format!(" ({error})"))

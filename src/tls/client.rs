@@ -102,7 +102,7 @@ impl ClientTls {
 
     fn offering(alpn: &'static [u8], settings: ClientTlsSettings, worker: Worker) -> Self {
         let (paths, server_name) = (settings.paths(), settings.server_name.clone());
-        let what = "the certificates for connections to others";
+        let what = "the certificates for outgoing connections";
         let config = Live::new(what, paths, move |files| settings.make(files, alpn));
         Self {
             config: Arc::new(config),
@@ -134,7 +134,7 @@ impl ClientTls {
             Some(name) => name.clone(),
             None => host_of(address).to_owned(),
         };
-        let unusable = |_| io::Error::other(format!("{name:?} is no name for a certificate"));
+        let unusable = |_| io::Error::other(format!("{name:?} is not a valid TLS server name"));
         let name = ServerName::try_from(name.clone()).map_err(unusable)?;
         let config = self.config.clone();
         let begin = move || {

@@ -74,6 +74,6 @@ fn alert_words(alert: AlertDescription) -> &'static str {
         AlertDescription::UnrecognisedName => "unrecognized name",
         AlertDescription::CertificateRequired => "certificate required",
         AlertDescription::NoApplicationProtocol => "no application protocol",
-        _ => "another alert",
+        _ => "unknown alert",
     }
 }

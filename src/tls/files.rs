@@ -78,7 +78,7 @@ impl Files {
         let path = files.key.display();
         match PrivateKeyDer::from_pem_slice(&self.pem(&files.key)) {
             Ok(key) => Ok((chain, key)),
-            Err(_) => bail!("no private key in {path}, or one with a password"),
+            Err(_) => bail!("no private key in {path}, or the key is password-protected"),
         }
     }
 

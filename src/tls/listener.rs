@@ -85,10 +85,7 @@ async fn begin(stream: Stream, tls: ServerTls, takes_plain: bool) -> Option<Stre
     let peer = stream.peer().to_owned();
     let begun = timeout(PATIENCE, agree(stream, tls, takes_plain)).await;
     begun.unwrap_or_else(|_| {
-        tracing::debug!(
-            peer,
-            "a connection was begun, and there was no agreement in time"
-        );
+        tracing::debug!(peer, "TLS handshake timed out");
         None
     })
 }

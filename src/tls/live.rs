@@ -76,12 +76,15 @@ impl<T> Live<T> {
         let what = &self.what;
         let renewed = match followed.files.look() {
             Ok(false) => return made,
-            Ok(true) => (self.make)(&followed.files).context("what the files say now"),
+            Ok(true) => (self.make)(&followed.files).context("cannot load the changed files"),
             Err(error) => Err(error),
         };
         match renewed {
             Ok(renewed) => {
-                tracing::info!("{what} have changed and count for new connections");
+                tracing::info!(
+                    certificates = what,
+                    "reloaded certificates for new connections"
+                );
                 followed.told = None;
                 let renewed = Arc::new(renewed);
                 self.made.store(Some(renewed.clone()));
@@ -93,7 +96,8 @@ impl<T> Live<T> {
                 if followed.told.as_ref() != Some(&error) {
                     tracing::warn!(
                         error,
-                        "{what} cannot be used as they are now: the former ones go on"
+                        certificates = what,
+                        "cannot reload certificates; still using the previous ones"
                     );
                     followed.told = Some(error);
                 }

@@ -18,9 +18,9 @@ impl Revoked {
     pub(super) fn read(lists: &[CertificateRevocationListDer<'_>]) -> anyhow::Result<Self> {
         let mut revoked = HashSet::new();
         for list in lists {
-            let read = entries(list).context("this is no list of revoked certificates")?;
+            let read = entries(list).context("not a certificate revocation list")?;
             let (issuer, numbers) =
-                read.context("this list of revoked certificates names no issuer")?;
+                read.context("the certificate revocation list has no issuer")?;
             revoked.extend(numbers.into_iter().map(|number| (issuer.clone(), number)));
         }
         Ok(Self(revoked))

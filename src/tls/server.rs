@@ -62,8 +62,8 @@ impl ServerTls {
     /// Reads nothing yet. One worker is enough, and two keep their promise when many connect at once.
     pub fn new(settings: TlsSettings, callers: Callers, workers: Vec<Worker>) -> Self {
         let what = match callers {
-            Callers::Clients => "the certificates for clients",
-            Callers::Peers => "the certificates for members that call",
+            Callers::Clients => "the certificates for the client port",
+            Callers::Peers => "the certificates for the peer port",
         };
         let read = settings.clone();
         let make = move |files: &Files| Port::make(&read, callers, files);
@@ -80,7 +80,7 @@ impl ServerTls {
 
     /// Who begins the next handshake, and who finishes it.
     fn workers(&self) -> io::Result<(&Worker, &Worker)> {
-        let none = || io::Error::other("no thread for TLS");
+        let none = || io::Error::other("no TLS thread is available");
         let (finishing, beginning) = self.0.workers.split_last().ok_or_else(none)?;
         let turn = self.0.turn.fetch_add(1, Ordering::Relaxed);
         let turn = turn.checked_rem(beginning.len()).unwrap_or(0);
@@ -132,7 +132,7 @@ impl ServerTls {
             let judge = move || live.current().is_ok_and(|port| port.admits(&shown, since));
             if !workers.1.run(judge).await.unwrap_or(false) {
                 return Err(refuse(io::Error::other(
-                    "a certificate of before does not count any more",
+                    "TLS session not resumed: its certificate is no longer trusted",
                 )));
             }
         }
@@ -214,7 +214,7 @@ impl ServerTls {
     /// Closes a connection that speaks no TLS, without a byte, and says what would help.
     pub(super) fn refuse_plain(&self, stream: &Stream) {
         let error = io::Error::other(
-            "tls: first record does not look like a TLS handshake (this port is for https alone)",
+            "tls: first record does not look like a TLS handshake (this port only serves https)",
         );
         self.tell(stream.peer(), &error.into());
     }
@@ -241,8 +241,8 @@ impl Admission {
         }
         let port = self.port.latest();
         if port.is_some_and(|port| !port.admits(&self.shown, self.since)) {
-            tracing::warn!("ended a connection whose certificate does not count any more");
-            let why = "the certificate does not count any more";
+            tracing::warn!("closed connection whose certificate is no longer trusted");
+            let why = "the certificate is no longer trusted";
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
         self.version = version;

@@ -48,12 +48,12 @@ impl Trust {
         let mut roots = RootCertStore::empty();
         let mut listed = Vec::with_capacity(certificates.len());
         for certificate in certificates {
-            let read = Certificate::read(&certificate).context("cannot read a CA's certificate")?;
+            let read = Certificate::read(&certificate).context("cannot read a CA certificate")?;
             // webpki would let any of them sign.
             if read.is_ca || read.is_version_1 {
                 roots
                     .add(certificate.clone())
-                    .context("cannot use a CA's certificate")?;
+                    .context("cannot use a CA certificate")?;
             }
             listed.push((certificate, read));
         }
@@ -81,7 +81,7 @@ impl Trust {
         let usable: Vec<_> = found.certs.into_iter().filter(is_usable).collect();
         ensure!(
             !usable.is_empty(),
-            "this machine trusts no CA, and no CA file is given{}",
+            "this machine has no trusted CAs, and no CA file was given{}",
             found
                 .errors
                 .first()
@@ -252,7 +252,7 @@ impl Rules {
     pub(super) fn of(allowed: &Allowed) -> anyhow::Result<Self> {
         let host_name = |name: &String| {
             let read = ServerName::try_from(name.clone());
-            read.with_context(|| format!("{name:?} is no host name that a certificate can be for"))
+            read.with_context(|| format!("{name:?} is not a valid host name for a certificate"))
         };
         Ok(match allowed {
             Allowed::Everybody => Self::Everybody,

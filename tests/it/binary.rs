@@ -264,7 +264,7 @@ fn what_a_client_cannot_do_is_said_at_once() {
     let (text, code) = failure(&output);
     assert_eq!(
         text,
-        "Error: endpoint \"ftp://127.0.0.1:1\" cannot be used: unknown scheme"
+        "Error: invalid endpoint \"ftp://127.0.0.1:1\": unknown scheme"
     );
     assert_eq!(code, 128);
 }
@@ -318,7 +318,7 @@ fn a_backup_of_one_member_founds_three_and_a_damaged_one_nothing() {
     let middle = flipped.len() / 2;
     flipped[middle] ^= 1;
     for (bytes, word) in [
-        (&whole[..whole.len() - 512], "cut off"),
+        (&whole[..whole.len() - 512], "truncated"),
         (&flipped, "damaged"),
     ] {
         std::fs::write(&path, bytes).unwrap();
@@ -406,7 +406,7 @@ fn the_log_goes_to_every_output() {
     let server = member(&["--log-outputs", &outputs, "--max-wals=9"]);
     server.becomes_ready();
     let text = std::fs::read_to_string(&path).unwrap();
-    assert!(text.contains("--max-wals changes nothing here"), "{text}");
+    assert!(text.contains("--max-wals has no effect"), "{text}");
     assert!(text.contains("serving client traffic"), "{text}");
 }
 
@@ -430,7 +430,7 @@ fn a_client_says_where_it_failed_and_what_to_try() {
     assert!(lines[2].contains("--endpoints"), "{said}");
     let mistyped = "Error: unknown command \"gte\" for \"quorate\". Did you mean \"get\"?\n";
     assert_eq!(client(&["gte", "k"]), mistyped);
-    assert!(client(&["serv"]).contains("`serve` and `data` are written in full"));
+    assert!(client(&["serv"]).contains("`serve` and `data` must be spelled out"));
 }
 
 #[test]

@@ -323,7 +323,7 @@ async fn a_member_whose_disk_hangs_stops_all_the_same() {
     let member = cluster.take(0);
     let end = tokio::task::spawn_blocking(|| member.stop()).await.unwrap();
     let reason = format!("{:#}", end.unwrap_err());
-    assert!(reason.contains("the disk hangs"), "{reason}");
+    assert!(reason.contains("the disk is not responding"), "{reason}");
     assert!(
         unknown.await.unwrap().is_err(),
         "nobody said that it is there"

@@ -207,6 +207,19 @@ async fn every_series_of_the_stock_alerts_is_there() {
 }
 
 #[tokio::test]
+async fn a_renamed_metric_is_also_exported_under_its_released_name() {
+    let old = "quorate_requests_turned_away_total";
+    let new = "quorate_requests_rejected_total";
+    let cluster = extensive(1);
+    cluster.put(0, "k", "v").await;
+    let text = get(&cluster, 0, "/metrics").await.body;
+    let page = Page::read(&text);
+    assert_eq!(page.value(old), page.value(new));
+    let help = format!("# HELP {old} Deprecated: use {new}.\n");
+    assert!(text.contains(&help), "{text}");
+}
+
+#[tokio::test]
 async fn a_snapshot_is_counted_where_it_leaves_and_where_it_arrives() {
     let mut cluster = Cluster::started_with_snapshots(3, 50);
     cluster.put(0, "k", "v").await;

@@ -99,8 +99,14 @@ async fn a_full_queue_is_said_at_once_and_shows() {
         assert_eq!(refused.code(), Code::Unknown, "{refused:?}");
         assert_eq!(refused.message(), "etcdserver: too many requests");
     }
-    let turned_away = measured(&cluster, left, "quorate_requests_turned_away_total").await;
-    assert!(turned_away >= 8.0, "{turned_away}");
+    // The second name is deprecated, and counts the same requests.
+    for name in [
+        "quorate_requests_rejected_total",
+        "quorate_requests_turned_away_total",
+    ] {
+        let rejected = measured(&cluster, left, name).await;
+        assert!(rejected >= 8.0, "{name}: {rejected}");
+    }
     let bytes = measured(&cluster, left, "quorate_proposals_queued_bytes").await;
     assert!(bytes > 60e6, "{bytes}");
     let waiting = r#"quorate_queue_length{queue="proposals"}"#;

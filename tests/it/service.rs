@@ -160,8 +160,8 @@ fn it_opens_as_many_files_as_it_may_and_says_when_these_are_too_few() {
         std::fs::write(state.join(format!("9{number:05}.sst")), "").unwrap();
     }
     server.spawn_again(limited(256, 256), &[]);
-    let end = server.says_in_its_log("hard limit of open files");
-    assert!(end.contains("may open no more than 256"), "{end}");
+    let end = server.says_in_its_log("hard limit on open files");
+    assert!(end.contains("can only open 256"), "{end}");
     assert_eq!(server.child.wait().unwrap().code(), Some(1));
     server.spawn_again(limited(256, 1500), &[]);
     server.becomes_ready();
@@ -330,9 +330,9 @@ fn a_survivor_says_that_the_quorum_is_lost_and_what_can_be_done() {
     }
     members[0].says(&["put", "k", "v"]);
     members.truncate(1);
-    let said = members[0].says_in_its_log("the quorum is lost");
+    let said = members[0].says_in_its_log("quorum is lost");
     for words in [
-        "of 3 voting members 2 do not answer (n1 at http://",
+        "of 3 voting members, 2 are not responding (n1 at http://",
         "--force-new-cluster",
     ] {
         assert!(said.contains(words), "{said}");

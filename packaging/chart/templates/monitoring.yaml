@@ -50,19 +50,19 @@ spec:
           expr: count(up{namespace="{{ $.Release.Namespace }}",pod=~"{{ $name }}-[0-9]+"} == 0) > 0
           for: 5m
           labels: {severity: warning}
-          annotations: {summary: "A member of {{ $name }} does not answer."}
+          annotations: {summary: "A member of {{ $name }} is not responding."}
         - alert: QuorateNoLeader
           expr: etcd_server_has_leader{namespace="{{ $.Release.Namespace }}",pod=~"{{ $name }}-[0-9]+"} == 0
           for: 1m
           labels: {severity: critical}
-          annotations: {summary: "A member of {{ $name }} knows no leader: most members are away, and nothing is written."}
+          annotations: {summary: "A member of {{ $name }} has no leader and cannot accept writes. Check that a majority of members is up and reachable."}
         - alert: QuorateQuotaNearlyFull
           expr: >-
             etcd_mvcc_db_total_size_in_bytes{namespace="{{ $.Release.Namespace }}",pod=~"{{ $name }}-[0-9]+"}
             / etcd_server_quota_backend_bytes > 0.9
           for: 10m
           labels: {severity: warning}
-          annotations: {summary: "{{ $name }} has filled 90% of its quota; at 100% it refuses writes."}
+          annotations: {summary: "{{ $name }} has used 90% of its storage quota. At 100% it rejects writes."}
     {{- with .prometheusRule.rules }}
     - name: {{ $name }}-more
       rules:

@@ -262,7 +262,7 @@ spec:
         {{- if include "etcd.hasCertificates" $tls }}
         - name: {{ $side }}-certificates
           secret:
-            secretName: {{ include "etcd.render" (list (required (printf "auth.%s.existingSecret: which secret has the certificates?" $side) $tls.existingSecret) $) }}
+            secretName: {{ include "etcd.render" (list (required (printf "auth.%s.existingSecret is required: set it to the secret that holds the certificates" $side) $tls.existingSecret) $) }}
             defaultMode: 0440
         {{- end }}
         {{- end }}

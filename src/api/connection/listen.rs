@@ -108,7 +108,7 @@ pub async fn serve(
                     });
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accept of a client failed");
+                    tracing::warn!(%error, "cannot accept client connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -165,16 +165,16 @@ async fn serve_connection(
             return;
         }
         Ok(Err(error)) => {
-            tracing::debug!(peer = &*peer, %error, "a client connected and left");
+            tracing::debug!(peer = &*peer, %error, "client disconnected before sending a request");
             return;
         }
         Err(_) => {
-            tracing::debug!(peer = &*peer, "a client connected and said nothing");
+            tracing::debug!(peer = &*peer, "client connected but sent nothing");
             return;
         }
     };
     if let Err(error) = ended {
-        tracing::debug!(peer = &*peer, %error, "a client's connection ended");
+        tracing::debug!(peer = &*peer, %error, "client connection closed");
     }
 }
 

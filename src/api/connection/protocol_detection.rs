@@ -47,7 +47,7 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
         };
         let held = first.get(..read).unwrap_or_default();
         if held.first() == Some(&TLS_HANDSHAKE) {
-            let why = "the client speaks TLS, and this port is for http alone";
+            let why = "the client uses TLS, but this port only serves plain HTTP";
             return Err(io::Error::new(io::ErrorKind::InvalidData, why));
         }
         let protocol = match PREFACE.strip_prefix(held) {

@@ -58,9 +58,9 @@ impl ServingThreads {
             };
             threads
                 .runtime(&format!("clients-{number}"), Box::pin(body))
-                .context("start a thread for clients")?;
+                .context("cannot start a client thread")?;
             serving.push(ServingThread {
-                runtime: runtime.await.context("a thread for clients is gone")?,
+                runtime: runtime.await.context("a client thread has exited")?,
                 connections: Arc::default(),
             });
         }
@@ -101,7 +101,7 @@ impl ServingThreads {
 }
 
 fn lost(error: &io::Error) {
-    tracing::warn!(%error, "a client's connection was lost between two threads");
+    tracing::warn!(%error, "cannot move client connection to another thread");
 }
 
 #[cfg(test)]

@@ -220,7 +220,7 @@ where
     };
     if expected != Some(message.len()) {
         return Err(Status::internal(
-            "protocol error: the request message is not whole",
+            "protocol error: incomplete request message",
         ));
     }
     Ok(message.split_off(PREFIX_BYTES))
@@ -233,7 +233,7 @@ where
     loop {
         match poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await {
             None => return Ok(None),
-            Some(Err(_)) => return Err(Status::cancelled("the client is gone")),
+            Some(Err(_)) => return Err(Status::cancelled("the client disconnected")),
             Some(Ok(frame)) => {
                 // Trailers of a request mean nothing.
                 if let Ok(data) = frame.into_data()

@@ -87,7 +87,7 @@ impl Messages {
             match self.body.next().await {
                 Some(chunk) => self.held.extend_from_slice(&chunk?),
                 None if self.held.is_empty() => return Ok(None),
-                None => return Err(Status::internal("protocol error: a message is not whole")),
+                None => return Err(Status::internal("protocol error: incomplete message")),
             }
         }
     }

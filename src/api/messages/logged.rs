@@ -17,7 +17,7 @@ const LEASE_TTL_MIN: i64 = 2;
 
 /// etcd logs no such request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it holds a request that etcd refuses before it logs it")]
+#[error("it contains a request that etcd would have rejected before logging it")]
 pub struct NotLogged;
 
 /// The command that a logged request stands for. None: it changes nothing that a new cluster takes over. `hash` makes what

@@ -14,7 +14,8 @@ use tonic::Status;
 pub(in crate::api) async fn fill(call: Call, request: FillRequest) -> Result<FillResponse, Status> {
     if !call.node().reaches(feature_level::FILLING).await {
         return Err(Status::failed_precondition(
-            "quorate: a member of this cluster is older and does not know how to fill it: it begins when all are upgraded",
+            "quorate: a member runs an older version that cannot import data: upgrade all \
+             members first",
         ));
     }
     let rows = request.rows.into_iter().map(|row| {

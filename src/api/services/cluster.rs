@@ -103,7 +103,8 @@ async fn everybody_can_call(call: &Call, peer_urls: &[String]) -> Result<(), Sta
     let is_secure = |url: &String| url.starts_with("https:") || url.starts_with("unixs:");
     if peer_urls.iter().any(is_secure) && !call.node().knows_tls().await {
         return Err(Status::failed_precondition(
-            "quorate: members of an older version are in the cluster, and cannot call a member by TLS: upgrade them first",
+            "quorate: some members run an older version that cannot connect to peers over TLS: \
+             upgrade them first",
         ));
     }
     Ok(())

@@ -282,7 +282,7 @@ impl Drop for QueuedKey {
                 .propose_and_wait(&caller, Command::Txn(txn), deadline)
                 .await;
             if let Err(error) = withdrawn {
-                tracing::debug!(%error, "a place in line was left to its lease");
+                tracing::debug!(%error, "cannot leave lock queue; the key stays until its lease expires");
             }
         });
     }

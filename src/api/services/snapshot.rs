@@ -53,7 +53,9 @@ async fn send(call: Call, replies: Replies, format: Format) -> Result<(), Status
             // The client is gone, and the backup with this task.
             Ok(Err(_)) => return Ok(()),
             Err(_) => {
-                return Err(Status::aborted("quorate: nobody reads the backup"));
+                return Err(Status::aborted(
+                    "quorate: the client stopped reading the backup",
+                ));
             }
         }
     }

@@ -64,7 +64,7 @@ impl Contents {
                 b"scheduledCompactRev" | b"finishedCompactRev" => {
                     let revision = Revision::try_from(number(rows)?).unwrap_or(-1);
                     if revision > REVISION_MAX {
-                        return Err(damaged(rows, "a compaction that no history comes to"));
+                        return Err(damaged(rows, "compaction revision is out of range"));
                     }
                     contents.compacted = contents.compacted.max(revision);
                 }
@@ -75,7 +75,8 @@ impl Contents {
             Ok(())
         })?;
         each(database, b"lease", |rows| {
-            let lease = LeaseRow::decode(rows.value()).map_err(|_| damaged(rows, "a lease"))?;
+            let lease = LeaseRow::decode(rows.value())
+                .map_err(|_| damaged(rows, "invalid lease record"))?;
             contents.leases.push(Lease {
                 id: lease.id,
                 ttl: lease.ttl,
@@ -91,7 +92,7 @@ impl Contents {
         })?;
         each(database, b"alarm", |rows| {
             let row =
-                AlarmRow::decode(rows.key()).map_err(|_| damaged(rows, "an unreadable alarm"))?;
+                AlarmRow::decode(rows.key()).map_err(|_| damaged(rows, "invalid alarm record"))?;
             let kind = u8::try_from(row.kind).ok().and_then(AlarmKind::from_number);
             contents.alarms.extend(kind.map(|kind| Alarm {
                 kind,
@@ -127,7 +128,7 @@ fn damaged(rows: &Rows<'_>, what: &'static str) -> Error {
 /// The number that a value begins with.
 fn number(rows: &Rows<'_>) -> Result<u64, Error> {
     let first = rows.value().first_chunk::<8>();
-    let first = first.ok_or_else(|| damaged(rows, "a number is cut off"))?;
+    let first = first.ok_or_else(|| damaged(rows, "truncated number"))?;
     Ok(u64::from_be_bytes(*first))
 }
 

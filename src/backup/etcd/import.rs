@@ -238,7 +238,7 @@ fn failed(error: RequestError) -> EtcdError {
         RequestError::Failed(error) => error.into(),
         RequestError::Refused(_) => EtcdError::History {
             revision: 0,
-            what: "it cannot be hashed",
+            what: "cannot compute its hash",
         },
     }
 }

@@ -44,18 +44,18 @@ pub enum EtcdError {
     #[error(transparent)]
     State(#[from] mvcc::Error),
     #[error(
-        "this copy of a database has no checksum, as `snapshot save` writes one: if etcd was stopped when it was made, \
-         --skip-hash-check takes it"
+        "this database file lacks the checksum that `snapshot save` appends: if it was copied \
+         while etcd was stopped, use --skip-hash-check"
     )]
     NoChecksum,
-    #[error("the snapshot is damaged: its SHA-256 is not the one at its end")]
+    #[error("the snapshot is damaged: SHA-256 mismatch")]
     Sha,
     #[error("revision {revision}: {what}")]
     History {
         revision: crate::types::Revision,
         what: &'static str,
     },
-    #[error("HashKV of the new state is {here}, that of the file {there}")]
+    #[error("HashKV mismatch: the restored state has {here}, but the file has {there}")]
     Differs { here: u32, there: u32 },
 }
 

@@ -24,7 +24,7 @@ impl RightsRows {
         match key {
             b"authEnabled" => self.state.is_enabled = value == [1],
             b"authRevision" => {
-                let number = value.first_chunk().ok_or("a number is cut off")?;
+                let number = value.first_chunk().ok_or("truncated number")?;
                 self.state.revision = u64::from_be_bytes(*number);
             }
             _ => {}
@@ -34,7 +34,7 @@ impl RightsRows {
 
     /// Of the bucket `authUsers`.
     pub fn user(&mut self, key: &[u8], value: &[u8]) -> Taken {
-        let user = authpb::User::decode(value).map_err(|_| "a user")?;
+        let user = authpb::User::decode(value).map_err(|_| "invalid user record")?;
         self.state.users_made += 1;
         let password = match user.options {
             Some(options) if options.no_password => Password::Never,
@@ -48,12 +48,12 @@ impl RightsRows {
 
     /// Of the bucket `authRoles`.
     pub fn role(&mut self, key: &[u8], value: &[u8]) -> Taken {
-        let role = authpb::Role::decode(value).map_err(|_| "a role")?;
+        let role = authpb::Role::decode(value).map_err(|_| "invalid role record")?;
         let permissions = role.key_permission.into_iter().map(|permission| {
             let access = u8::try_from(permission.perm_type).ok();
             let access = access.and_then(Access::from_number);
             Ok(Permission {
-                access: access.ok_or("a permission")?,
+                access: access.ok_or("invalid permission record")?,
                 range: KeyRange::from_wire(permission.key, permission.range_end),
             })
         });
@@ -72,5 +72,6 @@ impl RightsRows {
 
 fn name(key: &[u8]) -> Result<Box<str>, &'static str> {
     let name = std::str::from_utf8(key);
-    name.map(Into::into).map_err(|_| "a name is no text")
+    name.map(Into::into)
+        .map_err(|_| "a name is not valid UTF-8")
 }

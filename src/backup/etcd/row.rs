@@ -9,7 +9,7 @@ pub const BUCKET: &[u8] = b"key";
 
 /// Where the row stands, and whether it is a deletion.
 pub fn place(rows: &Rows<'_>) -> Result<(Place, bool), Error> {
-    read_place(rows.key()).ok_or_else(|| damaged(rows, "a row of `key` has no revision"))
+    read_place(rows.key()).ok_or_else(|| damaged(rows, "a row in the `key` bucket has no revision"))
 }
 
 pub fn read(rows: &Rows<'_>) -> Result<Record, Error> {

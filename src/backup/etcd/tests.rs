@@ -208,7 +208,7 @@ fn what_is_damaged_is_refused() {
     other[length / 2..length / 2 + 4096].fill(0xff);
     assert!(matches!(refused(&other), EtcdError::Sha));
     let cut = refused(&whole[..length - 4096 - 32]).to_string();
-    assert!(cut.contains("cut off"), "{cut}");
+    assert!(cut.contains("truncated"), "{cut}");
 }
 
 /// The rows of a bucket.

@@ -25,7 +25,7 @@ impl Fetched {
         };
         let path = fetched.path.display();
         complain(&format!(
-            "{why}: a snapshot of the old one goes to {path}, and from there to the new one"
+            "{why}: saving a snapshot of the old cluster to {path} and loading it into the new one"
         ));
         snapshot::fetch(old, &fetched.path, SnapshotFormat::Etcd).await?;
         Ok(fetched)
@@ -48,7 +48,7 @@ impl Drop for Fetched {
 
 impl From<EtcdError> for Failure {
     fn from(error: EtcdError) -> Self {
-        Self::error(format!("the snapshot of the old cluster: {error}"))
+        Self::error(format!("cannot read the old cluster's snapshot: {error}"))
     }
 }
 

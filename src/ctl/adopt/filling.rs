@@ -69,7 +69,7 @@ pub(super) async fn fill(
         send(&new.client, step).await?;
         if told.elapsed() > TICK {
             told = Instant::now();
-            complain(&format!("{}% of it is there", steps.progress() / 10));
+            complain(&format!("{}% copied", steps.progress() / 10));
         }
     }
     let all = users::rows(&database)?;
@@ -89,17 +89,18 @@ async fn send(new: &Client, step: FillRequest) -> Result<(), Failure> {
     let sent = insist(|| new.fill(step.clone())).await;
     sent.map(drop).map_err(|error| match &error {
         ClientError::Status(status) if status.code() == Code::Unimplemented => Failure::error(
-            "the new cluster is empty, and an etcd cannot be filled through its log. Save a snapshot of the old one \
-             (`snapshot save`), restore it on each machine of the new one (`etcdutl snapshot restore`), start that, and run \
-             this again",
+            "the new cluster is empty and runs etcd, which cannot import data while running. \
+             Save a snapshot of the old cluster (`snapshot save`), restore it on each new member \
+             (`etcdutl snapshot restore`), start the new cluster, and run this again",
         ),
         _ if error.to_string().contains("something else than the beginning") => Failure::error(
-            "the new cluster holds a part of an older snapshot, and the old one has compacted meanwhile: stop all members of the \
-             new one, remove their data directories, start them, and run this again",
+            "the new cluster holds part of an older snapshot, and the old cluster has compacted \
+             since then: stop all new members, remove their data directories, restart them, and \
+             run this again",
         ),
         _ if error.to_string().contains("request is too large") => Failure::error(
-            "the old cluster has a revision that is larger than a request to the new one may be: start the new one with a \
-             higher --max-request-bytes",
+            "a revision in the old cluster exceeds the new cluster's request size limit: restart \
+             the new cluster with a higher --max-request-bytes",
         ),
         _ => error.into(),
     })

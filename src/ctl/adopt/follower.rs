@@ -107,7 +107,8 @@ impl<'c> Follower<'c> {
         };
         if answer.compact_revision > 0 {
             return Err(Failure::error(format!(
-                "the old cluster has compacted what comes next (up to revision {}): begin again from a newer snapshot",
+                "the old cluster has compacted revisions that were not copied yet (up to \
+                 revision {}): start over from a newer snapshot",
                 answer.compact_revision
             )));
         }
@@ -324,8 +325,9 @@ fn has_happened(
 
 fn foreign(revision: Revision, at: Revision) -> Failure {
     Failure::error(format!(
-        "revision {revision} of the old cluster does not follow on revision {at} of the new one: somebody else writes there, or \
-         a lease ended there while nobody followed. Begin again from a snapshot"
+        "cannot apply revision {revision} of the old cluster after revision {at} of the new one: \
+         another client wrote to the new cluster, or a lease expired there while `adopt` wasn't \
+         running. Start over from a snapshot"
     ))
 }
 

@@ -88,7 +88,8 @@ pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Fail
     Box::pin(leases.keep(leases.hold_existing())).await?;
     let done = match Box::pin(leases.keep(turn::is_taken(&old.client))).await? {
         true => Err(Failure::error(
-            "--from names the new cluster itself, or one that follows another one",
+            "--from points to the new cluster itself, or to a cluster that is following another \
+             one",
         )),
         false => {
             let sides = [&old, &new];
@@ -129,7 +130,7 @@ async fn take_over(
     let (mut adoption, users) = tokio::select! {
         prepared = leases.keep(prepared) => prepared?,
         () = signals.next() => {
-            return Err(Failure::interrupted("interrupted: the same command goes on"));
+            return Err(Failure::interrupted("interrupted: run the same command to resume"));
         }
     };
     let Some(users) = users else {
@@ -138,7 +139,7 @@ async fn take_over(
             () = signals.next() => {}
         }
         return Ok(Done::text(format!(
-            "followed up to revision {}. The same command goes on from there\n",
+            "followed up to revision {}. Run the same command to resume\n",
             adoption.follower.revision()
         )));
     };
@@ -159,9 +160,9 @@ async fn take_over(
     // Leases are renewed for longer, perhaps, and whoever leads on from here may begin.
     turn::leave(&new.client).await;
     let text = format!(
-        "the new cluster has everything: revision {revision}, HashKV {hash} in both, after {pause:.1} s without writes.\n\
-         Give its addresses to the clients, and stop the old one, which refuses writes and would answer reads from the \
-         past.\n"
+        "the new cluster has everything: revision {revision}, HashKV {hash} in both. Writes were \
+         paused for {pause:.1} s.\nPoint your clients at the new cluster and stop the old one, \
+         which rejects writes and would serve stale reads.\n"
     );
     write_out(text.as_bytes())?;
     if !options.keep_leases.is_zero() {
@@ -177,9 +178,10 @@ async fn take_over(
 /// The old cluster takes writes again, and nothing has happened. What to tell.
 async fn open_again(old: &Side, failure: Failure) -> Failure {
     let text = match fence(&old.client, AlarmAction::Deactivate).await {
-        Ok(()) => format!("{} (the old cluster takes writes again)", failure.text),
+        Ok(()) => format!("{} (the old cluster accepts writes again)", failure.text),
         Err(error) => format!(
-            "{} (and the old cluster stays closed, for its alarm could not be taken back: {error}; `alarm disarm` opens it)",
+            "{} (the old cluster still rejects writes, because its alarm could not be cleared: \
+             {error}; run `alarm disarm` on it)",
             failure.text
         ),
     };
@@ -232,9 +234,7 @@ impl Side {
     async fn is_there(&self) -> Result<(), Failure> {
         let known = match self.client.authenticate().await {
             Err(error) if error.is_passing() => {
-                complain(&format!(
-                    "the new cluster does not answer yet ({error}): waiting for it"
-                ));
+                complain(&format!("waiting for the new cluster to respond ({error})"));
                 insist(|| self.client.authenticate()).await
             }
             known => known,
@@ -281,7 +281,7 @@ impl<'c> Adoption<'c> {
     async fn begin(old: &'c Side, new: &'c Side, leases: &'c Leases<'c>) -> Result<Self, Failure> {
         let revision = sameness::check_beginning(old, new).await?;
         complain(&format!(
-            "both have the same at revision {revision}: following from there"
+            "both clusters match at revision {revision}: following from there"
         ));
         writer::choose_member(new).await;
         Ok(Self {
@@ -341,7 +341,7 @@ impl<'c> Adoption<'c> {
                     if turn::is_wanted(&self.new.client).await? {
                         let revision = self.follower.revision();
                         return Err(Failure::interrupted(format!(
-                            "another `adopt` goes on from revision {revision}"
+                            "another `adopt` is taking over from revision {revision}"
                         )));
                     }
                     if until == Until::Ever {
@@ -367,8 +367,9 @@ impl<'c> Adoption<'c> {
             return Ok(());
         }
         Err(Failure::error(format!(
-            "the old cluster is written to faster than it can be followed, and is {left} revisions ahead: it would be closed for \
-             {} s. Have its clients write less for a while, and run this again",
+            "the old cluster receives writes faster than they can be copied and is {left} \
+             revisions ahead: the cutover would block writes for {} s. Reduce the write load and \
+             run this again",
             needed.as_secs()
         )))
     }

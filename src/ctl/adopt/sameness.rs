@@ -41,7 +41,8 @@ pub(super) async fn check_beginning(old: &Side, new: &Side) -> Result<Revision, 
     let (there, here) = (revision(&old.client).await?, revision(&new.client).await?);
     if here > there {
         let difference = format!(
-            "the new cluster is at revision {here}, the old one only at {there}: one is not the continuation of the other"
+            "the new cluster is at revision {here}, but the old one is only at {there}: they do \
+             not share the same history"
         );
         return Err(diagnose(old, new, here, difference).await);
     }
@@ -135,8 +136,9 @@ pub(super) async fn hash(old: &Side, new: &Side, at: Revision) -> Result<u32, Fa
         let (compacted, ours) = (there.compact_revision, here.compact_revision);
         if ours > compacted {
             return Err(Failure::error(format!(
-                "the new cluster has compacted up to revision {ours}, the old one up to {compacted}: start it without \
-                 --auto-compaction-retention as long as it follows"
+                "the new cluster has compacted up to revision {ours}, the old one up to \
+                 {compacted}: run the new cluster without --auto-compaction-retention until the \
+                 cutover"
             )));
         }
         if ours == compacted {
@@ -181,6 +183,6 @@ async fn hash_kv(client: &Client, revision: Revision) -> Result<HashKvResponse, 
 
 fn too_old(revision: Revision) -> Failure {
     Failure::error(format!(
-        "revision {revision} has been compacted: begin again from a newer snapshot"
+        "revision {revision} has been compacted: start over from a newer snapshot"
     ))
 }

@@ -30,7 +30,7 @@ pub(super) async fn take(new: &Client) -> Result<(), Failure> {
     let mut told = false;
     while !grant(new, TAKEN).await? {
         if !told {
-            complain("another `adopt` follows: this one begins when that has ended");
+            complain("another `adopt` is running: waiting for it to stop");
             told = true;
         }
         grant(new, WANTED).await?;

@@ -100,7 +100,8 @@ impl Taken {
         let here = State::of(&new.client).await?;
         let Some(here) = here else {
             return Err(Failure::error(
-                "users or roles may have changed since the snapshot, and an etcd 3.4 takes none from another cluster",
+                "users or roles may have changed since the snapshot, and etcd 3.4 cannot import \
+                 them from another cluster",
             ));
         };
         let why = "users or roles may have changed since the snapshot";
@@ -115,7 +116,7 @@ impl Taken {
         if let Err(error) = State::of(&new.client).await {
             return Err(Failure {
                 text: format!(
-                    "the new cluster has the users of the old one, and their passwords: {}",
+                    "the new cluster now has the old cluster's users and passwords: {}",
                     error.text
                 ),
                 ..error
@@ -129,7 +130,8 @@ impl Taken {
         match State::of(old).await? == self.0 {
             true => Ok(()),
             false => Err(Failure::error(
-                "users or roles of the old cluster have changed meanwhile: the same command takes them over",
+                "users or roles have changed in the old cluster: run the same command again to \
+                 copy them",
             )),
         }
     }
@@ -161,11 +163,12 @@ pub(super) async fn warn_if_cut_over_would_fail(
 
 fn needs_root(caller: &str) -> String {
     let problem = match caller {
-        "" => "no user was named".to_owned(),
+        "" => "no user was given".to_owned(),
         name => format!("{name:?} doesn't have it in the old one"),
     };
     format!(
-        "--cut-over needs a user with the root role in both clusters, but {problem}. Name one with --user or --cert"
+        "--cut-over needs a user with the root role in both clusters, but {problem}. Specify one \
+         with --user or --cert"
     )
 }
 
@@ -280,9 +283,8 @@ fn named<T: Message + Default>(row: &Row) -> Result<(String, T), Failure> {
     let named = name
         .map(str::to_owned)
         .zip(T::decode(row.value.clone()).ok());
-    named.ok_or_else(|| {
-        Failure::error("the snapshot of the old cluster: a user or a role is damaged")
-    })
+    named
+        .ok_or_else(|| Failure::error("the old cluster's snapshot contains a damaged user or role"))
 }
 
 async fn add(new: &Client, name: &str, user: &User, nobodys: &str) -> Result<(), Failure> {

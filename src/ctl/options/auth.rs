@@ -80,7 +80,7 @@ pub(in crate::ctl) struct UserAdd {
 
 #[derive(Args, Debug)]
 pub(in crate::ctl) struct Prompt {
-    /// Ask twice for the password, without showing it; =false reads it once from stdin
+    /// Prompt twice for the password, without echo; =false reads it once from stdin
     #[arg(long, default_value = "true", value_parser = go::parse_bool, action = ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(in crate::ctl) interactive: bool,
@@ -116,12 +116,13 @@ pub(in crate::ctl) enum RoleCommand {
 
 #[derive(Args, Debug)]
 pub(in crate::ctl) struct Permission {
-    /// <role name> [read, write or readwrite, to grant] <key> [endkey]
+    /// <role name> [read, write or readwrite, when granting] <key> [endkey]
     pub(in crate::ctl) arguments: Vec<OsString>,
-    /// A permission of all keys that begin so
+    /// Apply the permission to all keys with this prefix
     #[arg(long)]
     pub(in crate::ctl) prefix: bool,
-    /// A permission of keys that are greater than or equal to the given key using byte compare
+    /// Apply the permission to keys that are greater than or equal to the given key using byte
+    /// compare
     #[arg(long)]
     pub(in crate::ctl) from_key: bool,
 }

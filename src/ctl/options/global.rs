@@ -30,12 +30,12 @@ pub(in crate::ctl) struct Global {
     /// Timeout for short running command (excluding dial timeout; 5s by default)
     #[arg(long, global = true, value_parser = go::parse_duration)]
     pub(in crate::ctl) command_timeout: Option<Duration>,
-    /// Disable transport security for client connections; =false asks every endpoint for it
+    /// Disable transport security for client connections; =false requires TLS for every endpoint
     #[arg(long, global = true, default_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(action = clap::ArgAction::Set, value_parser = go::parse_bool)]
     pub(in crate::ctl) insecure_transport: bool,
-    /// Skip server certificate verification: whoever answers is believed
+    /// Skip server certificate verification (insecure: any server is trusted)
     #[arg(long, global = true)]
     pub(in crate::ctl) insecure_skip_tls_verify: bool,
     /// Verify certificates of TLS-enabled secure servers using this CA bundle
@@ -47,19 +47,19 @@ pub(in crate::ctl) struct Global {
     /// Identify secure client using this TLS key file
     #[arg(long, global = true)]
     pub(in crate::ctl) key: Option<String>,
-    /// Accepted for etcdctl's sake
+    /// Accepted for compatibility with etcdctl
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration, hide = true)]
     pub(in crate::ctl) keepalive_time: Duration,
-    /// Accepted for etcdctl's sake
+    /// Accepted for compatibility with etcdctl
     #[arg(long, global = true, default_value = "6s", value_parser = go::parse_duration, hide = true)]
     pub(in crate::ctl) keepalive_timeout: Duration,
-    /// Accepted for etcdctl's sake
+    /// Accepted for compatibility with etcdctl
     #[arg(long, global = true, hide = true)]
     pub(in crate::ctl) debug: bool,
     /// username[:password] for authentication (prompt if password is not supplied)
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     pub(in crate::ctl) user: String,
-    /// Password for authentication (then --user is the name alone)
+    /// Password for authentication (--user must then be just the name)
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     pub(in crate::ctl) password: String,
     /// JWT token used for authentication, instead of --user and --password
@@ -77,12 +77,12 @@ pub(in crate::ctl) struct Global {
     /// Service name to query when using DNS discovery
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
     pub(in crate::ctl) discovery_srv_name: String,
-    /// Accept insecure SRV records; =false also wants the certificates to be for the domain
+    /// Accept insecure SRV records; =false also requires certificates to be valid for the domain
     #[arg(long, global = true, default_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(action = clap::ArgAction::Set, value_parser = go::parse_bool)]
     pub(in crate::ctl) insecure_discovery: bool,
-    /// Whom to ask for SRV records, as IP:PORT, instead of this machine's name servers
+    /// Name server for SRV lookups, as IP:PORT, instead of the system's
     #[arg(long, global = true, hide = true)]
     pub(in crate::ctl) nameserver: Option<SocketAddr>,
 }
@@ -97,7 +97,7 @@ impl Global {
     pub(in crate::ctl) fn refusal(&self) -> Option<String> {
         self.endpoints.iter().find_map(|endpoint| {
             let why = client::address(endpoint).err()?;
-            Some(format!("endpoint {endpoint:?} cannot be used: {why}"))
+            Some(format!("invalid endpoint {endpoint:?}: {why}"))
         })
     }
 

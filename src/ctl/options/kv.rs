@@ -4,7 +4,7 @@ use crate::ctl::go;
 use clap::{Args, Parser};
 use std::ffi::OsString;
 
-/// The three commands that a transaction's lines may hold.
+/// The three commands allowed in a transaction.
 #[derive(Parser, Debug)]
 #[command(name = "txn", no_binary_name = true, disable_help_flag = true)]
 #[command(args_override_self = true)]
@@ -57,7 +57,7 @@ pub(in crate::ctl) struct Get {
 
 #[derive(Args, Debug, Clone)]
 pub(in crate::ctl) struct Put {
-    /// <key> [value], the value from stdin if not given
+    /// <key> [value]; the value is read from stdin if omitted
     pub(in crate::ctl) arguments: Vec<OsString>,
     /// Lease ID (in hexadecimal) to attach to the key
     #[arg(long, default_value = "0", allow_hyphen_values = true)]

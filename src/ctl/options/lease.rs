@@ -29,7 +29,7 @@ pub(in crate::ctl) struct Watch {
     pub(in crate::ctl) progress_notify: bool,
 }
 
-/// What follows `watch` on a line of the interactive mode.
+/// The arguments of `watch` in interactive mode.
 #[derive(Parser, Debug)]
 #[command(name = "watch", no_binary_name = true, disable_help_flag = true)]
 #[command(args_override_self = true)]

@@ -25,7 +25,7 @@ pub(in crate::ctl) struct Defrag {
     /// Use all endpoints from the cluster member list
     #[arg(long)]
     pub(in crate::ctl) cluster: bool,
-    /// Accepted for etcdctl's sake: it is about etcd's own files
+    /// Not supported: etcdctl uses it to defragment etcd's own files
     #[arg(long, default_value = "", hide = true)]
     pub(in crate::ctl) data_dir: String,
 }
@@ -42,15 +42,15 @@ pub(in crate::ctl) enum SnapshotCommand {
     Save {
         /// <filename>
         arguments: Vec<OsString>,
-        /// What it looks like: `etcd` is for etcd too, `quorate` is quicker to make and to restore
-        /// [default: quorate, and etcd where the program is called etcdctl]
+        /// Backup format: `etcd` can also be restored by etcd, `quorate` is faster to save and
+        /// restore [default: quorate, or etcd when invoked as etcdctl]
         #[arg(long, value_enum)]
         format: Option<SnapshotFormat>,
     },
-    /// Makes a new member's data directory of a backup, of Quorate or of etcd
+    /// Creates a new member's data directory from a Quorate or etcd backup
     #[command(disable_help_flag = true)]
     Restore(Elsewhere),
-    /// Checks a backup and tells what it holds
+    /// Verifies a backup and summarizes its contents
     #[command(disable_help_flag = true)]
     Status(Elsewhere),
     /// Prints the hash of a backup's keys and their history

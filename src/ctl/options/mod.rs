@@ -113,25 +113,25 @@ pub(super) enum Command {
         #[command(subcommand)]
         command: SnapshotCommand,
     },
-    /// Lists the changes of a key or of a prefix, newest first
+    /// Lists the changes to a key or prefix, newest first
     History(History),
-    /// Compares a key or a prefix at two revisions
+    /// Compares a key or prefix at two revisions
     Diff(Diff),
-    /// Writes what a key or a prefix held at a revision, as new changes
+    /// Restores a key or prefix to an earlier revision by writing new changes
     Revert(Revert),
-    /// Follows another cluster, of etcd or Quorate, until its clients move over
+    /// Follows another etcd or Quorate cluster until its clients move over
     Adopt(Adopt),
     /// Commands for checking properties of the etcd cluster
     Check {
         #[command(subcommand)]
         command: CheckCommand,
     },
-    /// Prints what a shell needs to complete commands and flags
+    /// Prints a shell completion script
     Completion {
         #[arg(value_enum)]
         shell: clap_complete::Shell,
     },
-    /// Prints a man page, or the names of all
+    /// Prints a man page, or lists all pages
     #[command(hide = true)]
     Manual { page: Option<String> },
     /// Prints the version
@@ -139,7 +139,7 @@ pub(super) enum Command {
     /// Starts a member
     #[command(hide = true, disable_help_flag = true)]
     Serve(Elsewhere),
-    /// Works on files, without a cluster
+    /// Works on files, without a running cluster
     #[command(hide = true, disable_help_flag = true)]
     Data(Elsewhere),
 }

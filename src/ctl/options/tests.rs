@@ -103,7 +103,7 @@ fn an_endpoint_that_cannot_be_dialled_is_refused_in_one_sentence() {
     let refusal = |word: &str| parse(&["get", "k", word], &[]).unwrap().global.refusal();
     assert_eq!(
         refusal("--endpoints=a b").as_deref(),
-        Some("endpoint \"a b\" cannot be used: not host:port")
+        Some("invalid endpoint \"a b\": expected host:port")
     );
     for endpoint in ["h:1", "http://h:1", "https://h:1", "unixs:///s"] {
         assert_eq!(refusal(&format!("--endpoints={endpoint}")), None);

@@ -183,29 +183,35 @@ fn hint(global: &Global, refusal: &str, member: &str) -> Option<String> {
     if is("etcdserver: user name is empty") {
         Some(match global.user.is_empty() {
             true => format!(
-                "{member} serves only users that it knows. Name one with --user NAME or ETCDCTL_USER."
+                "{member} requires authentication. Specify a user with --user NAME or \
+                 ETCDCTL_USER."
             ),
-            false => format!("{member} was told no user: a name without a password names nobody."),
+            false => format!(
+                "{member} received no credentials: a user name without a password is ignored."
+            ),
         })
     } else if is("etcdserver: authentication failed, invalid user ID or password") {
         Some(format!(
-            "{member} has no user {name:?} with this password. Without one, --user asks for it."
+            "{member} has no user {name:?} with this password. If you omit the password, --user \
+             prompts for it."
         ))
     } else if is("etcdserver: permission denied") && !name.is_empty() && !has_token {
         Some(format!(
-            "{member} does not let {name:?} do this. `user get {name} --detail` shows what is allowed."
+            "{member} does not allow {name:?} to do this. Run `user get {name} --detail` to see \
+             the user's permissions."
         ))
     } else if is("etcdserver: invalid auth token") && has_token {
         Some(format!(
-            "{member} does not take the token. Has it ended, and is it signed with the member's key?"
+            "{member} rejected the token. Check that it has not expired and is signed with the \
+             member's key."
         ))
     } else if is("etcdserver: revision of auth store is old") && has_token {
         Some(format!(
-            "at {member} users or roles have changed since the token was made. Sign another one, with the \
-             revision that `auth status` shows."
+            "{member} reports that users or roles have changed since the token was issued. Sign \
+             a new one with the revision that `auth status` shows."
         ))
     } else if is("etcdserver: root user does not exist") {
-        Some("first there must be somebody who may do everything: `user add root`.".to_owned())
+        Some("create the root user first: `user add root`.".to_owned())
     } else {
         None
     }

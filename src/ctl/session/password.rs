@@ -46,13 +46,13 @@ fn read_line() -> Result<String, Failure> {
             Ok(1) if byte != *b"\n" => line.extend(byte),
             Ok(_) => break,
             Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(Failure::error(format!("read a password: {error}"))),
+            Err(error) => return Err(Failure::error(format!("cannot read the password: {error}"))),
         }
     }
     if line.last() == Some(&b'\r') {
         line.pop();
     }
-    String::from_utf8(line).map_err(|_| Failure::bad_arguments("a password must be text"))
+    String::from_utf8(line).map_err(|_| Failure::bad_arguments("the password must be valid UTF-8"))
 }
 
 /// A terminal that shows nothing of what is typed, for as long as this lives.

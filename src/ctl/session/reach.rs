@@ -34,7 +34,7 @@ pub(in crate::ctl) async fn discover(global: &mut Global) -> Result<(), Failure>
                     .iter()
                     .map(|host| format!("{scheme}://{}", host.address())),
             ),
-            Err(error) => errors.push(format!("look for {name}: {error}")),
+            Err(error) => errors.push(format!("cannot look up {name}: {error}")),
         }
     }
     if !global.insecure_discovery {

@@ -167,24 +167,25 @@ impl Notes {
                 Outcome::Connected if failure.contains(TOO_LATE) => {
                     let scheme = match is_secure {
                         Some(_) => "",
-                        None => ". A port that speaks TLS is called with https://",
+                        None => ". If the port uses TLS, connect with https://",
                     };
                     format!(
-                        "connected, but not answered in time. Has the cluster a leader? \
-                         `endpoint status` tells{scheme}"
+                        "connected, but the request timed out. Check with `endpoint status` that \
+                         the cluster has a leader{scheme}"
                     )
                 }
                 Outcome::Connected
                     if failure.contains("transport error") && is_secure.is_none() =>
                 {
-                    "hung up. A port that speaks TLS is called with https://".to_owned()
+                    "closed the connection. If the port uses TLS, connect with https://".to_owned()
                 }
                 Outcome::Connected if failure.contains("transport error") && has_certificate => {
-                    format!("hung up. {CHECK_CERTIFICATE}")
+                    format!("closed the connection. {CHECK_CERTIFICATE}")
                 }
                 // It has said why, but a connection that ends may not be read any more.
                 Outcome::Connected if failure.contains("transport error") => {
-                    "hung up, as a member does that wants certificates. --cert and --key name yours"
+                    "closed the connection, probably because it requires a client certificate. \
+                     Pass yours with --cert and --key"
                         .to_owned()
                 }
                 Outcome::Connected => {
@@ -192,13 +193,14 @@ impl Notes {
                     continue;
                 }
                 Outcome::Pending => {
-                    "no answer. Is the machine up, and no firewall in between?".to_owned()
+                    "no response. Check that the machine is up and no firewall blocks the port"
+                        .to_owned()
                 }
                 Outcome::Failed(io::ErrorKind::ConnectionRefused, why) => {
                     format!("{why}. Is a member running there, and is this its client port?")
                 }
                 Outcome::Failed(_, why) if why.contains("unknown authority") => {
-                    format!("{why}. --cacert names the CA that signed it")
+                    format!("{why}. Pass the CA that signed it with --cacert")
                 }
                 Outcome::Failed(_, why) if why.contains("unknown certificate authority") => {
                     format!("{why}. {CHECK_CERTIFICATE}")
@@ -206,14 +208,14 @@ impl Notes {
                 Outcome::Failed(_, why)
                     if !has_certificate && why.contains("certificate required") =>
                 {
-                    format!("{why}. --cert and --key name yours")
+                    format!("{why}. Pass yours with --cert and --key")
                 }
                 Outcome::Failed(_, why) => why.clone(),
             };
             text.push_str(&format!("{address}: {what}\n"));
         }
         if !text.is_empty() && !is_any_reached {
-            text.push_str("Other endpoints are named with --endpoints or ETCDCTL_ENDPOINTS.\n");
+            text.push_str("To use other endpoints, set --endpoints or ETCDCTL_ENDPOINTS.\n");
         }
         text
     }

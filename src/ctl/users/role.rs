@@ -120,7 +120,9 @@ fn few_to_grant() -> Failure {
 
 fn name_of(role: &OsStr) -> Result<String, Failure> {
     let name = role.to_str().map(str::to_owned);
-    name.ok_or_else(|| Failure::bad_arguments(format!("no role is called {role:?}: it is no text")))
+    name.ok_or_else(|| {
+        Failure::bad_arguments(format!("invalid role name {role:?}: not valid UTF-8"))
+    })
 }
 
 /// The range of a permission. An empty key is none: it stands for the first one, or with a flag for all of them,

@@ -127,7 +127,7 @@ async fn ask_server(conf: &ResolvConf, server: SocketAddr, name: &Name, kind: Rt
     match message.header().rcode() {
         Rcode::NOERROR => {}
         Rcode::NXDOMAIN => return Ok(Vec::new()),
-        refusal => return Err(io::Error::other(format!("answered {refusal}"))),
+        refusal => return Err(io::Error::other(format!("responded with {refusal}"))),
     }
     let mut records = Vec::new();
     for record in message.answer().map_err(io::Error::other)? {

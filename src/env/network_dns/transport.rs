@@ -64,7 +64,7 @@ async fn over_tcp(server: SocketAddr, query: &Message<Vec<u8>>) -> io::Result<Me
         .await?;
     let mut bytes = vec![0; stream.read_u16().await?.into()];
     stream.read_exact(&mut bytes).await?;
-    answer_to(query, bytes).ok_or_else(|| io::Error::other("invalid answer"))
+    answer_to(query, bytes).ok_or_else(|| io::Error::other("invalid response"))
 }
 
 fn answer_to(query: &Message<Vec<u8>>, bytes: Vec<u8>) -> Option<Message<Bytes>> {

@@ -59,9 +59,9 @@ pub(in crate::http) async fn ask<A: Message + Default>(
     question: &impl Message,
 ) -> Result<(A, Answers<A>), Status> {
     let frame = framed(&question.encode_to_vec());
-    let frame = frame.ok_or_else(|| Status::invalid_argument("the request is too long"))?;
+    let frame = frame.ok_or_else(|| Status::invalid_argument("the request is too large"))?;
     let (first, messages) = call(service, path, metadata(asked)?, One(Some(frame))).await?;
-    let first = first.ok_or_else(|| Status::internal("quorate: a call without answer"))?;
+    let first = first.ok_or_else(|| Status::internal("quorate: the call returned no response"))?;
     let answers = Answers {
         messages,
         kind: PhantomData,
@@ -88,8 +88,8 @@ impl<A: Message + Default> Answers<A> {
 
 fn decoded<A: Message + Default>(message: Bytes) -> Result<A, Status> {
     A::decode(message).map_err(|error| {
-        tracing::error!(%error, "an answer that is no message");
-        Status::internal("quorate: an answer that is no message")
+        tracing::error!(%error, "cannot decode response message");
+        Status::internal("quorate: cannot decode the response message")
     })
 }
 

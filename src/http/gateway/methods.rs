@@ -30,12 +30,13 @@ impl Methods {
     /// # Errors
     /// If the build's descriptors lack a call.
     pub(super) fn new() -> anyhow::Result<Self> {
-        let pool = DescriptorPool::decode(DESCRIPTORS).context("read the built-in descriptors")?;
+        let pool =
+            DescriptorPool::decode(DESCRIPTORS).context("cannot read the built-in descriptors")?;
         let known = |(path, call): &(&'static str, &'static str)| {
             let (service, name) = call
                 .strip_prefix('/')
                 .and_then(|call| call.split_once('/'))
-                .context("a call's path has two parts")?;
+                .context("a method path must have two parts")?;
             let method = pool
                 .get_service_by_name(service)
                 .and_then(|service| service.methods().find(|method| method.name() == name))
@@ -74,7 +75,7 @@ impl Method {
             json
         };
         let message = json::read(&self.question, json).map_err(|error| error.to_string())?;
-        framed(&message).ok_or_else(|| "the request is too long".to_owned())
+        framed(&message).ok_or_else(|| "the request is too large".to_owned())
     }
 
     /// Appends an answer's JSON to `out`.

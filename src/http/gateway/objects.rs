@@ -18,7 +18,7 @@ pub(super) struct Objects {
 pub(super) enum NoObject {
     #[error("invalid character {:?} looking for beginning of object", char::from(*.0))]
     Begins(u8),
-    #[error("quorate: a request of more than {0} bytes")]
+    #[error("quorate: the request is larger than {0} bytes")]
     TooLong(usize),
 }
 

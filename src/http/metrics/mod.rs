@@ -45,7 +45,7 @@ pub(super) fn page(
     if let Some(audit) = service.audit() {
         page.counter(
             "quorate_audit_lines_lost_total",
-            "Lines of the audit log that could not be written.",
+            "Total number of audit log lines that could not be written.",
             audit.lost().value(),
         );
     }

@@ -7,7 +7,7 @@ pub(super) fn write(page: &mut Page) {
     let usage = match usage() {
         Ok(usage) => usage,
         Err(error) => {
-            tracing::debug!(%error, "no numbers of the process");
+            tracing::debug!(%error, "cannot read process statistics");
             return;
         }
     };

@@ -112,12 +112,12 @@ fn write_queues(page: &mut Page, node: &Node) {
     let meters = node.meters();
     page.gauge(
         "quorate_proposals_queued_bytes",
-        "Bytes of the proposals that wait for a batch.",
+        "Size in bytes of the proposals waiting to be batched.",
         node.proposals_queued_bytes(),
     );
     let queues = node.queues();
     let name = "quorate_queue_length";
-    page.family(name, Kind::Gauge, "What waits in a queue now.");
+    page.family(name, Kind::Gauge, "Current length of each queue.");
     for queue in &queues {
         page.sample(name, &[("queue", queue.name)], queue.waiting);
     }
@@ -125,24 +125,30 @@ fn write_queues(page: &mut Page, node: &Node) {
     page.family(
         name,
         Kind::Gauge,
-        "How much may wait in a queue; more is answered 'too many requests'.",
+        "Capacity of each queue. Further requests are rejected with 'too many requests'.",
     );
     for queue in &queues {
         page.sample(name, &[("queue", queue.name)], queue.limit);
     }
     page.gauge(
         "quorate_reads_pending",
-        "Linearizable reads that wait for a quorum's word.",
+        "Number of linearizable reads waiting for confirmation from a quorum.",
         meters.reads_pending.value(),
     );
     page.gauge(
         "quorate_long_reads_pending",
-        "Reads of many keys that wait for their thread, or are being made.",
+        "Number of large range reads that are queued or running.",
         meters.long_reads_pending.value(),
     );
     page.counter(
+        "quorate_requests_rejected_total",
+        "Total number of requests that this member rejected with 'too many requests'.",
+        &meters.turned_away,
+    );
+    // Released versions export this name, so dashboards and alerts may still use it.
+    page.counter(
         "quorate_requests_turned_away_total",
-        "Requests that were answered 'too many requests' by this member.",
+        "Deprecated: use quorate_requests_rejected_total.",
         &meters.turned_away,
     );
 }

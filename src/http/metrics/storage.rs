@@ -41,7 +41,7 @@ pub(super) fn write(page: &mut Page, node: &Node) {
     );
     page.gauge(
         "quorate_state_bytes",
-        "Bytes of this member's files and memory for the state.",
+        "Size in bytes of this member's state, on disk and in memory.",
         status.bytes_on_disk,
     );
     page.gauge(

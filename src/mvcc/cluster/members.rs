@@ -116,7 +116,7 @@ impl Members {
 
 fn corrupt() -> Error {
     Error::Corrupt {
-        what: "meta: the members",
+        what: "meta: invalid member list",
     }
 }
 

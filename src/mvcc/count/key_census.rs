@@ -67,7 +67,7 @@ impl KeyCensus {
         };
         if !found.agrees_on_live_keys(&view.head().digest) {
             return Err(Error::Corrupt {
-                what: "current: its rows are not those that were written",
+                what: "current: its rows differ from what was written",
             });
         }
         Ok(Some(Self {

@@ -66,7 +66,7 @@ impl CompactionHashes {
             }
             // It stays due.
             Ok(None) => return,
-            Err(error) => tracing::debug!(%error, "a compacted revision was not hashed"),
+            Err(error) => tracing::debug!(%error, "cannot hash compacted revision"),
         }
         let mut now = self.due.lock();
         if *now == Some(due) {

@@ -35,8 +35,10 @@ impl Record {
     /// # Errors
     /// They are no such row, and why.
     pub fn read(key: &[u8], value: Bytes) -> Result<Self, &'static str> {
-        let (place, is_deletion) = read_place(key).ok_or("a row of `key` has no revision")?;
-        let pair = KeyValue::decode(value).map_err(|_| "a row of `key` holds no key")?;
+        let (place, is_deletion) =
+            read_place(key).ok_or("a row in the `key` bucket has no revision")?;
+        let pair =
+            KeyValue::decode(value).map_err(|_| "a row in the `key` bucket has no valid key")?;
         let meta = Meta {
             create: pair.create_revision,
             modified: place.0,
@@ -46,14 +48,14 @@ impl Record {
         };
         if !is_deletion && !pair.key.is_empty() {
             if pair.mod_revision != place.0 {
-                return Err("a key has another revision than its row");
+                return Err("a key's revision does not match its row");
             }
             let numbers = [pair.create_revision, pair.version];
             if !numbers
                 .iter()
                 .all(|number| (1..=REVISION_MAX).contains(number))
             {
-                return Err("a key has a number that no history comes to");
+                return Err("a key's create revision or version is out of range");
             }
         }
         Ok(Self {

@@ -71,7 +71,7 @@ pub(in crate::mvcc) fn leases(view: &View<'_>) -> Result<Vec<Lease>, Error> {
     let mut leases = Vec::new();
     while let Some((key, row)) = rows.row() {
         let id = keys::split_lease(key).ok_or(Error::Corrupt {
-            what: "lease: a key",
+            what: "lease: invalid key",
         })?;
         leases.push(read_row(id, row)?);
         rows.advance()?;

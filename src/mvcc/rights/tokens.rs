@@ -111,7 +111,7 @@ pub(in crate::mvcc) fn each(
     mut visit: impl FnMut(TokenId, Token),
 ) -> Result<(), Error> {
     each_under(view, keys::TOKEN_PREFIX, &mut |id, row| {
-        let what = "meta/token: a key";
+        let what = "meta/token: invalid key";
         let id = id.try_into().map_err(|_| Error::Corrupt { what })?;
         visit(id, read_row(row)?);
         Ok(())

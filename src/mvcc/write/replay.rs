@@ -84,7 +84,7 @@ impl Replay {
         }
         if revision != self.next.0 {
             if txn.head().revision + 1 != revision {
-                return Err(damaged("the one before it is missing"));
+                return Err(damaged("the previous revision is missing"));
             }
             self.next = (revision, 0);
         }
@@ -102,7 +102,7 @@ impl Replay {
             (None, old) => old.is_some(),
         };
         if !follows {
-            return Err(damaged("a key does not follow from what it was"));
+            return Err(damaged("a key is inconsistent with its previous version"));
         }
         Ok(old)
     }

@@ -376,7 +376,7 @@ impl WriteTxn<'_> {
                     )
                 }
                 Value::InEvent => {
-                    let what = "current: a pointer";
+                    let what = "current: invalid pointer";
                     return Err(Error::Corrupt { what }.into());
                 }
             };
@@ -596,7 +596,7 @@ impl WriteTxn<'_> {
             let (event, total) = read_event(row)?;
             let own = event_bytes(event.key, change_bytes(&event.change));
             return total.checked_sub(own).ok_or(Error::Corrupt {
-                what: "events: their total",
+                what: "events: invalid total",
             });
         }
         let mut pending = self.changes.overlay.events().iter();

@@ -36,14 +36,14 @@ impl Compactor {
                 Ok(Ok(Step::Idle | Step::Waiting)) => {}
                 Ok(Ok(Step::Removed)) => tracing::info!("finished scheduled compaction"),
                 // Nothing is lost: the rows stay until the next attempt.
-                Ok(Err(error)) => tracing::warn!(%error, "compacted revisions were not removed"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot remove compacted revisions"),
                 Err(_) => return,
             }
             let now = self.store.load_full();
             match self.worker.run(move || now.merge_event_files()).await {
                 Ok(Ok(false)) => {}
-                Ok(Ok(true)) => tracing::debug!("joined small files of events"),
-                Ok(Err(error)) => tracing::warn!(%error, "small files of events were not joined"),
+                Ok(Ok(true)) => tracing::debug!("merged small event files"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot merge small event files"),
                 Err(_) => return,
             }
         }
@@ -60,7 +60,7 @@ impl Compactor {
             tracing::info!("starting defragment");
             match store.defragment() {
                 Ok(()) => tracing::info!("finished defragment"),
-                Err(error) => tracing::warn!(%error, "not defragmented"),
+                Err(error) => tracing::warn!(%error, "failed to defragment"),
             }
             defragmenting.store(false, Ordering::Release);
         });

@@ -42,8 +42,12 @@ pub(super) async fn run(node: Node, every: Option<Duration>, patience: Duration)
             if node.is_leader() {
                 let found = node.compare_marks(patience).await;
                 let found = doubt.settle(found, Instant::now());
-                node.accuse(found, "its changes are not those of the others", patience)
-                    .await;
+                node.accuse(
+                    found,
+                    "its change history differs from the other members'",
+                    patience,
+                )
+                .await;
             }
         }
     };
@@ -56,10 +60,10 @@ pub(super) async fn run(node: Node, every: Option<Duration>, patience: Duration)
                 match node.compare_rows(patience).await {
                     Ok(found) => {
                         let found = doubt.settle(found, Instant::now());
-                        let why = "its rows are not those of the others";
+                        let why = "its data differs from the other members'";
                         node.accuse(found, why, patience).await;
                     }
-                    Err(error) => tracing::warn!(%error, "the members' rows are not compared"),
+                    Err(error) => tracing::warn!(%error, "cannot compare data across members"),
                 }
             }
         }
@@ -117,7 +121,7 @@ impl Node {
             let marks = match timeout(patience, asked).await {
                 Ok(Ok(marks)) => marks,
                 Ok(Err(error)) => {
-                    tracing::debug!(peer = %HexId(*id), %error, "no marks of a member");
+                    tracing::debug!(peer = %HexId(*id), %error, "cannot fetch hashes from member");
                     Vec::new()
                 }
                 Err(_) => Vec::new(),
@@ -147,7 +151,7 @@ impl Node {
                 // It is, or was, about to compact: next time.
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!(peer = %HexId(id), %error, "a member's rows are not compared");
+                    tracing::warn!(peer = %HexId(id), %error, "cannot compare data with member");
                 }
             }
         }
@@ -188,7 +192,7 @@ impl Node {
             };
             if let Err(error) = self.raise(alarm, why, Instant::now() + patience).await {
                 // It is found again next time.
-                tracing::error!(member = %HexId(member), why, %error, "alarm CORRUPT not raised");
+                tracing::error!(member = %HexId(member), why, %error, "cannot raise CORRUPT alarm");
             }
         }
     }

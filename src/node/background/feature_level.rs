@@ -33,13 +33,16 @@ pub(in crate::node) async fn raise_when_known(consensus: Consensus) {
             if level() == by_all {
                 tracing::info!(
                     feature_level = by_all,
-                    "a feature level begins: every member knows it"
+                    "enabled feature level supported by all members"
                 );
             }
         } else if known != told {
             let waits_for = waits_for(&known);
-            let wanted = feature_level::KNOWN;
-            tracing::info!(%waits_for, "feature level {wanted} begins when every member knows it");
+            tracing::info!(
+                feature_level = feature_level::KNOWN,
+                %waits_for,
+                "waiting for all members to support feature level"
+            );
             told = known;
         }
     }
@@ -54,8 +57,8 @@ fn known_by_all(known: &Known) -> FeatureLevel {
 fn waits_for(known: &Known) -> String {
     let behind = known.iter().filter_map(|(node, level)| match level {
         Some(feature_level::KNOWN) => None,
-        Some(level) => Some(format!("{} (knows level {level})", HexId(*node))),
-        None => Some(format!("{} (does not answer)", HexId(*node))),
+        Some(level) => Some(format!("{} (supports level {level})", HexId(*node))),
+        None => Some(format!("{} (not responding)", HexId(*node))),
     });
     behind.collect::<Vec<_>>().join(", ")
 }
@@ -70,8 +73,8 @@ mod tests {
         let known = |third| Known::from([(1, newest), (2, newest), (0xa3, third)]);
         assert_eq!(known_by_all(&known(newest)), feature_level::KNOWN);
         assert_eq!(known_by_all(&known(Some(0))), 0);
-        assert_eq!(waits_for(&known(Some(0))), "a3 (knows level 0)");
+        assert_eq!(waits_for(&known(Some(0))), "a3 (supports level 0)");
         assert_eq!(known_by_all(&known(None)), 0);
-        assert_eq!(waits_for(&known(None)), "a3 (does not answer)");
+        assert_eq!(waits_for(&known(None)), "a3 (not responding)");
     }
 }

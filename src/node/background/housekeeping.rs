@@ -72,7 +72,7 @@ impl Housekeeping {
             ticks.tick().await;
             if let Err(error) = self.tick().await {
                 // Consensus is stopping, which ends the process.
-                tracing::debug!(%error, "housekeeping ends");
+                tracing::debug!(%error, "housekeeping stopped");
                 return;
             }
         }

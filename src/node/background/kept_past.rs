@@ -52,16 +52,16 @@ pub(super) async fn run(node: Node, wanted: Option<Duration>, patience: Duration
         match node.propose(&node.itself(), command, now + patience).await {
             Ok(reply) => match reply.result {
                 Ok(_) if seen.past.is_none() => {
-                    tracing::info!(?retention, "what is compacted is kept for undo");
+                    tracing::info!(?retention, "undo retention enabled");
                 }
                 Ok(_) if retention.is_zero() => {
-                    tracing::info!("what is compacted is no longer kept for undo");
+                    tracing::info!("undo retention disabled");
                 }
-                Ok(_) => tracing::debug!(since, "the past that is kept for undo has moved on"),
-                Err(error) => tracing::debug!(%error, "the past that is kept was left alone"),
+                Ok(_) => tracing::debug!(since, "advanced start of retained history"),
+                Err(error) => tracing::debug!(%error, "cannot update retained history"),
             },
             Err(NodeError::Stopped) => return,
-            Err(error) => tracing::debug!(%error, "the past that is kept was left alone"),
+            Err(error) => tracing::debug!(%error, "cannot update retained history"),
         }
     }
 }

@@ -121,7 +121,7 @@ impl LogPurge {
             tracing::warn!(
                 peer = format!("{node:x}"),
                 pinned,
-                "a slow member gets a snapshot"
+                "member is too far behind; it will get a snapshot"
             );
             consensus.reset_stream(node);
             self.last_kick = Some(Instant::now());

@@ -47,7 +47,8 @@ impl StalledLeader {
         {
             tracing::warn!(
                 successor = format!("{successor:x}"),
-                "the {stalls} stands still: giving up leadership"
+                stalled = stalls,
+                "leader is stalled; giving up leadership"
             );
             self.last_abdication = Some(Instant::now());
             consensus.transfer_leadership(successor).await?;

@@ -82,12 +82,12 @@ impl Expiry {
         let leases = self.readers.run(move || read.view()?.leases()).await;
         match leases.ok()? {
             Ok(leases) => {
-                tracing::info!(term, leases = leases.len(), "keeping the time of leases");
+                tracing::info!(term, leases = leases.len(), "started tracking lease expiry");
                 keeper.begin_term(term, store, &leases, consensus.timers().election);
                 Some(term)
             }
             Err(error) => {
-                tracing::error!(%error, "leases cannot be read: none will end");
+                tracing::error!(%error, "cannot read leases; no lease will expire");
                 store.lease_feed().stop_listening();
                 None
             }
@@ -157,7 +157,7 @@ impl Expiry {
     /// Writes down what is left of leases. A checkpoint that is lost is made again in five minutes.
     async fn checkpoint(&self, term: u64, marks: Vec<LeaseMark>) -> bool {
         if let Err(error) = self.shared.checkpoint(term, marks).await {
-            tracing::debug!(%error, "what is left of leases was not checkpointed");
+            tracing::debug!(%error, "cannot checkpoint remaining lease TTLs");
         }
         false
     }

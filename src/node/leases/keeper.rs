@@ -125,7 +125,7 @@ impl Keeper {
             return Err(NotLeading);
         }
         let Some(changes) = present.store.lease_feed().take() else {
-            tracing::warn!("too many changes of leases at once: their clock begins anew");
+            tracing::warn!("too many lease changes at once; restarting lease timers");
             *term = None;
             self.changed.notify_one();
             return Err(NotLeading);

@@ -64,7 +64,9 @@ impl Beginning {
                 progress.is_at("joining: waiting for a leader to confirm this member");
                 joining.claim(links, patience).await?;
                 // From now on the log can be told from one that was lost.
-                save_first_vote(log).await.context("begin the Raft log")
+                save_first_vote(log)
+                    .await
+                    .context("cannot initialize the Raft log")
             }
         }
     }
@@ -83,6 +85,6 @@ async fn save_first_vote(log: &SegmentedLog) -> std::io::Result<()> {
         durable.send(result).ok();
     });
     log.save_vote(lowest, done)?;
-    let writer_is_gone = |_| std::io::Error::other("the log's writer is gone");
+    let writer_is_gone = |_| std::io::Error::other("the log writer has stopped");
     waiting.await.map_err(writer_is_gone)?
 }

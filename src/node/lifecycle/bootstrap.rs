@@ -52,7 +52,7 @@ pub(super) async fn ask_founders(
     for _ in 0..needed {
         match others.next().await {
             Some(answer) => answer?,
-            None => bail!("no founding member is left to ask"),
+            None => bail!("no other initial member is left to contact"),
         }
     }
     Ok(())
@@ -78,7 +78,7 @@ impl Awaited {
         let others: BTreeMap<_, _> = others
             .map(|(node, member)| {
                 let place = format!("{} at {}", member.name, member.peer_urls.join(","));
-                (*node, (place, "not asked yet".to_owned()))
+                (*node, (place, "not contacted yet".to_owned()))
             })
             .collect();
         Self {
@@ -109,7 +109,8 @@ impl Awaited {
             .map(|(place, why)| format!("{place} ({why})"));
         let each: Vec<String> = each.collect();
         format!(
-            "first start: {answered} of {needed} other founding members have answered; waiting for {}",
+            "first start: {answered} of {needed} other initial members have responded; waiting \
+             for {}",
             each.join(", ")
         )
     }
@@ -134,8 +135,8 @@ fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Result<()> {
     };
     ensure!(
         theirs == ours,
-        "member {} starts {}, this one {}: all members of a new cluster restore the same backup, \
-         or none does",
+        "member {} is starting {}, but this one {}: either all members of a new cluster restore \
+         the same backup, or none does",
         HexId(node),
         comes(theirs),
         comes(ours)
@@ -172,16 +173,17 @@ async fn ask(
                 bail!("member {} has already been bootstrapped", HexId(me.node));
             }
             Ok(Err(status)) if tells_removal(&status) => bail!(
-                "{REMOVED}: its cluster runs; to bring this machine back, add a new member there and start it with \
-                 --initial-cluster-state existing"
+                "{REMOVED}: the cluster is still running; to bring this machine back, add it as \
+                 a new member and start it with --initial-cluster-state existing"
             ),
             Ok(Err(status)) if together && is_of_another_cluster(&status) => bail!(
-                "{} at {} is of another cluster, or is to found another one: start this member again, and it asks anew",
+                "{} at {} belongs to another cluster or is bootstrapping one: restart this \
+                 member to try again",
                 member.name,
                 member.peer_urls.join(",")
             ),
             Ok(Err(status)) => awaited.fails(node, reason(&status)),
-            Err(_) => awaited.fails(node, format!("no answer within {patience:?}")),
+            Err(_) => awaited.fails(node, format!("no response within {patience:?}")),
         }
         sleep(RETRY).await;
     }
@@ -206,7 +208,7 @@ mod tests {
         awaited.fails(2, "connection refused".to_owned());
         assert_eq!(
             awaited.text(),
-            "first start: 1 of 2 other founding members have answered; waiting for n2 at \
+            "first start: 1 of 2 other initial members have responded; waiting for n2 at \
              http://10.0.0.2:2380 (connection refused)"
         );
     }

@@ -125,8 +125,8 @@ impl DataDir {
         let shown = data_dir.display();
         check_owner(disk.as_ref(), data_dir, cluster, node)?;
         check_formats(&member_dir, &disk)
-            .with_context(|| format!("data directory {shown} cannot be read by this build"))?;
-        let open = || format!("make data directory {shown}");
+            .with_context(|| format!("this version cannot read data directory {shown}"))?;
+        let open = || format!("cannot create data directory {shown}");
         let lock = lock(disk.as_ref(), data_dir, &member_dir)?;
         // Again: before the lock another process may have written to it.
         let found = check_owner(disk.as_ref(), data_dir, cluster, node)?;
@@ -147,7 +147,7 @@ impl DataDir {
             sync_parent(opened.disk.as_ref(), data_dir).with_context(open)?;
         }
         if let Err(error) = keep_etcd_out(opened.disk.as_ref(), &opened.member_dir) {
-            tracing::warn!(%error, "an etcd that is started on this data directory would begin with an empty one");
+            tracing::warn!(%error, "cannot protect data directory from etcd; an etcd started on it would come up empty");
         }
         Ok(opened)
     }
@@ -182,7 +182,8 @@ impl DataDir {
             return Err(of_another(&self.member_dir, &self.identity, cluster, node));
         }
         (self.identity.cluster, self.identity.node) = (cluster, node);
-        self.store().context("write the data directory's identity")
+        self.store()
+            .context("cannot write the data directory's identity file")
     }
 
     /// Remembers durably whether `--force-new-cluster` was carried out. A directory that had lost something is whole
@@ -242,7 +243,8 @@ impl Contents {
         let (shown, cluster, node) = (data_dir.display(), identity.cluster, identity.node);
         ensure!(
             !identity.removed,
-            "{REMOVED}: data directory {shown} was member {}'s; remove it and add a new member",
+            "{REMOVED}: data directory {shown} belonged to member {}; remove it and add a new \
+             member",
             HexId(node)
         );
         if let Some(reason) = identity.lost.filter(|_| !alone) {
@@ -275,12 +277,12 @@ pub fn is_etcds(disk: &dyn Disk, data_dir: &Path) -> bool {
 pub fn lock(disk: &dyn Disk, data_dir: &Path, dir: &Path) -> anyhow::Result<Box<dyn Send + Sync>> {
     let shown = data_dir.display();
     disk.create_dir_all(dir)
-        .with_context(|| format!("make data directory {shown}"))?;
+        .with_context(|| format!("cannot create data directory {shown}"))?;
     match disk.lock(&dir.join(LOCK)) {
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
             bail!("data directory {shown} is in use by another process")
         }
-        locked => locked.with_context(|| format!("lock data directory {shown}")),
+        locked => locked.with_context(|| format!("cannot lock data directory {shown}")),
     }
 }
 
@@ -303,11 +305,18 @@ pub fn put_removed_aside(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<()>
     let aside = data_dir.join(format!("{REMOVED_DIR}{}", HexId(identity.node)));
     let moved = disk.rename(&member_dir, &aside);
     let moved = moved.and_then(|()| disk.sync_dir(data_dir));
-    moved.with_context(|| format!("rename {} to {}", member_dir.display(), aside.display()))?;
+    moved.with_context(|| {
+        format!(
+            "cannot rename {} to {}",
+            member_dir.display(),
+            aside.display()
+        )
+    })?;
     tracing::info!(
         member = %HexId(identity.node),
         kept = %aside.display(),
-        "this pod's member was removed from the cluster: it joins anew, and its old data are kept until it votes"
+        "this pod's member was removed from the cluster; rejoining, and keeping the old data \
+         until the new member can vote"
     );
     Ok(())
 }
@@ -322,7 +331,7 @@ pub fn forget_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
         disk.remove_dir_all(&data_dir.join(name))?;
         tracing::info!(
             name,
-            "this member votes: the data of the one before it are deleted"
+            "this member can now vote; deleted the previous member's data"
         );
     }
     Ok(())
@@ -364,8 +373,8 @@ fn check_owner(
         }
         Some(_) => {}
         None if holds_something(disk, &member_dir)? => bail!(
-            "data directory {shown} holds data that is not Quorate's (of etcd, perhaps); \
-             name an empty one with --data-dir"
+            "data directory {shown} holds data that is not Quorate's (possibly etcd's); set \
+             --data-dir to an empty directory"
         ),
         None => {}
     }
@@ -383,7 +392,7 @@ fn of_another(
         false => ("cluster", identity.cluster, cluster),
     };
     anyhow::anyhow!(
-        "data directory {} belongs to {what} {}, not to {} which the flags describe",
+        "data directory {} belongs to {what} {}, not to {} as the flags specify",
         dir.display(),
         HexId(owner),
         HexId(flags)
@@ -397,7 +406,8 @@ pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Optio
     }
     let path = member_dir.join(IDENTITY);
     let shown = path.display();
-    let Some(bytes) = read_file(disk, &path).with_context(|| format!("read {shown}"))? else {
+    let Some(bytes) = read_file(disk, &path).with_context(|| format!("cannot read {shown}"))?
+    else {
         return Ok(None);
     };
     // The version first: a newer format may hold what this build cannot read.
@@ -405,8 +415,8 @@ pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Optio
         serde_json::from_slice(&bytes).with_context(|| format!("{shown} is damaged"))?;
     if version.format_version > DATA_FORMAT_VERSION {
         bail!(
-            "data directory has format {}, newer than the {DATA_FORMAT_VERSION} this build knows \
-             ({shown}); start it with the newer build",
+            "{shown}: the data directory has format {}, newer than this version supports \
+             (up to {DATA_FORMAT_VERSION}); start it with the newer version",
             version.format_version
         );
     }
@@ -422,7 +432,7 @@ fn holds_something(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<bool> {
     // A start that was cut off before the identity was written leaves these.
     let names = disk
         .list(member_dir)
-        .with_context(|| format!("read {}", member_dir.display()))?;
+        .with_context(|| format!("cannot read {}", member_dir.display()))?;
     Ok(names
         .iter()
         .any(|name| name != LOCK && name != "identity.json.tmp"))

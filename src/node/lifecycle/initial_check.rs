@@ -28,11 +28,11 @@ pub(super) async fn check(
     hasher: &Worker,
 ) -> anyhow::Result<()> {
     let me = links.me().node;
-    let mine = own(store, hasher).await.context("hash the state")?;
+    let mine = own(store, hasher).await.context("cannot hash the state")?;
     let others = members.iter().filter(|(id, _)| *id != me);
     let asked = others.map(async |(id, member)| {
         let asked = links.deep_hash_of(*id, member, mine.revision);
-        let late = |_| Err(HashUnknown::NotYet("no answer in time".to_owned()));
+        let late = |_| Err(HashUnknown::NotYet("timed out".to_owned()));
         (
             *id,
             timeout(HASH_PATIENCE, asked).await.unwrap_or_else(late),
@@ -78,5 +78,5 @@ async fn own(store: Arc<Store>, hasher: &Worker) -> anyhow::Result<DeepHash> {
     let abandoned = waiting.abandoned();
     let hashed = hasher.run(move || deep_hash(&store.view()?, 0, &abandoned));
     let hashed = hashed.await??;
-    hashed.context("it was given up")
+    hashed.context("hashing was canceled")
 }

@@ -62,11 +62,12 @@ async fn loss(consensus: &Consensus, links: &Links) -> Option<String> {
 
 fn text(voters: usize, silent: &[String]) -> String {
     format!(
-        "the quorum is lost: of {voters} voting members {} do not answer ({}). Bring a majority back and all goes on. If \
-         they are gone for good: save a backup of this member (`quorate snapshot save`); \
-         stop every member that is left, and start the one with the highest revision with --force-new-cluster. It goes \
-         on alone with all that it has, and new members can be added. Or found a new cluster from the backup \
-         (`quorate snapshot restore`)",
+        "quorum is lost: of {voters} voting members, {} are not responding ({}). The cluster \
+         resumes as soon as a majority is back. If they are gone for good: back up this member \
+         (`quorate snapshot save`), stop all remaining members, and start the one with the \
+         highest revision with --force-new-cluster. It keeps all its data and becomes the only \
+         member, and you can then add new ones. Alternatively, create a new cluster from the \
+         backup (`quorate snapshot restore`)",
         silent.len(),
         silent.join(", ")
     )

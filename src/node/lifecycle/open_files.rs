@@ -17,17 +17,17 @@ pub(super) fn check(tables: usize, files_max: Option<u64>) -> anyhow::Result<()>
     let tables = tables as u64;
     ensure!(
         tables + OTHERS_MIN <= files_max,
-        "the state has {tables} files, which stay open, and this process may open no more than {files_max}: raise the \
-         hard limit of open files (LimitNOFILE= in a unit of systemd, `ulimit -Hn`) to {} or more",
+        "the state has {tables} files that must stay open, but this process can only open \
+         {files_max}: raise the hard limit on open files (LimitNOFILE= in a systemd unit, \
+         `ulimit -Hn`) to {} or more",
         suggestion(tables)
     );
     if tables * 2 + OTHERS_MIN > files_max {
         tracing::warn!(
             tables,
             files_max,
-            "the state will soon have more files than this process may open: raise the hard limit of open files to {} \
-             or more",
-            suggestion(tables)
+            suggested_limit = suggestion(tables),
+            "the state will soon exceed the open file limit; raise the hard limit"
         );
     }
     Ok(())

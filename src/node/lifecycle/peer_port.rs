@@ -42,7 +42,7 @@ pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService,
                     connections.spawn(serve_connection(stream, service.clone(), times));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "accept of a peer failed");
+                    tracing::warn!(%error, "cannot accept peer connection");
                     sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -60,7 +60,7 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
             return service.receive_files(ticket, stream);
         }
         Ok(Err(_)) | Err(_) => {
-            tracing::debug!(peer, "a peer connected and said nothing");
+            tracing::debug!(peer, "peer connected but sent nothing");
             return;
         }
     };
@@ -92,7 +92,7 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
     let (stream, buffer) = buffered(stream);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
     if let Err(error) = poll_fn(|context| buffer.turn(connection.as_mut(), context)).await {
-        tracing::debug!(peer, %error, "a peer's connection ended");
+        tracing::debug!(peer, %error, "peer connection closed");
     }
 }
 

@@ -33,8 +33,9 @@ use tokio::time::timeout;
 /// back. What is not flushed by then the log replays. With what clients are given before (`api`), it is less than the
 /// process has for its end (`server`).
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
-const DISK_HANGS: &str = "not closed in time: the disk hangs";
-const STATE_IN_USE: &str = "the state is not closed in time: it is still in use, or the disk hangs";
+const DISK_HANGS: &str = "timed out while closing: the disk is not responding";
+const STATE_IN_USE: &str =
+    "timed out closing the state: it is still in use, or the disk is not responding";
 
 /// What [`crate::node::Node`] is made of, once consensus runs.
 pub struct Running {
@@ -80,7 +81,9 @@ pub async fn run(
     let (closed, let_go) = tokio::join!(close_log, let_go);
     drop(data_dir);
     lived?;
-    closed.context(DISK_HANGS)??.context("close the Raft log")?;
+    closed
+        .context(DISK_HANGS)??
+        .context("cannot close the Raft log")?;
     let_go.context(STATE_IN_USE)
 }
 
@@ -159,7 +162,7 @@ impl Member {
         let closer = env.threads.worker("close")?;
         let log_dir = data_dir.member_dir.join("log");
         let log = SegmentedLog::open(&log_dir, &disk, &env.threads, LogOptions::default())
-            .context("open the Raft log")?;
+            .context("cannot open the Raft log")?;
         data_dir.give_to(cluster, node, !log.is_pristine())?;
         let member = Self {
             config,
@@ -260,9 +263,9 @@ impl Member {
         }
         options.engine.stagger_flushes(self.me.node);
         let dir = StateDir::new(member_dir.clone(), env.disk.clone(), options);
-        let tables = dir.tables().context("look into the state")?;
+        let tables = dir.tables().context("cannot inspect the state")?;
         open_files::check(tables, process::open_files_max())?;
-        let machine = dir.open().context("open the state")?;
+        let machine = dir.open().context("cannot open the state")?;
         // A restored state has the founding entry applied, and nothing else.
         let restored = (data_dir.identity.origin != 0).then_some(0);
         let is_new =
@@ -270,8 +273,8 @@ impl Member {
         // Alone it may go on without its log: nobody else counts its votes.
         anyhow::ensure!(
             !self.log.is_pristine() || is_new || self.config.force_new_cluster,
-            "the Raft log in {} is gone: this member has taken part in elections and must not vote \
-         again without it; bring the log back, or replace the member",
+            "the Raft log in {} is missing: this member has voted in elections and cannot safely \
+             vote again without it; restore the log or replace the member",
             member_dir.join("log").display()
         );
         let snapshots = Snapshots::open(
@@ -280,7 +283,7 @@ impl Member {
             env.randomness.clone(),
             env.threads.worker("snapshot")?,
         )
-        .context("open snapshots")?;
+        .context("cannot open snapshots")?;
         Ok(State {
             dir,
             machine,
@@ -321,7 +324,7 @@ impl Member {
                 .await?;
         }
         if self.config.initial_corrupt_check {
-            let members = members_of(&state.machine).context("read the membership")?;
+            let members = members_of(&state.machine).context("cannot read the membership")?;
             let hasher = self.env.threads.worker("hasher")?;
             let store = state.machine.store().clone();
             initial_check::check(store, &members, &self.links, &hasher).await?;
@@ -341,12 +344,13 @@ impl Member {
             (false, false) => return Ok(()),
             (true, true) => {
                 tracing::warn!(
-                    "--force-new-cluster was carried out at an earlier start and is ignored: remove it"
+                    "ignoring --force-new-cluster because it was applied at an earlier start; \
+                     remove the flag"
                 );
                 return Ok(());
             }
             (true, false) if !data_dir.identity.bootstrapped => {
-                tracing::warn!("--force-new-cluster is ignored: this member has no data yet");
+                tracing::warn!("ignoring --force-new-cluster because this member has no data yet");
                 return Ok(());
             }
             (true, false) => {
@@ -358,17 +362,18 @@ impl Member {
                 let node = self.me.node;
                 make_single_member(&self.log, machine, node, unlisted)
                     .await
-                    .context("force a new cluster")?;
+                    .context("cannot force a new cluster")?;
                 tracing::warn!(
                     member = %HexId(node),
-                    "forced a new cluster: this is its only member, and the others are removed for good"
+                    "forced a new cluster: this is its only member, and all others are \
+                     permanently removed"
                 );
             }
             (false, true) => {}
         }
         data_dir
             .mark_forced(asked)
-            .context("mark the data directory as that of a forced cluster")
+            .context("cannot record the forced cluster in the data directory")
     }
 
     async fn start_consensus(
@@ -384,7 +389,7 @@ impl Member {
         } = state;
         if let Some(applied) = machine.applied() {
             let mended = self.log.give_way_to(applied);
-            mended.context("mend the Raft log")?;
+            mended.context("cannot repair the Raft log")?;
         }
         let workers = Workers {
             apply: self.env.threads.worker("apply")?,
@@ -402,7 +407,9 @@ impl Member {
             timers: self.timers,
             snapshot_entries: self.config.snapshot_count,
         };
-        Consensus::start(parts).await.context("start consensus")
+        Consensus::start(parts)
+            .await
+            .context("cannot start consensus")
     }
 
     /// On the first start: writes a founder's first entry, then marks the directory. In this order,
@@ -419,11 +426,11 @@ impl Member {
         }
         if let Beginning::Found(founding) = &self.beginning {
             let founded = consensus.found(founding.members.clone()).await;
-            founded.context("found the cluster")?;
+            founded.context("cannot bootstrap the cluster")?;
         }
         data_dir
             .mark_bootstrapped()
-            .context("mark the data directory as bootstrapped")
+            .context("cannot mark the data directory as bootstrapped")
     }
 
     /// Makes the leader's side of membership changes, and opens the peer port for consensus.
@@ -498,13 +505,13 @@ impl Member {
                 }
                 if let Err(error) = data_dir.mark_removed() {
                     // It will be told again.
-                    tracing::warn!(%error, "the data directory is not marked as removed");
+                    tracing::warn!(%error, "cannot mark data directory as removed");
                 }
             }
             End::Halted(FatalError::LogLost(reason)) => {
                 if let Err(error) = data_dir.mark_lost(reason) {
                     // It will be found out again.
-                    tracing::warn!(%error, "the data directory is not marked as incomplete");
+                    tracing::warn!(%error, "cannot mark data directory as incomplete");
                 }
             }
             End::Halted(FatalError::NewerFormat(_)) | End::Fatal(_) => {}
@@ -522,7 +529,7 @@ impl Member {
         stopped
             .await
             .context(DISK_HANGS)??
-            .context("flush the state")
+            .context("cannot flush the state")
     }
 }
 

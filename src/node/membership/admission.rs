@@ -125,10 +125,12 @@ fn decide(incarnation: u64, holder: Option<&Holder>, has_healthy_majority: bool)
         None => Decision::IsMember(holder.id),
         Some(known) if known == incarnation => Decision::IsMember(holder.id),
         Some(_) if holder.silence < SILENCE_MIN => Decision::Wait(format!(
-            "member {id} is at this address with other data; it is replaced once it has been silent for {SILENCE_MIN:?}"
+            "member {id} has this address but different data; it will be replaced once it has \
+             been silent for {SILENCE_MIN:?}"
         )),
         Some(_) if !has_healthy_majority => Decision::Wait(format!(
-            "member {id} at this address has lost its data, and is replaced once a majority is healthy without it"
+            "member {id} at this address has lost its data; it will be replaced once a majority \
+             is healthy without it"
         )),
         Some(_) => Decision::Replace(holder.id),
     }
@@ -148,17 +150,19 @@ impl Reconfigurer {
         }
         let Some(door) = &self.door else {
             return not_yet(
-                "the cluster follows no StatefulSet: add the pod with `member add`".to_owned(),
+                "the cluster does not follow a StatefulSet: add the pod with `member add`"
+                    .to_owned(),
             );
         };
         if !door.opens_for(&request) {
             return not_yet(
-                "this pod was started with another root password than the leader; restart the members if it was changed"
+                "this pod's root password differs from the leader's; restart the members if it \
+                 was changed"
                     .to_owned(),
             );
         }
         let Some(peer_urls) = check_peer_urls(&request.peer_urls) else {
-            return not_yet("these are no peer URLs".to_owned());
+            return not_yet("invalid peer URLs".to_owned());
         };
         let members = self.consensus.members();
         let holder = members
@@ -202,13 +206,14 @@ impl Reconfigurer {
             Decision::Replace(id) => {
                 tracing::warn!(
                     member = %HexId(id),
-                    "a member has lost its volume: it is removed, and its pod joins under a new id"
+                    "member has lost its volume; removing it so that its pod can join with a new \
+                     ID"
                 );
                 match change(Reconfiguration::Remove { id }).await {
                     Attempt::Changed(..) => {
                         door.silent.lock().remove(&id);
                         not_yet(format!(
-                            "member {}, which was here, has just been removed",
+                            "member {}, which had this address, has just been removed",
                             HexId(id)
                         ))
                     }
@@ -223,7 +228,7 @@ fn why_not(attempt: &Attempt) -> String {
     match attempt {
         Attempt::Refused(refused) => refused.to_string(),
         Attempt::Changed(..) | Attempt::NotTaken | Attempt::HandedOver | Attempt::Unknown => {
-            "the membership is being changed".to_owned()
+            "a membership change is in progress".to_owned()
         }
     }
 }

@@ -128,7 +128,7 @@ impl Node {
                 Attempt::NotTaken
             }
             Ok(Err(status)) => {
-                tracing::debug!(%status, "a membership change has an unknown outcome");
+                tracing::debug!(%status, "outcome of membership change is unknown");
                 Attempt::Unknown
             }
             Err(_) => Attempt::Unknown,

@@ -32,12 +32,12 @@ pub(in crate::node) async fn hand_over(consensus: &Consensus) {
             tracing::info!(to = %HexId(to), "handing over leadership");
         }
         if let Err(error) = consensus.transfer_leadership(to).await {
-            tracing::warn!(%error, "leadership not handed over");
+            tracing::warn!(%error, "cannot hand over leadership");
             return;
         }
         leaders.changed(patience / 10).await;
     }
-    tracing::warn!("leadership was not taken over in time");
+    tracing::warn!("leadership handover timed out");
 }
 
 /// The voter, other than this leader, whose log is the most advanced; of those that answer and have room on their

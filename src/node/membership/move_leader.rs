@@ -51,7 +51,7 @@ impl Node {
                     if self.answers(to, &member, patience).await {
                         tracing::info!(to = %HexId(to), "moving leadership");
                         if let Err(error) = consensus.transfer_leadership(to).await {
-                            tracing::warn!(%error, "leadership not moved");
+                            tracing::warn!(%error, "cannot move leadership");
                             return Err(MoveFailure::TookTooLong);
                         }
                     }

@@ -154,7 +154,7 @@ impl Reconfigurer {
                 .change_membership(seen, MembershipChange::Promote(node));
             let until = Instant::now() + PROMOTION_PATIENCE;
             if let Ok(Ok(at)) = timeout_at(until, promoted).await {
-                tracing::info!(member = %HexId(node), %at, "an added member has caught up and votes");
+                tracing::info!(member = %HexId(node), %at, "new member has caught up and is now a voter");
             }
         }
     }
@@ -300,7 +300,7 @@ fn to_wire(attempt: Attempt) -> Answer {
         Attempt::NotTaken => Answer::NotTaken(peer::NotTaken { handed_over: false }),
         Attempt::HandedOver => Answer::NotTaken(peer::NotTaken { handed_over: true }),
         Attempt::Unknown => Answer::Unknown(peer::Unknown {
-            reason: "the change's fate is not known here".to_owned(),
+            reason: "this member does not know the outcome of the change".to_owned(),
         }),
     }
 }

@@ -65,10 +65,10 @@ impl Node {
             None => None,
             Some(Objection::Refusal(refusal)) => Some(refusal),
             Some(Objection::Quota) => {
-                let raised = self.raise_no_space("the quota is used up", deadline);
+                let raised = self.raise_no_space("the quota is exceeded", deadline);
                 if let Err(error) = Box::pin(raised).await {
                     // Refused all the same; the next command tries again.
-                    tracing::warn!(%error, "alarm NOSPACE not raised");
+                    tracing::warn!(%error, "cannot raise NOSPACE alarm");
                 }
                 Some(Refusal::NoSpace)
             }

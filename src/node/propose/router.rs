@@ -137,7 +137,7 @@ async fn send(mut client: Client, batch: &Batch) -> Sent {
         Err(status) if status.code() == tonic::Code::FailedPrecondition => return Sent::NotTaken,
         Err(_) if planted(Canary::UnknownProposalRetried) => return Sent::NotTaken,
         Err(status) => {
-            tracing::debug!(%status, "a forwarded batch has an unknown outcome");
+            tracing::debug!(%status, "outcome of forwarded batch is unknown");
             return Sent::Failed(NodeError::TimeoutLeaderFail);
         }
     };

@@ -136,6 +136,6 @@ pub(super) fn not_read(error: RequestError) -> NodeError {
 }
 
 pub(in crate::node) fn unreadable(error: &mvcc::Error) -> NodeError {
-    tracing::error!(%error, "the store cannot be read");
+    tracing::error!(%error, "cannot read the store");
     NodeError::Corrupt
 }

@@ -50,7 +50,7 @@ impl Node {
             Ok(Ok(None)) | Err(_) => Err(NodeError::Stopped),
             Ok(Err(RequestError::Refused(refusal))) => Err(NodeError::Refused(refusal)),
             Ok(Err(RequestError::Failed(error))) => {
-                tracing::error!(%error, "the store cannot be hashed");
+                tracing::error!(%error, "cannot hash the store");
                 Err(NodeError::Corrupt)
             }
         }

@@ -44,7 +44,7 @@ pub(in crate::node) async fn age_tokens(
         }
         // The next third says what was not heard.
         if let Err(error) = aging.turn(is_time).await {
-            tracing::debug!(%error, "the use of tokens was not told");
+            tracing::debug!(%error, "cannot report token usage");
         }
     }
 }

@@ -101,7 +101,7 @@ impl Node {
             Ok(()) => {}
             // Another member can tell.
             Err(error @ (NodeError::DiskFull | NodeError::NoQuorum)) => return Err(error),
-            Err(error) => tracing::debug!(%error, "cannot catch up to look for an unknown token"),
+            Err(error) => tracing::debug!(%error, "cannot catch up to look up unknown token"),
         }
         self.known(&id)?.ok_or(refused)
     }
@@ -150,7 +150,9 @@ impl Node {
             Ok(()) => {}
             // The leader judges instead.
             Err(NodeError::DiskFull) => return Err(NodeError::DiskFull),
-            Err(error) => tracing::debug!(%error, "refused by rights that may be old"),
+            Err(error) => {
+                tracing::debug!(%error, "denied request based on possibly stale permissions")
+            }
         }
         let rights = self.rights();
         if rights.is_enabled() {

@@ -65,7 +65,7 @@ impl Passwords {
         let hashed = self.run(move || bcrypt::hash_with_salt(password, cost, salt));
         let parts = hashed.await?.map_err(|error| {
             // The cost is checked at the start.
-            tracing::error!(%error, "a password cannot be hashed");
+            tracing::error!(%error, "cannot hash password");
             NodeError::Stopped
         })?;
         let text = parts.format_for_version(bcrypt::Version::TwoA);

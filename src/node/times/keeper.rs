@@ -34,7 +34,7 @@ impl TimeKeeper {
             Ok(Ok(notes)) => *node.inner.times.lock() = notes,
             Ok(Err(error)) => {
                 let file = self.file.display();
-                tracing::warn!(%file, %error, "when revisions were is not known any more");
+                tracing::warn!(%file, %error, "cannot read revision timestamps; they are lost");
             }
         }
         let mut saved = (Instant::now(), node.revision());
@@ -51,7 +51,7 @@ impl TimeKeeper {
                 match self.worker.run(move || write(&*disk, &file, &bytes)).await {
                     Err(_) => return,
                     Ok(Err(error)) => {
-                        tracing::debug!(%error, "the times of revisions were not saved");
+                        tracing::debug!(%error, "cannot save revision timestamps");
                     }
                     Ok(Ok(())) => {}
                 }

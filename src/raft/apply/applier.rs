@@ -324,7 +324,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
                     Ok(fresh)
                 } else {
                     Err(io::Error::other(format!(
-                        "the snapshot is labelled {expected:?} and holds {:?}",
+                        "the snapshot is labelled {expected:?} but contains {:?}",
                         fresh.applied()
                     )))
                 }
@@ -355,7 +355,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         self.snapshots.worker().post(move || {
             if let Err(error) = snapshots.build_blocking(&store.load_full()) {
                 // The next request for a snapshot tries again.
-                tracing::error!(%error, "no snapshot of the installed state");
+                tracing::error!(%error, "cannot snapshot the installed state");
             }
             state_dir.remove_old(|dir| snapshots.remove_state(dir));
         });

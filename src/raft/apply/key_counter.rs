@@ -59,12 +59,12 @@ impl KeyCounter {
                     };
                     let mut machine = machine.lock();
                     if let Err(error) = machine.adopt(census) {
-                        tracing::error!(%error, "the live keys cannot be counted");
+                        tracing::error!(%error, "cannot count live keys");
                     }
                 }),
                 // If the store is damaged, housekeeping stops the member. Otherwise each count goes
                 // on walking its range.
-                Err(error) => tracing::error!(%error, "the live keys cannot be read"),
+                Err(error) => tracing::error!(%error, "cannot read live keys"),
             }
         });
     }

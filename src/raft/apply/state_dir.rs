@@ -121,7 +121,7 @@ impl StateDir {
                 let current = current.as_deref().and_then(state_number).unwrap_or(0);
                 self.remove_all_but(|number| number >= current, remove);
             }
-            Err(error) => tracing::warn!(%error, "old states stay on disk"),
+            Err(error) => tracing::warn!(%error, "cannot remove old states"),
         }
     }
 
@@ -136,7 +136,7 @@ impl StateDir {
                 continue;
             }
             if let Err(error) = remove(&self.member_dir.join(&name)) {
-                tracing::warn!(name, %error, "an old state stays on disk for now");
+                tracing::warn!(name, %error, "cannot remove old state yet");
             }
         }
     }
@@ -154,7 +154,7 @@ impl StateDir {
         let name = name.trim().to_owned();
         if state_number(&name).is_none() {
             return Err(io::Error::other(format!(
-                "{CURRENT} names no state directory: {name:?}"
+                "{CURRENT} does not name a state directory: {name:?}"
             )));
         }
         Ok(Some(name))

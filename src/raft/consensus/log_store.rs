@@ -184,7 +184,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.log.save_vote(vote, done)?;
         waiting
             .await
-            .map_err(|_| io::Error::other("the log's writer is gone"))?
+            .map_err(|_| io::Error::other("the log writer has stopped"))?
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>

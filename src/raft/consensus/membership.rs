@@ -210,7 +210,7 @@ fn outcome(written: Written) -> Result<Position, ChangeFailure> {
         Ok(done) => return Ok(position_of(&done.log_id)),
         Err(error) => error,
     };
-    tracing::debug!(%error, "a membership change was not made");
+    tracing::debug!(%error, "membership change failed");
     Err(match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_))
         | RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => ChangeFailure::NotTaken,
@@ -220,7 +220,7 @@ fn outcome(written: Written) -> Result<Position, ChangeFailure> {
                 ChangeMembershipError::InProgress(_)
                     | ChangeMembershipError::UncommittedLeaderLog(_)
             ) {
-                tracing::error!(%refused, "openraft refuses a membership change");
+                tracing::error!(%refused, "openraft rejected a membership change");
             }
             ChangeFailure::NotTaken
         }

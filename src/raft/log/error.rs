@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    #[error("raft log: {action} {}", path.display())]
+    #[error("raft log: cannot {action} {}", path.display())]
     Io {
         action: &'static str,
         path: PathBuf,
@@ -14,8 +14,8 @@ pub enum LogError {
     },
     /// Written by a later Quorate. Nothing was touched.
     #[error(
-        "raft log: {} has format version {found}, this program knows versions up to {known}; \
-         nothing was changed, start a newer program",
+        "raft log: {} has format version {found}, but this version only supports up to {known}; \
+         nothing was changed, start a newer version",
         file.display()
     )]
     NewerFormat {

@@ -92,7 +92,7 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError
             None => None,
             Some(next) => Some(
                 next.start
-                    .ok_or_else(|| next.damaged(RECORDS_AT, "no state"))?,
+                    .ok_or_else(|| next.damaged(RECORDS_AT, "missing state record"))?,
             ),
         };
         let (greatest, reader) = replay.segment(file, &bytes, at == 0, sealed)?;
@@ -105,7 +105,7 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError
                 if (reader.offset(), reader.link) != (sealed.previous_end, sealed.previous_link) {
                     return Err(file.damaged(
                         reader.offset(),
-                        "no valid record here, and the next segment says that there was one",
+                        "no valid record here, although the next segment expects one",
                     ));
                 }
             }
@@ -167,7 +167,7 @@ fn open_files(
             let found = known_header(&*file, &path)?;
             let header = found
                 .filter(|header| header.sequence == sequence)
-                .ok_or_else(|| damaged(&path, 0, "the segment's header is not valid"))?;
+                .ok_or_else(|| damaged(&path, 0, "invalid segment header"))?;
             let missing = files
                 .last()
                 .map(|last| last.segment.header.sequence.saturating_add(1));
@@ -283,7 +283,7 @@ impl OpenSegment {
         }
         Err(self.damaged(
             found,
-            &format!("the file ends here, and was made with {made} bytes"),
+            &format!("the file ends here, but was created with {made} bytes"),
         ))
     }
 }
@@ -386,17 +386,22 @@ impl Replay {
                     } else if (start.vote, start.purged, start.last)
                         != (self.vote, self.index.purged(), self.index.last())
                     {
-                        return Err(wrong("the state does not continue the segment before"));
+                        return Err(wrong(
+                            "the state record does not continue the previous segment",
+                        ));
                     }
                 }
-                Record::State(_) => return Err(wrong("a state in the middle of a segment")),
+                Record::State(_) => {
+                    return Err(wrong("unexpected state record in the middle of a segment"));
+                }
                 Record::Entry(position) => {
                     if self.index.next().is_some_and(|next| next != position.index) {
-                        return Err(wrong("an entry is not the next one"));
+                        return Err(wrong("entry is out of sequence"));
                     }
                     let place = Place {
                         sequence: header.sequence,
-                        offset: u32::try_from(offset).map_err(|_| wrong("a file over 4 GiB"))?,
+                        offset: u32::try_from(offset)
+                            .map_err(|_| wrong("the file is larger than 4 GiB"))?,
                         payload_bytes: record_header.payload_bytes,
                     };
                     self.index.push_written(position, place);
@@ -406,7 +411,7 @@ impl Replay {
                 Record::Truncate(keep) => {
                     let purged = self.index.purged();
                     if keep.is_some_and(|keep| purged.is_some_and(|gone| keep.index < gone.index)) {
-                        return Err(wrong("a truncation below the purged entries"));
+                        return Err(wrong("truncation below the purged entries"));
                     }
                     self.index.truncate_after(keep);
                 }

@@ -208,7 +208,7 @@ impl SegmentPool {
                 ) {
                     Ok(spare) => spare,
                     Err(error) if self.can_do_without(&error) => {
-                        tracing::warn!(%error, "no room to prepare a log segment");
+                        tracing::warn!(%error, "not enough disk space to prepare a log segment");
                         self.disk
                             .remove_file(&self.dir.join(spare_name(incarnation)))
                             .ok();
@@ -286,10 +286,12 @@ impl SegmentPool {
             .map_err(LogError::io("sync", &spare.path))?;
         self.disk
             .rename(&spare.path, &path)
-            .map_err(LogError::io("name", &path))?;
+            .map_err(LogError::io("rename a file to", &path))?;
         self.sync_dir()?;
         inner.next_sequence = header.sequence.checked_add(1).ok_or_else(|| {
-            LogError::io("count segments in", &self.dir)(std::io::ErrorKind::QuotaExceeded.into())
+            LogError::io("number another segment in", &self.dir)(
+                std::io::ErrorKind::QuotaExceeded.into(),
+            )
         })?;
         Ok(Segment {
             header,

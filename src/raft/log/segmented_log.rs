@@ -68,7 +68,7 @@ impl SegmentedLog {
             last.file
                 .write_all_at(&recovered.last_records, RECORDS_AT)
                 .and_then(|()| last.file.sync())
-                .map_err(LogError::io("write again", path))?;
+                .map_err(LogError::io("rewrite", path))?;
         }
         let end = recovered.start.previous_end;
         let writer = Writer::start(pool.clone(), recovered.start)?;
@@ -142,7 +142,7 @@ impl SegmentedLog {
 
     /// Refuses a log of a newer format, and writes nothing.
     pub fn check_formats(dir: &Path, disk: &dyn Disk) -> Result<(), LogError> {
-        if disk.exists(dir).map_err(LogError::io("look for", dir))? {
+        if disk.exists(dir).map_err(LogError::io("access", dir))? {
             recovery::check_formats(disk, dir)?;
         }
         Ok(())
@@ -200,7 +200,7 @@ impl SegmentedLog {
             && inner.index.position_of(keep.index) != Some(keep)
         {
             return Err(invalid(format!(
-                "truncate after {keep}, which is not in the log"
+                "cannot truncate after {keep}: it is not in the log"
             )));
         }
         inner.index.truncate_after(last);
@@ -380,11 +380,13 @@ fn check_entries(index: &Index, entries: &[LogEntry]) -> io::Result<()> {
         let position = entry.position;
         if next.is_some_and(|next| next != position.index) || position.index == u64::MAX {
             return Err(invalid(format!(
-                "append {position}, which does not follow the log's end"
+                "cannot append {position}: it does not follow the last entry"
             )));
         }
         if entry.payload.len() > PAYLOAD_BYTES_MAX {
-            return Err(invalid(format!("append {position}: a payload over 1 GiB")));
+            return Err(invalid(format!(
+                "cannot append {position}: the payload is larger than 1 GiB"
+            )));
         }
         next = Some(position.index + 1);
     }

@@ -252,7 +252,7 @@ impl Inner {
             .checked_sub(first)
             .and_then(|at| usize::try_from(at).ok());
         let live = at.and_then(|at| self.segments.get(at));
-        let live = live.ok_or_else(|| io::Error::other("an entry without a segment"))?;
+        let live = live.ok_or_else(|| io::Error::other("an entry has no segment"))?;
         Ok(Run::new(live.segment.clone(), position, place))
     }
 }

@@ -39,11 +39,11 @@ pub(super) async fn deep_hash(
     let failed = |error: &dyn std::fmt::Display| Status::internal(error.to_string());
     match hashed.map_err(|error| failed(&error))? {
         Err(RequestError::Failed(error)) => Err(failed(&error)),
-        Err(RequestError::Refused(Refusal::FutureRevision)) => {
-            Err(Status::unavailable("not there yet"))
-        }
+        Err(RequestError::Refused(Refusal::FutureRevision)) => Err(Status::unavailable(
+            "this member has not reached that revision yet",
+        )),
         Err(RequestError::Refused(refusal)) => Err(Status::out_of_range(refusal.to_string())),
-        Ok(None) => Err(Status::cancelled("the caller has given up")),
+        Ok(None) => Err(Status::cancelled("the caller canceled the request")),
         Ok(Some(hash)) => Ok(peer::DeepHashResponse {
             hash: hash.hash,
             compact_revision: hash.compacted,
@@ -73,7 +73,7 @@ impl From<Status> for HashUnknown {
 }
 
 fn of_another_format() -> HashUnknown {
-    HashUnknown::Never("its version hashes something else".to_owned())
+    HashUnknown::Never("its version uses a different hash format".to_owned())
 }
 
 impl Links {

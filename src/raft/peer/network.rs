@@ -161,7 +161,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
             .links()
             .map_err(|error| StreamingError::Unreachable(Unreachable::from_string(error)))?;
         if self.links.liveness().stands_by(self.node) {
-            let full = Unreachable::from_string("its disk has no room for a snapshot");
+            let full = Unreachable::from_string("the member has no disk space for a snapshot");
             return Err(StreamingError::Unreachable(full));
         }
         // Once this member is deposed it must not wait for a disk that hangs.
@@ -176,10 +176,10 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
                 // openraft tries again at once, with the newer snapshot.
                 Ok(true) => {
                     self.is_snapshot_fresh = true;
-                    return Err(NetworkError::from_string("an old snapshot").into());
+                    return Err(NetworkError::from_string("the snapshot is outdated").into());
                 }
                 // The old one can still be sent.
-                Err(error) => tracing::warn!(%error, "no newer snapshot"),
+                Err(error) => tracing::warn!(%error, "cannot build a newer snapshot"),
             }
         }
         let last = snapshot.meta.last_log_id;
@@ -195,7 +195,7 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
                     Ok(SnapshotResponse::new(answered))
                 }
                 Err(error) => {
-                    tracing::warn!(peer = format!("{:x}", self.node), %error, "snapshot not sent");
+                    tracing::warn!(peer = format!("{:x}", self.node), %error, "cannot send snapshot");
                     Err(StreamingError::Unreachable(Unreachable::from_string(error)))
                 }
             },

@@ -44,7 +44,8 @@ pub async fn probe(consensus: Consensus, links: Links) {
                     let mut client = peer.map_err(|error| error.to_string())?.control;
                     let hello = client.hello(peer::HelloRequest {});
                     let answer = timeout(PROBE_PATIENCE, hello).await;
-                    let answer = answer.map_err(|_| format!("no answer for {PROBE_PATIENCE:?}"))?;
+                    let answer =
+                        answer.map_err(|_| format!("no response for {PROBE_PATIENCE:?}"))?;
                     answer.map_err(|status| reason(&status))
                 };
                 let answer = answer.await;
@@ -103,14 +104,14 @@ fn reason(status: &tonic::Status) -> String {
 fn tell(news: News, node: NodeId, name: &str, why: &str) {
     let peer = HexId(node);
     match news {
-        News::Gone => tracing::warn!(%peer, name, why, "a member does not answer"),
+        News::Gone => tracing::warn!(%peer, name, why, "member is not responding"),
         News::StillGone(since) => {
-            let since = since.as_secs();
-            tracing::warn!(%peer, name, why, "a member has not answered for {since} s");
+            let seconds = since.as_secs();
+            tracing::warn!(%peer, name, why, seconds, "member is still not responding");
         }
         News::Back(after) => {
-            let after = after.as_secs();
-            tracing::info!(%peer, name, "a member answers again, after {after} s");
+            let after_seconds = after.as_secs();
+            tracing::info!(%peer, name, after_seconds, "member is responding again");
         }
     }
 }

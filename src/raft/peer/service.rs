@@ -209,7 +209,7 @@ impl PeerService {
         speaks_for_itself(caller, request.vote.leader_id.voted_for)?;
         if !request.vote.committed {
             return Err(Status::invalid_argument(
-                "entries from a member that was not elected",
+                "received entries from a member that is not an elected leader",
             ));
         }
         if let Some(acknowledged) = acknowledged
@@ -246,7 +246,7 @@ impl PeerService {
         speaks_for_itself(caller, vote.leader_id.voted_for)?;
         if !vote.committed {
             return Err(Status::invalid_argument(
-                "a snapshot from a member that was not elected",
+                "received a snapshot from a member that is not an elected leader",
             ));
         }
         Ok(vote)
@@ -258,7 +258,7 @@ fn speaks_for_itself(caller: Caller, node: NodeId) -> Result<(), Status> {
         return Ok(());
     }
     Err(Status::invalid_argument(
-        "a member may only speak for itself",
+        "a member cannot send requests on behalf of another",
     ))
 }
 
@@ -312,7 +312,9 @@ impl Peer for PeerService {
         let vote = wire::vote_from_proto(request.vote).map_err(|error| self.refuse(&error))?;
         speaks_for_itself(caller, vote.leader_id.voted_for)?;
         if vote.committed {
-            return Err(Status::invalid_argument("a candidate is not elected yet"));
+            return Err(Status::invalid_argument(
+                "a vote request cannot carry a committed vote",
+            ));
         }
         let mut ask = VoteRequest::new(vote, request.last_log.map(wire::log_id_from_proto));
         ask.leadership_transfer = request.leadership_transfer;
@@ -453,7 +455,7 @@ impl Peer for PeerService {
         let request = request.into_inner();
         let call = LeaseCall { request, answer };
         let queued = queue.try_send(call);
-        queued.map_err(|_| Status::resource_exhausted("too many questions about leases"))?;
+        queued.map_err(|_| Status::resource_exhausted("too many lease requests"))?;
         // The caller has a deadline of its own.
         let response = answered.await.map_err(stopped)?;
         Ok(Response::new(response))

@@ -65,7 +65,7 @@ impl Drop for Inner {
             if let Err(error) = delete(&resources, &dir, files)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::warn!(dir = %dir.display(), %error, "an old snapshot stays on disk");
+                tracing::warn!(dir = %dir.display(), %error, "cannot remove old snapshot");
             }
         });
     }
@@ -177,7 +177,7 @@ impl SnapshotDir {
     pub fn look_for_damage(&self) -> io::Result<()> {
         for (file, written) in self.inner.files.iter().zip(self.checksums()?) {
             if self.checksum(file)? != *written {
-                let what = format!("{} is not what was written", file.name);
+                let what = format!("{} differs from what was written", file.name);
                 self.transfers().found_damage(what);
                 break;
             }

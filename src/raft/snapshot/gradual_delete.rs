@@ -49,7 +49,7 @@ pub(super) fn delete(
     resources.runtime.spawn(async move {
         if let Err(error) = deletion.run(files).await {
             let dir = deletion.dir.display();
-            tracing::warn!(%dir, %error, "an old snapshot stays on disk");
+            tracing::warn!(%dir, %error, "cannot remove old snapshot");
         }
     });
     Ok(())

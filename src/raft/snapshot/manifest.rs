@@ -67,7 +67,7 @@ impl Manifest {
         match serde_json::from_slice(&bytes) {
             Ok(manifest) => Ok(Some(manifest)),
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "a damaged snapshot is removed");
+                tracing::warn!(path = %path.display(), %error, "removing damaged snapshot");
                 Ok(None)
             }
         }
@@ -97,7 +97,7 @@ fn refuse_newer(bytes: &[u8], path: &Path) -> io::Result<()> {
     match serde_json::from_slice::<VersionOnly>(bytes) {
         Ok(version) if version.format_version > SNAPSHOT_FORMAT_VERSION => {
             Err(io::Error::other(format!(
-                "{} has format {}, newer than the {SNAPSHOT_FORMAT_VERSION} this build knows",
+                "{} has format {}, newer than this version supports (up to {SNAPSHOT_FORMAT_VERSION})",
                 path.display(),
                 version.format_version
             )))

@@ -137,13 +137,13 @@ impl SnapshotReceiver {
     ) -> Result<(Vec<u64>, u64), Refused> {
         if offer.format_version > SNAPSHOT_FORMAT_VERSION {
             return Err(Refused::Newer(format!(
-                "a snapshot has format {}, newer than the {SNAPSHOT_FORMAT_VERSION} this build \
-                 knows: upgrade it",
+                "the snapshot has format {}, newer than this version supports \
+                 (up to {SNAPSHOT_FORMAT_VERSION}): upgrade this member",
                 offer.format_version
             )));
         }
         if offer.format_version < OLDEST_SNAPSHOT_FORMAT {
-            return Err(Status::failed_precondition("a snapshot of an old format").into());
+            return Err(Status::failed_precondition("the snapshot format is too old").into());
         }
         let sane = |name: &str| {
             !name.is_empty()
@@ -157,7 +157,10 @@ impl SnapshotReceiver {
             || offer.files.len() > FILES_MAX
             || !offer.files.iter().all(|file| sane(&file.name))
         {
-            return Err(Status::invalid_argument("snapshot offer: names").into());
+            return Err(Status::invalid_argument(
+                "snapshot offer has invalid names or too many files",
+            )
+            .into());
         }
         if let Some(position) = offer.membership_position
             && let Err(error) = wire::decode_membership(&offer.membership)
@@ -232,7 +235,10 @@ impl SnapshotReceiver {
         match waiting {
             // The transfer may be gone: another offer has taken its place.
             Some(expected) => drop(expected.waiting.send(stream)),
-            None => tracing::debug!(peer = stream.peer(), "snapshot files without an offer"),
+            None => tracing::debug!(
+                peer = stream.peer(),
+                "received snapshot files without an offer"
+            ),
         }
     }
 
@@ -247,7 +253,7 @@ impl SnapshotReceiver {
         let mut current = self.current.try_lock().map_err(|_| busy())?;
         let offered = current.take_if(|offered| offered.ticket == ticket);
         let mut receiving = offered.ok_or_else(|| {
-            Status::failed_precondition("this snapshot is not offered, or no more")
+            Status::failed_precondition("this snapshot is not currently on offer")
         })?;
         let number = receiving.number;
         let checksums = tokio::select! {
@@ -272,7 +278,7 @@ impl SnapshotReceiver {
     ) -> Result<Checksums, Status> {
         let connected = timeout(CONNECT_TIMEOUT, &mut receiving.connection).await;
         let stream = connected
-            .map_err(|_| Status::deadline_exceeded("the snapshot's files do not come"))?
+            .map_err(|_| Status::deadline_exceeded("timed out waiting for the snapshot files"))?
             .map_err(|_| Status::aborted(SUPERSEDED))?;
         if let Some(counted) = stream.connect_info() {
             counted.belongs_to(|| traffic.clone());
@@ -285,8 +291,8 @@ impl SnapshotReceiver {
         let disk = (self.snapshots.disk().clone(), self.snapshots.worker());
         let received = receive_files(stream, &files, &receiving.held, &receiving.dir, disk).await;
         received.map_err(|error| match error.kind() {
-            io::ErrorKind::TimedOut => Status::deadline_exceeded("the snapshot's sender stalls"),
-            io::ErrorKind::UnexpectedEof => Status::unavailable("the snapshot's sender hung up"),
+            io::ErrorKind::TimedOut => Status::deadline_exceeded("the snapshot sender has stalled"),
+            io::ErrorKind::UnexpectedEof => Status::unavailable("the snapshot sender disconnected"),
             _ => internal(error),
         })
     }
@@ -309,21 +315,21 @@ pub(in crate::raft) fn check_position(
     let Some(last) = last else { return Ok(()) };
     if last.term > vote.leader_id.term {
         return Err(Status::invalid_argument(
-            "a snapshot with entries of a later term than its sender's",
+            "the snapshot has entries from a later term than its sender's",
         ));
     }
     if committed.is_some_and(|committed| last > committed && last.index <= committed.index) {
         return Err(Status::invalid_argument(
-            "a snapshot that contradicts what is committed here",
+            "the snapshot conflicts with committed entries",
         ));
     }
     Ok(())
 }
 
-const SUPERSEDED: &str = "a newer snapshot is offered";
+const SUPERSEDED: &str = "superseded by a newer snapshot";
 
 fn busy() -> Status {
-    Status::resource_exhausted("a snapshot is being received already")
+    Status::resource_exhausted("another snapshot is already being received")
 }
 
 /// Creates the directory and the files, and reuses equal files of other half-received snapshots.
@@ -363,7 +369,8 @@ pub(super) fn prepare(
     let reserve = free_bytes_min(disk.capacity_bytes(&data)?);
     if free < missing.saturating_add(reserve) {
         disk.remove_dir_all(&snapshots.dir().join(name))?;
-        let why = format!("no room for a snapshot: {missing} bytes are to come, {free} are free");
+        let why =
+            format!("not enough disk space for a snapshot: {missing} bytes needed, {free} free");
         return Err(io::Error::new(io::ErrorKind::StorageFull, why));
     }
     Ok(held)
@@ -465,7 +472,7 @@ fn check(
     let same = held.to_meta().map_err(internal)? == receiving.label.to_meta().map_err(internal)?;
     if !same {
         return Err(internal(format!(
-            "it is labelled {:?} and holds {:?}",
+            "it is labelled {:?} but contains {:?}",
             receiving.label.last, held.last
         ))
         .into());

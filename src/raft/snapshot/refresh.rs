@@ -53,7 +53,7 @@ impl Refresher {
         tracing::info!(
             id = newer.snapshot.id(),
             since,
-            "an old snapshot is not sent"
+            "not sending outdated snapshot"
         );
         Ok(is_newer)
     }

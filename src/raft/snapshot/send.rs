@@ -154,7 +154,7 @@ async fn within<T>(
 ) -> Result<T, Status> {
     timeout(limit, call)
         .await
-        .map_err(|_| Status::deadline_exceeded("peer call"))?
+        .map_err(|_| Status::deadline_exceeded("peer request timed out"))?
 }
 
 fn internal(error: impl std::fmt::Display) -> Status {

@@ -142,7 +142,7 @@ impl Snapshots {
             tracing::warn!(
                 id = old.snapshot.id(),
                 needed = needed.index,
-                "a snapshot is older than the log: building another"
+                "snapshot is older than the log; building a new one"
             );
             old.snapshot.retire();
         }
@@ -228,7 +228,7 @@ impl Snapshots {
             && let Err(error) = self.disk().remove_dir_all(&tmp)
         {
             // The next start removes it.
-            tracing::debug!(%error, "half of a snapshot stays on disk");
+            tracing::debug!(%error, "cannot remove partial snapshot");
         }
         Ok(self.adopt(built?))
     }

@@ -41,7 +41,7 @@ impl StateCopy {
         let dir = self.dir.clone();
         self.worker().post(move || {
             if let Err(error) = dir.look_for_damage() {
-                tracing::warn!(%error, "the state cannot be checked for damage");
+                tracing::warn!(%error, "cannot check the state for damage");
             }
         });
     }
@@ -70,7 +70,7 @@ impl Snapshots {
             && let Err(error) = disk.remove_dir_all(&dir)
         {
             // The next start removes it.
-            tracing::debug!(%error, "half of a copy stays on disk");
+            tracing::debug!(%error, "cannot remove partial state copy");
         }
         let (head, files) = copied?;
         let dir = SnapshotDir::new(id, dir, files, self.resources().clone());

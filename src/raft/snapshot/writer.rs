@@ -111,7 +111,7 @@ impl Writer {
     /// file, so it would never fill a gap before that.
     fn write(&mut self, piece: &Piece, bytes: &[u8]) -> io::Result<()> {
         if self.has_failed {
-            return Err(io::Error::other("an earlier piece was not written"));
+            return Err(io::Error::other("an earlier chunk was not written"));
         }
         let written = self.write_next(piece, bytes);
         self.has_failed = written.is_err();

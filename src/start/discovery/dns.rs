@@ -30,21 +30,21 @@ pub(super) async fn find(
     let mut records = Vec::new();
     for (name, scheme) in [(&secure, "https"), (&plain, "http")] {
         let found = network_dns::services(name, discovery.nameserver).await;
-        let found = found.with_context(|| format!("look up the SRV records of {name}"))?;
+        let found = found.with_context(|| format!("cannot look up the SRV records of {name}"))?;
         for target in BTreeSet::from_iter(found) {
             records.push(Record::resolve(scheme, target).await);
         }
     }
     ensure!(
         !records.is_empty(),
-        "{plain} has no SRV records, nor has {secure}: a cluster needs one for each member"
+        "neither {plain} nor {secure} has SRV records: a cluster needs one for each member"
     );
     let own = own_addresses(config).await?;
     let own = records.iter().find(|record| record.leads_to(&own)).with_context(|| {
         let urls = config.advertise_peer_urls.join(",");
         format!(
-            "this member is not in the SRV records of {plain} or {secure}: none resolves to {urls}, its \
-             --initial-advertise-peer-urls"
+            "this member is not in the SRV records of {plain} or {secure}: none resolves to its \
+             --initial-advertise-peer-urls ({urls})"
         )
     })?;
     // A host listed under both services is one founder. A host listed only under the other service
@@ -78,7 +78,7 @@ struct Record {
 impl Record {
     async fn resolve(scheme: &'static str, target: Service) -> Self {
         let addresses = resolve(&target.address()).await.unwrap_or_else(|error| {
-            tracing::warn!(member = target.address(), %error, "a member's name does not resolve yet");
+            tracing::warn!(member = target.address(), %error, "cannot resolve member name yet");
             Vec::new()
         });
         Self {
@@ -116,8 +116,8 @@ async fn own_addresses(config: &Config) -> anyhow::Result<Own> {
             .filter(|(scheme, _)| ["http", "https"].contains(scheme))
             .with_context(|| format!("cannot resolve {url}"))?;
         let found = resolve(address).await;
-        let found =
-            found.with_context(|| format!("resolve {url} of --initial-advertise-peer-urls"))?;
+        let found = found
+            .with_context(|| format!("cannot resolve {url} in --initial-advertise-peer-urls"))?;
         own.extend(found.into_iter().map(|found| (scheme.to_owned(), found)));
     }
     Ok(own)

@@ -39,7 +39,7 @@ pub(super) async fn find(
     let (known, _) = place.members().await?;
     ensure!(
         known.len() < size || known.iter().take(size).any(|member| member.key == own),
-        "the cluster of this --discovery-token is full: {size} members have come"
+        "the cluster for this --discovery-token is full: {size} members have already registered"
     );
     place.register(&own, config).await?;
     loop {
@@ -48,19 +48,24 @@ pub(super) async fn find(
             members.truncate(size);
             ensure!(
                 members.iter().any(|member| member.key == own),
-                "the cluster of this --discovery-token is full: {size} members came before"
+                "the cluster for this --discovery-token is full: {size} members registered first"
             );
             let names: BTreeSet<_> = members.iter().map(|member| &member.name).collect();
             ensure!(
                 names.len() == size,
-                "two founders of this --discovery-token have the same name: give each its own --name"
+                "two members with this --discovery-token have the same name: give each its own \
+                 --name"
             );
             return Ok(members
                 .into_iter()
                 .map(|member| (member.name, member.urls))
                 .collect());
         }
-        tracing::info!(size, found = members.len(), "waiting for other founders");
+        tracing::info!(
+            size,
+            found = members.len(),
+            "waiting for other members to register"
+        );
         place.change_after(revision).await;
     }
 }
@@ -76,7 +81,7 @@ fn client(discovery: &TokenDiscovery, env: &Env) -> anyhow::Result<Client> {
     let tls = ClientTls::new(settings, env.threads.worker("tls")?);
     if discovery.is_secure {
         tls.check()
-            .context("the certificates for --discovery-endpoints")?;
+            .context("cannot load the certificates for --discovery-endpoints")?;
     }
     let endpoints = discovery.endpoints.iter();
     let endpoints: Vec<_> = endpoints
@@ -136,14 +141,15 @@ impl Place {
         let answer = patiently(|| self.client.range(request.clone())).await?;
         let Some(size) = answer.kvs.first() else {
             bail!(
-                "nobody has said how many members the cluster is to have: put the number at {key}"
+                "the cluster size is not set in the discovery service: put the number of members \
+                 at {key}"
             );
         };
         let size = std::str::from_utf8(&size.value)
             .ok()
             .and_then(|text| text.trim().parse().ok());
         size.filter(|size| *size > 0)
-            .with_context(|| format!("{key} holds no number of members"))
+            .with_context(|| format!("{key} does not contain a valid number of members"))
     }
 
     /// In the order in which they came, and the revision at which that is so.
@@ -162,7 +168,7 @@ impl Place {
             let key = pair.key.strip_prefix(&prefix[..]).unwrap_or_default();
             let founder = read_founder(&String::from_utf8_lossy(key), &pair.value);
             if founder.is_none() {
-                tracing::warn!(key = %pair.key.escape_ascii(), "this founder is not name=URL");
+                tracing::warn!(key = %pair.key.escape_ascii(), "ignoring discovery entry that is not name=URL");
             }
             founder
         });
@@ -230,10 +236,10 @@ where
     loop {
         match ask().await {
             Err(error) if error.is_passing() => {
-                tracing::warn!(%error, "--discovery-endpoints do not answer, trying again");
+                tracing::warn!(%error, "--discovery-endpoints are not responding; retrying");
                 tokio::time::sleep(PAUSE).await;
             }
-            answered => return answered.context("--discovery-endpoints refuse this member"),
+            answered => return answered.context("--discovery-endpoints rejected this member"),
         }
     }
 }

@@ -95,14 +95,16 @@ impl Folder {
         let (end, applied) = (folder.history.end.index, folder.applied);
         ensure!(
             end >= applied,
-            "the log in {} ends at entry {end}, and the database goes up to {applied}: they do not belong together",
+            "the log in {} ends at entry {end}, but the database goes up to {applied}: they do \
+             not belong together",
             wal.display()
         );
         let old_keys = folder.old_keys(old_keys, written_at)?;
         if let Some(example) = old_keys.example.filter(|_| !leave_old_keys) {
             bail!(
-                "{} has {} keys of the v2 API, {example:?} for instance: they are not in its database and would stay \
-                 behind; `quorate snapshot restore --leave-v2-keys` takes over the others",
+                "{} has {} v2 API keys, such as {example:?}, which are not in its database and \
+                 would be left behind; use `quorate snapshot restore --leave-v2-keys` to restore \
+                 the other keys",
                 dir.display(),
                 old_keys.count
             );
@@ -169,7 +171,7 @@ fn lock(disk: &dyn Disk, dir: &Path, database: &Path) -> anyhow::Result<Option<L
     let shown = dir.display();
     ensure!(
         disk.exists(database).unwrap_or(false),
-        "{shown} is no data directory of etcd: it has no {}",
+        "{shown} is not an etcd data directory: it has no {}",
         database.display()
     );
     match disk.lock(database) {
@@ -177,9 +179,9 @@ fn lock(disk: &dyn Disk, dir: &Path, database: &Path) -> anyhow::Result<Option<L
         // Nobody writes there.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            bail!("{shown} is in use: stop the etcd that runs on it, with SIGTERM")
+            bail!("{shown} is in use: stop the etcd that uses it with SIGTERM")
         }
-        Err(error) => Err(error).with_context(|| format!("lock {}", database.display())),
+        Err(error) => Err(error).with_context(|| format!("cannot lock {}", database.display())),
     }
 }
 

@@ -195,7 +195,7 @@ async fn read_head(stream: &mut Stream) -> io::Result<(String, Vec<u8>)> {
         if read.len() > HEAD_BYTES_MAX || stream.read_buf(&mut read).await? == 0 {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "this is no HTTP",
+                "invalid HTTP request",
             ));
         }
     }
@@ -241,8 +241,10 @@ impl<'a> Founder<'a> {
             return answer.json().await.map_err(|error| error.to_string());
         }
         Err(match self.get("/version").await {
-            Ok(version) if version.is_ok => "an etcd runs there: stop it, and start a Quorate",
-            Ok(_) | Err(_) => "something else answers there",
+            Ok(version) if version.is_ok => {
+                "etcd is still running there: stop it and start Quorate"
+            }
+            Ok(_) | Err(_) => "another service is responding there",
         }
         .to_owned())
     }
@@ -270,10 +272,10 @@ impl<'a> Founder<'a> {
             report(done * 1000 / names.len() as u64)?;
             ensure!(
                 !name.contains('/') && name != "..",
-                "it names a file outside"
+                "it lists a file outside the state directory"
             );
             let copied = self.copy_file(name, into.join(name)).await;
-            copied.with_context(|| format!("copy {name}"))?;
+            copied.with_context(|| format!("cannot copy {name}"))?;
         }
         let (disk, into) = (disk.clone(), into.to_owned());
         worker.run(move || disk.sync_dir(&into)).await??;
@@ -285,7 +287,7 @@ impl<'a> Founder<'a> {
         let answer = self.get(&format!("/quorate/state/{name}")).await;
         let mut answer = answer.map_err(anyhow::Error::msg)?;
         let bytes = answer.bytes.checked_sub(CRC_BYTES).filter(|_| answer.is_ok);
-        let bytes = bytes.context("it is not there")?;
+        let bytes = bytes.context("file not found")?;
         let disk = disk.clone();
         let file = worker.run(move || disk.create(&path)).await??;
         let file: Arc<dyn DiskFile> = Arc::from(file);
@@ -299,10 +301,7 @@ impl<'a> Founder<'a> {
             offset += piece.len() as u64;
             worker.run(move || file.write_all_at(&piece, at)).await??;
         }
-        ensure!(
-            answer.take(4).await? == crc(&digest),
-            "it has another checksum"
-        );
+        ensure!(answer.take(4).await? == crc(&digest), "checksum mismatch");
         worker.run(move || file.sync()).await??;
         Ok(())
     }
@@ -313,7 +312,7 @@ impl<'a> Founder<'a> {
             match timeout(PATIENCE, self.get_from(place, path)).await {
                 Ok(Ok(answer)) => return Ok(answer),
                 Ok(Err(error)) => why = error.to_string(),
-                Err(_) => "no answer".clone_into(&mut why),
+                Err(_) => "no response".clone_into(&mut why),
             }
         }
         Err(why)

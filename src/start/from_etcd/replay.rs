@@ -23,7 +23,8 @@ use std::path::Path;
 /// What etcd 3.4 hashes passwords with.
 const BCRYPT_COST: u32 = 10;
 /// Where this program does not know better.
-const ADVICE: &str = "start etcd on this folder once more and stop it with SIGTERM: then its database holds everything";
+const ADVICE: &str = "start etcd on this directory once more and stop it with SIGTERM, so that it writes \
+     everything to its database";
 
 /// What came from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +54,7 @@ pub(super) fn replay(
         let header = header.unwrap_or_default();
         let request = request.with_context(|| {
             format!(
-                "{} is of a version that this program does not know; {ADVICE}",
+                "{} comes from an unsupported etcd version; {ADVICE}",
                 shown()
             )
         })?;

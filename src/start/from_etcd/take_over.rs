@@ -36,7 +36,7 @@ pub(in crate::start) async fn take_over(
     let kept = data_dir.join(ETCD_DIR);
     ensure!(
         !disk.exists(&kept)?,
-        "cannot move etcd's files to {}, because it exists: move it away",
+        "cannot move etcd's files to {} because it already exists: move it elsewhere",
         kept.display()
     );
     start.progress.is_at(TASK);
@@ -50,8 +50,8 @@ pub(in crate::start) async fn take_over(
     // Only a majority is sure to include a member that has every acknowledged write.
     ensure!(
         2 * founding.members.len() > folder.members,
-        "the etcd in {} had {} members, and --initial-cluster names {}: list them all, or use `quorate snapshot restore` \
-         to convert this member alone",
+        "the etcd in {} had {} members, but --initial-cluster lists {}: list them all, or use \
+         `quorate snapshot restore` to convert only this member",
         data_dir.display(),
         folder.members,
         founding.members.len()
@@ -205,7 +205,8 @@ impl Takeover<'_> {
 fn check(founder: &Founder<'_>, theirs: Standing, mine: Standing) -> anyhow::Result<Standing> {
     ensure!(
         theirs.cluster == mine.cluster,
-        "{founder} is founding another cluster: give all members the same --initial-cluster and --initial-cluster-token"
+        "{founder} is bootstrapping another cluster: give all members the same --initial-cluster \
+         and --initial-cluster-token"
     );
     ensure!(
         theirs.etcd == mine.etcd,

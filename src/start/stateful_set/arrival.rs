@@ -43,7 +43,7 @@ enum Step {
 /// What a pod without data does, by what Kubernetes and the other pods say.
 fn next(me: u32, size: &Size, answers: &[Answer]) -> Step {
     if !size.wanted.contains(&me) {
-        return Step::Wait("its StatefulSet does not want this pod any more".to_owned());
+        return Step::Wait("the StatefulSet no longer includes this pod".to_owned());
     }
     if answers.contains(&Answer::Admitted) {
         return Step::Join;
@@ -53,22 +53,24 @@ fn next(me: u32, size: &Size, answers: &[Answer]) -> Step {
         Answer::Nothing | Answer::Follows | Answer::IsOlder | Answer::Admitted => None,
     });
     if let Some(reason) = not_yet {
-        return Step::Wait(format!("waiting for a place in the cluster: {reason}"));
+        return Step::Wait(format!("waiting to join the cluster: {reason}"));
     }
     if answers.contains(&Answer::IsOlder) {
         return Step::Wait(
-            "waiting for a place in the cluster: members of an older release let nobody in"
+            "waiting to join the cluster: its members run an older release that cannot admit pods"
                 .to_owned(),
         );
     }
     if answers.contains(&Answer::Follows) {
         return Step::Wait(
-            "waiting for a place in the cluster, which has no leader: a majority of its members must be there".to_owned(),
+            "waiting to join the cluster, which has no leader: a majority of its members must be \
+             running"
+                .to_owned(),
         );
     }
     if size.all() != size.wanted {
         // One of them may have a cluster's data, and be on its way out.
-        return Step::Wait("waiting for the end of pods that are not wanted any more".to_owned());
+        return Step::Wait("waiting for scaled-down pods to terminate".to_owned());
     }
     Step::Found
 }
@@ -241,7 +243,7 @@ mod tests {
         waits(2, size(3, 3), &[not_yet(), Follows], "later");
         waits(2, size(3, 3), &[Nothing, Follows], "majority");
         waits(2, size(3, 3), &[Follows, IsOlder], "older release");
-        waits(3, size(3, 4), &[Admitted], "does not want");
-        waits(0, size(1, 3), &[Nothing, Nothing], "not wanted any more");
+        waits(3, size(3, 4), &[Admitted], "no longer includes");
+        waits(0, size(1, 3), &[Nothing, Nothing], "scaled-down pods");
     }
 }

@@ -36,11 +36,14 @@ pub async fn leave_if_unwanted(set: &StatefulSet, node: &Node, env: &Env) -> boo
         Ok(size) if is_unwanted(set.ordinal, &size) => {}
         Ok(_) => return false,
         Err(error) => {
-            tracing::warn!("this pod stays a member, wanted or not: {error:#}");
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "cannot check whether this pod was scaled down; it remains a member"
+            );
             return false;
         }
     }
-    tracing::info!("this pod is not wanted any more: leaving the cluster");
+    tracing::info!("this pod was scaled down; leaving the cluster");
     let id = node.identity().member_id;
     let until = Instant::now() + LEAVE_PATIENCE;
     loop {
@@ -52,11 +55,11 @@ pub async fn leave_if_unwanted(set: &StatefulSet, node: &Node, env: &Env) -> boo
             // It was told that it is removed: the answer to an earlier attempt was lost.
             Err(ReconfigureError::Failed(NodeError::Stopped)) => return true,
             Err(error) if Instant::now() + RETRY >= until => {
-                tracing::warn!(%error, "not left in time: the leader removes this member once it is gone");
+                tracing::warn!(%error, "timed out leaving the cluster; the leader will remove this member after it stops");
                 return false;
             }
             // Its outcome may be unknown; then the next attempt finds it out.
-            Err(error) => tracing::debug!(%error, "not left yet"),
+            Err(error) => tracing::debug!(%error, "cannot leave the cluster yet"),
         }
         sleep(RETRY).await;
     }
@@ -84,7 +87,7 @@ pub async fn follow(config: Config, node: Node, env: Env) -> anyhow::Result<()> 
             let forgotten =
                 worker.run(move || node::data_dir::forget_removed(&data_dir, disk.as_ref()));
             if let Err(error) = forgotten.await? {
-                tracing::warn!(%error, "the data of a former member are not deleted");
+                tracing::warn!(%error, "cannot delete former member's data");
             }
             has_old_data = false;
         }
@@ -106,7 +109,10 @@ pub async fn follow(config: Config, node: Node, env: Env) -> anyhow::Result<()> 
                 }
             }
             Err(error) => {
-                tracing::warn!("a member is gone, and may not be wanted any more: {error:#}");
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot check whether an unreachable member was scaled down"
+                );
                 sleep(LOOK_LATER).await;
             }
         }
@@ -134,10 +140,10 @@ async fn remove(pod: u32, id: NodeId, node: &Node) {
     let member = HexId(id);
     match removed.await {
         Ok(_) => {
-            tracing::info!(%member, pod, "removed a member whose pod is gone and not wanted any more");
+            tracing::info!(%member, pod, "removed member whose pod was scaled down");
         }
         Err(error) => {
-            tracing::warn!(%member, pod, %error, "a member whose pod is gone and not wanted is not removed yet");
+            tracing::warn!(%member, pod, %error, "cannot yet remove member whose pod was scaled down");
         }
     }
 }

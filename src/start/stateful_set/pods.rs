@@ -26,8 +26,9 @@ impl Pods {
         let patterns: Vec<_> = urls.iter().filter_map(pattern).collect();
         ensure!(
             patterns.len() == urls.len() && !urls.is_empty(),
-            "the cluster cannot follow the size of StatefulSet {}: --initial-advertise-peer-urls, {}, does not begin with the \
-             name of this pod, {}-{} (ETCD_INITIAL_CLUSTER lists founders with other names; then nobody joins by itself)",
+            "the cluster cannot follow the size of StatefulSet {}: --initial-advertise-peer-urls \
+             ({}) does not start with this pod's name, {}-{} (to use other names, list the \
+             members in ETCD_INITIAL_CLUSTER; pods then do not join automatically)",
             set.name,
             urls.join(","),
             set.name,

@@ -77,7 +77,8 @@ struct Refusal {
 
 impl Size {
     fn read(object: &[u8]) -> anyhow::Result<Self> {
-        let object: Object = serde_json::from_slice(object).context("this is no StatefulSet")?;
+        let object: Object =
+            serde_json::from_slice(object).context("the response is not a StatefulSet")?;
         let Spec { replicas, ordinals } = object.spec;
         let end = ordinals.start.checked_add(replicas);
         let end = end.filter(|_| replicas <= PODS_MAX);
@@ -108,7 +109,7 @@ impl Kubernetes {
             ..ClientTlsSettings::default()
         };
         let worker = env.threads.worker("kubernetes");
-        let worker = worker.context("start a thread for questions to Kubernetes")?;
+        let worker = worker.context("cannot start a thread for Kubernetes requests")?;
         Ok(Self {
             set: set.clone(),
             network: ClientTls::for_http1(settings, worker).over(env.network.clone()),
@@ -119,12 +120,12 @@ impl Kubernetes {
     /// One sentence: it does not answer, or this pod may not ask.
     pub(super) async fn size(&self) -> anyhow::Result<Size> {
         let asked = timeout(PATIENCE, self.ask()).await;
-        let asked = asked.unwrap_or_else(|_| bail!("no answer for {PATIENCE:?}"));
+        let asked = asked.unwrap_or_else(|_| bail!("no response for {PATIENCE:?}"));
         asked.with_context(|| {
             let StatefulSet {
                 name, api_server, ..
             } = &self.set;
-            format!("ask Kubernetes at {api_server} for the size of StatefulSet {name}")
+            format!("cannot query Kubernetes at {api_server} for the size of StatefulSet {name}")
         })
     }
 
@@ -160,8 +161,9 @@ impl Kubernetes {
     fn credential(&self, name: &str) -> anyhow::Result<String> {
         let path = self.set.service_account.join(name);
         let shown = path.display();
-        let bytes = settings_file::read(&path).with_context(|| format!("read {shown}"))?;
-        let text = String::from_utf8(bytes).with_context(|| format!("{shown} is no text"))?;
+        let bytes = settings_file::read(&path).with_context(|| format!("cannot read {shown}"))?;
+        let text =
+            String::from_utf8(bytes).with_context(|| format!("{shown} is not valid UTF-8"))?;
         Ok(text.trim().to_owned())
     }
 }
@@ -172,7 +174,7 @@ async fn read(mut body: Incoming) -> anyhow::Result<Vec<u8>> {
         if let Some(data) = frame?.data_ref() {
             bytes.extend_from_slice(data);
         }
-        ensure!(bytes.len() <= ANSWER_BYTES_MAX, "the answer has no end");
+        ensure!(bytes.len() <= ANSWER_BYTES_MAX, "the response is too large");
     }
     Ok(bytes)
 }

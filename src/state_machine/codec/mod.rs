@@ -47,13 +47,13 @@ const LEVELS_MAX: usize = NESTING_MAX + 1;
 pub enum CodecError {
     /// Written by a newer version of this program: the member stops, having touched nothing.
     #[error(
-        "format {0} is newer than this version reads (up to {LEVELED_FORMAT_VERSION}); \
+        "format {0} is newer than this version supports (up to {LEVELED_FORMAT_VERSION}); \
          upgrade this member"
     )]
     NewerFormat(u8),
     #[error("malformed bytes")]
     Malformed,
-    #[error("transactions nest deeper than {NESTING_MAX}")]
+    #[error("transactions are nested more than {NESTING_MAX} levels deep")]
     TooDeep,
 }
 

@@ -256,7 +256,7 @@ async fn logs_survive_rotation_and_the_audit_log_is_private() {
     server.says_in_its_log("cannot reopen log file");
     fs::remove_file(&moved).unwrap();
     server.text(&["put", "lost", "1"]);
-    server.says_in_its_log("the audit log cannot be written");
+    server.says_in_its_log("cannot write audit log");
 }
 
 #[tokio::test]

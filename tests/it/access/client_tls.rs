@@ -120,7 +120,7 @@ fn a_member_that_wants_certificates_is_shown_one() {
     let put = ["put", "k", "v", "--cacert", &ca];
     assert_eq!(closed.server.text(&[&put[..], &shown].concat()), "OK\n");
     let said = closed.complains(&put);
-    assert!(said.contains("--cert and --key name yours"), "{said}");
+    assert!(said.contains("Pass yours with --cert and --key"), "{said}");
 }
 
 #[test]

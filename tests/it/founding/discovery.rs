@@ -49,7 +49,7 @@ fn founders_meet_by_a_token() {
     let full = std::iter::once(sentence).chain(late.said.iter());
     let full = full.collect::<Vec<_>>().join("\n");
     assert!(
-        full.contains("the cluster of this --discovery-token is full"),
+        full.contains("the cluster for this --discovery-token is full"),
         "{full}"
     );
     // Who has its data needs nobody to find the others.
@@ -76,7 +76,10 @@ fn founders_are_found_by_dns() {
     );
     let lost = member(Place::new(), &variables, &[domain]);
     let said = lost.said.iter().collect::<Vec<_>>().join("\n");
-    assert!(said.contains("has no SRV records"), "{said}");
+    assert!(
+        said.contains("has SRV records: a cluster needs one"),
+        "{said}"
+    );
 }
 
 /// Of a member: `--peer-cert-file` and so on, with `side` in front of each.
@@ -145,7 +148,7 @@ fn founders_meet_at_a_closed_cluster() {
         &words(&flags),
     );
     let said = refused.said.iter().collect::<Vec<_>>().join("\n");
-    assert!(said.contains("refuse this member"), "{said}");
+    assert!(said.contains("rejected this member"), "{said}");
     assert!(said.contains("invalid user ID or password"), "{said}");
     let places = [Place::new(), Place::new(), Place::new()];
     let password = [("ETCD_DISCOVERY_PASSWORD", "s3cret")];

@@ -18,7 +18,7 @@ async fn whoever_comes_before_it_serves_is_told_what_it_waits_for() {
     .await;
     assert_eq!(ready.status, 503);
     assert!(
-        ready.body.contains("1 of 2 other founding members"),
+        ready.body.contains("1 of 2 other initial members"),
         "{}",
         ready.body
     );
@@ -62,7 +62,7 @@ async fn a_removed_member_does_not_come_back_with_an_empty_directory() {
     let end = tokio::task::spawn_blocking(|| member.end());
     let reason = end.await.unwrap().unwrap_err().to_string();
     assert!(
-        reason.starts_with("the member has been permanently removed from the cluster: its cluster"),
+        reason.starts_with("the member has been permanently removed from the cluster: the cluster"),
         "{reason}"
     );
 }

@@ -119,7 +119,7 @@ async fn alone_a_member_goes_on_without_its_log() {
     std::fs::remove_dir_all(log).unwrap();
     cluster.start(0);
     let reason = end_of(&mut cluster, 0).await.unwrap_err().to_string();
-    assert!(reason.contains("must not vote again"), "{reason}");
+    assert!(reason.contains("cannot safely vote again"), "{reason}");
     let config = forced(&cluster, 0);
     cluster.start_with(0, config);
     cluster.put(0, "b", "2").await;

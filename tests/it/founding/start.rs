@@ -92,7 +92,7 @@ async fn a_member_without_its_log_does_not_vote() {
         for _ in 0..5 {
             cluster.start(0);
             let reason = end_of(&mut cluster, 0).await;
-            assert!(reason.contains("must not vote again"), "{reason}");
+            assert!(reason.contains("cannot safely vote again"), "{reason}");
         }
     }
 }

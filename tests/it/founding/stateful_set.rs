@@ -126,7 +126,7 @@ async fn a_restart_is_no_departure_and_a_lost_volume_is_replaced_once_a_majority
     pods.start(2);
     eventually("a pod that waits for a majority", async || {
         let said = pods.readiness(2).await?;
-        said.contains("a majority of its members must be there")
+        said.contains("a majority of its members must be running")
             .then_some(())
     })
     .await;

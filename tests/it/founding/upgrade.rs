@@ -123,7 +123,7 @@ async fn a_feature_level_begins_when_the_last_member_is_upgraded() {
     } else {
         leader
     };
-    members[leader].says_in_its_log("(knows level 0)");
+    members[leader].says_in_its_log("(supports level 0)");
     assert_eq!(level(&members[leader]).await, Some(0));
     assert_eq!(members[2].text(&["put", "who", "n3"]), "OK\n");
     // The old member would not know what a user is.
@@ -145,7 +145,7 @@ async fn a_feature_level_begins_when_the_last_member_is_upgraded() {
         for value in ["then", "now"] {
             member.text(&["put", "past", value]);
         }
-        let told = member.text(&["history", "past", "--limit", "2"]);
+        let told = member.text(&["history", "past", "--limit", "1000000"]);
         let revisions = told.lines().map(|line| line.split_whitespace().next());
         let revisions: Vec<&str> = revisions.flatten().collect();
         member.text(&["compaction", revisions[0]]);
@@ -180,7 +180,7 @@ async fn a_feature_level_begins_when_the_last_member_is_upgraded() {
 fn the_released_program_leaves_a_raised_state_alone() {
     let Some(released) = released() else { return };
     let mut member = Server::started(&[]);
-    member.says_in_its_log("a feature level begins");
+    member.says_in_its_log("enabled feature level");
     assert_eq!(member.text(&["put", "a", "1"]), "OK\n");
     member.give_way_to(serve(&released), &[]);
     let said = member.last_words().join("\n");

@@ -253,8 +253,8 @@ fn a_wrong_cluster_is_refused_and_stays_as_it_was() {
     other.text(&["put", "b", "2"]);
     for (from, to, why) in [
         (&old, &other, "is not a copy"),
-        (&other, &old, "one is not the continuation"),
-        (&old, &old, "names the new cluster itself"),
+        (&other, &old, "they do not share the same history"),
+        (&old, &old, "points to the new cluster itself"),
     ] {
         let output = adopt(from, to, &["--cut-over"]).output().unwrap();
         let said = String::from_utf8(output.stderr).unwrap();
@@ -294,7 +294,7 @@ fn a_lease_that_expired_while_adopt_was_stopped_is_named() {
         assert!(said.contains(&expected), "{said}");
     }
     let said = refusal(&Server::started(&[]));
-    assert!(said.contains("not the continuation"), "{said}");
+    assert!(said.contains("do not share the same history"), "{said}");
 }
 
 #[test]

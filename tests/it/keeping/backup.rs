@@ -266,7 +266,7 @@ async fn what_is_no_whole_backup_is_refused_in_one_sentence_and_leaves_nothing()
         sentence
     };
     let sentence = refusal(&whole[..whole.len() - 700]);
-    assert!(sentence.contains("cut off"), "{sentence}");
+    assert!(sentence.contains("truncated"), "{sentence}");
     let mut flipped = whole.clone();
     let middle = flipped.len() / 2;
     flipped[middle] ^= 1;
@@ -275,7 +275,10 @@ async fn what_is_no_whole_backup_is_refused_in_one_sentence_and_leaves_nothing()
     let mut bbolt = vec![0; 8192];
     bbolt[16..20].copy_from_slice(&[0xed, 0xda, 0x0c, 0xed]);
     let sentence = refusal(&bbolt);
-    assert!(sentence.contains("database of etcd"), "{sentence}");
+    assert!(
+        sentence.contains("not an etcd (bbolt) database"),
+        "{sentence}"
+    );
 
     // A member's directory is never overwritten.
     std::fs::write(&backup, &whole).unwrap();

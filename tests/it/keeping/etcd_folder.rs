@@ -96,12 +96,12 @@ fn a_folder_that_is_in_use_or_not_whole_is_refused_in_one_sentence() {
     let (outside, dir) = killed();
     let keys = format!("{:#}", open(&dir, None, false).err().unwrap());
     assert!(
-        keys.contains(r#"1 keys of the v2 API, "/old/one""#),
+        keys.contains(r#"1 v2 API keys, such as "/old/one""#),
         "{keys}"
     );
     let first = open(&dir, None, true).unwrap();
     let in_use = refusal(&dir, None);
-    assert!(in_use.contains("stop the etcd that runs on it"), "{in_use}");
+    assert!(in_use.contains("stop the etcd that uses it"), "{in_use}");
     drop(first);
     // The log elsewhere, as with etcd's --wal-dir.
     let wal = outside.path().join("wal");
@@ -331,7 +331,7 @@ fn the_command_line_restores_a_folder() {
         said.stderr
     );
     assert!(
-        text.contains("HashKV at revision 21 is 1065140063 now"),
+        text.contains("HashKV at revision 21 is now 1065140063"),
         "{text}"
     );
 }
@@ -370,7 +370,10 @@ fn the_newest_of_several_members_feeds_the_others_once_all_are_there() {
     take_over(&mut servers[0], "n1");
     take_over(&mut servers[2], "n3");
     let waits = servers[0].says_in_its_log("nothing has changed yet");
-    let there = format!("n2 at {} (an etcd runs there", servers[1].place.peer_url);
+    let there = format!(
+        "n2 at {} (etcd is still running there",
+        servers[1].place.peer_url
+    );
     assert!(waits.contains(&there), "{waits}");
     for server in &servers {
         assert!(server.place.data_dir.join("member/snap/db").exists());

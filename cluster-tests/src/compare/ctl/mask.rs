@@ -7,7 +7,7 @@ use crate::compare::masked_after;
 /// Of the JSON of `endpoint hashkv`.
 const NEWER_FIELD: &str = ",\"hash_revision\":";
 
-const ADVICE: &str = "Other endpoints are named with ";
+const ADVICE: &str = "To use other endpoints, set ";
 
 /// Without ids, durations and sizes; without the log lines of Go's client; of a wrong flag the
 /// error alone, once.

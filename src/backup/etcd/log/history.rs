@@ -74,12 +74,12 @@ impl History {
         let mut number = 0;
         while let Some(record) = records.next()? {
             number += 1;
-            let damaged = |_| records.damaged("a record cannot be read");
+            let damaged = |_| records.damaged("invalid record");
             match record.kind {
                 METADATA => {
                     let owner = Owner::decode(record.data).map_err(damaged)?;
                     if history.owner != Owner::default() && history.owner != owner {
-                        return Err(records.damaged("it is the log of another member"));
+                        return Err(records.damaged("the log belongs to another member"));
                     }
                     history.owner = owner;
                 }
@@ -93,10 +93,10 @@ impl History {
                     history.add_snapshot(number, &mark);
                     snapshots.push(mark.index);
                 }
-                _ => return Err(records.damaged("a record is of an unknown kind")),
+                _ => return Err(records.damaged("unknown record type")),
             }
             if history.replacements.0.len() > REPLACEMENTS_MAX {
-                return Err(records.damaged("it replaces too much of itself"));
+                return Err(records.damaged("too many overwritten entries"));
             }
         }
         // One that was being received when the member ended does not count.
@@ -182,13 +182,13 @@ impl Entries<'_, '_> {
             if record.kind != ENTRY {
                 continue;
             }
-            let unreadable = |_| self.records.damaged("an entry cannot be read");
+            let unreadable = |_| self.records.damaged("invalid entry");
             let entry = RaftEntry::decode(record.data).map_err(unreadable)?;
             if entry.index <= self.last || !self.replacements.has_left(self.record, entry.index) {
                 continue;
             }
             if entry.index != self.last + 1 {
-                return Err(self.records.damaged("an entry is missing"));
+                return Err(self.records.damaged("missing entry"));
             }
             self.last = entry.index;
             return Ok(Some(Entry {

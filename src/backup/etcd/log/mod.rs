@@ -32,17 +32,19 @@ use std::io;
 /// Why a log cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    #[error("read {file}")]
+    #[error("cannot read {file}")]
     Io {
         file: String,
         #[source]
         source: io::Error,
     },
-    #[error("there is no log of etcd in {dir}")]
+    #[error("no etcd log found in {dir}")]
     NoLog { dir: String },
-    #[error("etcd's log is not whole: a file is missing before {next}")]
+    #[error("etcd's log is incomplete: a file is missing before {next}")]
     Missing { next: String },
-    #[error("etcd's log begins behind entry {begins}, and its database ends at {after}")]
+    #[error(
+        "etcd's log has a gap: it starts after entry {begins}, but the database ends at entry {after}"
+    )]
     Gap { begins: u64, after: u64 },
     #[error("{file} is damaged at byte {offset}: {what}")]
     Damaged {

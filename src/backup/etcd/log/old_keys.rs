@@ -85,16 +85,16 @@ fn read_file(disk: &dyn Disk, path: &Path) -> Result<OldKeys, Error> {
     let bytes = file.len().map_err(io)?;
     let front = FRONT_BYTES.min(usize::try_from(bytes).unwrap_or(FRONT_BYTES));
     let front = file.read_vec_at(front, 0).map_err(io)?;
-    let lengths = Lengths::read(&front).ok_or_else(|| damaged("it does not begin as it should"))?;
+    let lengths = Lengths::read(&front).ok_or_else(|| damaged("invalid header"))?;
     let whole = |start: u64, length: u64| start.checked_add(length).filter(|end| *end <= bytes);
     if whole(lengths.snapshot_at, lengths.snapshot) != Some(bytes) {
-        return Err(damaged("it has another length"));
+        return Err(damaged("length mismatch"));
     }
     if whole(lengths.json_at, lengths.json).is_none() {
-        return Err(damaged("its contents are longer than it is"));
+        return Err(damaged("contents extend past the end of the file"));
     }
     if sum(file.as_ref(), lengths.snapshot_at, bytes).map_err(io)? != lengths.crc {
-        return Err(damaged("it has another checksum"));
+        return Err(damaged("checksum mismatch"));
     }
     let json = Part {
         file: file.as_ref(),
@@ -102,7 +102,7 @@ fn read_file(disk: &dyn Disk, path: &Path) -> Result<OldKeys, Error> {
         end: lengths.json_at + lengths.json,
     };
     let tree: Tree = serde_json::from_reader(BufReader::with_capacity(READ_BYTES, json))
-        .map_err(|_| damaged("its keys cannot be read"))?;
+        .map_err(|_| damaged("cannot parse its keys"))?;
     Ok(tree.root.keys)
 }
 

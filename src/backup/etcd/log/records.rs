@@ -92,7 +92,7 @@ impl<'d> Records<'d> {
             let bytes = match segment.next()? {
                 Found::Record(bytes) => bytes,
                 Found::Cut if !segment.is_last => {
-                    return Err(segment.damaged("it ends within a record"));
+                    return Err(segment.damaged("truncated record"));
                 }
                 Found::End | Found::Cut => {
                     self.open = None;
@@ -125,22 +125,24 @@ impl<'d> Records<'d> {
 
 /// Decodes a record and compares its sum. None: it only said the sum.
 fn check(sum: &mut Option<Digest>, bytes: &Bytes) -> Result<Option<Record>, &'static str> {
-    let record = Record::decode(bytes.clone()).map_err(|_| "a record cannot be read")?;
+    let record = Record::decode(bytes.clone()).map_err(|_| "invalid record")?;
     if record.kind == CRC {
         let expected = sum.as_ref().map(Digest::finalize);
         if expected.is_some_and(|expected| expected != u64::from(record.crc)) {
-            return Err("its checksum does not follow on the file before");
+            return Err("checksum does not continue from the previous file");
         }
         let state = u64::from(!record.crc);
         *sum = Some(Digest::new_with_init_state(CrcAlgorithm::Crc32Iscsi, state));
         return Ok(None);
     }
-    let sum = sum.as_mut().ok_or("it does not begin with a checksum")?;
+    let sum = sum
+        .as_mut()
+        .ok_or("the file does not start with a checksum")?;
     sum.update(&record.data);
     if sum.finalize() == u64::from(record.crc) {
         Ok(Some(record))
     } else {
-        Err("a record has another checksum")
+        Err("record checksum mismatch")
     }
 }
 
@@ -181,12 +183,12 @@ impl OpenSegment {
         let zeros = if word >> 63 == 1 { (word >> 56) & 7 } else { 0 };
         let left = left - LENGTH_BYTES;
         if length > RECORD_BYTES_MAX {
-            return Err(self.damaged("a record is too long"));
+            return Err(self.damaged("record is too long"));
         }
         if length + zeros > left {
             let there = self.read(at + LENGTH_BYTES, left.min(SECTOR_BYTES))?;
             return match says_other_length(at + LENGTH_BYTES, &there, length) {
-                true => Err(self.damaged("a record says two lengths")),
+                true => Err(self.damaged("record has conflicting lengths")),
                 false => Ok(Found::Cut),
             };
         }
@@ -216,7 +218,7 @@ impl OpenSegment {
         })?;
         self.piece = (offset, Bytes::from(read));
         let found = within(offset, &self.piece.1);
-        found.ok_or_else(|| self.damaged("it became shorter"))
+        found.ok_or_else(|| self.damaged("the file shrank while it was being read"))
     }
 
     /// Finds fault with the record that was read last.

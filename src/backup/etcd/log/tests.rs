@@ -362,10 +362,7 @@ fn a_cut_is_damage_where_another_segment_follows() {
     let first = &mut log.segments[0].1;
     first.truncate(first.len() - 5);
     let error = entries(log.write().path(), 0).unwrap_err();
-    assert!(
-        error.to_string().contains("ends within a record"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("truncated record"), "{error}");
 }
 
 /// Whatever a disk makes of it: an error, or the entries up to some place.

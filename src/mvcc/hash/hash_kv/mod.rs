@@ -261,7 +261,7 @@ impl<'v, 'a> Hashing<'v, 'a> {
                     place,
                     crc: crc_fast::crc32_iscsi(&row),
                     bytes: u32::try_from(row.len()).map_err(|_| Error::Corrupt {
-                        what: "a value of 4 GiB",
+                        what: "a value is 4 GiB or larger",
                     })?,
                 });
             }
@@ -290,7 +290,7 @@ impl<'v, 'a> Hashing<'v, 'a> {
                 return Ok(false);
             }
             let place = keys::split_event(key).ok_or(Error::Corrupt {
-                what: "events: a key",
+                what: "events: invalid key",
             })?;
             let (event, _) = read_event(row)?;
             record.clear();

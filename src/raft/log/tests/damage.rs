@@ -196,7 +196,7 @@ fn a_newer_format_is_refused_in_plain_words_and_left_alone() {
         "{error:?}"
     );
     assert!(
-        error.to_string().contains("start a newer program"),
+        error.to_string().contains("start a newer version"),
         "{error}"
     );
     assert_eq!(disk.bytes(&path).unwrap(), bytes);

@@ -45,8 +45,8 @@ struct InTerm {
 /// A peer lacks entries that it had acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "its log differs at entry {conflict}, though it had acknowledged all up to entry {acknowledged}; \
-     remove it from the cluster and add it again with an empty data directory"
+    "its log differs at entry {conflict}, although it had acknowledged entries up to \
+     {acknowledged}; remove it from the cluster and add it again with an empty data directory"
 )]
 pub(in crate::raft::peer) struct LostEntries {
     conflict: u64,

@@ -92,7 +92,7 @@ impl PeerNetwork {
         };
         if self.links.liveness().stands_by(self.node) {
             return Err(unreachable(format!(
-                "no room on the disk of {:x}",
+                "member {:x} is out of disk space",
                 self.node
             )));
         }
@@ -147,7 +147,7 @@ async fn send_heartbeat(
     if is_first && matches!(answer, Err(StreamAppendError::Conflict(_))) {
         // openraft would panic: a request without a previous entry cannot conflict.
         return Err(unreachable(
-            "a peer finds a conflict where nothing was claimed",
+            "the peer reported a conflict for a request without a previous entry",
         ));
     }
     acknowledged.answered(&vote, &answer).map_err(unreachable)?;
@@ -198,14 +198,14 @@ impl Session {
                     let answer = wire::answer_from_proto(answer).map_err(unreachable)?;
                     if let Err(lost) = self.acknowledged.answered(&self.vote, &answer) {
                         let peer = format!("{:x}", self.node);
-                        tracing::error!(peer, "a member has lost a part of its log: {lost}");
+                        tracing::error!(peer, error = %lost, "member has lost part of its log");
                         return Err(unreachable(lost));
                     }
                     return Ok(Some(answer));
                 }
                 () = self.reset.notified() => {
                     return Err(unreachable(format!(
-                        "the stream to {:x} holds back the purge of the log", self.node
+                        "the stream to {:x} is blocking log truncation", self.node
                     )));
                 }
                 () = tokio::time::sleep(self.times.stall) => {
@@ -213,7 +213,7 @@ impl Session {
                     // wakes up once a period, which costs nothing.
                     if in_flight {
                         return Err(unreachable(format!(
-                            "no answer from {:x} for {:?}", self.node, self.times.stall
+                            "no response from {:x} for {:?}", self.node, self.times.stall
                         )));
                     }
                 }

@@ -70,7 +70,9 @@ pub(in crate::raft::peer) async fn append(
             return Ok(Err(StreamAppendError::HigherVote(vote)));
         }
         AppendEntriesResponse::Conflict => {
-            let previous = previous.ok_or_else(|| Status::internal("nothing conflicts"))?;
+            let previous = previous.ok_or_else(|| {
+                Status::internal("conflict reported for a request without a previous entry")
+            })?;
             Err(StreamAppendError::Conflict(previous))
         }
     };
@@ -97,7 +99,7 @@ where
             Ok(Some(request)) => Some((request, self)),
             Ok(None) => None,
             Err(status) => {
-                tracing::debug!(%status, "a stream of entries ends");
+                tracing::debug!(%status, "entry stream ended");
                 self.error.set(status).ok();
                 None
             }
@@ -112,7 +114,7 @@ where
         let last = request.entries.last().map(|entry| entry.log_id.index);
         if last.is_some() && self.consensus.room() == Room::StandsBy {
             return Err(Status::resource_exhausted(
-                "no space is left on this member's disk",
+                "no space left on this member's disk",
             ));
         }
         let committed = request.leader_commit.as_ref().map(|at| at.index);

@@ -169,7 +169,7 @@ impl Pins {
                     .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
                 if file.format_version > PINS_FORMAT_VERSION {
                     return Err(io::Error::other(format!(
-                        "{} has format {}, newer than the {PINS_FORMAT_VERSION} this build knows",
+                        "{} has format {}, newer than this version supports (up to {PINS_FORMAT_VERSION})",
                         path.display(),
                         file.format_version
                     )));
@@ -247,20 +247,22 @@ impl Pins {
     ) -> Result<Option<u64>, Status> {
         let known = match self.known(node) {
             Some(known) => Some(known),
-            None if vouched_for || self.may_be_pinned(node) => self
-                .store(node, incarnation)
-                .await
-                .map_err(|error| Status::internal(format!("pin a peer: {error}")))?,
+            None if vouched_for || self.may_be_pinned(node) => {
+                self.store(node, incarnation).await.map_err(|error| {
+                    Status::internal(format!("cannot record the peer's identity: {error}"))
+                })?
+            }
             None => {
                 return Err(Status::failed_precondition(format!(
-                    "member {} is not of this cluster",
+                    "member {} does not belong to this cluster",
                     HexId(node)
                 )));
             }
         };
         match known {
             Some(known) if known != incarnation => Err(Status::failed_precondition(format!(
-                "member {} has already been bootstrapped: it is known with data directory {}, not {}",
+                "member {} has already been bootstrapped: it is registered with data directory \
+                 {}, not {}",
                 HexId(node),
                 HexId(known),
                 HexId(incarnation)
@@ -304,19 +306,21 @@ impl Pins {
         let number = |key: &'static str| -> Result<u64, Status> {
             let value = metadata.get(key).and_then(|value| value.to_str().ok());
             value.and_then(|text| text.parse().ok()).ok_or_else(|| {
-                Status::failed_precondition(format!("a peer call without {key}: not a member?"))
+                Status::failed_precondition(format!(
+                    "peer request has no {key}: the caller may not be a member"
+                ))
             })
         };
         let protocol = number(PROTOCOL)?;
         if protocol != PEER_PROTOCOL {
             return Err(Status::failed_precondition(format!(
-                "peer protocol {protocol}, this member speaks {PEER_PROTOCOL}"
+                "unsupported peer protocol {protocol}: this member uses {PEER_PROTOCOL}"
             )));
         }
         let cluster = number(CLUSTER)?;
         if cluster != me.cluster {
             return Err(Status::failed_precondition(format!(
-                "{OTHER_CLUSTER}: got {}, this member is of {}",
+                "{OTHER_CLUSTER}: got {}, but this member belongs to {}",
                 HexId(cluster),
                 HexId(me.cluster)
             )));
@@ -324,7 +328,7 @@ impl Pins {
         let to = number(TO)?;
         if to != me.node {
             return Err(Status::failed_precondition(format!(
-                "a call for member {} reached member {}",
+                "a request for member {} reached member {}",
                 HexId(to),
                 HexId(me.node)
             )));
@@ -337,7 +341,7 @@ impl Pins {
             && expected != me.incarnation
         {
             return Err(Status::failed_precondition(format!(
-                "a call for member {} with data directory {} reached data directory {}",
+                "a request for member {} with data directory {} reached data directory {}",
                 HexId(me.node),
                 HexId(expected),
                 HexId(me.incarnation)

@@ -50,7 +50,7 @@ async fn a_wrong_call_is_refused_before_anything_is_pinned() {
     let reason = refusal(&pins, &headers(foreign, 1)).await;
     assert!(reason.contains("cluster ID mismatch"), "{reason}");
     let reason = refusal(&pins, &headers(peer(2, 22), 3)).await;
-    assert!(reason.contains("a call for member 3"), "{reason}");
+    assert!(reason.contains("a request for member 3"), "{reason}");
     let mut newer = headers(peer(2, 22), 1);
     newer.insert(PROTOCOL, MetadataValue::from(PEER_PROTOCOL + 1));
     let reason = refusal(&pins, &newer).await;
@@ -61,7 +61,7 @@ async fn a_wrong_call_is_refused_before_anything_is_pinned() {
     assert!(reason.contains(INCARNATION), "{reason}");
     let reason = refusal(&pins, &headers(peer(9, 99), 1)).await;
     assert!(
-        reason.contains("member 9 is not of this cluster"),
+        reason.contains("member 9 does not belong to this cluster"),
         "{reason}"
     );
     assert!(!pins.inner.disk.exists(&pins.inner.path).unwrap());
