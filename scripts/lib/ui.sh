@@ -12,6 +12,9 @@ setup_ui() {
         # Without a wide font pictures of the page look like no screen of today.
         install_packages chromium fonts-noto-core
     fi
+    # Without them the tests behind a proxy and with a hanging disk are skipped.
+    ([ -x /usr/sbin/nginx ] || install_packages nginx-light) || true
+    (need strace) || true
     [ "$UI/node_modules/.package-lock.json" -nt "$UI/package-lock.json" ] && return
     say "installing what the page's tests need into $UI/node_modules"
     (cd "$UI" && npm ci --no-fund --no-audit >&2 && touch node_modules/.package-lock.json)

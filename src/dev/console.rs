@@ -8,7 +8,7 @@ use super::load::Load;
 use super::status::Status;
 use super::storm::{Report, SECONDS_DEFAULT, State, Storm};
 use super::terminal::Terminal;
-use crate::http::ui::happened::Event;
+use crate::http::ui::events::Event;
 use anyhow::{Context as _, Result};
 use chrono::{DateTime, Local};
 use rustix::process::{Signal, getpgrp, getpid, getsid, kill_process};

@@ -1,7 +1,7 @@
 //! What `POST /dev/fault` can do to a member or a link, and the event that reports it.
 
 use super::members::{Members, name};
-use crate::http::ui::happened::Event;
+use crate::http::ui::events::Event;
 use serde::Deserialize;
 
 /// Something that goes wrong on purpose, or is put right. Members by number.

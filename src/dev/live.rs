@@ -10,9 +10,9 @@ use super::places::Places;
 use super::status::Status;
 use crate::config::{ETCD_VERSION, QUORATE_VERSION};
 use crate::env::Env;
+use crate::http::ui::events::{Event, EventDetector};
 use crate::http::ui::feed::{Feed, Hello};
-use crate::http::ui::frames::{Frame, Frames, Onlooker};
-use crate::http::ui::happened::{Chronicle, Event};
+use crate::http::ui::frames::{ExternalObserver, Frame, Frames};
 use crate::node::Seen;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -116,23 +116,23 @@ impl Live {
         let latest: Arc<Mutex<Vec<Option<Seen>>>> = Arc::new(Mutex::new(vec![None; MEMBERS]));
         let mut pollers = JoinSet::new();
         for member in 1..=MEMBERS {
-            let mut onlooker =
-                Onlooker::new(&env.network, [vec![places.peer(member)]], ELECTION_TIMEOUT);
+            let mut observer =
+                ExternalObserver::new(&env.network, [vec![places.peer(member)]], ELECTION_TIMEOUT);
             // Without this the first frame would show an outage, and the second would report a recovery.
-            let first = onlooker.look(IDLE_TICK).await.pop();
+            let first = observer.look(IDLE_TICK).await.pop();
             latest.lock()[member - 1] = first;
             let (latest, live) = (latest.clone(), self.clone());
             pollers.spawn(async move {
                 loop {
-                    let seen = onlooker.look(POLL_TIMEOUT).await.pop();
+                    let seen = observer.look(POLL_TIMEOUT).await.pop();
                     latest.lock()[member - 1] = seen;
                     sleep(live.tick()).await;
                 }
             });
         }
         let all = (1..=MEMBERS).map(|member| vec![places.peer(member)]);
-        let roster = Onlooker::new(&env.network, all, ELECTION_TIMEOUT);
-        let (mut frames, mut chronicle) = (Frames::new(None), Chronicle::default());
+        let roster = ExternalObserver::new(&env.network, all, ELECTION_TIMEOUT);
+        let (mut frames, mut detector) = (Frames::default(), EventDetector::default());
         for turn in 0_usize.. {
             if turn.is_multiple_of(ROSTER_TICKS) {
                 let mut members = roster.members(POLL_TIMEOUT).await;
@@ -146,7 +146,7 @@ impl Live {
             let seen: Vec<Seen> = latest.lock().iter().flatten().cloned().collect();
             let mut frame = frames.next(self.clock.unix_ms(), &seen);
             self.complete(&mut frame);
-            for event in chronicle.read(&frame, frames.members()) {
+            for event in detector.read(&frame, frames.members()) {
                 self.publish(event);
             }
             self.feed.show(&frame);

@@ -9,7 +9,7 @@ use super::lines::network_conditions::NetworkConditions;
 use super::lines::proxy::{Origin, Proxy, Target};
 use super::places::Places;
 use super::process::Process;
-use crate::http::ui::happened::Event;
+use crate::http::ui::events::Event;
 use anyhow::{Context, Result, bail, ensure};
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -36,9 +36,10 @@ impl Status {
                 |member: &usize| role(*member) == "follower" && !members.is_cut(leader, *member);
             (1..=MEMBERS).filter(follows).count()
         });
+        let is_unwell = frame.of.iter().any(|it| it.full || it.stalled != 0);
         let state = if followers < MEMBERS / 2 || !frame.alarms.is_empty() {
             "Writes blocked"
-        } else if followers < MEMBERS - 1 || members.cuts().next().is_some() {
+        } else if followers < MEMBERS - 1 || is_unwell || members.cuts().next().is_some() {
             "At risk"
         } else {
             "Healthy"

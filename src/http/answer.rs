@@ -67,8 +67,15 @@ pub(super) fn streamed(
     content_type: HeaderValue,
     pieces: impl Stream<Item = Bytes> + Send + 'static,
 ) -> Response<HttpBody> {
-    let mut response = Response::new(Box::pin(Streamed(Box::pin(pieces))) as HttpBody);
-    response.headers_mut().insert(CONTENT_TYPE, content_type);
+    unbuffered(content_type, Box::pin(Streamed(Box::pin(pieces))))
+}
+
+/// A stream that nginx must pass on at once. By default it waits until its buffer is full.
+pub(super) fn unbuffered(content_type: HeaderValue, body: HttpBody) -> Response<HttpBody> {
+    let mut response = Response::new(body);
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, content_type);
+    headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
     response
 }
 

@@ -71,6 +71,8 @@ pub(super) struct Inner {
     pub(super) reconfigurer: Reconfigurer,
     pub(super) doorkeeper: Arc<Doorkeeper>,
     pub(super) clock: Arc<dyn Clock>,
+    /// In milliseconds since 1970.
+    pub(super) started_ms: u64,
     pub(super) hasher: Worker,
     pub(super) snapshots: Snapshots,
     pub(super) backups: Arc<Semaphore>,
@@ -191,6 +193,7 @@ impl Node {
             reconfigurer: running.reconfigurer.clone(),
             doorkeeper,
             clock: env.clock.clone(),
+            started_ms: env.clock.unix_ms(),
             times: parking_lot::Mutex::default(),
             streams_over: tokio::sync::watch::Sender::new(false),
         };

@@ -2,8 +2,9 @@
 
 use super::Node;
 use super::handle::Inner;
+use crate::config::QUORATE_VERSION;
 use crate::proto::peer::{self, InspectRequest, InspectResponse};
-use crate::raft::{Figures, LeaderWatch, MemberNode};
+use crate::raft::{Figures, LeaderWatch, MemberNode, Room};
 use crate::types::NodeId;
 use std::sync::Weak;
 use std::time::Duration;
@@ -41,6 +42,9 @@ impl Node {
         answer.watchers = self.watch_counts().watchers;
         answer.leases = self.inner.leases.kept() as u64;
         answer.free_bytes = meters.free_bytes.value();
+        answer.disk_full = self.inner.consensus.room() != Room::Enough;
+        QUORATE_VERSION.clone_into(&mut answer.version);
+        answer.started_ms = self.inner.started_ms;
     }
 
     /// What this member says of itself.
@@ -66,6 +70,7 @@ impl Node {
     pub fn look_at_others(&self) -> Vec<Seen> {
         let status = self.inner.consensus.status();
         let leader = status.leader.unwrap_or(0);
+        let liveness = self.inner.consensus.peer_liveness();
         let members = self.members().into_iter();
         let others = members.filter(|member| member.id != self.identity().member_id);
         let seen = others.map(|member| {
@@ -96,6 +101,7 @@ impl Node {
                     term: status.term,
                     last_log,
                     term_ends: last_log.into_iter().collect(),
+                    disk_full: liveness.answers(member.id) && !liveness.has_room(member.id),
                     ..InspectResponse::default()
                 }),
             }

@@ -214,7 +214,7 @@ async fn what_is_no_alarm_action_is_refused_before_the_log() {
     let answer = cluster.maintenance(0).alarm(request).await;
     let (code, text) = refused(answer);
     assert_eq!(code, Code::InvalidArgument);
-    assert_eq!(text, "quorate: 9 is no alarm action");
+    assert_eq!(text, "quorate: unknown alarm action 9");
     // Nor is an alarm that etcd does not know ever raised.
     let request = AlarmRequest {
         action: AlarmAction::Activate.into(),

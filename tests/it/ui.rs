@@ -219,12 +219,15 @@ async fn a_page_sees_the_leader_go_and_another_take_over() {
     .await;
     assert_eq!(frame["leader"], id(old));
     assert!(
-        frame["revision"].as_i64() >= Some(2) && frame["free"].as_u64() > Some(0),
+        frame["revision"].as_i64() >= Some(2) && frame["of"][0]["free"].as_u64() > Some(0),
         "{frame}"
     );
     cluster.stop(old);
     let new = cluster.leader().await;
-    let (leads, gone) = (format!("n{new} leads, term "), format!("n{old} is silent"));
+    let (leads, gone) = (
+        format!("n{new} was elected leader"),
+        format!("n{old} stopped responding"),
+    );
     let mut missing = vec![leads.as_str(), gone.as_str()];
     page.until("happened", |event| {
         let text = event["text"].as_str().unwrap();

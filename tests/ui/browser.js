@@ -1,6 +1,7 @@
 // A browser for the stories, and what is true in every one of them.
 
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { after } from "node:test";
@@ -26,6 +27,35 @@ export async function dev() {
   after(close);
   return { url, store: /** @type {Member} */ (member) };
 }
+
+/**
+ * A real cluster for the rest of the test.
+ * @param {import("node:test").TestContext} test
+ * @param {Parameters<typeof Member.start>[2] & {mode?: string}} [options]
+ */
+export async function cluster(test, { mode = "write", ...options } = {}) {
+  const members = await Member.start(BINARY, mode, options);
+  test.after(() => Promise.all(members.map((member) => member.close())));
+  return members;
+}
+/** Skips a test if this command fails, except in CI. @param {string[]} words */
+export const needs = ([program, ...words]) => ({
+  skip: !process.env.CI && spawnSync(program, words).status !== 0 && `needs ${program}`,
+});
+/**
+ * Saves a screenshot if QUORATE_SHOTS names a directory.
+ * @param {import("playwright-core").Page} page
+ * @param {string} name
+ */
+export async function shot(page, name) {
+  if (process.env.QUORATE_SHOTS) await page.screenshot({ path: join(process.env.QUORATE_SHOTS, `${name}.png`) });
+}
+/**
+ * Waits for a heading.
+ * @param {import("playwright-core").Page} page
+ * @param {string | RegExp} name
+ */
+export const says = (page, name) => page.getByRole("heading", { name }).waitFor({ timeout: 60_000 });
 
 /**
  * Opens the page at an address within it, runs the story, and looks whether the browser had anything to complain of.
@@ -61,7 +91,7 @@ export async function look(url, address, story, { expected, ...options } = {}) {
       [],
     );
   } catch (error) {
-    if (process.env.QUORATE_SHOTS) await page.screenshot({ path: join(process.env.QUORATE_SHOTS, `failed-${Date.now()}.png`) });
+    await shot(page, `failed-${Date.now()}`);
     if (complaints.length && error instanceof Error) error.message += `\nThe browser said:\n${complaints.join("\n")}`;
     throw error;
   } finally {

@@ -1,18 +1,24 @@
-// A real member on this machine, and its public API.
+// Real members on this machine, and their public API.
 
 import { spawn } from "node:child_process";
-import { mkdtemp, rm } from "node:fs/promises";
+import { mkdtemp, rm, statfs } from "node:fs/promises";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 
-const pause = (/** @type {number} */ ms) =>
+/** In memory if there is room, so that a busy machine's disk doesn't show up as a slow one. */
+const SCRATCH = await statfs("/dev/shm").then(
+  ({ bavail, bsize }) => (bavail * bsize > 4e9 ? "/dev/shm" : tmpdir()),
+  () => tmpdir(),
+);
+
+export const pause = (/** @type {number} */ ms) =>
   new Promise((resolve) => {
     setTimeout(resolve, ms);
   });
 
 /** @returns {Promise<number>} */
-const freePort = () =>
+export const freePort = () =>
   new Promise((resolve, reject) => {
     const server = createServer()
       .on("error", reject)
@@ -26,6 +32,10 @@ export class Member {
   /** As of the last call. */
   revision = 1;
   keys = 0;
+  name = "";
+  pid = 0;
+  /** Its data directory is in here. */
+  directory = "";
 
   /**
    * A member that somebody else started: to call it.
@@ -38,26 +48,42 @@ export class Member {
   }
 
   /**
-   * Starts one on free ports, with a directory of its own.
+   * Starts a cluster on free ports, and waits until it serves. `disk` gives the first member a tmpfs of that size.
    * @param {string} program
-   * @param {string} mode what its page may do
+   * @param {string} mode what its page can do
+   * @param {{size?: number, flags?: string[], disk?: string}} [options]
    */
-  static async start(program, mode) {
-    const directory = await mkdtemp(join(tmpdir(), "quorate-ui-"));
-    const [client, peer] = [await freePort(), await freePort()].map((port) => `http://127.0.0.1:${port}`);
-    const flags = {
-      name: "n1",
-      ui: mode,
-      "data-dir": join(directory, "n1"),
-      "listen-client-urls": client,
-      "advertise-client-urls": client,
-      "listen-peer-urls": peer,
-      "initial-advertise-peer-urls": peer,
-      "initial-cluster": `n1=${peer}`,
-    };
+  static async start(program, mode, { size = 1, flags = [], disk } = {}) {
+    const url = async () => `http://127.0.0.1:${await freePort()}`;
+    const places = await Promise.all(Array.from({ length: size }, async (_, i) => [`n${i + 1}`, await url(), await url()]));
+    const cluster = places.map(([name, , peer]) => `${name}=${peer}`).join(",");
+    const started = places.map(async ([name, client, peer], i) => {
+      const directory = await mkdtemp(join(SCRATCH, "quorate-ui-"));
+      const settings = {
+        name,
+        ui: mode,
+        "data-dir": join(directory, name),
+        "listen-client-urls": client,
+        "advertise-client-urls": client,
+        "listen-peer-urls": peer,
+        "initial-advertise-peer-urls": peer,
+        "initial-cluster": cluster,
+      };
+      const words = [program, "serve", ...Object.entries(settings).map(([flag, value]) => `--${flag}=${value}`), ...flags];
+      const mount = `mount -t tmpfs -o size=${disk} tmpfs "$0" && exec "$@"`;
+      if (disk && i === 0) words.unshift("unshare", "--map-root-user", "--mount", "sh", "-c", mount, directory);
+      return Object.assign(await Member.#run(words, client, directory), { name, directory });
+    });
+    return Promise.all(started);
+  }
+  /**
+   * @param {string[]} words
+   * @param {string} client
+   * @param {string} directory
+   */
+  static async #run([program, ...words], client, directory) {
     let log = "";
-    const words = Object.entries(flags).map(([name, value]) => `--${name}=${value}`);
-    const child = spawn(program, ["serve", ...words], { stdio: ["ignore", "pipe", "pipe"] });
+    const child = spawn(program, words, { stdio: ["ignore", "pipe", "pipe"] });
     for (const stream of [child.stdout, child.stderr]) {
       stream.on("data", (part) => {
         log = (log + part).slice(-4000);
@@ -76,8 +102,8 @@ export class Member {
     };
     for (let tries = 0; ; tries++) {
       const answer = await fetch(`${client}/health`).catch(() => null);
-      if (answer?.ok) return new Member(client, close);
-      if (tries > 300 || child.exitCode !== null) {
+      if (answer?.ok) return Object.assign(new Member(client, close), { pid: child.pid });
+      if (tries > 600 || child.exitCode !== null) {
         await close();
         throw new Error(`${program} does not serve:\n${log}`);
       }
@@ -85,6 +111,25 @@ export class Member {
     }
   }
 
+  /** Its ID, and its leader's. @returns {Promise<[string, string]>} */
+  async ids() {
+    const { header, leader } = await this.call("maintenance/status", {});
+    return [header.member_id, leader];
+  }
+  /**
+   * Writes a key over and over, and ignores failures. Returns a function that stops it.
+   * @param {string} key
+   */
+  keepWriting(key) {
+    let writes = true;
+    const ended = (async () => {
+      while (writes) await Promise.all([this.put(key, "x").catch(() => {}), pause(20)]);
+    })();
+    return async () => {
+      writes = false;
+      await ended;
+    };
+  }
   /**
    * @param {string} path
    * @param {object} body

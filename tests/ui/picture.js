@@ -6,7 +6,7 @@ import { serve } from "./server.js";
 const [, , file] = process.argv;
 const played = process.env.QUORATE_PAGE ? null : await serve("dev", { program: process.env.QUORATE_BIN });
 const browser = await start();
-const page = await browser.newPage({ viewport: { width: 1280, height: 540 }, colorScheme: "light" });
+const page = await browser.newPage({ viewport: { width: 1280, height: 560 }, colorScheme: "light" });
 await page.goto(`${process.env.QUORATE_PAGE ?? played?.url}/ui/`);
 const kill = page.getByRole("button", { name: "Kill the leader" });
 await kill.waitFor();

@@ -45,7 +45,7 @@ export class Play {
     this.lost = 0;
     this.size = 412e6;
     this.quota = 8e9;
-    this.free = 212e9;
+    this.leaderless = 0;
     /** @type {{id: string, alarm: string}[]} */
     this.alarms = [];
   }
@@ -98,6 +98,7 @@ export class Play {
     for (const player of this.of) {
       if (["follower", "candidate"].includes(player.role) && this.t - player.heard > player.patience) this.stand(player);
     }
+    this.leaderless = this.serves ? 0 : this.leaderless || this.t;
     if (!this.serves) return 0;
     this.part += (this.load * STEP) / 1000;
     const count = Math.floor(this.part);
@@ -175,7 +176,7 @@ export class Play {
     } else if (fault === "heal") {
       for (const one of rest) for (const line of lines(a, one)) this.cuts.delete(line);
       if (a.own) this.tell("healed", `${a.name} gives up ${a.own} entries`, "No majority ever had them.");
-    } else if (fault === "wire" && b) {
+    } else if (fault === "toggle-link" && b) {
       const whole = !this.cuts.has(lines(a, b)[0]);
       for (const line of lines(a, b))
         if (whole) this.cuts.add(line);
@@ -191,6 +192,7 @@ export class Play {
       t: this.t,
       leader: leader?.id ?? "",
       since: this.since,
+      leaderless: this.leaderless,
       term: leader?.term ?? Math.max(...this.of.map((player) => player.term)),
       head: this.head,
       commit: this.head,
@@ -205,6 +207,7 @@ export class Play {
         answers: silent ? null : 0.2,
         silent,
         disk: silent ? null : disk,
+        ...{ slow: disk > 25, full: false, stalled: 0, free: 212e9, size: this.size, version: "0.1.0", started: 0 },
       })),
       reads: this.load * 1.25,
       p50: this.serves ? 0.7 + slow : null,
@@ -215,7 +218,6 @@ export class Play {
       watchers: 38,
       leases: 4,
       refused: 0,
-      free: this.free,
       alarms: this.alarms,
       ...(this.dev ? { cuts: [...this.cuts], acknowledged: this.head, lost: this.lost } : {}),
     };

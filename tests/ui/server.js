@@ -20,6 +20,12 @@ const ASSETS = new URL("../../src/http/ui/assets/", import.meta.url);
 const asset = (/** @type {string} */ name) => readFile(new URL(name, ASSETS), "utf8");
 /** Which files make the page's style and script, as the program puts them together. */
 const ORDER = (await asset("parts.rs")).match(/(?<=include_str!\(")[^"]+/g) ?? [];
+/** What the overview polls, for scenes without a real member. @type {Record<string, object>} */
+const EMPTY = {
+  "/ui/api/deletions": { deletions: [], revision: 0 },
+  "/ui/api/writers": { seconds: 10, writers: [] },
+  "/ui/api/usage": { keys: 0, bytes: 0, history_bytes: 6e9, complete: true, children: [] },
+};
 const GUARDS = {
   "Content-Security-Policy":
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; base-uri 'none'; " +
@@ -99,7 +105,7 @@ async function listen(answer) {
  */
 export async function serve(scene, { program, mode = scene === "dev" ? "write" : "read" } = {}) {
   const dev = scene === "dev";
-  const member = program ? await Member.start(program, mode) : null;
+  const member = program ? (await Member.start(program, mode))[0] : null;
   const play = new Play(dev, member ?? { revision: 48_000_000, keys: 1_104_387 });
   const next = SCENES[scene](play);
   const tick = dev ? 20 : 1000;
@@ -169,11 +175,10 @@ export async function serve(scene, { program, mode = scene === "dev" ? "write" :
       if (asked && !asked.ok) return response.writeHead(asked.status).end(await asked.text());
       return live(response);
     }
+    if (path === "/dev/storm") return response.end('{"state":"idle"}');
+    if (!member && path in EMPTY) return response.end(JSON.stringify(EMPTY[path]));
     if (!member) return response.writeHead(503).end('{"error":"no majority answers","code":14}');
     await pass(member.url, request, response);
-    // What the played cluster would have of it.
-    if (path === "/v3/kv/compaction") play.size *= 0.4;
-    if (path === "/v3/maintenance/alarm") play.alarms = [];
     if (/member\/(add|remove|promote)$/.test(path)) {
       added = (await member.call("cluster/member/list", {})).members
         .filter((/** @type {any} */ one) => one.name !== "n1")

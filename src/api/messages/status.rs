@@ -72,7 +72,7 @@ pub(in crate::api) fn refused(refusal: Refusal) -> Status {
         // Asked for by no client.
         Refusal::Fenced => (
             Code::Internal,
-            "quorate: a leader's decision in a later term",
+            "quorate: lease decision from an earlier leader term",
         ),
         Refusal::KeyNotFound => KEY_NOT_FOUND,
         // etcd has no such limit, so no client expects a particular text.
@@ -147,7 +147,7 @@ pub(in crate::api) fn keeps_out(status: &Status) -> bool {
 
 /// Clients open a stream again that ends so, and show a new token.
 pub(in crate::api) fn who_are_you() -> Status {
-    Status::unavailable("quorate: users or passwords have changed, so say again who you are")
+    Status::unavailable("quorate: users or passwords have changed: authenticate again")
 }
 
 pub(in crate::api) fn permission_not_given() -> Status {
@@ -156,7 +156,7 @@ pub(in crate::api) fn permission_not_given() -> Status {
 
 /// etcd stores it, and it permits nothing.
 pub(in crate::api) fn unknown_permission() -> Status {
-    Status::invalid_argument("quorate: neither READ nor WRITE nor READWRITE")
+    Status::invalid_argument("quorate: permission type must be READ, WRITE or READWRITE")
 }
 
 /// An internal error of etcd's, so without a code of its own.
@@ -257,10 +257,16 @@ pub(in crate::api) fn refusal_for(headers: &HeaderMap, status: &Status) -> Respo
     response
 }
 
+const NOT_LEADER: &str = "etcdserver: not leader";
+
+pub(in crate::api) fn is_not_leader(status: &Status) -> bool {
+    status.message() == NOT_LEADER
+}
+
 /// Why leadership did not move.
 pub(in crate::api) fn not_moved(failure: MoveFailure) -> Status {
     status(match failure {
-        MoveFailure::NotLeader => (Code::FailedPrecondition, "etcdserver: not leader"),
+        MoveFailure::NotLeader => (Code::FailedPrecondition, NOT_LEADER),
         MoveFailure::BadTransferee => (
             Code::FailedPrecondition,
             "etcdserver: bad leader transferee",
@@ -314,7 +320,7 @@ pub(in crate::api) fn not_for_learners() -> Status {
 
 /// etcd crashes.
 pub(in crate::api) fn unknown_alarm_action(action: i32) -> Status {
-    Status::invalid_argument(format!("quorate: {action} is no alarm action"))
+    Status::invalid_argument(format!("quorate: unknown alarm action {action}"))
 }
 
 pub(in crate::api) fn unknown_service(service: &str) -> Status {

@@ -8,7 +8,7 @@ use super::objects::Objects;
 use super::refusal;
 use crate::api::{EtcdService, HttpBody, HttpClient, ReplyBody};
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HeaderName};
+use http::header::HeaderName;
 use http::{Method as Verb, Request, Response, StatusCode};
 use http_body::{Body, Frame};
 use hyper::body::Incoming;
@@ -102,13 +102,10 @@ impl Gateway {
                 first,
                 rest: Some(messages),
             };
-            let body = Box::pin(lines) as HttpBody;
-            let mut response = Response::new(body);
-            response.headers_mut().insert(CONTENT_TYPE, answer::JSON);
-            response
+            answer::unbuffered(answer::JSON, Box::pin(lines))
         } else {
             let message =
-                first.ok_or_else(|| Status::internal("quorate: a call without answer"))?;
+                first.ok_or_else(|| Status::internal("quorate: the call returned no response"))?;
             let mut json = Vec::with_capacity(2 * message.len());
             written(method, message, &mut json)?;
             answer::whole(StatusCode::OK, answer::JSON, json)
@@ -120,8 +117,8 @@ impl Gateway {
 
 fn written(method: &Method, message: Bytes, out: &mut Vec<u8>) -> Result<(), Status> {
     method.answer(message, out).map_err(|error| {
-        tracing::error!(path = method.path, %error, "an answer that is no message");
-        Status::internal("quorate: an answer that is no message")
+        tracing::error!(path = method.path, %error, "cannot decode response message");
+        Status::internal("quorate: cannot decode the response message")
     })
 }
 
@@ -129,11 +126,11 @@ fn written(method: &Method, message: Bytes, out: &mut Vec<u8>) -> Result<(), Sta
 pub(crate) async fn read(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, Status> {
     let mut whole = Vec::new();
     while let Some(frame) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
-        let frame = frame.map_err(|_| Status::cancelled("the client is gone"))?;
+        let frame = frame.map_err(|_| Status::cancelled("the client disconnected"))?;
         if let Ok(data) = frame.into_data() {
             if whole.len() + data.len() > bytes_max {
                 return Err(Status::resource_exhausted(format!(
-                    "quorate: a request of more than {bytes_max} bytes"
+                    "quorate: the request is larger than {bytes_max} bytes"
                 )));
             }
             whole.extend_from_slice(&data);
@@ -218,7 +215,7 @@ impl Body for Question {
             Self::Streamed(streamed) => {
                 let next = ready!(streamed.poll_next(context)).unwrap_or_else(|error| {
                     // As in Go: what cannot be read ends the questions, not the answers.
-                    tracing::debug!(error, "a stream of requests ends");
+                    tracing::debug!(error, "request stream ended");
                     None
                 });
                 if next.is_none() {

@@ -7,46 +7,79 @@ mod parts;
 use super::super::answer;
 use crate::api::HttpBody;
 use crate::sha256::Sha256;
-use http::header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderMap, HeaderValue, IF_NONE_MATCH};
+use bytes::Bytes;
+use flate2::Compression;
+use flate2::read::GzEncoder;
+use http::header::{
+    ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, ETAG, HeaderMap, HeaderName, HeaderValue,
+    IF_NONE_MATCH, VARY,
+};
 use http::{Response, StatusCode};
+use std::io::Read;
+use std::sync::LazyLock;
 
-/// Name below `/ui/`, type, content.
-const FILES: &[(&str, &str, &str)] = &[
-    ("", "text/html; charset=utf-8", parts::INDEX),
-    ("assets/page.css", "text/css; charset=utf-8", parts::STYLE),
-    (
-        "assets/page.js",
-        "text/javascript; charset=utf-8",
-        parts::SCRIPT,
-    ),
-];
+struct File {
+    /// Below `/ui/`.
+    name: &'static str,
+    content_type: HeaderValue,
+    text: &'static str,
+    gzipped: Option<Bytes>,
+    /// Weak, because it stands for both encodings.
+    tag: String,
+}
 
-/// Answers for one of them; none if there is no such file.
+static FILES: LazyLock<[File; 3]> = LazyLock::new(|| {
+    [
+        File::new("", "text/html; charset=utf-8", parts::INDEX),
+        File::new("assets/page.css", "text/css; charset=utf-8", parts::STYLE),
+        File::new(
+            "assets/page.js",
+            "text/javascript; charset=utf-8",
+            parts::SCRIPT,
+        ),
+    ]
+});
+
+impl File {
+    fn new(name: &'static str, content_type: &'static str, text: &'static str) -> Self {
+        let sum = Sha256::digest(text.as_bytes());
+        let digits: String = sum[..8].iter().map(|byte| format!("{byte:02x}")).collect();
+        let mut gzipped = Vec::new();
+        let read = GzEncoder::new(text.as_bytes(), Compression::fast()).read_to_end(&mut gzipped);
+        Self {
+            name,
+            content_type: HeaderValue::from_static(content_type),
+            text,
+            gzipped: read.ok().map(|_| gzipped.into()),
+            tag: format!("W/\"{digits}\""),
+        }
+    }
+}
+
+/// The response for one of the files, or `None` if there is no such file.
 pub(crate) fn file(name: &str, asked: &HeaderMap) -> Option<Response<HttpBody>> {
-    let (_, content_type, text) = FILES.iter().find(|(known, _, _)| *known == name)?;
-    let sum = Sha256::digest(text.as_bytes());
-    let tag = sum[..8].iter().map(|byte| format!("{byte:02x}"));
-    let tag = format!("\"{}\"", tag.collect::<String>());
-    let is_known = asked
-        .get(IF_NONE_MATCH)
-        .and_then(|tags| tags.to_str().ok())
-        .is_some_and(|tags| tags.split(',').any(|known| known.trim() == tag));
-    let mut response = match is_known {
-        true => {
-            let mut response = answer::empty();
-            *response.status_mut() = StatusCode::NOT_MODIFIED;
+    let file = FILES.iter().find(|file| file.name == name)?;
+    let lists = |header: HeaderName, wanted: &str| {
+        let list = asked.get(header).and_then(|list| list.to_str().ok());
+        list.is_some_and(|list| list.split(',').any(|item| item.trim() == wanted))
+    };
+    let content_type = file.content_type.clone();
+    let mut response = match &file.gzipped {
+        _ if lists(IF_NONE_MATCH, &file.tag) => {
+            answer::whole(StatusCode::NOT_MODIFIED, content_type, "")
+        }
+        Some(gzipped) if lists(ACCEPT_ENCODING, "gzip") => {
+            let mut response = answer::whole(StatusCode::OK, content_type, gzipped.clone());
+            let gzip = HeaderValue::from_static("gzip");
+            response.headers_mut().insert(CONTENT_ENCODING, gzip);
             response
         }
-        false => answer::whole(
-            StatusCode::OK,
-            HeaderValue::from_static(content_type),
-            *text,
-        ),
+        _ => answer::whole(StatusCode::OK, content_type, file.text),
     };
     let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
-    if let Ok(tag) = HeaderValue::from_str(&tag) {
+    headers.insert(VARY, ACCEPT_ENCODING.into());
+    if let Ok(tag) = HeaderValue::from_str(&file.tag) {
         headers.insert(ETAG, tag);
     }
     Some(response)
@@ -55,6 +88,7 @@ pub(crate) fn file(name: &str, asked: &HeaderMap) -> Option<Response<HttpBody>> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use http_body_util::BodyExt;
 
     #[test]
     fn a_file_that_a_browser_has_is_not_sent_again() {
@@ -67,5 +101,19 @@ mod tests {
         asked.insert(IF_NONE_MATCH, HeaderValue::from_static("\"older\""));
         assert_eq!(file("", &asked).unwrap().status(), StatusCode::OK);
         assert!(file("assets/nothing.js", &asked).is_none());
+    }
+
+    #[tokio::test]
+    async fn the_script_is_compressed_only_for_clients_that_accept_gzip() {
+        let mut asked = HeaderMap::new();
+        let plain = file("assets/page.js", &asked).unwrap();
+        assert!(!plain.headers().contains_key(CONTENT_ENCODING));
+        asked.insert(ACCEPT_ENCODING, HeaderValue::from_static("br, gzip"));
+        let packed = file("assets/page.js", &asked).unwrap();
+        assert_eq!(packed.headers()[CONTENT_ENCODING], "gzip");
+        let packed = packed.into_body().collect().await.unwrap().to_bytes();
+        assert!(packed.len() < parts::SCRIPT.len() / 2);
+        let unpacked = std::io::read_to_string(flate2::read::GzDecoder::new(&*packed));
+        assert_eq!(unpacked.unwrap(), parts::SCRIPT);
     }
 }

@@ -4,9 +4,9 @@
 //! frame when it is ready for one, and lacks those between. Events are few, and it gets them all.
 
 use super::super::answer;
+use super::events::Event;
 use super::frames::{Frame, id_text};
 use super::guard::refusal;
-use super::happened::Event;
 use crate::api::HttpBody;
 use crate::node::Member;
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::sleep;
 
 /// More are told to ask from time to time instead.
@@ -58,6 +58,7 @@ pub struct Feed {
     news: watch::Sender<()>,
     /// For pages.
     places: Arc<Semaphore>,
+    first_page: Notify,
     frames_max: usize,
 }
 
@@ -124,6 +125,7 @@ impl Feed {
             shown: Mutex::default(),
             news: watch::Sender::new(()),
             places: Arc::new(Semaphore::new(STREAMS_MAX)),
+            first_page: Notify::new(),
             frames_max,
         })
     }
@@ -131,6 +133,11 @@ impl Feed {
     /// Whether a page is open.
     pub fn is_read(&self) -> bool {
         self.pages() > 0
+    }
+
+    /// Returns when a page is opened and no other one is open, so that it need not wait for the next frame.
+    pub async fn opened(&self) {
+        self.first_page.notified().await;
     }
 
     fn pages(&self) -> usize {
@@ -191,22 +198,26 @@ impl Feed {
 
     /// The answer for a page: what there is, and then what comes.
     pub fn stream(self: &Arc<Self>, hello: &Hello) -> Response<HttpBody> {
-        self.stream_while(hello, || true)
+        self.stream_while(hello, usize::MAX, || true)
     }
 
-    /// Like [`Self::stream`], but checks `is_allowed` before each message and ends when it returns false.
+    /// Like [`Self::stream`], but starts with at most `history` old frames, and ends when `is_allowed` returns false.
     pub fn stream_while(
         self: &Arc<Self>,
         hello: &Hello,
+        history: usize,
         is_allowed: impl Fn() -> bool + Send + 'static,
     ) -> Response<HttpBody> {
         let Ok(place) = self.places.clone().try_acquire_owned() else {
             return refusal(
                 StatusCode::SERVICE_UNAVAILABLE,
-                &format!("{STREAMS_MAX} pages are open at this member: ask another, or later"),
+                &format!("this member already has {STREAMS_MAX} open pages: use another member"),
             );
         };
-        let (first, told) = self.begin(hello);
+        if self.pages() == 1 {
+            self.first_page.notify_one();
+        }
+        let (first, told) = self.begin(hello, history);
         let reader = Reader {
             feed: self.clone(),
             news: self.news.subscribe(),
@@ -227,11 +238,12 @@ impl Feed {
         response
     }
 
-    fn begin(&self, hello: &Hello) -> (Bytes, Told) {
+    fn begin(&self, hello: &Hello, history: usize) -> (Bytes, Told) {
         let mut json = serde_json::to_string(hello).unwrap_or_default();
         let shown = self.shown.lock();
-        let list = |messages: &VecDeque<Message>| {
-            let texts: Vec<_> = messages.iter().map(Message::json).collect();
+        let list = |messages: &VecDeque<Message>, count: usize| {
+            let newest = messages.iter().skip(messages.len().saturating_sub(count));
+            let texts: Vec<_> = newest.map(Message::json).collect();
             texts.join(",")
         };
         // Into the object that is there.
@@ -239,8 +251,8 @@ impl Feed {
         let members = shown.members.as_ref().map_or("[]", Message::json);
         json.push_str(&format!(
             ",\"members\":{members},\"frames\":[{}],\"events\":[{}]}}",
-            list(&shown.frames),
-            list(&shown.events)
+            list(&shown.frames, history),
+            list(&shown.events, EVENTS_MAX)
         ));
         (Message::of("hello", &json).bytes, shown.told)
     }

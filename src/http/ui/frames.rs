@@ -1,23 +1,24 @@
 //! What the cluster looks like at a moment, made of what its members say of themselves.
 //!
 //! A member makes a frame a second of itself and of what it knows of the others (`sampler`). From outside of any member,
-//! as `quorate dev` does it, the same frames are made with an [`Onlooker`], who knows nothing but addresses of peer ports:
+//! as `quorate dev` does it, the same frames are made with an [`ExternalObserver`], who knows nothing but addresses of peer ports:
 //!
 //! ```text
 //! let feed = Feed::new(1500);                             what pages get: see `feed`
-//! let mut onlooker = Onlooker::new(&network, [vec!["127.0.0.1:2380".to_owned()], …], election_timeout);
-//! let mut frames = Frames::new(None);
-//! let mut chronicle = Chronicle::default();
+//! let mut observer = ExternalObserver::new(&network, [vec!["127.0.0.1:2380".to_owned()], …], election_timeout);
+//! let mut frames = Frames::default();
+//! let mut detector = EventDetector::default();
 //!
-//! now and then:   let members = onlooker.members(patience).await;   feed.know(&members);   frames.know(members);
-//! every 20 ms:    let mut frame = frames.next(clock.unix_ms(), &onlooker.look(patience).await);
+//! now and then:   let members = observer.members(patience).await;   feed.know(&members);   frames.know(members);
+//! every 20 ms:    let mut frame = frames.next(clock.unix_ms(), &observer.look(patience).await);
 //!                 change it as you know better: `cuts`, `acknowledged`, a member's `role`
-//!                 for event in chronicle.read(&frame, frames.members()) { feed.tell(&event) }
+//!                 for event in detector.read(&frame, frames.members()) { feed.tell(&event) }
 //!                 feed.show(&frame);
 //! ```
 //!
 //! Rates and percentiles are of the last second, however often frames are made.
 
+use super::health::{Progress, SlowDisk};
 use crate::env::Network;
 use crate::node::{Member, Seen};
 use crate::proto::peer::peer_client::PeerClient;
@@ -47,6 +48,8 @@ pub struct Frame {
     pub leader: NodeId,
     /// When it was first seen leading; 0: not known.
     pub since: u64,
+    /// Since when there has been no leader with a majority; 0 if there is one.
+    pub leaderless: u64,
     /// The one that it leads; while nobody does, the highest that somebody stands for.
     pub term: u64,
     /// The end of the leader's log.
@@ -54,7 +57,7 @@ pub struct Frame {
     pub commit: u64,
     pub revision: i64,
     pub compacted: i64,
-    pub of: Vec<Standing>,
+    pub of: Vec<MemberState>,
     /// A second, of all members that say so.
     pub reads: u64,
     pub refused: u64,
@@ -66,8 +69,8 @@ pub struct Frame {
     pub size: u64,
     pub quota: u64,
     pub watchers: u64,
-    pub leases: u64,
-    pub free: u64,
+    /// Only a leader knows.
+    pub leases: Option<u64>,
     pub alarms: Vec<Alarm>,
     /// Who does not hear whom, as `ID>ID`: only who cuts lines knows.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -80,11 +83,11 @@ pub struct Frame {
 }
 
 /// One member in it.
-#[derive(Clone, Debug, Serialize)]
-pub struct Standing {
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct MemberState {
     #[serde(serialize_with = "hex")]
     pub id: NodeId,
-    /// `leader`, `follower`, `candidate`, `learner`, or `silent`. One that is cut off may take itself for the leader still.
+    /// `leader`, `follower`, `candidate`, `learner`, `starting` or `silent`. A leader that is cut off can still report `leader`.
     pub role: &'static str,
     pub term: u64,
     /// Up to here its log is the leader's.
@@ -97,6 +100,26 @@ pub struct Standing {
     pub silent: u64,
     /// What 99 of 100 durable writes of its log stayed below, in milliseconds.
     pub disk: Option<f64>,
+    /// Whether its disk has been slow for a while.
+    pub slow: bool,
+    /// Whether its disk is full.
+    pub full: bool,
+    /// Since when it has been responding without making progress; 0 if it isn't stalled.
+    pub stalled: u64,
+    /// Known only while a page is open.
+    #[serde(flatten)]
+    pub details: Option<Details>,
+}
+
+/// What a member reports only when it is asked.
+#[derive(Clone, Debug, Serialize)]
+pub struct Details {
+    /// Free bytes on its disk.
+    pub free: u64,
+    /// Bytes that count towards the quota.
+    pub size: u64,
+    pub version: String,
+    pub started: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -131,16 +154,15 @@ fn hex_or_nothing<S: Serializer>(id: &NodeId, serializer: S) -> Result<S::Ok, S:
 }
 
 /// Makes frames, one after the other.
+#[derive(Default)]
 pub struct Frames {
-    /// Whose disk is shown; of an onlooker the fullest.
-    me: Option<NodeId>,
     members: Vec<Member>,
     known: BTreeMap<NodeId, Known>,
     /// Who led last, in which term, and since when.
     leader: (NodeId, u64, u64),
     /// Only the leader knows how many there are.
-    leases: u64,
-    has_begun: bool,
+    leases: Option<u64>,
+    leaderless_since: u64,
 }
 
 /// What is remembered of a member.
@@ -154,6 +176,10 @@ struct Known {
     begun: Option<(u64, InspectResponse)>,
     /// In the last whole span.
     lately: Lately,
+    /// Whether `said` comes from this frame's Inspect call.
+    is_fresh: bool,
+    progress: Progress,
+    slow_disk: SlowDisk,
 }
 
 #[derive(Default)]
@@ -165,18 +191,6 @@ struct Lately {
 }
 
 impl Frames {
-    /// `me` is the member that makes them, if it is one.
-    pub fn new(me: Option<NodeId>) -> Self {
-        Self {
-            me,
-            members: Vec::new(),
-            known: BTreeMap::new(),
-            leader: (0, 0, 0),
-            leases: 0,
-            has_begun: false,
-        }
-    }
-
     /// Who is in the cluster. Frames show them in this order.
     pub fn know(&mut self, members: Vec<Member>) {
         self.known
@@ -200,6 +214,19 @@ impl Frames {
         let claimed = claimed.map(|said| (said.term, said.leader)).max();
         let (claimed_term, leader) = claimed.unwrap_or((0, 0));
         let since = self.leads_since(t, leader, claimed_term);
+        let head = self.head(leader, claimed_term);
+        let is_led = self.has_majority(leader);
+        self.leaderless_since = match self.leaderless_since {
+            _ if is_led => 0,
+            0 => t,
+            since => since,
+        };
+        for known in self.known.values_mut() {
+            known.note_progress(t, is_led.then_some(&head));
+        }
+        if is_whole(&head) && head.role == "leader" {
+            self.leases = Some(head.leases);
+        }
         let said = || self.known.values().map(|known| &known.said);
         let heard = || self.heard();
         // Somebody may stand for a later term, alone and for long.
@@ -207,27 +234,18 @@ impl Frames {
             0 => heard().map(|said| said.term).max().unwrap_or(0),
             _ => claimed_term,
         };
-        let head = self.head(leader, claimed_term);
         let fullest = heard().filter(|said| is_whole(said));
         let fullest = fullest.max_by_key(|said| (said.revision, said.leases));
         let state = fullest.cloned().unwrap_or_default();
-        let leases = match is_whole(&head) {
-            true => head.leases,
-            false => self.leases,
-        };
         let lately = || self.known.values().map(|known| &known.lately);
         let writes = lately().fold(Vec::new(), |sum, lately| added(sum, &lately.writes));
-        let free = match self.me.and_then(|me| self.known.get(&me)) {
-            Some(known) => known.said.free_bytes,
-            None => {
-                let free = heard().map(|said| said.free_bytes).filter(|free| *free > 0);
-                free.min().unwrap_or(0)
-            }
-        };
-        let frame = Frame {
+        // Without a leader, only failed writes were timed.
+        let latency = |percent| percentile(&writes, percent).filter(|_| is_led).map(millis);
+        Frame {
             t,
             leader,
             since,
+            leaderless: self.leaderless_since,
             term,
             head: place(head.last_log).1,
             commit: said()
@@ -239,18 +257,19 @@ impl Frames {
             of: self
                 .members
                 .iter()
-                .filter_map(|member| Some(self.known.get(&member.id)?.standing(member.id, &head)))
+                .filter_map(|member| {
+                    Some(self.known.get(&member.id)?.standing(t, member.id, &head))
+                })
                 .collect(),
             reads: lately().map(|lately| lately.reads).sum(),
             refused: lately().map(|lately| lately.refused).sum(),
-            p50: percentile(&writes, 50).map(millis),
-            p99: percentile(&writes, 99).map(millis),
+            p50: latency(50),
+            p99: latency(99),
             keys: state.keys,
             size: state.bytes_in_use,
             quota: state.quota_bytes,
             watchers: heard().map(|said| said.watchers).sum(),
-            leases,
-            free,
+            leases: self.leases.filter(|_| is_led),
             alarms: state
                 .alarms
                 .iter()
@@ -260,9 +279,14 @@ impl Frames {
                 })
                 .collect(),
             ..Frame::default()
-        };
-        self.leases = leases;
-        frame
+        }
+    }
+
+    /// Whether `leader` and a majority of the voters respond.
+    fn has_majority(&self, leader: NodeId) -> bool {
+        let responds = |id| self.known.get(&id).is_some_and(|it| it.silent_since == 0);
+        let voters = || self.members.iter().filter(|member| !member.is_learner);
+        responds(leader) && 2 * voters().filter(|it| responds(it.id)).count() > voters().count()
     }
 
     /// The log that the others are compared with: the leader's, or without one the newest, which they will have to follow.
@@ -294,14 +318,13 @@ impl Frames {
         answering.map(|known| &known.said)
     }
 
-    /// When it was first seen: one that led before anybody looked has led for nobody knows how long.
+    /// When `leader` took over. That is unknown for the first leader that is seen.
     fn leads_since(&mut self, t: u64, leader: NodeId, term: u64) -> u64 {
-        let has_begun = std::mem::replace(&mut self.has_begun, true);
         if leader == 0 {
             return 0;
         }
         if (self.leader.0, self.leader.1) != (leader, term) {
-            self.leader = (leader, term, if has_begun { t } else { 0 });
+            self.leader = (leader, term, if self.leader.0 == 0 { 0 } else { t });
         }
         self.leader.2
     }
@@ -319,7 +342,8 @@ impl Known {
         };
         self.silent_since = 0;
         self.round_trip = seen.and_then(|seen| seen.answered);
-        if !is_whole(said) {
+        self.is_fresh = is_whole(said);
+        if !self.is_fresh {
             self.glimpse(t, said);
             return;
         }
@@ -338,12 +362,16 @@ impl Known {
                 }
                 let a_second = |now: u64, before: u64| now.saturating_sub(before) * 1000 / span;
                 let log = less(&said.log_latencies, &before.log_latencies);
+                let disk = percentile(&log, 99).map(millis);
+                if let Some(p99) = disk {
+                    self.slow_disk.note(t, p99);
+                }
                 self.lately = Lately {
                     reads: a_second(said.reads, before.reads),
                     refused: a_second(said.turned_away, before.turned_away),
                     writes: less(&said.write_latencies, &before.write_latencies),
                     // Between two writes the disk is as it was.
-                    disk: percentile(&log, 99).map(millis).or(self.lately.disk),
+                    disk: disk.or(self.lately.disk),
                 };
             }
             _ => self.lately = Lately::default(),
@@ -363,6 +391,7 @@ impl Known {
         self.said.leader = 0;
         self.said.role.clone_from(&said.role);
         self.said.term = said.term;
+        self.said.disk_full = said.disk_full;
         if let Some(last) = said.last_log {
             self.said.last_log = Some(last);
             match self.said.term_ends.first_mut() {
@@ -372,7 +401,24 @@ impl Known {
         }
     }
 
-    fn standing(&self, id: NodeId, head: &InspectResponse) -> Standing {
+    /// `head` is the leader's report. Without a leader no member can make progress, so none counts as stalled.
+    fn note_progress(&mut self, t: u64, head: Option<&InspectResponse>) {
+        let said = &self.said;
+        let position = match self.is_fresh {
+            true => place(said.applied).1,
+            false => place(said.last_log).1,
+        };
+        let is_behind = head.is_some_and(|head| {
+            let has_lost_leader = self.is_fresh && said.leader == 0;
+            self.silent_since == 0 && (has_lost_leader || position < place(head.last_log).1)
+        });
+        self.progress.note(t, position, is_behind);
+        if self.is_fresh && self.silent_since == 0 {
+            self.progress.note_log(t, said.log_pending_ms);
+        }
+    }
+
+    fn standing(&self, t: u64, id: NodeId, head: &InspectResponse) -> MemberState {
         let said = &self.said;
         let is_silent = self.silent_since != 0;
         let last = place(said.last_log).1;
@@ -380,7 +426,7 @@ impl Known {
             true => place(head.last_log).1,
             false => same_upto(said, head).min(last),
         };
-        Standing {
+        MemberState {
             id,
             role: match said.role.as_str() {
                 _ if is_silent => "silent",
@@ -388,7 +434,7 @@ impl Known {
                 "candidate" => "candidate",
                 "learner" => "learner",
                 "follower" => "follower",
-                // It starts, or it ends.
+                "starting" => "starting",
                 _ => "silent",
             },
             term: said.term,
@@ -400,6 +446,15 @@ impl Known {
             }),
             silent: self.silent_since,
             disk: self.lately.disk,
+            slow: self.slow_disk.is_slow(t),
+            full: said.disk_full,
+            stalled: self.progress.stalled_since(t),
+            details: (is_whole(said) && said.role != "starting").then(|| Details {
+                free: said.free_bytes,
+                size: said.bytes_in_use,
+                version: said.version.clone(),
+                started: said.started_ms,
+            }),
         }
     }
 }
@@ -447,11 +502,11 @@ fn millis(micros: u64) -> f64 {
 }
 
 /// Asks members from outside, over their peer ports.
-pub struct Onlooker {
+pub struct ExternalObserver {
     members: Vec<(Option<NodeId>, PeerClient<Channel>)>,
 }
 
-impl Onlooker {
+impl ExternalObserver {
     /// `members` has the addresses of each, as `host:port`.
     pub fn new(
         network: &Arc<dyn Network>,
@@ -537,7 +592,7 @@ mod tests {
     }
 
     fn frames(ids: &[NodeId]) -> Frames {
-        let mut frames = Frames::new(None);
+        let mut frames = Frames::default();
         let member = |id: &NodeId| Member {
             id: *id,
             name: format!("n{id}"),
@@ -642,17 +697,57 @@ mod tests {
         let mut leader = said(2, "leader", 2, &[at(5, 50)]);
         leader.said.as_mut().unwrap().leases = 7;
         let me = said(1, "follower", 2, &[at(5, 50)]);
-        assert_eq!(frames.next(1000, &[me.clone(), leader]).leases, 7);
+        assert_eq!(frames.next(1000, &[me.clone(), leader]).leases, Some(7));
         let mut glimpse = said(2, "leader", 0, &[at(5, 60)]);
         glimpse.said.as_mut().unwrap().incarnation = 0;
         for t in [2000, 60_000] {
             let frame = frames.next(t, &[me.clone(), glimpse.clone()]);
             assert_eq!(
                 (frame.leader, frame.head, frame.leases),
-                (2, 60, 7),
+                (2, 60, Some(7)),
                 "at {t}"
             );
         }
+    }
+
+    #[test]
+    fn without_a_majority_there_are_no_latencies_and_no_lease_count() {
+        let mut frames = frames(&[1, 2, 3]);
+        let mut leader = said(1, "leader", 1, &[at(5, 50)]);
+        let follower = said(2, "follower", 1, &[at(5, 50)]);
+        let frame = frames.next(1000, &[leader.clone(), follower]);
+        assert_eq!((frame.leaderless, frame.leases), (0, Some(0)));
+        leader.said.as_mut().unwrap().write_latencies = vec![9];
+        for t in [2000, 3000] {
+            let frame = frames.next(t, std::slice::from_ref(&leader));
+            assert_eq!(
+                (frame.leaderless, frame.leases, frame.p50),
+                (2000, None, None)
+            );
+        }
+    }
+
+    #[test]
+    fn a_member_that_is_one_entry_behind_for_long_is_stalled() {
+        let mut frames = frames(&[1, 2, 3]);
+        let applied = |id, role, index| {
+            let mut seen = said(id, role, 1, &[at(5, 50)]);
+            seen.said.as_mut().unwrap().applied = Some(at(5, index));
+            seen
+        };
+        let mut stalled = |t, index| {
+            let all = [
+                applied(1, "leader", 50),
+                applied(2, "follower", 50),
+                applied(3, "follower", index),
+            ];
+            let frame = frames.next(t, &all);
+            frame.of.iter().map(|it| it.stalled).collect::<Vec<_>>()
+        };
+        assert_eq!(stalled(1000, 49), [0, 0, 0]);
+        assert_eq!(stalled(4000, 49), [0, 0, 0]);
+        assert_eq!(stalled(7000, 49), [0, 0, 1000]);
+        assert_eq!(stalled(8000, 50), [0, 0, 0]);
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl Guard {
             return Ok(());
         }
         let text = format!(
-            "this member does not know itself as {host:?}: ask it by its address, or start it with --host-whitelist {host}"
+            "unknown host name {host:?}: use the member's IP address, or start it with --host-whitelist {host}"
         );
         Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, &text)))
     }
@@ -59,7 +59,7 @@ impl Guard {
             true => Ok(()),
             false => Err(Box::new(refusal(
                 StatusCode::FORBIDDEN,
-                "only the page that this member serves may ask here",
+                "cross-origin requests are not allowed",
             ))),
         }
     }

@@ -9,16 +9,18 @@
 //! | [`answers`] | the other questions |
 //! | [`guard`] | which names and which pages are answered, and what a page from here may do |
 //! | [`frames`] | what the cluster looks like at a moment |
-//! | [`happened`] | what is worth telling of two moments |
+//! | [`health`] | when a member counts as stalled, and a disk as slow |
+//! | [`events`] | what has happened between two frames |
 //! | [`feed`] | `live`: both on their way to pages |
 //! | [`sampler`] | a member's own frames, one a second |
 
 mod answers;
 pub mod assets;
+pub mod events;
 pub mod feed;
 pub mod frames;
 pub mod guard;
-pub mod happened;
+mod health;
 mod sampler;
 
 use super::query::Query;
@@ -126,7 +128,7 @@ impl Inner {
             return *refusal;
         }
         if request.method() != Method::GET {
-            return refusal(StatusCode::METHOD_NOT_ALLOWED, "only GET is answered here");
+            return refusal(StatusCode::METHOD_NOT_ALLOWED, "only GET is allowed");
         }
         if self.service.is_guarded() && !request.headers().contains_key(AUTHORIZATION) {
             return gateway::refuse(&Status::unauthenticated("log in first"));
@@ -142,12 +144,13 @@ impl Inner {
             "times" => asked().times().await.map(|value| json(&value)),
             "children" => asked().children().await.map(|value| json(&value)),
             "changes" => asked().changes().await.map(|value| json(&value)),
+            "deletions" => asked().deletions().await.map(|value| json(&value)),
+            "usage" => asked().usage().await.map(|value| json(&value)),
+            "writers" => asked().writers().await.map(|value| json(&value)),
             "diff" => asked().diff().await.map(|value| json(&value)),
             "past" => asked().past().await.map(|value| json(&value)),
             "leases" => asked().leases().await.map(|value| json(&value)),
-            _ => Err(Status::not_found(format!(
-                "there is no question {question:?}"
-            ))),
+            _ => Err(Status::not_found(format!("unknown API path {question:?}"))),
         };
         answer.unwrap_or_else(|status| gateway::refuse(&status))
     }
@@ -194,7 +197,12 @@ impl Inner {
             ..self.hello.clone()
         };
         let is_logged_in = self.service.login_check(headers).await?;
-        Ok(self.feed.stream_while(&hello, is_logged_in))
+        // A hidden tab polls only to keep its title up to date.
+        let history = match Query::of(request.uri().query()).is_true("brief") {
+            true => 1,
+            false => usize::MAX,
+        };
+        Ok(self.feed.stream_while(&hello, history, is_logged_in))
     }
 }
 

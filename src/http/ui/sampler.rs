@@ -1,9 +1,9 @@
 //! Makes a member's frames: one a second, whether anybody looks or not, so that a page that is opened at night shows how
 //! it came to this. The other members are asked only while a page is open; otherwise their calls tell enough.
 
+use super::events::EventDetector;
 use super::feed::Feed;
 use super::frames::Frames;
-use super::happened::Chronicle;
 use crate::node::Node;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ pub(super) const TICK: Duration = Duration::from_secs(1);
 /// Five minutes.
 pub(super) const FRAMES_MAX: usize = 300;
 /// A member that takes longer is shown as it is known without asking.
-const PATIENCE: Duration = Duration::from_millis(500);
+const INSPECT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Runs until the node ends its streams.
 pub(super) async fn run(node: Node, feed: Arc<Feed>) {
@@ -26,8 +26,8 @@ pub(super) async fn run(node: Node, feed: Arc<Feed>) {
 }
 
 async fn sample(node: Node, feed: &Feed) {
-    let mut frames = Frames::new(Some(node.identity().member_id));
-    let mut chronicle = Chronicle::default();
+    let mut frames = Frames::default();
+    let mut detector = EventDetector::default();
     let mut leaders = node.leader_watch();
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
@@ -36,6 +36,7 @@ async fn sample(node: Node, feed: &Feed) {
         // A change of leaders is told when it happens.
         let is_due = tokio::select! {
             _ = ticks.tick() => true,
+            () = feed.opened() => true,
             () = leaders.changed(10 * TICK) => false,
         };
         let now = node.unix_ms();
@@ -43,12 +44,12 @@ async fn sample(node: Node, feed: &Feed) {
         feed.know(&members);
         frames.know(members);
         let mut seen = match feed.is_read() {
-            true => node.ask_others(PATIENCE).await,
+            true => node.ask_others(INSPECT_TIMEOUT).await,
             false => node.look_at_others(),
         };
         seen.push(node.look_at_itself());
         let frame = frames.next(now, &seen);
-        for event in chronicle.read(&frame, frames.members()) {
+        for event in detector.read(&frame, frames.members()) {
             feed.tell(&event);
         }
         if is_due {

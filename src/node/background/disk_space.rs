@@ -57,7 +57,7 @@ impl DiskWatch {
                 }
                 Ok(Err(error)) => {
                     if std::mem::replace(&mut is_readable, false) {
-                        tracing::warn!(%error, "the free space of the disk is not known");
+                        tracing::warn!(%error, "cannot determine free disk space");
                     }
                 }
             }
@@ -86,16 +86,16 @@ impl DiskWatch {
             consensus.set_room(room);
             let (free, wanted) = (space.free, space.wanted);
             match room {
-                Room::Enough => tracing::info!(free, wanted, "there is space on the disk again"),
+                Room::Enough => tracing::info!(free, wanted, "disk space has recovered"),
                 Room::Needed => tracing::warn!(
                     free,
                     wanted,
-                    "little space is left on the disk, and the cluster cannot do without this member"
+                    "disk space is low, but the cluster needs this member for quorum"
                 ),
                 Room::StandsBy => tracing::warn!(
                     free,
                     wanted,
-                    "little space is left on the disk: this member stands by until there is more"
+                    "disk space is low; this member is on standby until space is freed"
                 ),
             }
         }
@@ -104,12 +104,12 @@ impl DiskWatch {
         }
         if plan == Plan::RaiseAlarm || (is_long && plan == Plan::HoldOut { runs_low: true }) {
             let deadline = Instant::now() + self.patience;
-            let why = "little space is left on the disk";
+            let why = "disk space is low";
             match node.raise_no_space(why, deadline).await {
                 Ok(()) => {}
                 Err(NodeError::Stopped) => return Err(NodeError::Stopped),
                 Err(error) => {
-                    tracing::warn!(%error, free = space.free, "alarm NOSPACE not raised");
+                    tracing::warn!(%error, free = space.free, "cannot raise NOSPACE alarm");
                 }
             }
         }

@@ -445,9 +445,9 @@ impl Consensus {
         while alive.changed().await.is_ok() {}
         match &self.inner.raft.metrics().borrow_watched().running_state {
             Err(Fatal::StorageError(error)) => error.to_string(),
-            Err(Fatal::Panicked) => "a panic in consensus".to_owned(),
+            Err(Fatal::Panicked) => "consensus panicked".to_owned(),
             Err(Fatal::Stopped) => "consensus stopped".to_owned(),
-            Ok(()) => "consensus is gone".to_owned(),
+            Ok(()) => "consensus has exited".to_owned(),
         }
     }
 

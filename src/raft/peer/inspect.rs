@@ -50,6 +50,8 @@ fn fill(answer: &mut peer::InspectResponse, consensus: &Consensus) {
     let ends = log.term_ends(TERMS_MAX).into_iter();
     answer.term_ends = ends.map(position_to_proto).collect();
     answer.log_latencies = log.sync_latencies().counts();
+    let pending = log.oldest_pending().unwrap_or_default();
+    answer.log_pending_ms = u64::try_from(pending.as_millis()).unwrap_or(u64::MAX);
     answer.keys = store.keys();
     answer.bytes_in_use = store.bytes_in_use();
     let alarm = |alarm: Alarm| peer::InspectedAlarm {

@@ -1,118 +1,85 @@
 // What the first minute of `quorate dev` shows.
 
 import assert from "node:assert/strict";
+import { readFile } from "node:fs/promises";
 import { request } from "node:http";
 import { after, test } from "node:test";
 
-import { dev, look, REAL } from "../browser.js";
-import { Member } from "../member.js";
+import { dev, look, REAL, shot } from "../browser.js";
 
 const { url, store } = await dev();
-/**
- * Writes without an end, if the cluster is a real one: `quorate dev -- COMMAND` has no load of its own, as the played one has.
- * @param {Member} member
- * @param {string} key
- */
-function load(member, key) {
-  let goes = REAL !== undefined;
-  const pause = () => new Promise((resolve) => setTimeout(resolve, 20));
-  const ended = (async () => {
-    while (goes) await member.put(key, "x").catch(pause);
-  })();
-  return async () => {
-    goes = false;
-    await ended;
-  };
-}
-let endLoad = load(store, "stories/load");
-after(() => endLoad());
+/** A request of the page can be on its way to a member when that is killed. */
+const expected = /status of 50[234]/;
+/** @type {(story: Parameters<typeof look>[2]) => Promise<void>} */
+const withFaults = (story) => look(url, "", story, { expected });
+// `quorate dev -- COMMAND` has no load of its own. The played cluster has one.
+if (REAL) after(store.keepWriting("stories/load"));
 
 /** @param {import("playwright-core").Page} page */
 const healed = async (page) => {
   const heal = page.getByRole("button", { name: "Heal everything" });
   if (await heal.isEnabled()) await heal.click();
-  await page.getByRole("heading", { name: "All three members agree. Any one of them may fail." }).waitFor();
+  await page.getByRole("heading", { name: "All 3 members are healthy. You can lose any one." }).waitFor();
 };
 /** @param {import("playwright-core").Page} page */
 const leader = async (page) => {
-  const text = await page.locator(".rest", { hasText: /\S+ leads/ }).textContent();
-  return /(\S+) leads/.exec(text ?? "")?.[1] ?? "";
+  const text = await page.locator(".rest", { hasText: / the leader/ }).textContent();
+  return /(\S+) (is|has been) the leader/.exec(text ?? "")?.[1] ?? "";
 };
 
-test("who kills the leader sees another one lead, and nothing lost", () =>
-  look(url, "", async (page) => {
+test("after the leader is killed another one takes over, and the buttons stay in place", () =>
+  withFaults(async (page) => {
     await healed(page);
     const before = await leader(page);
-    await page.getByRole("button", { name: "Kill the leader" }).click();
-    await page.getByRole("heading", { name: "Two of three members carry on. Neither of them may fail now." }).waitFor();
+    const kill = page.getByRole("button", { name: "Kill the leader" });
+    const place = await kill.boundingBox();
+    await kill.click();
+    await page.getByRole("heading", { name: "2 of 3 members are healthy. If one more fails, writes stop." }).waitFor();
     const told = page.locator(".told p", {
-      hasText: /took over\. Writes waited [\d.]+\s\w+(\.|; of [\d,]+ acknowledged writes none is lost\.)/,
+      hasText: /took over\. Writes waited [\d.]+\s\w+\.( 0 of [\d,]+ acknowledged writes lost\.)?$/,
     });
     await told.waitFor();
     assert.notEqual(await leader(page), before);
-    await page.getByRole("img", { name: `Log of ${before}: does not run` }).waitFor();
+    await page.getByRole("img", { name: `Log of ${before}: stopped` }).waitFor();
+    assert.deepEqual(await kill.boundingBox(), place);
+    assert.equal(await page.title(), "! At risk · quorate dev");
 
-    await page.getByRole("button", { name: "See it 12 times slower" }).click();
-    await page.getByRole("heading", { name: "What just happened, 12 times slower" }).waitFor();
+    await page.getByRole("button", { name: "Replay in slow motion" }).click();
+    await page.getByRole("heading", { name: "Replay, 12 times slower" }).waitFor();
     // A young member's addresses come late: that ends no replay.
     await page.evaluate(`take("members", feed.members.map((member) => ({ ...member, client: ["http://late.example:2379"] })))`);
     // It takes twelve times as long as the members took.
     const patient = { timeout: 60_000 };
     // On a busy machine somebody may stand for leader before the first write is missed.
-    await page.locator(".told p", { hasText: /Silence\.|has waited longest/ }).waitFor(patient);
-    await page.locator(".told p", { hasText: "clients get their answers" }).waitFor(patient);
-    await page.getByRole("heading", { name: "The members and their logs" }).waitFor();
+    await page.locator(".told p", { hasText: /No heartbeats\.|asks the others for their votes/ }).waitFor(patient);
+    await page.locator(".told p", { hasText: "clients get responses again" }).waitFor(patient);
+    await page.getByRole("heading", { name: "Members and their logs" }).waitFor();
     await healed(page);
   }));
 
-/**
- * Cuts the leader off while it is asked for writes, until it has taken one in that no other member has.
- * @param {import("playwright-core").Page} page
- */
-async function leaderWithEntriesOfItsOwn(page) {
-  for (let tries = 0; tries < 10; tries++) {
+test("a leader that is cut off shows an unconfirmed entry, and discards it later", () =>
+  withFaults(async (page) => {
     await healed(page);
     const name = await leader(page);
     const faults = page.getByRole("group", { name: `Faults for ${name}` });
     const row = page.locator(".member", { has: faults });
-    const [address] = /** @type {string[]} */ (
-      await page.evaluate(`feed.members.find(({ name }) => name === "${name}").client`)
-    );
-    // Entries under way when it is cut off may have reached the others. So there are none, and it is asked for new ones then.
-    await endLoad();
     await faults.getByRole("button", { name: "Cut off" }).click();
-    endLoad = load(new Member(address), "stories/own");
-    const own = row.getByText(/and \d+ of its own/).waitFor({ timeout: 3000 });
-    // A busy machine may ask too early, before the line is cut, or too late: a leader that hears nobody takes nothing in.
-    const stands = await own.then(
-      () => true,
-      () => false,
-    );
-    if (stands) return { name, faults, row };
-  }
-  throw new Error("ten leaders were cut off, and none shows an entry of its own");
-}
-
-test("what a leader takes in while it is cut off stands apart, and is given up", () =>
-  look(url, "", async (page) => {
-    const { name, faults, row } = await leaderWithEntriesOfItsOwn(page);
-    await page.getByText(new RegExp(`${name} has not been heard for [1-9][\\d.]*\\ss\\.`)).waitFor();
+    await row.getByText(/\d+ unconfirmed/).waitFor();
+    await page.getByText(new RegExp(`${name} has been unreachable for [1-9][\\d.]*\\ss\\.`)).waitFor();
     await row.locator("svg g[visibility=visible]", { hasText: /^\+\d+$/ }).waitFor();
     await faults.getByRole("button", { name: "Heal" }).click();
     await row.getByText("up to date").waitFor();
     await row.locator("svg g[visibility=hidden]").waitFor({ state: "attached" });
-    await endLoad();
-    endLoad = load(store, "stories/load");
   }));
 
 test("faults by key: k kills the leader, h heals; a line of the graph is a button", () =>
-  look(url, "", async (page) => {
+  withFaults(async (page) => {
     await healed(page);
     await page.keyboard.press("k");
-    await page.getByRole("heading", { name: /^Two of three members carry on/ }).waitFor();
+    await page.getByRole("heading", { name: /^2 of 3 members are healthy/ }).waitFor();
     await page.keyboard.press("h");
-    await page.getByRole("heading", { name: /^All three members agree/ }).waitFor();
-    const line = page.getByRole("button", { name: /^Cut or heal the line/ }).first();
+    await page.getByRole("heading", { name: /^All 3 members are healthy/ }).waitFor();
+    const line = page.getByRole("button", { name: /^Cut or heal the link/ }).first();
     await line.focus();
     await page.keyboard.press("Enter");
     await page.locator(".wire.off").waitFor();
@@ -120,6 +87,28 @@ test("faults by key: k kills the leader, h heals; a line of the graph is a butto
     await page.keyboard.press("Enter");
     await page.locator(".wire.off").waitFor({ state: "detached" });
   }));
+
+test("a storm ends with a card that can be saved as a picture", { skip: !REAL && "the played cluster has no storm" }, () =>
+  withFaults(async (page) => {
+    await healed(page);
+    await page.route("**/dev/storm", (route) =>
+      route.continue(route.request().method() === "POST" ? { postData: '{"seconds":6}' } : {}),
+    );
+    await page.getByRole("button", { name: "Storm" }).click();
+    await page.getByText(/^Storm: \d s left/).waitFor();
+    const card = page.getByRole("img", {
+      name: /^No acknowledged write was lost\. [1-9]\d* faults?, [1-9][\d,]* writes acknowledged, 0 missing/,
+    });
+    await card.waitFor({ timeout: 90_000 });
+    await shot(page, "storm");
+    const [saved] = await Promise.all([
+      page.waitForEvent("download"),
+      page.getByRole("button", { name: "Save as a picture" }).click(),
+    ]);
+    assert.equal((await readFile(await saved.path())).toString("latin1", 1, 4), "PNG");
+    await healed(page);
+  }),
+);
 
 test("with reduced motion the picture still changes", () =>
   look(

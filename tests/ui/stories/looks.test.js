@@ -13,15 +13,15 @@ await store.put(`flags/${"a-long-name-without-a-place-to-break-".repeat(6)}`, "x
 
 /** An address, and what is there once the view is drawn. */
 const VIEWS = {
-  overview: "What happened lately",
-  "keys/flags/": "keys begin with this.",
-  "keys/config/checkout/limits.json": "changed at revision",
-  "history/": "Changes, newest first",
+  overview: "Recent events",
+  "keys/flags/": "keys with this prefix",
+  "keys/config/checkout/limits.json": "modified at revision",
+  "history/": "Copy link",
   "watch/flags/": "dark-mode",
   leases: "locks/nightly-report",
-  members: "members agree",
+  members: "Can still lose",
 };
-for (const width of [1280, 390]) {
+for (const width of [1440, 390]) {
   for (const colorScheme of /** @type {const} */ (["light", "dark"])) {
     test(`${width} pixels, ${colorScheme}`, () =>
       look(
@@ -33,6 +33,8 @@ for (const width of [1280, 390]) {
             await page.locator("main").getByText(text).first().waitFor();
             const wide = await page.evaluate(() => document.documentElement.scrollWidth);
             assert(wide <= width, `${address} is ${wide} pixels wide`);
+            const [brand, content] = await Promise.all([".brand", ".view"].map((part) => page.locator(part).boundingBox()));
+            assert.equal(brand?.x, content?.x, "the bar is in line with the content");
             const name = address.split("/")[0];
             if (process.env.QUORATE_SHOTS)
               await page.screenshot({

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
-import { BINARY, look } from "../browser.js";
+import { BINARY, cluster, look, says, shot } from "../browser.js";
 import { serve } from "../server.js";
 
 const { url, member, close } = await serve("healthy", { program: BINARY, mode: "write" });
@@ -36,14 +36,14 @@ test("20,000 deleted keys all come back, including one that was written again", 
   await look(url, "#keys/shop/", async (page) => {
     page.setDefaultTimeout(120_000);
     await page.getByText("20,000 keys were deleted here").waitFor();
-    await page.getByRole("link", { name: "See them and put them back" }).click();
-    await page.getByRole("heading", { name: /: 19,999 gone, 1 changed$/ }).waitFor();
+    await page.getByRole("link", { name: "Review and undo" }).click();
+    await page.getByRole("heading", { name: /: 19,999 deleted, 1 changed$/ }).waitFor();
     await page.getByRole("button", { name: "Deleted 20,000 keys" }).waitFor();
-    await page.getByRole("button", { name: "Put 20,000 keys back…" }).click();
-    await page.getByRole("button", { name: "Put it back", exact: true }).click();
+    await page.getByRole("button", { name: "Restore 19,999 keys and revert 1 key…" }).click();
+    await page.getByRole("button", { name: "Undo changes" }).click();
     await page.locator(".notice.good", { hasText: "20,000 keys restored" }).waitFor();
     await page.getByRole("button", { name: "Undo this…" }).click();
-    await page.getByRole("heading", { name: /: 1 changed, 19,999 new$/ }).waitFor();
+    await page.getByRole("heading", { name: /: 1 changed, 19,999 created$/ }).waitFor();
   });
   const restored = await contents("shop");
   assert.equal(restored.size, 20_000);
@@ -56,7 +56,7 @@ test("keys written during an undo keep their new values, and all others come bac
   await store.call("kv/deleterange", below("busy"));
   await look(url, "#history/busy/", async (page) => {
     page.setDefaultTimeout(120_000);
-    await page.getByRole("button", { name: "Put 5,000 keys back…" }).click();
+    await page.getByRole("button", { name: "Restore 5,000 keys…" }).click();
     // Each of the first transactions loses a race. The keys are on both pages of the plan, and one is new.
     const racing = ["00007", "00008", "00150", "04999", "new"].map((name) => `busy/${name}`);
     for (const key of racing) expected.set(key, "fresh");
@@ -65,7 +65,7 @@ test("keys written during an undo keep their new values, and all others come bac
       if (key) await store.put(key, "fresh");
       await route.continue();
     });
-    await page.getByRole("button", { name: "Put it back", exact: true }).click();
+    await page.getByRole("button", { name: "Undo changes" }).click();
     await page.locator(".notice:not(.good)", { hasText: /^4,996 keys restored.*Skipped 4 keys/ }).waitFor();
   });
   assert.deepEqual(await contents("busy"), expected);
@@ -85,8 +85,8 @@ test("a key gets its lease back unless the lease has ended", async () => {
       await page.route("**/kv/txn", (route) => store.call("lease/revoke", { ID: "3" }).then(() => route.continue()), {
         times: 1,
       });
-      await page.getByRole("button", { name: "Put 3 keys back…" }).click();
-      await page.getByRole("button", { name: "Put it back", exact: true }).click();
+      await page.getByRole("button", { name: "Restore 3 keys…" }).click();
+      await page.getByRole("button", { name: "Undo changes" }).click();
       await page.getByText("3 keys restored").waitFor();
     },
     { expected: /404/ },
@@ -98,6 +98,45 @@ test("a key gets its lease back unless the lease has ended", async () => {
   );
 });
 
+test("a mass deletion behind a busy writer is an event, and only the missing keys can be restored", async (t) => {
+  await fill("app", 300);
+  await store.call("kv/deleterange", below("app"));
+  const before = store.revision - 1;
+  await store.put("app/00001", "fresh");
+  const writes = Array.from({ length: 100 }, (_, i) => ({ request_put: { key: btoa(`app/writer/${i}`), value: "" } }));
+  for (let i = 0; i < 40; i++) await store.call("kv/txn", { success: writes });
+  t.after(store.keepWriting("app/writer/0"));
+  await look(store.url, "", async (page) => {
+    const event = page.getByRole("listitem").filter({ hasText: "300 keys under app/ deleted" });
+    await page.getByRole("table", { name: "Clients writing through n1" }).getByText("127.0.0.1").waitFor();
+    await shot(page, "mass-deletion");
+    await event.getByRole("link", { name: "Review and undo" }).click();
+    await says(page, /: 299 deleted, 1 changed, 100 created$/);
+    assert.equal(new URL(page.url()).hash, `#history/app/@${before}`);
+    await page.getByRole("checkbox", { name: "Only restore deleted keys" }).check();
+    await page.getByRole("button", { name: "Restore 299 keys…" }).waitFor();
+    await shot(page, "undo-missing");
+    await page.getByRole("button", { name: "Restore 299 keys…" }).click();
+    await page.getByRole("button", { name: "Undo changes" }).click();
+    await page.getByText("299 keys restored").waitFor();
+  });
+  const restored = await contents("app");
+  assert.deepEqual([restored.size, restored.get("app/00001"), restored.get("app/00299")], [400, "fresh", "old 299"]);
+});
+
+test("the history of large values loads without them", async (t) => {
+  const [member] = await cluster(t);
+  for (let i = 0; i < 20; i++) await member.put(`large/${i}`, "x".repeat(1e6));
+  await look(member.url, "#keys/none", async (page) => {
+    const changes = page.waitForResponse(/api\/changes.*bGFyZ2Uv/);
+    await page.goto(`${member.url}/ui/#history/large/`);
+    assert((await (await changes).body()).length < 10_000);
+    await page.getByRole("button", { name: "Wrote 0", exact: true }).click();
+    await says(page, /: 20 created$/);
+    await page.waitForURL(/#history\/large\/@1$/);
+  });
+});
+
 test("an interrupted undo reports how far it got and offers the rest", async () => {
   await fill("half", 300);
   await store.call("kv/deleterange", below("half"));
@@ -107,11 +146,11 @@ test("an interrupted undo reports how far it got and offers the rest", async () 
     async (page) => {
       let sent = 0;
       await page.route("**/kv/txn", (route) => (++sent === 2 ? route.abort() : route.continue()));
-      await page.getByRole("button", { name: "Put 300 keys back…" }).click();
-      await page.getByRole("button", { name: "Put it back", exact: true }).click();
+      await page.getByRole("button", { name: "Restore 300 keys…" }).click();
+      await page.getByRole("button", { name: "Undo changes" }).click();
       await page.getByText("Undo stopped after 100 of 300 keys").waitFor();
       await page.getByRole("button", { name: "Show what is left" }).click();
-      await page.getByRole("button", { name: "Put 200 keys back…" }).waitFor();
+      await page.getByRole("button", { name: "Restore 200 keys…" }).waitFor();
     },
     { expected: /ERR_FAILED/ },
   );

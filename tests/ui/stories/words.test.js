@@ -9,7 +9,7 @@ import vm from "node:vm";
 const ASSETS = new URL("../../../src/http/ui/assets/", import.meta.url);
 const source = (/** @type {string} */ name) => readFileSync(new URL(name, ASSETS), "utf8");
 const page = vm.runInThisContext(`${source("base.js")}${source("values.js")}
-  ({ shown, typed, inAddress, fromAddress, afterAll, quoted, indented, kubernetes, protobuf, hexOf, toCharacters })`);
+  ({ shown, typed, inAddress, fromAddress, afterAll, quoted, indented, kubernetes, protobuf, hexOf, toCharacters, withLineEnds })`);
 
 let seed = 41;
 function random(/** @type {number} */ below) {
@@ -32,6 +32,18 @@ test("a key that is shown can be typed, and one in an address is the same key", 
     assert.doesNotMatch(page.shown(key), /[\p{Cc}\p{Cf}]/u);
     assert.equal(page.fromAddress(page.inAddress(key)), key);
     assert.equal(page.fromAddress(new URL(`http://h/#${page.inAddress(key)}`).hash.slice(1)), key);
+  }
+});
+
+test("spaces at either end of a key are visible", () => {
+  assert.deepEqual([" ", "a b", "a "].map(page.shown), ["\\x20", "a b", "a\\x20"]);
+});
+
+test("an edit keeps the line endings of a value", () => {
+  assert.equal(page.withLineEnds("a\r\nb\r\n", "a\nnew\nb\n"), "a\r\nnew\r\nb\r\n");
+  for (let i = 0; i < 1000; i++) {
+    const text = Array.from({ length: random(12) }, () => "ab\r\n"[random(4)]).join("");
+    assert.equal(page.withLineEnds(text, text.replace(/\r\n?/g, "\n")), text);
   }
 });
 

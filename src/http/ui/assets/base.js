@@ -1,6 +1,6 @@
 "use strict";
-// Elements, words, keys as bytes, questions: what all views are made of. The files are one script in the end, in the order
-// base, feed, overview, keys, history, watch, leases, members, page; what stands at the outermost level is seen by all.
+// What all views are made of: elements, words, keys as bytes, and dialogs. parts.rs joins the files into one script, so their
+// top-level names are shared.
 
 /** @typedef {Node | string | number | null | undefined | false | Child[]} Child */
 /** @typedef {Record<string, any>} Attributes */
@@ -138,11 +138,8 @@ const table = (columns, body) =>
 
 // --- Words.
 
-const NUMBERS = ["no", "one", "two", "three", "four", "five", "six", "seven", "eight", "nine"];
 /** Sentences that stand together. @param {(string | false)[]} sentences */
 const prose = (...sentences) => sentences.filter(Boolean).join(" ");
-/** @param {number} number */
-const spelled = (number) => NUMBERS[number] ?? grouped(number);
 /** @param {string} text */
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 /** @param {number} number */
@@ -160,7 +157,7 @@ const listed = (names) =>
 function bytes(count) {
   if (count < 1000) return `${Math.round(count)} B`;
   if (count < 1e6) return `${(count / 1e3).toFixed(count < 1e4 ? 1 : 0)} kB`;
-  if (count < 1e9) return `${(count / 1e6).toFixed(0)} MB`;
+  if (count < 1e9) return `${(count / 1e6).toFixed(count < 1e7 ? 1 : 0)} MB`;
   return `${(count / 1e9).toFixed(1)} GB`;
 }
 /** @param {number} ms */
@@ -223,8 +220,8 @@ function textOf(data) {
     return null;
   }
 }
-// What cannot be read or typed is written \xNN: control characters, marks that turn the direction of writing, other bytes.
-const UNREADABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|\\(?=x[0-9a-f]{2})/gu;
+// What cannot be seen or typed is written as \xNN: control characters, direction marks, spaces at either end, other bytes.
+const UNREADABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|^\p{Zs}|\p{Zs}$|\\(?=x[0-9a-f]{2})/gu;
 /** @param {Uint8Array} data */
 const escaped = (data) => Array.from(data, (one) => `\\x${hex(one, 2)}`).join("");
 /**
@@ -250,7 +247,7 @@ const typed = (text) =>
  * A key within an address that can be sent to a colleague.
  * @param {Key} key
  */
-const inAddress = (key) => key.replace(/[^\w./:@+=,-]/g, (one) => `%${hex(one.charCodeAt(0), 2)}`);
+const inAddress = (key) => key.replace(/[^\w./:+=,-]/g, (one) => `%${hex(one.charCodeAt(0), 2)}`);
 /**
  * @param {string} address
  * @returns {Key}
@@ -350,6 +347,33 @@ function ask(title, body, action, grave = false) {
   });
 }
 
+/**
+ * @param {Blob} content
+ * @param {string} name
+ */
+function saveFile(content, name) {
+  const address = URL.createObjectURL(content);
+  el("a", { href: address, download: name }).click();
+  setTimeout(() => URL.revokeObjectURL(address), 10_000);
+}
+/**
+ * Over plain HTTP a browser gives no access to the clipboard, so a dialog shows the text instead.
+ * @param {string} text
+ */
+async function copyText(text) {
+  try {
+    await navigator.clipboard.writeText(text);
+    told("Copied to the clipboard.");
+  } catch {
+    await ask("Copy this text", command(text), null);
+  }
+}
+/**
+ * @param {string} address
+ * @param {string} label
+ */
+const linkButton = (address, label) => el("a", { class: "button", href: address }, label);
+
 /** @param {string} text */
 function command(text) {
   const code = el("code", { tabindex: 0 }, text);
@@ -393,7 +417,7 @@ const patterns = () =>
   );
 /** @param {string} role */
 function ofRole(role) {
-  if (role === "killed" || role === "silent") return "url(#hatch)";
+  if (["killed", "silent", "starting", "unknown"].includes(role)) return "url(#hatch)";
   if (role === "paused") return "url(#dots)";
   return `var(--${role === "deposed" ? "follower" : role})`;
 }

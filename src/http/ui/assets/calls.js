@@ -13,9 +13,24 @@ class Refused extends Error {
   }
 }
 
+/** Aborts every open request when the connections to the member turn out to be dead. */
+let connections = new AbortController();
+/** Browsers keep up to this many connections to a host. */
+const POOL = 6;
+/**
+ * After sleep or a VPN change, every pooled connection can be dead without being closed. A request that times out closes its
+ * connection, so this leaves only working ones.
+ */
+async function dropConnections() {
+  connections.abort(new Error("the connection to the member was lost"));
+  connections = new AbortController();
+  const probe = () => fetch("./", { cache: "no-store", signal: AbortSignal.timeout(500) }).then((answer) => answer.text());
+  await Promise.allSettled(Array.from({ length: POOL }, probe));
+}
+
 /**
  * `within`: so many ms may an answer take; not counted is the time in which somebody logs in.
- * @typedef {RequestInit & {within?: number}} Options
+ * @typedef {Omit<RequestInit, "headers"> & {within?: number, headers?: Record<string, string>}} Options
  */
 /**
  * @param {string} path
@@ -25,17 +40,19 @@ class Refused extends Error {
 async function request(path, options = {}) {
   const token = feed.token;
   /** @type {Record<string, string>} */
-  const headers = token ? { Authorization: token } : {};
-  const signal = options.within ? AbortSignal.timeout(options.within) : options.signal;
+  const headers = { ...options.headers, ...(token && { Authorization: token }) };
+  const limit = options.within ? AbortSignal.timeout(options.within) : options.signal;
+  const signal = AbortSignal.any(limit ? [limit, connections.signal] : [connections.signal]);
   const response = await fetch(path, { ...options, signal, headers, cache: "no-store" });
   if (response.ok) return response;
   const text = await response.text();
-  let message = text.trim() || response.statusText;
+  // A proxy answers with a page of HTML.
+  let message = /^\s*(<|$)/.test(text) ? `HTTP ${response.status} ${response.statusText}` : text.trim();
   try {
     const said = JSON.parse(text);
     message = said.error?.message ?? said.error ?? said.message ?? message;
   } catch {
-    /* a proxy's page, say: told as it is */
+    /* not JSON */
   }
   const unknown =
     response.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(message);
@@ -133,9 +150,10 @@ async function write(seen, { put: puts = [], remove = [] }) {
 
 /**
  * @param {Response} response
+ * @param {() => void} [arrived] called whenever bytes arrive, even in the middle of a line
  * @returns {AsyncGenerator<string>}
  */
-async function* linesOf(response) {
+async function* linesOf(response, arrived) {
   const reader = /** @type {ReadableStream<Uint8Array>} */ (response.body).getReader();
   const decoder = new TextDecoder();
   let rest = "";
@@ -143,6 +161,7 @@ async function* linesOf(response) {
     for (;;) {
       const { done, value } = await reader.read();
       if (done) return;
+      arrived?.();
       const parts = (rest + decoder.decode(value, { stream: true })).split("\n");
       rest = parts.pop() ?? "";
       yield* parts;
@@ -174,13 +193,13 @@ function whileSeen(open, failed = () => {}) {
     running = true;
     while (!ended && !document.hidden) {
       controller = new AbortController();
-      let wait = 500;
+      let wait = 300;
       try {
         await open(controller.signal);
       } catch (error) {
         if (!controller.signal.aborted) failed(error);
-        // 503: so many look that the server takes no more streams.
-        if (error instanceof Refused) wait = error.status === 503 ? 10_000 : 3000;
+        // Back off if the member refuses. 502 and 504 come from a proxy that can't reach it.
+        if (error instanceof Refused) wait = [502, 504].includes(error.status) ? 1000 : 3000;
       }
       if (!ended && !document.hidden) await pause(wait);
     }
@@ -199,13 +218,17 @@ function whileSeen(open, failed = () => {}) {
   };
 }
 
-// --- Who asks. The token stays in this page's memory: no other site can use it, and it ends with the page.
-
 /**
- * @param {string} name
- * @param {string} password
+ * Loads something every few seconds while the page is visible. It gives up if the user lacks the permission.
+ * @param {() => Promise<unknown>} load
+ * @returns {() => void} stops it
  */
-async function authenticate(name, password) {
-  const answer = await call("auth/authenticate", { name, password });
-  Object.assign(feed, { token: answer.token, user: name });
+function poll(load) {
+  const stop = whileSeen(
+    () => load().then(() => pause(2000)),
+    (error) => isDenied(error) && stop(),
+  );
+  return stop;
 }
+/** @param {unknown} error */
+const isDenied = (error) => error instanceof Refused && /permission denied/.test(error.message);

@@ -4,7 +4,7 @@ function charts() {
   const LEFT = 44;
   const numbers = { writes: el("b"), reads: el("b"), p50: el("b"), p99: el("b") };
   const picture = (/** @type {string} */ label) => sv("svg", { role: "img", "aria-label": `${label}, last five minutes` });
-  const [traffic, latency, roles] = [picture("Writes and reads a second"), picture("How long writes take"), picture("Who led")];
+  const [traffic, latency, roles] = [picture("Writes and reads per second"), picture("Write latency"), picture("Member roles")];
   const figure = (/** @type {string} */ colour, /** @type {Element} */ number, /** @type {string} */ words, dashed = false) =>
     el("span", el("i", { class: dashed && "dashed", style: { color: `var(--${colour})` } }), number, words);
   const chart = (/** @type {Element} */ drawing, /** @type {Element[]} */ ...figures) =>
@@ -12,12 +12,8 @@ function charts() {
   const box = el(
     "section",
     { "aria-label": "Traffic" },
-    chart(traffic, figure("leader", numbers.writes, "writes a second"), figure("read", numbers.reads, "reads", true)),
-    chart(
-      latency,
-      figure("leader", numbers.p50, "half of all writes are safe by then"),
-      figure("cut", numbers.p99, "99 of 100", true),
-    ),
+    chart(traffic, figure("leader", numbers.writes, "writes/s"), figure("read", numbers.reads, "reads/s", true)),
+    chart(latency, figure("leader", numbers.p50, "median write latency"), figure("cut", numbers.p99, "p99", true)),
     chart(roles),
   );
   /** @type {number | null} */
@@ -144,7 +140,7 @@ function charts() {
               y: i * (high + 3),
               height: high,
               fill: ofRole(is),
-              ...hover(`${name}: ${is}\n${clock(samples[from].t)} to ${until}`),
+              ...hover(`${name}: ${ROLES[is] ?? is}\n${clock(samples[from].t)} to ${until}`),
             }),
           );
         from = k;

@@ -4,12 +4,13 @@
 /**
  * What a member was at a moment. `same`: up to here its log is the leader's; `own`: entries behind that the leader lacks.
  * @typedef {{id: string, role: string, term: number, same: number, own: number, answers: number | null, silent: number,
- *   disk: number | null}} State
+ *   disk: number | null, slow: boolean, full: boolean, stalled: number, free?: number, size?: number, version?: string,
+ *   started?: number}} State
  */
 /**
- * @typedef {{t: number, leader: string, since: number, term: number, head: number, commit: number, revision: number,
+ * @typedef {{t: number, leader: string, since: number, leaderless: number, term: number, head: number, commit: number, revision: number,
  *   compacted: number, of: State[], reads: number, p50: number | null, p99: number | null, keys: number, size: number,
- *   quota: number, watchers: number, leases: number, refused: number, free: number, alarms: {id: string, alarm: string}[],
+ *   quota: number, watchers: number, leases: number | null, refused: number, alarms: {id: string, alarm: string}[],
  *   cuts?: string[], acknowledged?: number, lost?: number}} Frame
  */
 /** @typedef {{t: number, kind: string, text: string, detail: string, mark: string}} Happened */
@@ -38,54 +39,89 @@ const feed = {
   /** Newest first. @type {Happened[]} */
   events: [],
   /**
-   * The last time that writes waited for another leader.
-   * @type {{from: number, to: number, leader: string, term: number} | null}
+   * The last time that writes waited for a new leader. Elections in quick succession count as one.
+   * @type {{from: number, to: number, waited: number, leader: string, term: number} | null}
    */
   outage: null,
   /** When a revision was: pairs that rise. @type {[number, number][]} */
   times: [],
-  /** When something came last, by this page's clock. */
-  heard: performance.now(),
+  /** When the stream last delivered anything. This is wall-clock time, because the other clock can stop during sleep. */
+  heard: Date.now(),
   /** What the server said when it refused the stream. */
   refusal: "",
   /** The server's clock less this page's. */
   ahead: 0,
   token: "",
   user: "",
+  /** The prefixes and keys that the user can read; empty if that is everything. @type {{key: Key, all: boolean}[]} */
+  readable: [],
 };
 
 // --- The stream.
 
-/** A stream that says nothing for so long has lost its server, which a connection alone may not notice for hours. */
-const DEAD = 8000;
+/** A frame comes every second. A connection that dies silently can stay open for hours, so silence counts as failure. */
+const DEAD = 3000;
 
-/** @param {AbortSignal} signal */
-async function listen(signal) {
+/**
+ * @param {AbortSignal | undefined} signal
+ * @param {boolean} [brief] get only the current state, and hang up
+ */
+async function listen(signal, brief = false) {
   const dead = new AbortController();
-  const response = await request("api/live", { signal: AbortSignal.any([signal, dead.signal]) });
-  feed.refusal = "";
-  const begun = performance.now();
-  const look = setInterval(() => {
-    if (performance.now() - Math.max(feed.heard, begun) > DEAD) dead.abort();
-  }, 1000);
-  let kind = "";
+  const begun = Date.now();
+  const watchdog = setInterval(() => {
+    if (!asking && Date.now() - Math.max(feed.heard, begun) > DEAD) dead.abort();
+  }, 100);
   try {
-    for await (const line of linesOf(response)) {
+    const path = brief ? "api/live?brief=true" : "api/live";
+    const response = await request(path, { signal: AbortSignal.any(signal ? [signal, dead.signal] : [dead.signal]) });
+    Object.assign(feed, { refusal: "", heard: Date.now() });
+    let kind = "";
+    for await (const line of linesOf(response, () => (feed.heard = Date.now()))) {
       if (line.startsWith("event:")) kind = line.slice(6).trim();
-      else if (line.startsWith("data:")) take(kind, JSON.parse(line.slice(5)));
+      if (!line.startsWith("data:")) continue;
+      // The tab may have become visible meanwhile, and then has a stream of its own.
+      if (!brief || document.hidden) take(kind, JSON.parse(line.slice(5)));
+      if (brief) return;
     }
   } finally {
-    clearInterval(look);
+    clearInterval(watchdog);
+    if (dead.signal.aborted) await dropConnections();
   }
 }
-/** In the order in which people count: n2 before n10. @param {Member[]} members */
-const inOrder = (members) => members.sort((a, b) => a.name.localeCompare(b.name, "en", { numeric: true }));
+/** A hidden tab holds no stream, and polls this often to keep its title up to date. */
+const HIDDEN_POLL = 5000;
+/** Whether the last of those polls failed. */
+let unreachable = false;
+/** @param {() => void} polled */
+async function pollWhileHidden(polled) {
+  document.addEventListener("visibilitychange", () => {
+    // A tab that becomes visible gets a moment to reconnect. One that is hidden starts from what it knew.
+    if (document.hidden) unreachable = Date.now() - feed.heard > DEAD;
+    else if (!unreachable) feed.heard = Date.now();
+  });
+  const check = () => listen(undefined, true).then(() => false);
+  for (;;) {
+    await pause(HIDDEN_POLL);
+    if (!document.hidden || asking) continue;
+    // The first try may only have found the connections dead.
+    unreachable = await check()
+      .catch(check)
+      .catch(() => true);
+    polled();
+  }
+}
+/** Whether the member that serves the page has stopped responding. */
+const gone = () => (document.hidden ? unreachable : Date.now() - feed.heard > DEAD - 500);
+/** n2 comes before n10. @type {(a: string, b: string) => number} */
+const byName = (a, b) => a.localeCompare(b, "en", { numeric: true });
+/** @param {Member[]} members */
+const inOrder = (members) => members.sort((a, b) => byName(a.name, b.name));
 /**
  * @param {string} kind
  * @param {any} data
  */
 function take(kind, data) {
-  feed.heard = performance.now();
   if (kind === "hello") {
     const again = feed.hello !== null;
     Object.assign(feed, { hello: data, frames: [], samples: [], times: again ? feed.times : [] });
@@ -123,7 +159,9 @@ function keep(frame) {
   if (feed.frames.length % 100 === 0) feed.frames.splice(0, frameIndex(frame.t - kept));
   if (frame.revision > grown.revision) {
     if (grown.term && frame.term > grown.term && frame.t - grown.t > 100) {
-      feed.outage = { from: grown.t, to: frame.t, leader: frame.leader, term: frame.term };
+      const before = feed.outage && grown.t - feed.outage.to < 1000 && feed.outage.to <= grown.t ? feed.outage : null;
+      const waited = (before?.waited ?? 0) + frame.t - grown.t;
+      feed.outage = { from: before?.from ?? grown.t, to: frame.t, waited, leader: frame.leader, term: frame.term };
     }
     Object.assign(grown, { t: frame.t, term: frame.term, revision: frame.revision });
   }
@@ -194,7 +232,7 @@ const nameOf = (id) => feed.members.find((member) => member.id === id)?.name || 
 const voters = () => feed.members.filter((member) => !member.learner);
 const majority = () => Math.floor(voters().length / 2) + 1;
 /** @param {State} state */
-const runs = (state) => !["silent", "killed", "paused"].includes(state.role);
+const runs = (state) => !["silent", "starting", "killed", "paused"].includes(state.role);
 /**
  * Whether two members hear each other.
  * @param {Frame} frame

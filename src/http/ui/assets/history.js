@@ -1,24 +1,33 @@
-// A moment of the past, what differs from now, and putting it back.
+// A point in the past, what has changed since, and undoing that.
 
-/** Longer lists are told by their number. */
+/** Longer lists are cut off, with a count of the rest. */
 const ROWS = 200;
+/** How a key differs, and what an undo does to it. @type {Record<string, {name: string, verb: string, effect: string}>} */
+const KINDS = {
+  gone: { name: "deleted", verb: "restore", effect: "will be restored" },
+  changed: { name: "changed", verb: "revert", effect: "will be reverted" },
+  new: { name: "created", verb: "delete", effect: "will be deleted" },
+};
 
 /** @type {ViewOf} */
 function historyView(box, address) {
-  const scope = scopeOf(address, fromAddress);
+  const [, path, linked] = /^(.*?)(?:@(\d+))?$/s.exec(address) ?? [];
+  const scope = scopeOf(path, fromAddress);
   const past = new Past(scope);
-  let [then, until] = [0, 0];
-  const line = timeline(past, move);
-  const [begin, list, what] = [el("span"), el("ol", { class: "steps" }), el("section", { "aria-label": "What differs" })];
+  let [then, until, missingOnly] = [0, 0, false];
+  const line = timeline(past, choose);
+  const [begin, list, what] = [el("span"), el("ol", { class: "steps" }), el("section", { "aria-label": "Differences" })];
+  const notices = el("div");
+  put(what, el("p", { class: "note" }, "Loading…"));
   put(
     box,
     heading(
-      "Go back",
-      "Pull the handle to a moment. Below is what has changed since, and you can put it back.",
+      "Undo changes",
+      "Drag the handle to a point in time to see what has changed since then.",
       el("div", { class: "tools find" }, scopeField(scope, "history", "Key or prefix", "Show")),
     ),
     el("div", { class: "past" }, line.parts, el("div", { class: "ends" }, begin, el("span", "now"))),
-    el("div", { class: "between" }, el("section", el("h3", "Changes, newest first"), list), what),
+    el("div", { class: "between" }, el("section", notices, el("h3", "Changes, newest first"), list), what),
   );
 
   async function start() {
@@ -26,8 +35,8 @@ function historyView(box, address) {
     tellBegin();
   }
   function tellBegin() {
-    const oldest = past.oldest > 0 ? `revision ${grouped(past.oldest)}: older ones are compacted` : "the first revision";
-    put(begin, past.older ? button("Older ones…", () => attempt(more), { class: "link" }) : oldest);
+    const oldest = past.oldest > 0 ? `compacted before revision ${grouped(past.oldest)}` : "the first revision";
+    put(begin, past.older ? button("Load older changes", () => attempt(more), { class: "link" }) : oldest);
   }
   async function more() {
     const before = past.steps.length;
@@ -36,12 +45,44 @@ function historyView(box, address) {
     const added = past.steps.length - before;
     move(then + added, until + added);
   }
-  /** Where something large went lately, the handle stands just before it; else before the last change. */
+  /** Opens at the linked revision, or else just before a recent deletion, or else before the last change. */
   async function first() {
-    await start();
-    const lost = past.massDeletion();
-    move(lost ? past.steps.indexOf(lost) : past.steps.length - 1, past.steps.length);
+    const [{ list: deletions }] = await Promise.all([scope.all ? deletionsOf(scope.key) : { list: [] }, start()]);
+    const placeAt = (/** @type {number} */ revision) =>
+      past.placeAt(
+        revision,
+        deletions.find((one) => one.revision === revision + 1),
+      );
+    const offer = (/** @type {Deletion} */ deletion) =>
+      el(
+        "li",
+        button(deletionText(deletion), () => choose(placeAt(deletion.revision - 1), Infinity)),
+        el("small", moment(deletion.revision)),
+      );
+    put(
+      notices,
+      deletions.length > 0 && [el("h3", "Mass deletions"), el("ol", { class: "steps mass" }, deletions.slice(0, 5).map(offer))],
+    );
+    const lost = deletions.find(isRecent) ?? past.massDeletion();
+    const revision = linked ? Number(linked) : lost && lost.revision - 1;
+    move(revision === undefined ? past.steps.length - 1 : placeAt(revision), Infinity);
+    tellBegin();
   }
+  /**
+   * Moves the handles at the user's request, and keeps the address in step so that it can be shared.
+   * @param {number} from
+   * @param {number} to
+   */
+  function choose(from, to) {
+    move(from, to);
+    const next = past.steps[then];
+    const address = next ? momentAddress(scope, next.revision - 1) : `#history/${scope.address}`;
+    // Browsers limit how often a page may change its address.
+    clearTimeout(linking);
+    linking = setTimeout(() => history.replaceState(null, "", address), 200);
+  }
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  let linking;
 
   /**
    * @param {number} from
@@ -61,7 +102,7 @@ function historyView(box, address) {
     );
     // One comparison at a time: dragging a handle would otherwise queue hundreds of requests.
     const turn = ++asked;
-    comparing = comparing.then(() => attempt(() => turn === asked && compare(turn), what));
+    comparing = comparing.then(() => attempt(() => turn === asked && !past.closed && compare(turn), what));
   }
   /**
    * @param {Step} step
@@ -73,7 +114,10 @@ function historyView(box, address) {
     return el(
       "li",
       { class: i >= then && i < until && "undone", "aria-current": i === then ? "step" : null },
-      button(`${deleted === count ? "Deleted" : deleted ? "Changed" : "Wrote"} ${name}`, () => move(i, until)),
+      button(
+        count ? `${deleted === count ? "Deleted" : deleted ? "Changed" : "Wrote"} ${name}` : "More changes (not listed)",
+        () => choose(i, until),
+      ),
       el("small", moment(revision) + (by ? `, by ${by}` : "")),
     );
   }
@@ -83,10 +127,10 @@ function historyView(box, address) {
   let [asked, comparing] = [0, Promise.resolve()];
   /** @param {number} turn */
   async function compare(turn) {
-    if (!past.steps.length) return put(what, el("h3", "Nothing here has changed in the time that is kept."));
+    if (!past.steps.length) return put(what, el("h3", "The history has no changes to these keys."));
     const next = past.steps[then];
     const hint = el("p", { class: "lead" }, "Drag the handle to the left to see older values.");
-    if (!next) return put(what, el("h3", "This is now"), hint);
+    if (!next) return put(what, el("h3", "This is the current state"), hint);
     if (next.revision <= past.oldest) return put(what, el("h3", "The values before this change have been compacted."));
     // Without a quorum, the member can only compare revisions that it already has.
     const frame = latest();
@@ -97,36 +141,55 @@ function historyView(box, address) {
     for await (const page of planOf(scope, { ...revisions, preview: ROWS })) {
       if (turn !== asked) return;
       revisions.to = page.to;
-      rows.push(...page.rows.slice(0, ROWS - rows.length));
+      rows.push(...page.rows.filter(isWanted).slice(0, ROWS - rows.length));
       for (const kind in counts) counts[kind] += page.counts[kind];
     }
-    const total = counts.gone + counts.changed + counts.new;
-    if (!total) return put(what, el("h3", "No differences"), hint);
+    const all = counts.gone + counts.changed + counts.new;
+    if (!all) return put(what, el("h3", "No differences"), hint);
     const since = line.nameOfPlace(then).split(",")[0];
     const span = until < past.steps.length ? `Between ${since} and ${line.nameOfPlace(until).split(",")[0]}` : `Since ${since}`;
-    const kinds = Object.entries(counts).flatMap(([kind, count]) => (count ? [`${grouped(count)} ${kind}`] : []));
-    const revert = () => `${program()} revert ${scope.all ? "--prefix " : ""}--to ${revisions.from} ${quoted(scope.key)}`;
-    const label = total === 1 ? "Put it back…" : `Put ${grouped(total)} keys back…`;
+    const kinds = Object.entries(counts).flatMap(([kind, count]) => (count ? [`${grouped(count)} ${KINDS[kind].name}`] : []));
+    const total = missingOnly ? counts.gone : all;
+    const effects = Object.entries(missingOnly ? { gone: counts.gone } : counts).filter(([, count]) => count);
+    const actions = listed(effects.map(([kind, count]) => `${KINDS[kind].verb} ${counted(count, "key", "keys")}`));
+    const toggle = () => {
+      missingOnly = !missingOnly;
+      move(then, until);
+    };
+    const link = new URL(momentAddress(scope, revisions.from), location.href).href;
     put(
       what,
+      el("h3", `${span}: ${kinds.join(", ")}`),
       el(
         "div",
-        { class: "tools" },
-        el("h3", { class: "grow" }, `${span}: ${kinds.join(", ")}`),
+        { class: "tools apart" },
         until < past.steps.length
           ? button("Compare with now", () => move(then, past.steps.length))
-          : changing(label, revert, () => back(rows, total, revisions, since), { class: "first" }),
+          : [
+              total > 0 &&
+                button(`${capital(actions)}…`, () => attempt(() => back(rows, total, revisions, since)), {
+                  class: "first wraps",
+                }),
+              (missingOnly || (counts.gone > 0 && counts.gone < all)) &&
+                el(
+                  "label",
+                  el("input", { type: "checkbox", checked: missingOnly, onchange: toggle }),
+                  " Only restore deleted keys",
+                ),
+            ],
+        el("span", { class: "grow" }),
+        button("Copy link", () => copyText(link)),
       ),
       el(
         "div",
         { class: "differences" },
         rows.map((row, i) => details(row, revisions, i < 2 || rows.length < 4)),
-        andMore(total),
+        andMore(total - rows.length),
       ),
     );
   }
-  const andMore = (/** @type {number} */ total) =>
-    total > ROWS && el("p", { class: "note" }, `and ${grouped(total - ROWS)} more`);
+  const isWanted = (/** @type {Difference} */ row) => !missingOnly || row.kind === "gone";
+  const andMore = (/** @type {number} */ count) => count > 0 && el("p", { class: "note" }, `and ${grouped(count)} more`);
   /**
    * A key that differs; how, once it is opened.
    * @param {Difference} row
@@ -147,7 +210,7 @@ function historyView(box, address) {
       { class: "change", ontoggle: () => made.open && !inner.childElementCount && attempt(show, inner) },
       el(
         "summary",
-        el("span", { class: `kind ${row.kind}` }, row.kind),
+        el("span", { class: `kind ${row.kind}` }, KINDS[row.kind].name),
         el("code", shown(row.key)),
         el("span", { class: "note" }, row.mod > 0 && `revision ${grouped(row.mod)}`),
       ),
@@ -167,8 +230,8 @@ function historyView(box, address) {
    */
   async function back(rows, total, revisions, since) {
     const boxes = rows.map((row) => {
-      const check = el("input", { type: "checkbox", checked: true });
-      const will = { new: "will be deleted", changed: "gets its old value", gone: "comes back" }[row.kind];
+      const check = el("input", { type: "checkbox", checked: true, hidden: !writes() });
+      const will = KINDS[row.kind].effect;
       return {
         row,
         check,
@@ -176,14 +239,14 @@ function historyView(box, address) {
       };
     });
     const how =
-      `The old values are written as new revisions, up to ${AT_ONCE} keys at a time, so you can undo this too. ` +
-      "Keys that change in the meantime are skipped. Keys whose lease has ended come back without one.";
+      "The old values are written as new revisions, so you can undo this too. " +
+      "Keys that change in the meantime are skipped. Keys whose lease has expired are restored without a lease.";
     const question = el(
       "div",
       el("p", { class: "lead" }, how),
       el(
         "div",
-        { class: "scroll" },
+        { class: "scroll plan", tabindex: 0, role: "group", "aria-label": "Keys" },
         el(
           "table",
           el(
@@ -192,10 +255,13 @@ function historyView(box, address) {
           ),
         ),
       ),
-      andMore(total),
+      andMore(total - rows.length),
     );
-    if (!(await ask(`Put ${counted(total, "key", "keys")} back to how they were at ${since}?`, question, "Put it back")))
-      return;
+    const flags = prose(scope.all && "--prefix", missingOnly && "--missing", `--to ${revisions.from}`);
+    const title = `Return ${counted(total, "key", "keys")} to ${total === 1 ? "its" : "their"} state at ${since}?`;
+    if (!(await confirmChange(title, question, "Undo changes", `${program()} revert ${flags} ${quoted(scope.key)}`))) return;
+    // The user can't change the filter of an undo that is running.
+    const skipped = missingOnly ? ["changed", "new"] : [];
     const unchecked = new Set(boxes.filter(({ check }) => !check.checked).map(({ row }) => row.key));
     const chosen = total - unchecked.size;
     if (!chosen) return;
@@ -203,20 +269,22 @@ function historyView(box, address) {
     const progress = () => `${grouped(done.written)} of ${counted(chosen, "key", "keys")}`;
     try {
       for await (const page of planOf(scope, revisions)) {
-        const left = page.rows.filter((row) => !unchecked.has(row.key));
+        const left = page.rows.filter((row) => !unchecked.has(row.key) && !skipped.includes(row.kind));
         while (left.length) {
           put(what, el("h3", `Restoring: ${progress()}`));
           await restore(left.splice(0, AT_ONCE), done);
         }
       }
     } catch (error) {
+      if (past.closed) return told(`Undo stopped after ${progress()}. ${reasonOf(error)}`);
       const again = button("Show what is left", () => move(then, until));
       return put(what, el("h3", `Undo stopped after ${progress()}`), failure(error), again);
     }
-    const undoThis = async () => {
-      while (past.older && past.steps[0].revision > revisions.to) await past.more();
-      move(past.steps.filter((step) => step.revision <= revisions.to).length, past.steps.length);
+    const undoThis = () => {
+      missingOnly = false;
+      choose(past.placeAt(revisions.to), Infinity);
     };
+    if (past.closed) return told(`Undo finished: ${progress()} restored.`);
     await start();
     move(past.steps.length, past.steps.length);
     // What follows stands in place of a comparison.
@@ -242,8 +310,8 @@ function historyView(box, address) {
         "div",
         { class: "tools apart" },
         written > 0 && button("Undo this…", () => attempt(undoThis)),
-        kept > 0 && button("Look again", () => attempt(first)),
-        el("a", { class: "button", href: `#keys/${inAddress(scope.key)}` }, "See them among the keys"),
+        kept > 0 && button("Compare again", () => attempt(first)),
+        linkButton(`#keys/${inAddress(scope.key)}`, "Open in Keys"),
       ),
       shownNow,
     );
@@ -251,7 +319,14 @@ function historyView(box, address) {
 
   attempt(first, what);
   addEventListener("resize", line.draw);
-  return { leave: () => removeEventListener("resize", line.draw) };
+  return {
+    leave() {
+      past.closed = true;
+      asked++;
+      clearTimeout(linking);
+      removeEventListener("resize", line.draw);
+    },
+  };
 }
 
 /**
@@ -270,7 +345,7 @@ function scopeField(scope, view, label, action) {
     class: "mono grow",
     "aria-label": label,
     value: scope.text,
-    placeholder: "everything",
+    placeholder: "All keys",
     spellcheck: "false",
     onkeydown: (/** @type {KeyboardEvent} */ event) => event.key === "Enter" && open(),
   });

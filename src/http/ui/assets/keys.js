@@ -5,109 +5,124 @@ function keysView(box, address) {
   let chosen = "";
   const value = el("section", { class: "value", "aria-label": "Value" });
   const tree = keyTree((key, folder) => {
+    if (!box.isConnected) return;
     chosen = key;
     history.replaceState(null, "", `#keys/${inAddress(key)}`);
     attempt(() => (folder ? showFolder(key) : showKey(key)), value);
   });
-  const go = (/** @type {Key} */ key) => attempt(() => tree.go(key), value);
+  let going = Promise.resolve();
+  /** One at a time, so that the last one wins. */
+  const go = (/** @type {Key} */ key) => (going = going.then(() => attempt(() => tree.go(key), value)));
+  /** @type {ReturnType<typeof setTimeout> | undefined} */
+  let typing;
+  const goToField = () => {
+    clearTimeout(typing);
+    if (mayLeave()) go(typed(field.value));
+  };
+  /** Whether the editor holds changes. */
+  let unsaved = () => false;
   const field = el("input", {
     type: "search",
     class: "mono grow",
-    placeholder: "Go to a key or a prefix, as services/pay",
-    "aria-label": "Go to a key or a prefix",
+    placeholder: "Go to a key or prefix, such as services/pay",
+    "aria-label": "Go to a key or prefix",
     autocomplete: "off",
     spellcheck: "false",
     onkeydown: (/** @type {KeyboardEvent} */ event) => {
-      if (event.key === "Enter") go(typed(field.value));
+      if (event.key === "Enter") goToField();
+    },
+    oninput: () => {
+      clearTimeout(typing);
+      if (!unsaved()) typing = setTimeout(goToField, 300);
     },
   });
-  const total = grouped(latest()?.keys ?? 0);
   put(
     box,
     heading(
-      `${total} keys`,
-      "Folders are what stands before a slash. Only what is on the screen is fetched.",
+      counted(latest()?.keys ?? 0, "key", "keys"),
+      "Keys are grouped at each slash.",
       changing("New key…", () => `${program()} put ${quoted(chosen || "KEY")} VALUE`, create),
     ),
-    el(
-      "div",
-      { class: "tools" },
-      field,
-      button("Go", () => go(typed(field.value))),
-    ),
+    el("div", { class: "tools" }, field, button("Go", goToField)),
     el("div", { class: "browser" }, tree.box, value),
   );
 
-  // --- A folder: its first keys with their values, so that nobody opens them one by one.
+  // --- A folder: its first keys with their values, and what takes up its space.
 
   /** @param {Key} prefix */
   async function showFolder(prefix) {
     const { pairs, count, old } = await range(prefix, { end: afterAll(prefix), limit: 20 });
     if (chosen !== prefix) return;
-    const missing = el("div");
-    const link = (/** @type {string} */ view, /** @type {string} */ words) =>
-      el("a", { class: "button", href: `#${view}/${inAddress(prefix)}${prefix.endsWith("/") ? "" : "*"}` }, words);
+    const scope = scopeOfPrefix(prefix);
+    const [missing, space] = [el("div"), el("div")];
+    const measure = async () => {
+      put(space, el("p", { class: "note apart" }, "Measuring…"));
+      const usage = await usageOf(prefix);
+      const total = `${usage.complete ? "" : "At least "}${bytes(usage.bytes)}, not counting old revisions`;
+      put(space, el("h3", { class: "apart" }, total), usageTable(usage));
+    };
     put(
       value,
       el("h2", shown(prefix) || "All keys"),
-      el(
-        "p",
-        { class: "lead" },
-        prefix ? `${counted(count, "key begins", "keys begin")} with this.` : counted(count, "key", "keys"),
-      ),
+      el("p", { class: "lead" }, `${counted(count, "key", "keys")}${prefix ? " with this prefix" : ""}`),
       old && mayBeOld(),
       missing,
       el(
         "div",
         { class: "tools apart" },
-        link("history", "Its history"),
-        link("watch", "Watch it"),
-        prefix &&
-          count > 0 &&
-          changing(
-            "Delete all…",
-            () => `${program()} del --prefix ${quoted(prefix)}`,
-            () => removeAll(prefix, count),
-            { class: "grave" },
-          ),
+        linkButton(`#history/${addressOf(scope)}`, "History"),
+        linkButton(`#watch/${addressOf(scope)}`, "Watch"),
+        count > 0 && button("Show space used", () => attempt(measure, space)),
+        prefix && count > 0 && button("Delete all…", () => attempt(() => removeAll(prefix)), { class: "grave" }),
       ),
+      space,
       pairTable(pairs, prefix, count),
     );
-    const past = new Past({ key: prefix, all: true });
-    await past.more(0);
-    const lost = past.massDeletion();
+    const lost = await lastDeletion(prefix);
     if (lost) {
       put(
         missing,
         el(
           "div",
           { class: "notice" },
-          `${counted(lost.deleted, "key was", "keys were")} deleted here at ${moment(lost.revision)}. `,
-          el("a", { href: `#history/${inAddress(prefix)}${prefix.endsWith("/") ? "" : "*"}` }, "See them and put them back"),
+          `${counted(lost.keys, "key was", "keys were")} deleted here at ${moment(lost.revision)}. `,
+          el("a", { href: momentAddress(scope, lost.revision - 1) }, "Review and undo"),
         ),
       );
     }
   }
   /**
+   * A recent mass deletion, or else a smaller one among the latest changes.
    * @param {Key} prefix
-   * @param {number} count
    */
-  async function removeAll(prefix, count) {
-    const yes = await ask(
+  async function lastDeletion(prefix) {
+    const large = (await deletionsOf(prefix)).list.find(isRecent);
+    if (large || chosen !== prefix) return large;
+    const past = new Past(scopeOfPrefix(prefix));
+    await Promise.all([past.more(0), loadTimes()]);
+    const step = past.massDeletion();
+    // The load of `quorate dev` deletes its old keys all the time.
+    const isLoad = feed.hello?.dev && step?.key.startsWith("load/");
+    return step && !isLoad ? { keys: step.deleted, revision: step.revision } : undefined;
+  }
+  /** @param {Key} prefix */
+  async function removeAll(prefix) {
+    const { count } = await range(prefix, { end: afterAll(prefix), count_only: true });
+    const yes = await confirmChange(
       `Delete ${counted(count, "key", "keys")}?`,
-      el("div", el("p", "All that begin with ", el("code", shown(prefix))), kept()),
+      el("div", el("p", "This deletes every key that starts with ", el("code", shown(prefix))), kept()),
       "Delete",
+      `${program()} del --prefix ${quoted(prefix)}`,
       true,
     );
     if (!yes) return;
     const answer = await call("kv/deleterange", { key: btoa(prefix), range_end: btoa(afterAll(prefix)) });
     told(
-      `${counted(Number(answer.deleted ?? 0), "key", "keys")} deleted at revision ${grouped(Number(answer.header.revision))}`,
+      `${counted(Number(answer.deleted ?? 0), "key", "keys")} deleted at revision ${grouped(Number(answer.header.revision))}.`,
     );
-    await tree.anew(prefix);
+    await tree.refresh(prefix);
   }
-  const kept = () =>
-    el("p", { class: "lead" }, "History keeps what was there until it is compacted; it can be put back from there.");
+  const kept = () => el("p", { class: "lead" }, "You can undo this in History until the next compaction.");
 
   // --- One key.
 
@@ -123,7 +138,7 @@ function keysView(box, address) {
       put(
         value,
         el("h2", shown(key)),
-        el("p", { class: "lead" }, "There is no such key any more."),
+        el("p", { class: "lead" }, "This key doesn't exist."),
         el("div", { class: "tools apart" }, el("a", { class: "button", href: `#history/${inAddress(key)}` }, "History")),
       );
     }
@@ -134,30 +149,31 @@ function keysView(box, address) {
    * @param {string} [wanted]
    */
   function showPair(pair, old, wanted) {
-    const address = inAddress(pair.key);
+    const address = addressOf({ key: pair.key, all: false });
     const kinds = waysToShow(pair.value);
     const ways = [...kinds.keys()];
     const kind = wanted && kinds.has(wanted) ? wanted : ways[0];
     const text = textOf(pair.value);
     const editable = text !== null && !kinds.has("Kubernetes") && pair.value.length <= LONG;
     const remove = async () => {
-      const yes = await ask(
+      const yes = await confirmChange(
         "Delete this key?",
         el(
           "div",
           el("p", el("code", shown(pair.key))),
-          el("p", { class: "lead" }, `Only if it is still at revision ${grouped(pair.mod)}.`),
+          writes() && el("p", { class: "lead" }, "If it has changed since you opened it, nothing is deleted."),
           kept(),
-          pair.lease && el("p", "It belongs to a lease: its owner may put it again at once."),
+          pair.lease && el("p", "It is attached to a lease, so its owner may recreate it right away."),
         ),
         "Delete",
+        `${program()} del ${quoted(pair.key)}`,
         true,
       );
       if (!yes) return;
       const revision = await write([[pair.key, pair.mod]], { remove: [pair.key] });
-      if (revision === null) told("Somebody has changed it meanwhile: nothing was deleted");
-      else told(`Deleted at revision ${grouped(revision)}`);
-      await (revision === null ? showKey(pair.key) : tree.anew(pair.key.slice(0, pair.key.lastIndexOf("/") + 1)));
+      if (revision === null) told("Not deleted: the key has changed since you opened it.");
+      else told(`Deleted at revision ${grouped(revision)}.`);
+      await (revision === null ? showKey(pair.key) : tree.refresh(pair.key.slice(0, pair.key.lastIndexOf("/") + 1)));
     };
     put(
       value,
@@ -166,9 +182,9 @@ function keysView(box, address) {
       el(
         "dl",
         { class: "facts" },
-        fact("changed at revision", grouped(pair.mod)),
+        fact("modified at revision", grouped(pair.mod)),
         fact("version", grouped(pair.version)),
-        fact("created at", grouped(pair.create)),
+        fact("created at revision", grouped(pair.create)),
         fact("size", bytes(pair.value.length)),
         pair.lease && fact("lease", el("a", { href: "#leases" }, pair.lease)),
       ),
@@ -177,7 +193,7 @@ function keysView(box, address) {
         { class: "tools" },
         el(
           "span",
-          { class: "tabs", role: "tablist", "aria-label": "Shown as" },
+          { class: "tabs", role: "tablist", "aria-label": "Format" },
           ways.map((name) => button(name, () => showPair(pair, old, name), { role: "tab", "aria-selected": name === kind })),
         ),
         el("span", { class: "grow" }),
@@ -190,7 +206,7 @@ function keysView(box, address) {
         el("a", { class: "button", href: `#history/${address}` }, "History"),
         el("a", { class: "button", href: `#watch/${address}` }, "Watch"),
         pair.value.length > 4096 && button("Download", () => download(pair)),
-        changing("Delete…", () => `${program()} del ${quoted(pair.key)}`, remove, { class: "grave" }),
+        button("Delete…", () => attempt(remove), { class: "grave" }),
       ),
       kinds.get(kind)?.(),
     );
@@ -207,6 +223,8 @@ function keysView(box, address) {
     let seen = pair.mod;
     const area = el("textarea", { spellcheck: "false", "aria-label": "New value", value: text });
     const warning = el("div", { role: "status" });
+    const original = area.value;
+    unsaved = () => area.isConnected && area.value !== original;
     const done = () => {
       alone();
       return showKey(pair.key);
@@ -215,12 +233,12 @@ function keysView(box, address) {
       if (
         isJson(text) &&
         !isJson(area.value) &&
-        !(await ask("This is no JSON any more", el("p", "It was when you began."), "Save it all the same"))
+        !(await ask("This isn't valid JSON", el("p", "The value was valid JSON before you edited it."), "Save anyway"))
       )
         return;
-      const revision = await write([[pair.key, seen]], { put: [[pair.key, utf8.encode(area.value)]] });
+      const revision = await write([[pair.key, seen]], { put: [[pair.key, utf8.encode(withLineEnds(text, area.value))]] });
       if (revision === null) return conflict();
-      told(`Saved as revision ${grouped(revision)}`);
+      told(`Saved as revision ${grouped(revision)}.`);
       await done();
     };
     const conflict = async () => {
@@ -230,34 +248,38 @@ function keysView(box, address) {
         el(
           "div",
           { class: "notice" },
-          el("b", "Not saved: the key was changed since you opened it."),
-          " This is what your text would do to the value of now:",
+          el("b", "Not saved: the key has changed since you opened it."),
+          " Your text compared with the current value:",
         ),
-        diff(theirs ? (textOf(theirs.value) ?? "") : "", area.value),
+        diff(theirs ? (textOf(theirs.value) ?? "") : "", withLineEnds(text, area.value)),
         el(
           "div",
           { class: "tools apart" },
-          button("Save mine over it", () =>
+          button("Overwrite it", () =>
             attempt(() => {
               seen = theirs?.mod ?? 0;
               return save();
             }),
           ),
-          theirs && button("Begin anew from theirs", () => edit(theirs, textOf(theirs.value) ?? "")),
+          theirs && button("Discard my changes", () => edit(theirs, textOf(theirs.value) ?? "")),
         ),
       );
     };
     put(
       value,
       el("h2", shown(pair.key)),
-      el("p", { class: "lead" }, `Saved only if nobody changes it meanwhile: you have seen revision ${grouped(pair.mod)}.`),
+      el(
+        "p",
+        { class: "lead" },
+        `You are editing revision ${grouped(pair.mod)}. If the key changes in the meantime, you'll be asked before it is overwritten.`,
+      ),
       warning,
       area,
       el(
         "div",
         { class: "tools apart" },
         button("Save", () => attempt(save), { class: "first" }),
-        button("Cancel", () => attempt(done)),
+        button("Cancel", () => mayLeave() && attempt(done)),
       ),
     );
     area.focus();
@@ -268,12 +290,13 @@ function keysView(box, address) {
         el(
           "div",
           { class: "notice" },
-          `Somebody has just changed this key (revision ${grouped(change.revision)}). Your text is still here.`,
+          `This key was just changed (revision ${grouped(change.revision)}). Your edits are still here.`,
         ),
       );
     });
   }
   async function create() {
+    if (!mayLeave()) return;
     const name = el("input", {
       type: "text",
       class: "mono",
@@ -294,15 +317,15 @@ function keysView(box, address) {
           el("label", { for: "new-value" }, "Value"),
           text,
         ),
-        el("p", { class: "note" }, "Only if there is no such key yet."),
+        el("p", { class: "note" }, "An existing key is never overwritten."),
       ),
       "Create",
     );
     const key = typed(name.value);
     if (!yes || !key) return;
     const revision = await write([[key, 0]], { put: [[key, utf8.encode(text.value)]] });
-    told(revision === null ? "There is such a key already: nothing was written" : `Created at revision ${grouped(revision)}`);
-    await tree.anew(key);
+    told(revision === null ? "Not created: the key already exists." : `Created at revision ${grouped(revision)}.`);
+    await tree.refresh(key);
   }
 
   go(fromAddress(address));
@@ -311,11 +334,16 @@ function keysView(box, address) {
       alone();
       go(fromAddress(next));
     },
-    leave: () => alone(),
+    unsaved: () => unsaved(),
+    leave() {
+      clearTimeout(typing);
+      alone();
+    },
   };
 }
 
-const mayBeOld = () => el("div", { class: "notice" }, "No majority answers now: this is what the member has, and may be old.");
+const mayBeOld = () =>
+  el("div", { class: "notice" }, "The cluster has no quorum. This is the member's own copy, which may be stale.");
 /**
  * The first pairs of many, a line each.
  * @param {Pair[]} pairs
@@ -330,7 +358,7 @@ function pairTable(pairs, prefix, count) {
     return object
       ? `${object.kind}, ${bytes(pair.value.length)}`
       : text === null
-        ? `bytes, ${bytes(pair.value.length)}`
+        ? `binary, ${bytes(pair.value.length)}`
         : shownText(text.slice(0, 400)).replace(/\s+/g, " ").slice(0, 120);
   };
   return el(
@@ -354,13 +382,11 @@ function pairTable(pairs, prefix, count) {
         ),
       ),
       count > pairs.length &&
-        el("tr", el("td", { class: "note", colspan: 3 }, `the first ${pairs.length} of ${grouped(count)}`)),
+        el("tr", el("td", { class: "note", colspan: 3 }, `Showing the first ${pairs.length} of ${grouped(count)}`)),
     ),
   );
 }
 /** @param {Pair} pair */
 function download(pair) {
-  const address = URL.createObjectURL(new Blob([/** @type {BlobPart} */ (pair.value)]));
-  el("a", { href: address, download: shown(pair.key).split("/").pop() || "value" }).click();
-  setTimeout(() => URL.revokeObjectURL(address), 10_000);
+  saveFile(new Blob([/** @type {BlobPart} */ (pair.value)]), shown(pair.key).split("/").pop() || "value");
 }

@@ -21,27 +21,29 @@ function leasesView(box) {
   /** @type {(() => void)[]} */
   let bars = [];
   const [locks, body, trouble, total] = [el("tbody"), el("tbody"), el("div"), el("span")];
-  put(
-    box,
-    trouble,
+  const unavailable = el(
+    "p",
+    { class: "notice" },
+    "Leases can't be shown because the cluster has no leader. They don't expire until there is one again.",
+  );
+  const tables = el(
+    "div",
+    { class: "parts" },
     el(
-      "div",
-      { class: "parts" },
-      el(
-        "section",
-        heading(
-          "Locks and elections",
-          "Whoever's key is oldest holds it; the others wait in line. It passes on when the holder lets go or its lease ends.",
-        ),
-        table(["name", "held by", "for", "lease ends in", "in line", "fencing token"], locks),
+      "section",
+      heading(
+        "Locks and elections",
+        "The oldest key holds the lock. The next in line gets it when it is released or its lease expires.",
       ),
-      el(
-        "section",
-        heading("Leases", [total, "Those that end first are on top. When a lease ends, its keys are deleted."]),
-        table(["lease", "ends in", "granted for", "keys that go with it", ""], body),
-      ),
+      table(["name", "held by", "held for", "lease expires in", "queue", "fencing token"], locks),
+    ),
+    el(
+      "section",
+      heading("Leases", [total, "Sorted by expiry. When a lease expires, its keys are deleted."]),
+      table(["lease", "expires in", "TTL", "attached keys", ""], body),
     ),
   );
+  put(box, unavailable, trouble, tables);
 
   const leaseOf = (/** @type {string} */ id) => found.leases.find((lease) => lease.id === id);
   /** @param {string} id */
@@ -72,16 +74,16 @@ function leasesView(box) {
       el(
         "td",
         el("code", holder.lease),
-        says && el("small", `says: ${shownText(says.slice(0, 80))}`),
-        also.length > 0 && el("small", `also keeps ${also[0]}`),
+        says && el("small", `value: ${shownText(says.slice(0, 80))}`),
+        also.length > 0 && el("small", `same lease as ${also[0]}`),
       ),
       el("td", since === null ? "" : lasted(Math.max(0, now() - since))),
-      el("td", lease ? bar(lease.id) : el("span", { class: "note" }, "not soon")),
+      el("td", lease ? bar(lease.id) : el("span", { class: "note" }, "later")),
       el(
         "td",
         waiting.length
-          ? [counted(waiting.length, "waits", "wait"), el("small", `next: ${waiting[0].lease}`)]
-          : el("span", { class: "note" }, "nobody"),
+          ? [`${grouped(waiting.length)} waiting`, el("small", `next: ${waiting[0].lease}`)]
+          : el("span", { class: "note" }, "empty"),
       ),
       el("td", grouped(holder.create)),
     );
@@ -111,17 +113,12 @@ function leasesView(box) {
         keys.map((key) => el("div", el("a", { href: `#keys/${inAddress(atob(key))}` }, el("code", shown(atob(key)))))),
         all && lease.more > 0 && el("div", { class: "note" }, `and ${grouped(lease.more)} more`),
         !keys.length && el("span", { class: "note" }, "none"),
-        rest > 0 && button(all ? "fewer" : `and ${grouped(rest)} more`, toggle, { class: "link note" }),
+        rest > 0 && button(all ? "Show fewer" : `and ${grouped(rest)} more`, toggle, { class: "link note" }),
       ),
       el(
         "td",
         { class: "end" },
-        changing(
-          "End it…",
-          () => `${program()} lease revoke ${lease.id}`,
-          () => end(lease),
-          { class: "grave" },
-        ),
+        button("Revoke…", () => attempt(() => end(lease)), { class: "grave" }),
       ),
     );
   }
@@ -130,21 +127,21 @@ function leasesView(box) {
     say(total, `${counted(found.total, "lease", "leases")}. `);
     put(
       locks,
-      found.held.length ? found.held.map(lockRow) : el("tr", el("td", { class: "note", colspan: 6 }, "Nobody holds one.")),
+      found.held.length ? found.held.map(lockRow) : el("tr", el("td", { class: "note", colspan: 6 }, "No locks or elections.")),
     );
     put(
       body,
-      found.leases.length ? found.leases.map(leaseRow) : el("tr", el("td", { class: "note", colspan: 5 }, "There is none.")),
+      found.leases.length ? found.leases.map(leaseRow) : el("tr", el("td", { class: "note", colspan: 5 }, "No leases.")),
     );
   }
   /** @param {Lease} lease */
   async function end(lease) {
     const held = found.held.find((one) => one.holder.lease === lease.id);
-    const yes = await ask(
-      "End this lease?",
+    const yes = await confirmChange(
+      "Revoke this lease?",
       el(
         "div",
-        el("p", `${counted(lease.keys.length + lease.more, "key goes", "keys go")} at once:`),
+        el("p", `This deletes ${counted(lease.keys.length + lease.more, "key", "keys")}.`),
         el(
           "ul",
           { class: "plain" },
@@ -154,21 +151,23 @@ function leasesView(box) {
           el(
             "p",
             prose(
-              `It holds ${shown(atob(held.name))}.`,
-              held.waiting.length ? "The next in line gets it;" : "Nobody waits for it;",
-              "the holder is not told and may go on as if it had it. What it writes should carry its fencing token.",
+              `The lease holds ${shown(atob(held.name))}.`,
+              held.waiting.length ? "The next in line will get it." : "No one is waiting for it.",
+              "The holder may not notice right away, so its writes should check the fencing token.",
             ),
           ),
       ),
-      "End it",
+      "Revoke",
+      `${program()} lease revoke ${lease.id}`,
       true,
     );
     if (!yes) return;
     await call("lease/revoke", { ID: signed(lease.id) });
-    told("The lease has ended.");
+    told("Lease revoked.");
     await load();
   }
   async function load() {
+    if (isLeaderless()) return;
     found = await look("leases", { limit: 100 });
     read = performance.now();
     put(trouble);
@@ -181,6 +180,10 @@ function leasesView(box) {
     if (state !== drawn) draw();
     drawn = state;
   }
+  const isLeaderless = () => {
+    const frame = latest();
+    return frame !== undefined && !serves(frame);
+  };
   attempt(loadTimes, trouble);
   const stop = whileSeen(
     async () => {
@@ -189,5 +192,11 @@ function leasesView(box) {
     },
     (error) => put(trouble, failure(error)),
   );
-  return { leave: stop, slowly: () => bars.forEach((draw) => draw()) };
+  return {
+    leave: stop,
+    slowly() {
+      [unavailable.hidden, tables.hidden] = [!isLeaderless(), isLeaderless() || !drawn];
+      bars.forEach((draw) => draw());
+    },
+  };
 }

@@ -1,7 +1,9 @@
-// The members and their logs as a picture, and who hears whom. In `quorate dev` both can be harmed.
+// The members' logs and the links between members, as pictures. In `quorate dev` both have buttons for faults.
 
-/** Where another word says it better. @type {Record<string, string>} */
-const ROLES = { candidate: "asks for votes", killed: "does not run", deposed: "thinks it leads" };
+/** Roles that are shown under another name. @type {Record<string, string>} */
+const ROLES = { silent: "unreachable", killed: "stopped", deposed: "stale leader" };
+/** While the connection is lost, the last known role must not pass for the current one. @param {State | undefined} state */
+const roleOf = (state) => (gone() ? "unknown" : (state?.role ?? "silent"));
 /** A cell of a member's log, in pixels. */
 const CELL = 9;
 
@@ -55,12 +57,12 @@ function memberRow(member, press) {
      */
     tell(frame, replayed) {
       const state = frame.of.find((one) => one.id === id);
-      const is = state?.role ?? "silent";
+      const is = roleOf(state);
       if (drawn !== is) put(mark, swatch(is));
       drawn = is;
       say(role, ROLES[is] ?? is);
       set(svg, { "aria-label": `Log of ${name}: ${role.textContent}` });
-      const [main, small] = replayed || !state ? ["", ""] : lag(frame, state);
+      const [main, small] = replayed || !state || gone() ? ["", ""] : lag(frame, state);
       if (said !== main + small) put(behind, main, el("small", small));
       said = main + small;
       if (!press || !state) return;
@@ -86,31 +88,20 @@ function memberRow(member, press) {
 function lag(frame, state) {
   const leader = leaderOf(frame);
   const behind = Math.max(0, frame.head - state.same);
-  if (!leader) return ["", runs(state) || !state.silent ? "" : `silent for ${lasted(frame.t - state.silent)}`];
-  const disk = state.disk === null ? "" : `disk ${lasted(state.disk)}`;
-  if (state === leader) return [feed.hello?.dev || !disk ? "writes first" : "", feed.hello?.dev ? "" : disk];
+  const entries = `${grouped(behind)} behind`;
+  const silence = state.silent && frame.t > state.silent ? `for ${lasted(frame.t - state.silent)}` : "";
+  if (!leader) return runs(state) ? ["", state.own > 0 ? `${grouped(state.own)} unconfirmed` : ""] : ["no response", silence];
   if (unheard(frame, state)) {
-    return [
-      `${grouped(behind)} behind`,
-      state.own > 0
-        ? `and ${grouped(state.own)} of its own`
-        : state.silent
-          ? `silent for ${lasted(frame.t - state.silent)}`
-          : "cut off",
-    ];
+    const why = runs(state) ? "cut off" : silence && `down ${silence}`;
+    return [behind ? entries : "", state.own > 0 ? `${grouped(state.own)} unconfirmed` : why];
   }
-  // A second of writes is under way at any time: who has it but for that is up to date.
+  if (state.full) return ["disk full", behind ? entries : ""];
+  if (state.stalled) return ["stalled", behind ? entries : ""];
+  // At any time about a second of writes is in flight.
   const pace = feed.samples[feed.samples.length - 1]?.writes ?? 0;
-  if (behind > Math.max(60, pace * 1.5))
-    return [`${grouped(behind)} behind`, gains(frame, state) ? "catching up" : "not catching up"];
-  return [
-    "up to date",
-    state.disk !== null && state.disk >= SLOW_DISK
-      ? `${disk}: slow`
-      : state.answers === null
-        ? ""
-        : `answers in ${lasted(state.answers)}`,
-  ];
+  if (behind > Math.max(60, pace * 1.5)) return [entries, gains(frame, state) ? "catching up" : "not catching up"];
+  if (state.slow) return ["up to date", "slow disk"];
+  return ["up to date", state === leader || !state.answers ? "" : `ping ${lasted(state.answers)}`];
 }
 
 /**
@@ -273,7 +264,7 @@ function drawGraph(press) {
       const [p, q] = [at[i], at[i + 1 + k]];
       const ends = { x1: p[0], y1: p[1], x2: q[0], y2: q[1] };
       const toggle = () => {
-        press?.({ fault: "wire", member: a.id, other: b.id });
+        press?.({ fault: "toggle-link", member: a.id, other: b.id });
         untip();
       };
       const onkeydown = (/** @type {KeyboardEvent} */ event) => {
@@ -281,7 +272,7 @@ function drawGraph(press) {
         event.preventDefault();
         toggle();
       };
-      const words = `Cut or heal the line between ${a.name} and ${b.name}`;
+      const words = `Cut or heal the link between ${a.name} and ${b.name}`;
       return {
         a,
         b,
@@ -313,7 +304,11 @@ function drawGraph(press) {
     { class: "graph" },
     sv(
       "svg",
-      { viewBox: n === 3 ? "0 8 216 166" : "0 0 216 206", role: press ? "group" : "img", "aria-label": "Who hears whom" },
+      {
+        viewBox: n === 3 ? "0 8 216 166" : "0 0 216 206",
+        role: press ? "group" : "img",
+        "aria-label": "Links between members",
+      },
       wires.map(({ grip, line }) => [grip, line]),
       dots,
       nodes.map(({ ring, disc, text }) => [ring, disc, text]),
@@ -329,31 +324,32 @@ function drawGraph(press) {
       const frame = frameAt(t);
       const states = members.map(({ id }) => frame.of.find((state) => state.id === id));
       nodes.forEach((node, i) => {
-        const role = states[i]?.role ?? "silent";
-        const leads = states[i] !== undefined && states[i] === leaderOf(frame);
+        const role = roleOf(states[i]);
+        const leads = role === "leader" && states[i] !== undefined && states[i] === leaderOf(frame);
         set(node.disc, { fill: ofRole(role) });
         set(node.ring, { visibility: leads ? "visible" : "hidden" });
         set(node.text, { class: leads ? "strong on-leader" : role === "candidate" ? "strong on-candidate" : "strong" });
       });
       const cut = (/** @type {string} */ a, /** @type {string} */ b) => frame.cuts?.includes(`${a}>${b}`) ?? false;
       for (const { a, b, line } of wires) set(line, { class: cut(a.id, b.id) || cut(b.id, a.id) ? "wire off" : "wire" });
-      const moving = calm()
-        ? []
-        : states.flatMap((state, i) => {
-            const stands = state?.role === "candidate";
-            if (!state || (!stands && state !== leaderOf(frame))) return [];
-            const phase = slow ? t / (stands ? 70 : 90) : performance.now() / (stands ? 700 : 1100);
-            return members.flatMap((member, j) =>
-              i === j
-                ? []
-                : (stands ? [0] : [0, 0.5]).map((k) => {
-                    const way = (phase + k + j * 0.13) % 1;
-                    const heard = states[j] && runs(/** @type {State} */ (states[j])) && !cut(state.id, member.id);
-                    // From rim to rim; a message that nobody hears ends half-way.
-                    return { from: at[i], to: at[j], way: 0.17 + way * 0.66, stands, visible: heard || way < 0.42 };
-                  }),
-            );
-          });
+      const moving =
+        calm() || gone()
+          ? []
+          : states.flatMap((state, i) => {
+              const stands = state?.role === "candidate";
+              if (!state || (!stands && state !== leaderOf(frame))) return [];
+              const phase = slow ? t / (stands ? 70 : 90) : performance.now() / (stands ? 700 : 1100);
+              return members.flatMap((member, j) =>
+                i === j
+                  ? []
+                  : (stands ? [0] : [0, 0.5]).map((k) => {
+                      const way = (phase + k + j * 0.13) % 1;
+                      const heard = states[j] && runs(/** @type {State} */ (states[j])) && !cut(state.id, member.id);
+                      // From rim to rim; a message that nobody hears ends half-way.
+                      return { from: at[i], to: at[j], way: 0.17 + way * 0.66, stands, visible: heard || way < 0.42 };
+                    }),
+              );
+            });
       dots.forEach((dot, i) => {
         const one = moving[i];
         if (!one?.visible) return set(dot, { visibility: "hidden" });

@@ -9,33 +9,23 @@ function membersView(box) {
     box,
     heading(
       "Members",
-      "A majority must agree on every write. An odd number is best: a fourth member costs time and lets no more fail.",
-      changing("Add a member…", () => `${program()} member add NAME --learner --peer-urls http://HOST:2380`, add, {
-        class: "first",
-      }),
+      "Every write needs a majority. Use an odd number of members: with four you can still lose only one.",
+      button("Add a member…", () => attempt(add), { class: "first" }),
     ),
     tally,
-    table(["member", "role", "its log", "durable write", ""], body),
+    table(["member", "role", "log", "data", "disk", "running since", ""], body),
     el(
       "div",
       { class: "parts apart" },
       el(
         "section",
-        heading(
-          "Backup",
-          "One file with everything as it is at this moment: keys, history and leases. Nobody waits meanwhile.",
-          backup,
-        ),
+        heading("Backup", "A snapshot is one file with all keys, history and leases. Clients are not interrupted.", backup),
         command(`${program()} snapshot save backup.db`),
       ),
       el(
         "section",
         el("h2", "Defragment"),
-        el(
-          "p",
-          { class: "lead" },
-          "Never needed. Space comes back by itself when keys are deleted or old revisions dropped, and nobody waits for it.",
-        ),
+        el("p", { class: "lead" }, "You never need to. Space is reclaimed in the background after a compaction."),
       ),
     ),
   );
@@ -44,44 +34,55 @@ function membersView(box) {
   function slowly() {
     const frame = latest();
     if (!frame) return;
-    const works = voters().filter(({ id }) => {
-      const state = frame.of.find((one) => one.id === id);
-      return state && !unheard(frame, state);
-    }).length;
+    const works = healthyVoters(frame).length;
     const leader = leaderOf(frame);
     const rows = feed.members.map((member) => {
       const state = frame.of.find(({ id }) => id === member.id);
       return {
         member,
         state,
-        role: state?.role ?? "silent",
-        lag: state ? lag(frame, state) : ["", ""],
+        role: roleOf(state),
+        lag: state && !gone() ? lag(frame, state) : ["", ""],
         part: state && frame.head ? Math.floor((100 * state.same) / frame.head) : 0,
       };
     });
+    // These change all the time, so they are updated in place: a button must not vanish under the pointer.
+    const numbers = rows.map(({ member, state, lag: [main, small], part }) => [
+      member.learner && member.name ? `${part}% copied` : main,
+      member.learner ? "no vote" : small,
+      state?.size === undefined ? "–" : bytes(state.size),
+      state?.free === undefined ? "–" : `${bytes(state.free)} free`,
+      state?.disk ? `sync p99 ${lasted(state.disk)}` : "",
+      state?.started && runs(state) ? clock(state.started) : "–",
+      state?.version ? `version ${state.version}` : "",
+    ]);
+    const update = () => {
+      const texts = numbers.flat();
+      body.querySelectorAll(".live").forEach((cell, i) => say(cell, texts[i]));
+    };
     const state = JSON.stringify([
-      rows.map(({ member, role, lag, part }) => [member, role, lag[0], part]),
+      rows.map(({ member, state, role, part }) => [member, role, part < 90, state && troubleOf(frame, state)]),
       works,
       leader?.id,
       frame.term,
     ]);
-    if (state === drawn) return;
+    if (state === drawn) return update();
     drawn = state;
     const figure = (/** @type {Child} */ value, /** @type {string} */ small, /** @type {string} */ name) =>
       el("div", el("dt", name), el("dd", value, " ", el("small", small)));
     put(
       tally,
-      figure(works, `of ${voters().length}`, "members agree"),
-      figure(majority(), "", majority() === 1 ? "is a majority" : "are a majority"),
-      figure(Math.max(0, works - majority()), "more", "may fail now"),
-      figure(leader ? nameOf(leader.id) : "–", leader ? `term ${frame.term}` : "", "leads"),
+      figure(works, `of ${voters().length}`, "Healthy"),
+      figure(majority(), "", "Quorum"),
+      figure(Math.max(0, works - majority()), "", "Can still lose"),
+      figure(leader ? nameOf(leader.id) : "none", leader ? `term ${frame.term}` : "", "Leader"),
     );
     put(
       body,
-      rows.map(({ member, state, role, lag: [main, small], part }) => {
-        const started = member.name !== "";
+      rows.map(({ member, state, role, part }) => {
+        const live = (/** @type {"span" | "small"} */ name) => el(name, { class: "live" });
         const leads = leader !== undefined && state === leader;
-        const silent = !state || unheard(frame, state);
+        const unwell = !state || troubleOf(frame, state) !== null;
         return el(
           "tr",
           el("th", { scope: "row" }, member.name || "not started yet", el("small", el("code", member.id))),
@@ -95,8 +96,10 @@ function membersView(box) {
             ),
             el("small", member.client.join(", ") || member.peer.join(", ")),
           ),
-          el("td", member.learner && started ? `has ${part} %` : main, el("small", member.learner ? "has no vote" : small)),
-          el("td", state?.disk ? lasted(state.disk) : "–"),
+          el("td", live("span"), live("small")),
+          el("td", live("span")),
+          el("td", live("span"), live("small")),
+          el("td", live("span"), live("small")),
           el(
             "td",
             { class: "end" },
@@ -105,142 +108,132 @@ function membersView(box) {
               { class: "tools end" },
               member.learner
                 ? changing(
-                    "Give it a vote",
+                    "Promote to voter",
                     () => `${program()} member promote ${member.id}`,
                     () => promote(member),
-                    { disabled: silent || part < 90 },
+                    { disabled: unwell || part < 90 },
                   )
                 : changing(
                     "Make leader",
                     () => `${program()} move-leader ${member.id}`,
                     () => lead(member),
-                    { disabled: leads || silent || !leader },
+                    { disabled: leads || unwell || !leader },
                   ),
-              changing(
-                "Remove…",
-                () => `${program()} member remove ${member.id}`,
-                () => remove(member, works, silent),
-                { class: "grave" },
-              ),
+              button("Remove…", () => attempt(() => remove(member, works, unwell)), { class: "grave" }),
             ),
           ),
         );
       }),
     );
+    update();
   }
 
   /** @param {Member} member */
   async function promote(member) {
     await call("cluster/member/promote", { ID: unsigned(member.id) });
-    told(`${member.name} votes from here on.`);
+    told(`${member.name} is now a voter.`);
   }
   /** @param {Member} member */
   async function lead(member) {
     try {
-      await call("maintenance/transfer-leadership", { targetID: unsigned(member.id) });
-      told(`${member.name} leads.`);
+      // With this header a follower passes the request on to the leader.
+      const headers = { "Grpc-Metadata-Quorate-Relay": "leader" };
+      await call("maintenance/transfer-leadership", { targetID: unsigned(member.id) }, { headers });
+      told(`${member.name} is now the leader.`);
     } catch (error) {
-      if (!/not leader/.test(String(error))) throw error;
-      await ask(
-        "Only the leader can hand over",
-        el(
-          "div",
-          el(
-            "p",
-            { class: "lead" },
-            "This page speaks with another member. Run this where the program can reach the leader, or open the leader's page:",
-          ),
-          command(`${program()} move-leader ${member.id}`),
-          pagesOf(feed.members.filter(({ id }) => id === latest()?.leader)),
-        ),
-        null,
+      // 503: the leader is unreachable, or too old to take relayed calls.
+      if (!(error instanceof Refused) || (error.status !== 503 && !/not leader/.test(error.message))) throw error;
+      const how = el(
+        "p",
+        { class: "lead" },
+        "This member couldn't pass the request on. Run this where you can reach the leader:",
       );
+      await ask("Leadership was not moved", [how, command(`${program()} move-leader ${member.id}`)], null);
     }
   }
   /**
    * @param {Member} member
    * @param {number} works
-   * @param {boolean} silent
+   * @param {boolean} unwell
    */
-  async function remove(member, works, silent) {
+  async function remove(member, works, unwell) {
+    const name = member.name || member.id;
     const n = voters().length - Number(!member.learner);
-    const left = works - Number(!silent && !member.learner);
-    const need = Math.floor(n / 2) + 1;
-    const safe = n > 0 && left >= need;
-    const after = !safe
-      ? "that would stop all writes."
-      : left > need
-        ? `${spelled(left - need)} may fail.`
-        : "none may fail any more.";
-    const yes = await ask(
-      `Remove ${member.name || member.id}?`,
+    const left = works - Number(!unwell && !member.learner);
+    const spare = left - (Math.floor(n / 2) + 1);
+    const leaves = `That would leave ${left} of ${counted(n, "voter", "voters")} healthy`;
+    if (spare < 0)
+      return ask(`${name} can't be removed`, el("p", n ? `${leaves} and stop all writes.` : "It is the only voter."), null);
+    const effects = el(
+      "div",
+      el("p", `${leaves}. ${spare ? `You could still lose ${spare}.` : "One more failure would stop writes."}`),
       el(
-        "div",
-        el(
-          "p",
-          `${counted(n, "member is", "members are")} left with a vote, ${left} of them agree, `,
-          `${need} ${need === 1 ? "is" : "are"} a majority: ${after}`,
-        ),
-        el(
-          "p",
-          { class: "lead" },
-          prose(
-            "It stops by itself, and its data directory is never used again. To replace it, add the new member first.",
-            member.id === latest()?.leader && "It leads now, and hands that over before it goes.",
-          ),
+        "p",
+        { class: "lead" },
+        prose(
+          member.id === latest()?.leader && "It hands over leadership first.",
+          "The member shuts down, and its data directory can't be used again.",
         ),
       ),
-      safe ? `Remove ${member.name || member.id}` : null,
-      true,
     );
-    if (!yes) return;
+    if (!(await confirmChange(`Remove ${name}?`, effects, `Remove ${name}`, `${program()} member remove ${member.id}`, true)))
+      return;
     await call("cluster/member/remove", { ID: unsigned(member.id) });
-    told(`${member.name || member.id} is removed.`);
+    told(`${name} was removed.`);
   }
   async function add() {
-    const name = el("input", { type: "text", id: "member-name", value: `n${feed.members.length + 1}` });
-    const url = el("input", { type: "text", class: "mono", id: "member-url", value: "http://HOST:2380" });
-    const cluster = () =>
-      [
-        ...feed.members.flatMap((member) => member.peer.map((peer) => `${member.name}=${peer}`)),
-        `${name.value}=${url.value}`,
-      ].join(",");
+    const [model] = feed.members;
+    const secure = (/** @type {string[]} */ urls) => urls.some((url) => url.startsWith("https:"));
+    const field = (/** @type {string} */ id, /** @type {string} */ value) =>
+      el("input", { type: "text", class: "mono", id, value });
+    const example = (/** @type {string[]} */ urls, /** @type {number} */ port) =>
+      `${secure(urls) ? "https" : "http"}://HOST:${port}`;
+    const name = field("member-name", `n${feed.members.length + 1}`);
+    const [peer, client] = [
+      field("member-peer", example(model.peer, 2380)),
+      field("member-client", example(model.client, 2379)),
+    ];
     const word = (/** @type {string} */ text) => quoted(typed(text));
-    const line = () =>
-      [
+    /** A member can listen only on an IP address. @param {string} url */
+    const listening = (url) => url.replace(/:\/\/(?![\d.]+:|\[|localhost:)[^/:]+/, "://0.0.0.0");
+    const files = (/** @type {string} */ kind) =>
+      `--${kind}cert-file CERT_FILE --${kind}key-file KEY_FILE --${kind}trusted-ca-file CA_FILE --${kind}client-cert-auth`;
+    const line = () => {
+      const known = feed.members.flatMap((member) => member.peer.map((url) => `${member.name || member.id}=${url}`));
+      return [
         `quorate serve --name ${word(name.value)} --data-dir ${word(`${name.value}.data`)}`,
-        `--listen-peer-urls ${word(url.value)}`,
-        `--initial-advertise-peer-urls ${word(url.value)}`,
+        `--listen-peer-urls ${word(listening(peer.value))} --initial-advertise-peer-urls ${word(peer.value)}`,
+        `--listen-client-urls ${word(listening(client.value))} --advertise-client-urls ${word(client.value)}`,
+        secure([peer.value]) && files("peer-"),
+        secure([client.value]) && files(""),
         "--initial-cluster-state existing",
-        `--initial-cluster ${word(cluster())}`,
-      ].join(" \\\n  ");
-    const code = el("div", command(line()));
-    for (const field of [name, url]) field.addEventListener("input", () => put(code, command(line())));
-    const yes = await ask(
-      "Add a member",
-      el(
-        "div",
-        el(
-          "div",
-          { class: "fields" },
-          el("label", { for: "member-name" }, "Name"),
-          name,
-          el("label", { for: "member-url" }, "Where the others reach it"),
-          url,
-        ),
-        el(
-          "p",
-          { class: "lead" },
-          "It begins as a learner: it is sent everything and has no vote, so nothing can go wrong while it catches up. ",
-          "Copy the command that starts it there:",
-        ),
+        `--initial-cluster ${word([...known, `${name.value}=${peer.value}`].join(","))}`,
+      ]
+        .filter(Boolean)
+        .join(" \\\n  ");
+    };
+    const code = el("div");
+    const draw = () =>
+      put(
         code,
-      ),
-      "Add it",
+        !writes() && instead(`${program()} member add --learner --peer-urls ${word(peer.value)} ${word(name.value)}`),
+        el("p", { class: "lead apart" }, "Then start it with this command, plus any other flags that your members use:"),
+        command(line()),
+      );
+    const row = (/** @type {string} */ label, /** @type {HTMLInputElement} */ input) => [
+      el("label", { for: input.id }, label),
+      input,
+    ];
+    const form = el(
+      "div",
+      el("p", { class: "lead" }, "It joins as a learner, so it doesn't count towards the quorum until you promote it."),
+      el("div", { class: "fields", oninput: draw }, row("Name", name), row("Peer URL", peer), row("Client URL", client)),
+      code,
     );
-    if (!yes) return;
-    await call("cluster/member/add", { peerURLs: [url.value], isLearner: true });
-    told("It is a member. Start it, and it catches up.");
+    draw();
+    if (!(await ask("Add a member", form, writes() ? "Add as a learner" : null))) return;
+    await call("cluster/member/add", { peerURLs: [peer.value], isLearner: true });
+    await ask(`${name.value} was added`, [el("p", { class: "lead" }, "Start it on its machine:"), command(line())], null);
   }
   slowly();
   return { slowly };

@@ -1,4 +1,4 @@
-// The first view: is it well, who leads, who lacks what, what happened, in the order in which one asks at night.
+// The first view: the cluster's health, the leader, each member's log, and recent events.
 
 /** @type {ViewOf} */
 function overview(box) {
@@ -16,24 +16,30 @@ function overview(box) {
   };
   const healAll = () => press({ fault: "heal-all" });
 
-  const [word, sentence, rest] = [el("span"), el("h1"), el("p", { class: "rest" })];
+  const [word, sentence, rest, next] = [el("span"), el("h1"), el("p", { class: "rest" }), el("p", { class: "next" })];
   const head = el(
     "header",
     { class: "verdict" },
-    // What stands below changes all the time: a screen reader is told the sentence only.
+    button("Copy summary", () => copyText(incidentSummary()), {
+      class: "summary",
+      ...hover("Plain text for your incident channel"),
+    }),
+    // The details change all the time, so a screen reader announces only the headline.
     el("div", { role: "status" }, el("p", { class: "word" }, el("span", { class: "mark" }), word), sentence),
     rest,
+    next,
   );
-  const alarmList = el("ul", { class: "alarms" });
-  const killer = button("Kill the leader", killLeader, { class: "first", "aria-keyshortcuts": "k", ...hover("or press k") });
-  const healer = button("Heal everything", healAll, { "aria-keyshortcuts": "h", ...hover("or press h") });
-  const title = el("h2", "The members and their logs");
+  const cards = findingCards();
+  const killer = button("Kill the leader", killLeader, { class: "first", "aria-keyshortcuts": "k", ...hover("Shortcut: k") });
+  const healer = button("Heal everything", healAll, { "aria-keyshortcuts": "h", ...hover("Shortcut: h") });
+  const storm = dev ? stormControl() : null;
+  const title = el("h2", "Members and their logs");
   const marks = markStrip();
   const rows = feed.members.map((member) => memberRow(member, dev ? press : null));
   const graph = drawGraph(dev ? press : null);
   const text = el("p");
   const again = button(
-    "See it 12 times slower",
+    "Replay in slow motion",
     () => {
       const { outage } = feed;
       if (outage) slow = { from: outage.from - 120, to: outage.to + 260, began: performance.now() };
@@ -42,13 +48,13 @@ function overview(box) {
   );
   const stage = el(
     "section",
-    { class: dev ? "stage" : "stage plain", "aria-label": "The members and their logs" },
+    { class: dev ? "stage" : "stage plain", "aria-label": "Members and their logs" },
     el(
       "div",
       { class: "tools" },
       title,
       el("span", { class: "grow" }),
-      dev ? [killer, healer] : "a cell is a second of writes",
+      dev ? [killer, healer, storm?.start] : "Each block is 1 s of writes.",
     ),
     el(
       "div",
@@ -63,64 +69,37 @@ function overview(box) {
     el("div", { class: "told" }, text, again),
   );
   const traffic = charts();
-  const [lately, facts] = [el("ol", { class: "lately" }), el("dl", { class: "facts" })];
-  put(
-    box,
-    head,
-    alarmList,
-    stage,
-    el(
-      "div",
-      { class: "below" },
-      traffic.box,
-      el("section", { "aria-label": "What happened lately" }, el("h3", "What happened lately"), lately),
-    ),
-    facts,
-  );
+  const [lately, facts] = [activity(), el("dl", { class: "facts" })];
+  // In `quorate dev` nothing may push the fault buttons around.
+  put(box, head, dev ? [stage, cards.box] : [cards.box, stage], el("div", { class: "below" }, traffic.box, lately.box), facts);
 
-  let [shownAlarms, shownEvents] = ["", ""];
   /** Four times a second. */
   function slowly() {
     const frame = latest();
-    const [kind, ...words] = verdict(frame);
-    head.className = `verdict ${kind}`;
-    [word, sentence, rest].forEach((part, i) => say(part, words[i]));
+    const found = findings(frame);
+    const [worst] = found;
+    head.className = `verdict ${worst.level}${dev ? " steady" : ""}`;
+    say(word, worst.word);
+    say(sentence, worst.headline);
+    say(rest, worst.detail ?? "");
+    say(next, worst.next ?? "");
+    cards.draw(found);
     if (!frame) return;
-    const found = alarms(frame);
-    // Drawn anew only if it says something else: a button must not vanish under a finger.
-    const said = JSON.stringify(found);
-    if (said !== shownAlarms) put(alarmList, found.map(alarmed));
-    shownAlarms = said;
 
     const seen = slow ? frameAt(slowTime(slow)) : frame;
     for (const row of rows) row.tell(seen, slow !== null);
     killer.toggleAttribute("disabled", !leaderOf(frame));
     healer.toggleAttribute("disabled", !(frame.cuts?.length || frame.of.some((state) => !runs(state))));
-    say(title, slow ? "What just happened, 12 times slower" : "The members and their logs");
+    say(title, slow ? "Replay, 12 times slower" : "Members and their logs");
     stage.classList.toggle("slow", slow !== null);
     const last =
       dev && feed.outage && serves(frame) && frame.t - feed.outage.to < 30_000 && feed.outage.from > feed.frames[0].t
         ? feed.outage
         : null;
-    again.hidden = !last || slow !== null;
-    if (!slow) say(text, told(frame, last));
+    again.hidden = !last || slow !== null || Boolean(storm?.progress());
+    if (!slow) say(text, storm?.progress() || caption(frame, last));
     traffic.draw();
-    const events = feed.events.slice(0, 7);
-    if (JSON.stringify(events) !== shownEvents) {
-      shownEvents = JSON.stringify(events);
-      put(
-        lately,
-        events.length
-          ? events.map((event) =>
-              el(
-                "li",
-                el("time", clock(event.t)),
-                el("span", el("b", event.text), event.detail && el("small", { class: "lead" }, `. ${event.detail}`)),
-              ),
-            )
-          : el("li", { class: "note" }, "Nothing worth telling."),
-      );
-    }
+    lately.draw();
     const { hello } = feed;
     put(
       facts,
@@ -128,38 +107,38 @@ function overview(box) {
       fact("revision", grouped(frame.revision)),
       fact("space", bytes(frame.size) + (frame.quota > 0 ? ` of ${bytes(frame.quota)}` : "")),
       fact("watchers", grouped(frame.watchers)),
-      fact("leases", grouped(frame.leases)),
-      fact("turned away", counted(frame.refused, "request", "requests")),
-      fact("version", `${hello?.version}, as etcd ${hello?.etcd}`),
+      fact("leases", frame.leases === null ? "unknown" : grouped(frame.leases)),
+      fact("rejected requests", `${grouped(frame.refused)}/s`),
+      fact("version", `${hello?.version} (etcd ${hello?.etcd} API)`),
     );
   }
   /**
+   * The sentence below the logs.
    * @param {Frame} frame
    * @param {typeof feed.outage} last
    */
-  function told(frame, last) {
-    const [most, all] = [spelled(majority()), spelled(voters().length)];
-    const lost = frame.lost ? `${counted(frame.lost, "is", "are")} LOST` : "none is lost";
+  function caption(frame, last) {
+    const most = `${majority()} of ${voters().length} members`;
+    if (gone()) return `This is how things stood at ${clock(frame.t)}.`;
     if (last)
       return prose(
-        `${nameOf(last.leader)} took over. Writes waited ${lasted(last.to - last.from)}${frame.acknowledged ? ";" : "."}`,
-        // Without the load of its own `quorate dev` counts nothing.
-        frame.acknowledged ? `of ${grouped(frame.acknowledged)} acknowledged writes ${lost}.` : false,
+        `${nameOf(last.leader)} took over. Writes waited ${lasted(last.waited)}.`,
+        // With a command, `quorate dev` runs no load of its own.
+        frame.acknowledged ? `${grouped(frame.lost ?? 0)} of ${grouped(frame.acknowledged)} acknowledged writes lost.` : false,
       );
-    if (!serves(frame)) return "Nobody can say yet what is safe, so writes wait instead of being lost.";
+    if (!serves(frame)) return "Writes wait or fail until there is a leader again. No acknowledged write is lost.";
+    if (frame.alarms.some((one) => one.alarm === "NOSPACE")) return "Only deletes are accepted.";
     if (dev)
-      return prose(
-        `A cell is a fifth of a second of writes. Once ${most} of ${all} members have it, it cannot be lost.`,
-        "Kill the leader, or click a line to cut it.",
-      );
-    if (frame.alarms.some((one) => one.alarm === "NOSPACE")) return "Only deletes are written now.";
-    return majority() === 1
-      ? "A write is safe once it is on the disk."
-      : `A write is safe once ${most} of ${all} members have it.`;
+      return `Each block is 0.2 s of writes. It is safe once ${most} have it. Kill the leader, or click a link to cut it.`;
+    return majority() === 1 ? "A write is safe once it is on disk." : `A write is safe once ${most} have it on disk.`;
   }
 
   return {
     slowly,
+    leave() {
+      lately.leave();
+      storm?.leave();
+    },
     frame() {
       const last = latest();
       // Read before anything is written: else the browser would have to lay the page out once more.
@@ -180,10 +159,10 @@ function overview(box) {
       graph.move(t, slow !== null);
     },
     key(key) {
-      if (!dev || (key !== "k" && key !== "h")) return false;
+      if (!dev) return;
       if (key === "k") killLeader();
-      else healAll();
-      return true;
+      if (key === "h") healAll();
+      if (key === "s") storm?.start.click();
     },
   };
 }
@@ -204,19 +183,15 @@ const shownTime = (last) => Math.min(last.t, now() - tick() - (tick() < 500 ? 40
 function tale(t, began) {
   const { outage } = feed;
   const frame = frameAt(t);
-  if (t < began || !outage) return "Just before: every write goes from the leader to the others.";
-  const at = `+${Math.round((t - began) / 10) * 10} ms. `;
+  if (t < began || !outage) return "Before the failure: the leader sends every write to the followers.";
+  const at = `+${Math.round((t - began) / 10) * 10} ms: `;
   const [stands, leader] = [frame.of.find((state) => state.role === "candidate"), leaderOf(frame)];
-  if (t >= outage.to)
+  if (t >= outage.to) return `${at}${nameOf(outage.leader)}'s writes reach a majority, and clients get responses again.`;
+  if (leader && frame.term > frameAt(began).term)
     return prose(
-      `${at}${nameOf(outage.leader)} leads, term ${outage.term}, and its writes reach a majority:`,
-      "clients get their answers.",
+      `${at}${nameOf(leader.id)} wins the election for term ${frame.term}.`,
+      "Only a member that has every acknowledged write can win.",
     );
-  if (leader && frame.term >= outage.term)
-    return prose(
-      `${at}${nameOf(leader.id)} has a majority and leads, term ${frame.term}.`,
-      "Its log has all that was acknowledged: else nobody had voted for it.",
-    );
-  if (stands) return `${at}${nameOf(stands.id)} has waited longest. It asks the others for their votes.`;
-  return `${at}Silence. The others wait a random while, so that they do not all stand at once.`;
+  if (stands) return `${at}${nameOf(stands.id)} times out and asks the others for their votes.`;
+  return `${at}No heartbeats. Each follower waits a random time, so that they don't all start an election at once.`;
 }

@@ -1,10 +1,10 @@
-// Addresses, the keyboard, the clock of the screen, and who may change something.
+// Addresses, the keyboard, the tab's title, and the timer that redraws the page.
 
 /**
- * What a view does while it is shown. `frame` runs with the screen, `slowly` four times a second; `go` takes another address
- * of the same view, where that is cheaper than to begin anew; `key` says whether it knew a key.
- * @typedef {{frame?: () => void, slowly?: () => void, go?: (address: string) => void, key?: (key: string) => boolean,
- *   leave?: () => void}} View
+ * What a view does while it is shown. `frame` runs on every animation frame, `slowly` four times a second. `go` opens another
+ * address in the same view. `unsaved` says whether leaving would lose an edit.
+ * @typedef {{frame?: () => void, slowly?: () => void, go?: (address: string) => void, key?: (key: string) => void,
+ *   unsaved?: () => boolean, leave?: () => void}} View
  */
 /** @typedef {(box: HTMLElement, address: string) => View} ViewOf */
 
@@ -18,33 +18,54 @@ const VIEWS = {
   members: ["Members", membersView],
 };
 
-// --- Who may change something.
+// --- Changes. A read-only page shows the command instead.
 
 const writes = () => feed.hello?.mode === "write";
 /** The program as one calls it to reach this cluster. */
 function program() {
-  const address = feed.members.find(({ id }) => id === (latest()?.leader || feed.hello?.me))?.client[0] ?? location.origin;
+  const frame = latest();
+  const asked = frame && serves(frame) ? frame.leader : feed.hello?.me;
+  const address = feed.members.find(({ id }) => id === asked)?.client[0] ?? location.origin;
   const near = /^http:\/\/(127\.0\.0\.1|localhost):2379\/?$/.test(address);
   const user = feed.user !== "" && `--user ${quoted(typed(feed.user))}`;
   return prose("quorate", !near && `--endpoints ${quoted(typed(address))}`, user);
 }
+/** @param {string} line */
+const instead = (line) => [
+  el("p", { class: "lead apart" }, "This page is read-only. Run this where you can reach the cluster:"),
+  command(line),
+];
 /**
- * A button that changes something. Where the page may only read, it gives the command instead.
+ * A button that changes something without asking first.
  * @param {string} label
  * @param {() => string} line
  * @param {() => unknown} press
  * @param {Attributes} [attributes]
  */
 function changing(label, line, press, attributes) {
-  const tell = () => {
-    const how = el("p", { class: "lead" }, "This page only reads. Run this where the program can reach a member:");
-    return ask(label.replace("…", ""), el("div", how, command(line())), null);
-  };
+  const tell = () => ask(label.replace("…", ""), instead(line()), null);
   return button(label, () => attempt(writes() ? press : tell), attributes);
 }
+/**
+ * Asks before a change. A read-only page shows the same consequences, followed by the command, and resolves to false.
+ * @param {string} title
+ * @param {Child} effects
+ * @param {string} action
+ * @param {string} line
+ * @param {boolean} [grave]
+ */
+const confirmChange = (title, effects, action, line, grave) =>
+  writes() ? ask(title, effects, action, grave) : ask(title, [effects, instead(line)], null);
 
 /** @param {unknown} error */
-const failure = (error) => el("div", { class: "notice bad" }, error instanceof Error ? capital(error.message) : String(error));
+function reasonOf(error) {
+  if (isDenied(error)) return `${feed.user} doesn't have permission for this.`;
+  if (error instanceof DOMException) return "The request timed out.";
+  if (error instanceof TypeError && /fetch|network|load failed/i.test(error.message)) return "The member can't be reached.";
+  return `${capital(error instanceof Error ? error.message : String(error)).replace(/\.$/, "")}.`;
+}
+/** @param {unknown} error */
+const failure = (error) => el("div", { class: "notice bad" }, reasonOf(error));
 /**
  * What a click or an address starts. An error is told: in its place, or else for a moment.
  * @param {() => unknown} action
@@ -55,83 +76,26 @@ async function attempt(action, box) {
     await action();
   } catch (error) {
     if (box) put(box, failure(error));
-    else told(`Not done: ${error instanceof Error ? error.message : error}`);
+    else told(reasonOf(error));
   }
-}
-
-/** @type {Promise<void> | null} */
-let asking = null;
-/** One question for all calls that need it. */
-function login() {
-  asking ??= new Promise((done) => {
-    const name = el("input", {
-      type: "text",
-      id: "user",
-      autocomplete: "username",
-      autocapitalize: "none",
-      required: true,
-      value: feed.user,
-    });
-    const password = el("input", { type: "password", id: "password", autocomplete: "current-password" });
-    const wrong = el("div", { role: "alert" });
-    const enter = async () => {
-      await authenticate(name.value, password.value);
-      box.remove();
-      asking = null;
-      header();
-      done();
-    };
-    const box = el(
-      "dialog",
-      { "aria-labelledby": "who" },
-      el(
-        "form",
-        {
-          onsubmit: (/** @type {Event} */ event) => {
-            event.preventDefault();
-            attempt(enter, wrong);
-          },
-        },
-        el("h2", { id: "who" }, "Who are you?"),
-        el(
-          "p",
-          { class: "lead" },
-          "This cluster knows its users. You see what you may read; the page forgets you when it is closed.",
-        ),
-        wrong,
-        el(
-          "div",
-          { class: "fields" },
-          el("label", { for: "user" }, "User"),
-          name,
-          el("label", { for: "password" }, "Password"),
-          password,
-        ),
-        el("footer", el("button", { class: "first" }, "Log in")),
-      ),
-    );
-    // Without an answer there is nothing to see.
-    box.addEventListener("close", () => {
-      if (box.isConnected) box.showModal();
-    });
-    document.body.append(box);
-    box.showModal();
-  });
-  return asking;
 }
 
 // --- Addresses: #VIEW/KEY.
 
 /** @type {{name: string, view: View} | null} */
 let current = null;
+/** Asks first if an edit would be lost. */
+const mayLeave = () => !current?.view.unsaved?.() || confirm("Discard your unsaved changes?");
 function show() {
   untip();
-  const [, name, address] = /^#?([^/]*)\/?(.*)$/s.exec(location.hash) ?? [];
+  const [, name, asked] = /^#?([^/]*)\/?(.*)$/s.exec(location.hash) ?? [];
+  // A user who can't read everything starts at the first prefix that they can read.
+  const [home] = feed.readable;
+  const address = asked || (home ? (name === "keys" ? inAddress(home.key) : addressOf(home)) : "");
   const id = Object.hasOwn(VIEWS, name) ? name : "overview";
   if (current?.name === id && current.view.go) return current.view.go(address);
   current?.view.leave?.();
-  const [title, open] = VIEWS[id];
-  document.title = `${title} · Quorate`;
+  const [, open] = VIEWS[id];
   for (const link of byId("links").children) {
     if (link.getAttribute("href") === `#${id}`) set(link, { "aria-current": "page" });
     else link.removeAttribute("aria-current");
@@ -145,7 +109,7 @@ function show() {
 function header() {
   const { hello } = feed;
   if (!hello) return;
-  const place = hello.dev ? "quorate dev" : `${hello.cluster}, seen from ${nameOf(hello.me)}`;
+  const place = hello.dev ? "quorate dev" : `${hello.cluster}, via ${nameOf(hello.me)}`;
   put(
     byId("where"),
     feed.user && `${feed.user} at `,
@@ -153,10 +117,14 @@ function header() {
     hello.mode === "read" &&
       el(
         "span",
-        { class: "readonly", ...hover("Started without --ui=write.\nWhat would change something gives a command.") },
-        "read only",
+        {
+          class: "readonly",
+          ...hover("Buttons show a command instead of making changes.\nStart the member with --ui=write to enable them."),
+        },
+        "read-only",
       ),
   );
+  byId("logout").hidden = !feed.user;
 }
 let known = "";
 /** The members, or what the page may do, are other ones than before. */
@@ -176,40 +144,42 @@ function changed() {
   }
 }
 
-// --- When the member that serves the page goes.
+// --- The state of the cluster, in the tab and above every view.
 
 const lost = el("div", { role: "status" });
-const gone = () => performance.now() - feed.heard > 2000 + 1.5 * tick();
-/**
- * Members' addresses come from their operators: only pages are linked.
- * @param {Member[]} members
- */
-const pagesOf = (members) =>
+/** Links to the other members' pages. Their addresses come from operators, so only HTTP and HTTPS are linked. */
+const otherPages = () =>
   el(
     "span",
     { class: "tools" },
-    members.flatMap(({ name, client }) => {
+    feed.members.flatMap(({ id, name, client }) => {
       const url = client.map((one) => URL.parse(one)).find((one) => one && /^https?:$/.test(one.protocol));
-      return url ? [el("a", { class: "button", href: new URL("/ui/", url).href }, `The page of ${name}`)] : [];
+      return url && id !== feed.hello?.me && !feed.hello?.dev ? [linkButton(new URL("/ui/", url).href, `Open ${name}`)] : [];
     }),
   );
-let wasGone = false;
-function watchServer() {
-  if (gone() === wasGone) return;
-  wasGone = gone();
-  const others = feed.members.filter(({ id }) => id !== feed.hello?.me);
-  put(
-    lost,
-    wasGone &&
-      feed.hello &&
-      el(
-        "div",
-        { class: "notice bad" },
-        el("b", `${feed.hello.dev ? "quorate dev" : nameOf(feed.hello.me)} does not answer.`),
-        ` ${feed.refusal || "This page shows what it heard last, and asks again."}`,
-        others.length > 0 && !feed.hello.dev && pagesOf(others),
-      ),
-  );
+const MARKS = {
+  good: ["✓", "#00795a", "M9 17l5 5 9-11"],
+  doubt: ["!", "#c78500", "M16 8v10m0 6v0"],
+  bad: ["✕", "#c8231f", "M10 10l12 12m0-12L10 22"],
+};
+let announced = "";
+function announce() {
+  if (!feed.hello) return;
+  const [{ level, word, headline }] = findings(latest());
+  const [mark, colour, path] = MARKS[level];
+  const title = `${mark} ${word} · ${feed.hello.cluster}`;
+  if (document.title !== title) document.title = title;
+  const icon =
+    `<svg xmlns="${SVG}" viewBox="0 0 32 32"><circle cx="16" cy="16" r="16" fill="${colour}"/>` +
+    `<path d="${path}" fill="none" stroke="#fff" stroke-width="4" stroke-linecap="round"/></svg>`;
+  set(byId("icon"), { href: `data:image/svg+xml,${encodeURIComponent(icon)}` });
+  byId("main").classList.toggle("stale", gone());
+
+  // The overview has the headline already.
+  const text = current?.name !== "overview" && level === "bad" ? `${word}. ${headline} ` : "";
+  if (text === announced) return;
+  announced = text;
+  put(lost, text && el("div", { class: "notice bad" }, text, el("a", { href: "#overview" }, "Details")));
 }
 
 // --- The keyboard. 1 to 6: the views. / : the field to type in. Escape: out of it.
@@ -258,16 +228,17 @@ function begin() {
     byId("links"),
     Object.entries(VIEWS).map(([id, [title]]) => el("a", { href: `#${id}` }, title)),
   );
-  put(byId("main"), lost, el("p", { class: "note view", role: "status" }, "Asking the members how they are…"));
-  addEventListener("hashchange", () => {
-    if (feed.hello) show();
+  put(byId("main"), lost, el("p", { class: "note view", role: "status" }, "Connecting…"));
+  addEventListener("hashchange", (event) => {
+    if (!mayLeave()) history.replaceState(null, "", event.oldURL);
+    else if (feed.hello) show();
   });
+  addEventListener("beforeunload", (event) => current?.view.unsaved?.() && event.preventDefault());
+  byId("logout").addEventListener("click", () => location.reload());
   addEventListener("scroll", untip, { passive: true });
-  document.addEventListener("visibilitychange", () => {
-    feed.heard = performance.now();
-  });
+  pollWhileHidden(announce);
   whileSeen(listen, (error) => {
-    feed.refusal = error instanceof Refused ? `${capital(error.message)}.` : "";
+    feed.refusal = error instanceof Refused ? reasonOf(error) : "";
     if (!feed.hello) put(byId("main"), lost, el("div", { class: "view" }, failure(error)));
   });
 
@@ -278,7 +249,7 @@ function begin() {
     if (slowly || !calm()) current?.view.frame?.();
     if (slowly) {
       last = time;
-      watchServer();
+      announce();
       current?.view.slowly?.();
     }
     requestAnimationFrame(tickOfScreen);

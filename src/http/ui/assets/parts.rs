@@ -11,8 +11,11 @@ pub(super) const SCRIPT: &str = concat!(
     include_str!("calls.js"),
     include_str!("feed.js"),
     include_str!("verdict.js"),
+    include_str!("space.js"),
     include_str!("logs.js"),
     include_str!("charts.js"),
+    include_str!("activity.js"),
+    include_str!("storm.js"),
     include_str!("overview.js"),
     include_str!("values.js"),
     include_str!("tree.js"),
@@ -23,5 +26,6 @@ pub(super) const SCRIPT: &str = concat!(
     include_str!("watch.js"),
     include_str!("leases.js"),
     include_str!("members.js"),
+    include_str!("login.js"),
     include_str!("page.js"),
 );

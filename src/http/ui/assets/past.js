@@ -2,7 +2,8 @@
 
 /** @typedef {{key: Key, revision: number, gone: boolean, value: Uint8Array, by: string}} Change */
 /**
- * One revision and one of its keys. `missing` counts the deleted keys that haven't been written since.
+ * One revision and one of its keys. `missing` counts the deleted keys that haven't been written since. A `count` of 0 stands
+ * for the changes from this revision on that haven't been loaded.
  * @typedef {{revision: number, key: Key, by: string, count: number, deleted: number, missing: number}} Step
  */
 /**
@@ -10,6 +11,10 @@
  * @typedef {{key: Key, kind: "gone" | "changed" | "new", mod: number, value: string, lease: string}} Difference
  */
 /** Two revisions to compare. A `to` of 0 means the latest. @typedef {{from: number, to: number}} Revisions */
+/**
+ * Many keys deleted at once, in one revision or a burst of them. `t` is 0 if the time is unknown.
+ * @typedef {{revision: number, last: number, keys: number, prefix: Key, by: string, t: number}} Deletion
+ */
 /** @typedef {{key: Key, all: boolean, end: Key | undefined, address: string, text: string}} Scope */
 
 /** So many keys go into one transaction: members allow 128 by default. */
@@ -26,15 +31,50 @@ const TOGETHER = 700_000;
 function scopeOf(text, read) {
   const all = text === "" || /[/*]$/.test(text);
   const key = read(text.replace(/\*$/, ""));
-  const star = all && key !== "" && !key.endsWith("/") ? "*" : "";
   return {
     key,
     all,
     end: all ? afterAll(key) : undefined,
-    address: inAddress(key) + star,
-    text: shown(key).replace(/\*$/, "\\x2a") + star,
+    address: addressOf({ key, all }),
+    text: shown(key).replace(/\*$/, "\\x2a") + starOf({ key, all }),
   };
 }
+const starOf = (/** @type {{key: Key, all: boolean}} */ { key, all }) => (all && key !== "" && !key.endsWith("/") ? "*" : "");
+const addressOf = (/** @type {{key: Key, all: boolean}} */ scope) =>
+  (scope.all ? inAddress(scope.key) : inAddress(scope.key).replace(/\/$/, "%2f")) + starOf(scope);
+const scopeOfPrefix = (/** @type {Key} */ key) => ({ key, all: true });
+/**
+ * A link to the keys as they were at a revision, such as #history/shop/@51083.
+ * @param {{key: Key, all: boolean}} scope
+ * @param {number} revision
+ */
+const momentAddress = (scope, revision) => `#history/${addressOf(scope)}@${revision}`;
+
+/**
+ * Newest first. The member finds them behind any number of other changes.
+ * @param {Key} prefix
+ * @param {number} [after]
+ * @returns {Promise<{list: Deletion[], revision: number}>}
+ */
+async function deletionsOf(prefix, after = 0) {
+  const { deletions, revision } = await look("deletions", { prefix: btoa(prefix), after });
+  if (deletions.length) await loadTimes();
+  /** @type {Deletion[]} */
+  const list = deletions.map((/** @type {any} */ one) => ({
+    ...one,
+    last: one.last_revision,
+    prefix: atob(one.prefix),
+    t: whenOf(one.revision) ?? 0,
+  }));
+  // Kubernetes lets its events expire by the hundred.
+  return { list: list.filter((one) => !one.prefix.startsWith("/registry/events/")), revision };
+}
+/** @param {Deletion} deletion */
+const isRecent = ({ t }) => !t || now() - t < 8.64e7;
+/** @param {Deletion} deletion */
+const deletionText = ({ keys, prefix, by }) =>
+  prose(counted(keys, "key", "keys"), prefix && `under ${shown(prefix)}`, "deleted", by && `by ${by}`);
+
 /**
  * Where to go on among changes that are told newest first: before a revision; within one of very many changes, before a part.
  * @typedef {{before: number, part: number}} Place
@@ -43,11 +83,11 @@ function scopeOf(text, read) {
  * Newest first; `next` is null at the end of what is kept.
  * @param {{key: Key, all: boolean}} scope
  * @param {number} limit
- * @param {Place | null} [place]
+ * @param {Partial<Place> & {keys_only?: string}} [options]
  * @returns {Promise<{changes: Change[], next: Place | null, oldest: number}>}
  */
-async function changesOf({ key, all }, limit, place) {
-  const answer = await look("changes", { prefix: btoa(key), limit, ...place, ...(all ? {} : { one: "true" }) });
+async function changesOf({ key, all }, limit, options) {
+  const answer = await look("changes", { prefix: btoa(key), limit, ...options, ...(all ? {} : { one: "true" }) });
   /** @type {Change[]} */
   const changes = answer.changes.map((/** @type {any} */ one) => ({
     key: atob(one.key),
@@ -66,6 +106,8 @@ class Past {
   oldest = 0;
   /** Oldest first. @type {Step[]} */
   steps = [];
+  /** Set it to stop loading. */
+  closed = false;
   /** Keys that the loaded steps wrote. @type {Set<Key>} */
   #written = new Set();
 
@@ -82,9 +124,9 @@ class Past {
   async more(wanted = 2000) {
     do {
       const place = this.older;
-      const { changes, next, oldest } = await changesOf(this.scope, 200, place);
+      const { changes, next, oldest } = await changesOf(this.scope, 1000, { ...place, keys_only: "true" });
       // After a double click, the other call has counted this page.
-      if (place !== this.older) return;
+      if (place !== this.older || this.closed) return;
       for (const { revision, key, by, gone } of changes) {
         if (this.steps[0]?.revision !== revision) this.steps.unshift({ revision, key, by, count: 0, deleted: 0, missing: 0 });
         const [step] = this.steps;
@@ -96,6 +138,25 @@ class Past {
       wanted -= changes.length;
       [this.older, this.oldest] = [next, oldest];
     } while (this.older && (wanted > 0 || this.older.part > 0));
+  }
+  /**
+   * The place in `steps` of the state at a revision. If that is older than the loaded steps, the changes in between are skipped.
+   * @param {number} revision
+   * @param {Deletion} [deletion] what happened next, if that is known
+   */
+  placeAt(revision, deletion) {
+    const unloaded = (/** @type {number} */ from) => ({ revision: from, key: "", by: "", count: 0, deleted: 0, missing: 0 });
+    const place = this.steps.filter((step) => step.revision <= revision).length;
+    const isSkipped = place ? this.steps[place - 1].count === 0 : this.older !== null;
+    if (!isSkipped || this.steps[place]?.revision === revision + 1) return place;
+    const added = [unloaded(revision + 1)];
+    if (deletion) {
+      Object.assign(added[0], { by: deletion.by, count: deletion.keys, deleted: deletion.keys });
+      if (deletion.last + 1 < this.steps[place].revision) added.push(unloaded(deletion.last + 1));
+    }
+    this.steps.splice(place, 0, ...added);
+    if (!place) this.older = { before: revision + 1, part: 0 };
+    return place;
   }
   /** The latest step that deleted several keys that are still missing. */
   massDeletion() {

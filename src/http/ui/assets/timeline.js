@@ -9,12 +9,17 @@ function timeline(past, moved) {
   const [high, floor] = [96, 70];
   let [then, until] = [0, 0];
   const handle = (/** @type {string} */ label, /** @type {(place: number) => void} */ pull) => {
-    const made = el("input", { type: "range", min: 0, step: 1, "aria-label": `${label}: arrow keys go from change to change` });
+    const made = el("input", {
+      type: "range",
+      min: 0,
+      step: 1,
+      "aria-label": `${label}: use the arrow keys to step through changes`,
+    });
     made.addEventListener("input", () => pull(Number(made.value)));
     return made;
   };
-  const first = handle("Moment in the past", (place) => moved(place, until));
-  const second = handle("Compared with", (place) => moved(then, Math.max(place, then + 1)));
+  const first = handle("Point in time", (place) => moved(place, until));
+  const second = handle("Compare with", (place) => moved(then, Math.max(place, then + 1)));
   const picture = sv("svg", { height: high, role: "img", "aria-label": "Changes over time" });
 
   /** Whether anybody noted when the oldest step was. Else all stands by revision. */
@@ -74,6 +79,7 @@ function timeline(past, moved) {
     /** @type {Map<string, {x: number, first: Step, count: number, gone: boolean, within: boolean}>} */
     const found = new Map();
     past.steps.forEach((step, i) => {
+      if (!step.count) return;
       const [place, within] = [Math.round(x(when(step)) / 6) * 6, i >= then && i < until];
       const bar = found.get(`${place} ${within}`) ?? { x: place, first: step, count: 0, gone: false, within };
       bar.count += step.count;
@@ -83,7 +89,7 @@ function timeline(past, moved) {
     const most = Math.max(4, ...[...found.values()].map(({ count }) => count));
     return [...found.values()].map((bar) => {
       const tall = 10 + (bar.count / most) * 44;
-      const what = `${counted(bar.count, "change", "changes")}${bar.gone ? ", something deleted" : ""}`;
+      const what = `${counted(bar.count, "change", "changes")}${bar.gone ? ", including deletes" : ""}`;
       const words = `${moment(bar.first.revision)}\n${what}`;
       const kind = `${bar.gone ? "delete" : "put"}${bar.within ? " since" : ""}`;
       return sv("rect", { class: kind, x: bar.x - 2.5, width: 5, y: floor - tall, height: tall, rx: 1, ...hover(words) });
@@ -143,8 +149,9 @@ function timeline(past, moved) {
     move(a, b) {
       [then, until] = [a, b];
       const ago = past.steps.length - a;
+      const isListed = past.steps.slice(a).every((step) => step.count);
       for (const [one, place, words] of /** @type {[HTMLInputElement, number, string][]} */ ([
-        [first, a, ago ? `${nameOfPlace(a)}, ${counted(ago, "change", "changes")} ago` : "now"],
+        [first, a, ago && isListed ? `${nameOfPlace(a)}, ${counted(ago, "change", "changes")} ago` : nameOfPlace(a)],
         [second, b, nameOfPlace(b)],
       ])) {
         set(one, { max: past.steps.length, "aria-valuetext": words });

@@ -36,9 +36,14 @@ function keyTree(picked) {
   /**
    * @param {Branch} branch
    * @param {Key} [after]
+   * @param {Branch[]} [known] the children to keep
    */
-  async function load(branch, after = "") {
-    const answer = await look("children", { prefix: btoa(branch.key), after: btoa(after), limit: 200 });
+  async function load(branch, after = "", known = branch.children ?? []) {
+    // A user who can't list the top level sees the prefixes that they can read there.
+    const answer =
+      branch === root && feed.readable.length
+        ? { children: feed.readable.map(({ key, all }) => ({ key: btoa(key), folder: all, count: 0 })), more: false }
+        : await look("children", { prefix: btoa(branch.key), after: btoa(after), limit: 200 });
     const found = answer.children.map(
       (/** @type {any} */ child) =>
         /** @type {Branch} */ ({
@@ -53,8 +58,22 @@ function keyTree(picked) {
           skipped: false,
         }),
     );
-    branch.children = [...(branch.children ?? []), ...found];
+    branch.children = [...known, ...found];
     branch.more = answer.more;
+  }
+  /**
+   * Lists a folder again. Its subfolders stay open.
+   * @param {Branch} branch
+   * @param {Key} after
+   */
+  async function reload(branch, after) {
+    const open = new Map(branch.children?.filter((child) => child.open).map((child) => [child.key, child]));
+    await load(branch, after, []);
+    branch.skipped = after !== "";
+    branch.children = (branch.children ?? []).map((child) => {
+      const known = child.folder && open.get(child.key);
+      return known ? Object.assign(known, { count: child.count }) : child;
+    });
   }
   /**
    * @param {Branch} branch
@@ -92,7 +111,7 @@ function keyTree(picked) {
       return el(
         "div",
         { class: "row note", role: "treeitem", style, onclick: () => attempt(() => rest(row)) },
-        row.rest === "before" ? "↑ from the first" : "more…",
+        row.rest === "before" ? "↑ Show earlier keys" : "Loading…",
       );
     return el(
       "div",
@@ -106,8 +125,8 @@ function keyTree(picked) {
         onclick: () => press(branch),
       },
       el("span", { class: "turn", "aria-hidden": "true" }, branch.folder && (branch.open ? "▾" : "▸")),
-      el("code", { class: "name" }, branch.name || "(the folder's own key)"),
-      branch.folder && el("span", { class: "count" }, grouped(branch.count)),
+      el("code", { class: "name" }, branch.name || "(the prefix itself)"),
+      branch.folder && branch.count > 0 && el("span", { class: "count" }, grouped(branch.count)),
     );
   }
   /** Folders of which more is under way. @type {Set<Branch>} */
@@ -117,8 +136,7 @@ function keyTree(picked) {
     if (loading.has(branch)) return;
     loading.add(branch);
     try {
-      if (which === "before") Object.assign(branch, { children: null, skipped: false });
-      await load(branch, branch.children?.at(-1)?.key);
+      await (which === "before" ? reload(branch, "") : load(branch, branch.children?.at(-1)?.key));
     } finally {
       loading.delete(branch);
     }
@@ -135,44 +153,26 @@ function keyTree(picked) {
   }
   /** @param {Branch} branch */
   function press(branch) {
+    if (!mayLeave()) return;
     choose(branch.key, branch.folder);
     if (branch.folder) attempt(() => turn(branch));
   }
   /**
-   * Who may not see everything begins at the folder that was asked for.
-   * @param {Key} path
-   */
-  async function loadRoot(path) {
-    try {
-      await load(root);
-    } catch (error) {
-      const folder = path.slice(0, path.lastIndexOf("/") + 1);
-      if (!(error instanceof Refused) || error.status !== 403 || !folder) throw error;
-      root = { ...newRoot(), key: folder };
-      await load(root);
-    }
-  }
-  /**
-   * Opens the folders that lead to a key, and shows what is nearest to it.
+   * Opens the folders that lead to a key, and scrolls to it or to the closest match.
    * @param {Key} path
    */
   async function go(path) {
-    if (!path.startsWith(root.key)) root = newRoot();
-    if (!root.children) await loadRoot(path);
     let branch = root;
     for (;;) {
-      if (!branch.children) await load(branch);
       const leads = (/** @type {Branch} */ child) => child.key === path || (child.folder && path.startsWith(child.key));
       const cut = path.indexOf("/", branch.key.length);
       const wanted = cut < 0 ? path : path.slice(0, cut + 1);
-      // Of a large folder only a part is here: it is read anew from just before what is wanted.
+      // The key may be newer than the folder's listing, or in a part of it that isn't loaded.
+      if (!branch.children?.some(leads)) await reload(branch, "");
       const last = branch.children?.at(-1);
       if (last && branch.more && !branch.children?.some(leads) && wanted > last.key) {
-        Object.assign(branch, { children: null, skipped: true });
-        await load(
-          branch,
-          `${wanted.slice(0, -1)}${String.fromCharCode(Math.max(0, wanted.charCodeAt(wanted.length - 1) - 1))}\xff`,
-        );
+        const before = String.fromCharCode(Math.max(0, wanted.charCodeAt(wanted.length - 1) - 1));
+        await reload(branch, `${wanted.slice(0, -1)}${before}\xff`);
       }
       const next = branch.children?.find(leads);
       if (!next) break;
@@ -182,13 +182,13 @@ function keyTree(picked) {
     }
     if (branch.folder && branch !== root) {
       branch.open = true;
-      if (!branch.children) await load(branch);
+      if (branch.key === path) await reload(branch, "");
     }
     const partial = !branch.folder || branch.key === path;
     list();
     choose(partial ? branch.key : path, branch.folder);
     const place = rows.findIndex((row) => !row.rest && (partial ? row.branch === branch : row.branch.key >= path));
-    tree.scrollTop = Math.max(0, (place - 5) * ROW);
+    tree.scrollTop = Math.max(0, ((place < 0 ? rows.length : place) - 5) * ROW);
     draw();
   }
   /**
@@ -214,7 +214,7 @@ function keyTree(picked) {
     if (to !== undefined) {
       const row = rows[Math.max(0, Math.min(rows.length - 1, to))];
       if (row.rest) attempt(() => rest(row));
-      else choose(row.branch.key, row.branch.folder);
+      else if (mayLeave()) choose(row.branch.key, row.branch.folder);
     } else if (
       branch.folder &&
       ((event.key === "ArrowRight" && !branch.open) || (event.key === "ArrowLeft" && branch.open) || event.key === "Enter")
@@ -233,7 +233,7 @@ function keyTree(picked) {
      * After a change of what keys there are.
      * @param {Key} near
      */
-    anew(near) {
+    refresh(near) {
       root = newRoot();
       return go(near);
     },

@@ -28,7 +28,7 @@ function waysToShow(data) {
   const pre = (/** @type {string} */ text) =>
     el(
       "div",
-      part && el("p", { class: "note" }, `The first ${bytes(LONG)} of ${bytes(data.length)}.`),
+      part && el("p", { class: "note" }, `Showing the first ${bytes(LONG)} of ${bytes(data.length)}.`),
       el("pre", { tabindex: 0 }, shownText(text)),
     );
   const [object, text] = [kubernetes(data), textOf(data)];
@@ -38,7 +38,7 @@ function waysToShow(data) {
   if (text !== null && !part && isJson(text)) ways.set("JSON", () => pre(indented(text)));
   if (text !== null && !object) ways.set("Text", () => pre(text.slice(0, LONG)));
   return ways.set("Hex", () =>
-    pre(hexOf(data.subarray(0, 4096)) + (data.length > 4096 ? `\n… ${bytes(data.length)} in all` : "")),
+    pre(hexOf(data.subarray(0, 4096)) + (data.length > 4096 ? `\n… ${bytes(data.length)} in total` : "")),
   );
 }
 /**
@@ -61,6 +61,25 @@ function indented(text) {
       if (/^[[{]$/.test(part)) depth++;
       return before + (part === "," ? `,${line()}` : part === ":" ? ": " : part);
     })
+    .join("");
+}
+/**
+ * A text area turns every line ending into LF. This gives the untouched lines their own endings back, and all other lines the
+ * ending of the first line.
+ * @param {string} original
+ * @param {string} edited
+ */
+function withLineEnds(original, edited) {
+  const split = (/** @type {string} */ text) => text.match(/[^\r\n]*(?:\r\n|\r|\n)|[^\r\n]+/g) ?? [];
+  const usual = /\r\n|\r|\n/.exec(original)?.[0] ?? "\n";
+  /** The original lines by their text in the text area, last first. @type {Map<string, string[]>} */
+  const lines = new Map();
+  for (const line of split(original).reverse()) {
+    const text = line.replace(/\r\n?$/, "\n");
+    if (!lines.get(text)?.push(line)) lines.set(text, [line]);
+  }
+  return split(edited)
+    .map((line) => lines.get(line)?.pop() ?? line.replace(/\n$/, usual))
     .join("");
 }
 /** @param {Uint8Array} data */
@@ -176,11 +195,7 @@ function kubernetesTable(object) {
         object.rest.map(([field, size]) => row(parts[field] ?? `field ${field}`, bytes(size))),
       ),
     ),
-    el(
-      "p",
-      { class: "note" },
-      "Stored as protobuf. Change it through the API server, which checks it; so it cannot be edited here.",
-    ),
+    el("p", { class: "note" }, "This object is stored as protobuf and can't be edited here. Use kubectl."),
   );
 }
 

@@ -1,208 +1,285 @@
-// The state of the cluster in words: a sentence for somebody who was woken up, and what asks for a hand.
+// The state of the cluster in words. The headline is the worst thing that is true, followed by the one step that helps.
 
-/** So long may a durable write take before the page calls a disk slow. */
-const SLOW_DISK = 25;
 const FAR_BEHIND = 10_000;
+/** A member that has been down for this long may need replacing. */
+const LONG_DOWN = 60_000;
 
 /**
- * The state of the cluster in a sentence, for somebody who was woken up: how grave, a word, the sentence, and the rest.
- * @param {Frame | undefined} frame
- * @returns {["good" | "doubt" | "bad", string, string, string]}
+ * Something that is true of the cluster. `word` is its effect, `next` what to do first, `steps` and `tools` the rest.
+ * @typedef {{level: "good" | "doubt" | "bad", word: string, headline: string, detail?: string, next?: string,
+ *   steps?: string[], tools?: () => Child}} Finding
  */
-function verdict(frame) {
-  const me = feed.hello?.me ? nameOf(feed.hello.me) : "";
-  if (!frame) return ["doubt", "Looking", "Asking the members how they are.", ""];
-  if (gone()) {
-    return [
-      "bad",
-      "No word",
-      `${me || "The server of this page"} does not answer any more.`,
-      `Last heard at ${clock(frame.t)}. What is below is from then; the other members may well serve.`,
-    ];
-  }
-  const n = voters().length;
-  const leader = leaderOf(frame);
-  const voting = frame.of.filter((state) => voters().some(({ id }) => id === state.id));
-  const silent = voting.filter((state) => unheard(frame, state));
-  if (!leader || !serves(frame)) return leaderless(frame, silent);
-  // Who lacks much cannot step in for another before it has caught up.
-  const late = voting.filter((state) => !silent.includes(state) && frame.head - state.same > FAR_BEHIND);
-  const down = silent.length + late.length;
-  const spare = n - down - majority();
-  const pace = `${nameOf(leader.id)} leads${frame.since ? ` since ${clock(frame.since, false)}` : ""}, term ${frame.term}.`;
-  const quiet = Math.min(...silent.map(unheardSince));
-  const missing = [
-    silent.length && `${namesOf(silent)} ${silent.length > 1 ? "have" : "has"} not been heard for ${lasted(frame.t - quiet)}`,
-    late.length && `${namesOf(late)} ${late.length > 1 ? "are" : "is"} far behind`,
-  ]
-    .filter(Boolean)
-    .join("; ");
-  const alarm = (/** @type {string} */ kind) => frame.alarms.some((one) => one.alarm === kind);
-  if (alarm("CORRUPT"))
-    return [
-      "bad",
-      "Writes are refused",
-      "A member's data differs from the others'.",
-      `What is stored stays as it is until somebody has looked. ${pace}`,
-    ];
-  if (alarm("NOSPACE")) {
-    return [
-      "bad",
-      "Writes are refused",
-      "Out of space. Reads are served, nothing is lost.",
-      `${missing && `${missing}; ${spare > 0 ? `${spelled(spare)} more may fail.` : "no other may fail."} `}${pace}`,
-    ];
-  }
-  if (!down) {
-    const recent = feed.samples[feed.samples.length - 1];
-    const times =
-      recent?.p50 && recent.p99
-        ? ` Half of all writes are safe within ${lasted(recent.p50)}, 99 of 100 within ${lasted(recent.p99)}.`
-        : "";
-    if (n === 1)
-      return ["doubt", "Serving, without reserve", "One member serves. While it is down, nobody answers.", pace + times];
-    const all = n === 2 ? "Both members agree." : `All ${spelled(n)} members agree.`;
-    return spare > 0
-      ? ["good", "Serving", `${all} Any ${spelled(spare)} of them may fail.`, pace + times]
-      : ["doubt", "Serving, without reserve", `${all} Neither may fail.`, pace + times];
-  }
-  if (spare < 0) return ["bad", "Writes wait", `${namesOf(late)} must catch up first.`, `${missing}. ${pace}`];
-  const left = `${capital(spelled(n - down))} of ${spelled(n)} members carry on.`;
-  return spare > 0
-    ? ["good", "Serving", `${left} ${capital(spelled(spare))} more may fail.`, `${missing}. ${pace}`]
-    : [
-        "doubt",
-        "Serving, without reserve",
-        `${left} ${n - down === 2 ? "Neither" : "None"} of them may fail now.`,
-        `${missing}. ${pace}`,
-      ];
-}
+
 /** @param {State[]} states */
-const namesOf = (states) => listed(states.map(({ id }) => nameOf(id)));
+const namesOf = (states) => listed(states.map(({ id }) => nameOf(id)).sort(byName));
+/**
+ * The members' names and a verb that agrees with them.
+ * @param {State[]} states
+ * @param {string} one
+ * @param {string} many
+ */
+const subject = (states, one, many) => `${namesOf(states)} ${states.length > 1 ? many : one}`;
+/** @param {State} state */
+const votes = (state) => voters().some(({ id }) => id === state.id);
+/** @param {Frame} frame */
+const leaderLine = (frame) =>
+  `${nameOf(frame.leader)} ${frame.since ? `has been the leader since ${clock(frame.since, false)}` : "is the leader"} ` +
+  `(term ${frame.term}).`;
+
+/**
+ * What is wrong with a member, if anything.
+ * @param {Frame} frame
+ * @param {State} state
+ */
+function troubleOf(frame, state) {
+  if (unheard(frame, state)) return "down";
+  if (state.full) return "full";
+  if (state.stalled) return "stalled";
+  return frame.head - state.same > FAR_BEHIND ? "behind" : null;
+}
+/** The voters that could keep the cluster going. @param {Frame} frame */
+const healthyVoters = (frame) => frame.of.filter((state) => votes(state) && !troubleOf(frame, state));
+
+/**
+ * Worst first, and never empty.
+ * @param {Frame | undefined} frame
+ * @returns {Finding[]}
+ */
+function findings(frame) {
+  if (!frame) return [{ level: "doubt", word: "Connecting", headline: "Checking the cluster…" }];
+  if (gone()) return [connectionLost(frame)];
+  const blockers = [corruption(frame), outOfSpace(frame)].filter((found) => found !== null);
+  if (!serves(frame)) return [leaderless(frame), ...blockers];
+  const all = [...blockers, ...memberTrouble(frame), ...warnings(frame)];
+  const [worst = allWell(frame), ...rest] = all;
+  return [{ ...worst, detail: prose(worst.detail ?? false, leaderLine(frame)) }, ...rest];
+}
+
+/**
+ * @param {Frame} frame
+ * @returns {Finding}
+ */
+function allWell(frame) {
+  const n = voters().length;
+  const spare = n - majority();
+  const recent = feed.samples[feed.samples.length - 1];
+  const detail =
+    frame.p50 && recent?.p50 && recent.p99 ? `Writes take ${lasted(recent.p50)} (median), ${lasted(recent.p99)} (p99).` : "";
+  if (spare > 0) {
+    const headline = `All ${n} members are healthy. You can lose any ${spare === 1 ? "one" : spare}.`;
+    return { level: "good", word: "Healthy", headline, detail };
+  }
+  const headline =
+    n === 1
+      ? "The only member is healthy. If it fails, the cluster stops."
+      : "Both members are healthy. If either fails, writes stop.";
+  return { level: "doubt", word: "No redundancy", headline, detail };
+}
+
+/**
+ * @param {Frame} frame
+ * @returns {Finding}
+ */
+function connectionLost(frame) {
+  const me = feed.hello?.me;
+  return {
+    level: "bad",
+    word: "Connection lost",
+    headline: `This page can't reach ${me ? nameOf(me) : "quorate dev"}.`,
+    detail: prose(feed.refusal, `The last update was at ${clock(frame.t)}.`, Boolean(me) && "The cluster itself may be fine."),
+    ...(me && feed.members.length > 1
+      ? { next: "Open another member's page.", tools: otherPages }
+      : { next: "Check that it is still running. This page reconnects automatically." }),
+  };
+}
+
+/**
+ * @param {Frame} frame
+ * @returns {Finding}
+ */
+function leaderless(frame) {
+  const blocked = /** @type {const} */ ({ level: "bad", word: "Writes are blocked" });
+  const most = Math.max(0, ...frame.of.filter(runs).map((state) => votesAround(frame, state)));
+  const waited = frame.leaderless ? frame.t - frame.leaderless : 0;
+  if (most >= majority()) {
+    if (waited < 5000) {
+      const detail = "Writes pause until there is one, usually for less than a second.";
+      return { level: "doubt", word: "Election", headline: "The members are electing a new leader.", detail };
+    }
+    return {
+      ...blocked,
+      headline: `There has been no leader for ${lasted(waited)}.`,
+      detail: "A majority is up, but no member can win an election.",
+      next: "Check the network between the members, and their disks.",
+    };
+  }
+  const off = frame.of.filter((state) => votes(state) && !runs(state));
+  const { dev, me = "" } = feed.hello ?? {};
+  const n = voters().length;
+  const found = {
+    ...blocked,
+    headline: `No quorum: only ${most} of ${n} members ${most === 1 ? "is" : "are"} reachable, and ${majority()} are needed.`,
+    detail: prose(
+      off.length ? `${subject(off, "isn't", "aren't")} responding.` : "The links between the members are cut.",
+      "Acknowledged writes are safe, and serializable (possibly stale) reads still work.",
+    ),
+  };
+  if (dev) return found;
+  const missing = majority() - most;
+  const next =
+    `Bring ${missing === 1 ? "one" : missing} of them back. ` +
+    `If they are running, ${nameOf(me)} is cut off from them: check their pages.`;
+  if (waited < LONG_DOWN) return { ...found, next, tools: otherPages };
+  return {
+    ...found,
+    next,
+    steps: [
+      "Only if they are gone for good: save a snapshot from a surviving member with the command below.",
+      "Stop the survivors. Start the one with the highest revision once with --force-new-cluster.",
+      "Add new members to it.",
+    ],
+    tools: () => [command(`${program()} snapshot save backup.db`), otherPages()],
+  };
+}
+
+/**
+ * @param {Frame} frame
+ * @returns {Finding | null}
+ */
+function corruption(frame) {
+  const ids = frame.alarms.filter(({ alarm }) => alarm === "CORRUPT").map(({ id }) => id);
+  if (!ids.length) return null;
+  const names = listed(ids.filter((id) => !/^0*$/.test(id)).map(nameOf));
+  return {
+    level: "bad",
+    word: "Writes are rejected",
+    headline: names ? `The data on ${names} differs from the other members' data.` : "The members' data differs.",
+    detail: "The CORRUPT alarm is active.",
+    next: "Compare the members' hashes, and trust the ones that match.",
+    steps: [
+      "Save a snapshot from a member whose hash matches another member's.",
+      `Replace ${names || "the members that differ"}: remove the member, empty its data directory, and add it again.`,
+      "Clear the alarm.",
+    ],
+    tools: () => [command(`${program()} endpoint hashkv --cluster -w table`), command(`${program()} alarm disarm`)],
+  };
+}
+
+/**
+ * Members that are down, out of disk space, stalled or far behind.
+ * @param {Frame} frame
+ * @returns {Finding[]}
+ */
+function memberTrouble(frame) {
+  const having = (/** @type {string} */ trouble) => frame.of.filter((state) => troubleOf(frame, state) === trouble);
+  const [down, full, stalled, behind] = ["down", "full", "stalled", "behind"].map(having);
+  const [n, healthy] = [voters().length, healthyVoters(frame).length];
+  const spare = healthy - majority();
+  // A member with a full disk keeps working from its reserve when the others need it.
+  const blocked = healthy + full.filter(votes).length < majority();
+  /** @type {Pick<Finding, "level" | "word">} */
+  const effect = blocked
+    ? { level: "bad", word: "Writes are blocked" }
+    : { level: "doubt", word: spare > 0 ? "Degraded" : "At risk" };
+  const count = `${healthy} of ${n} members ${healthy === 1 ? "is" : "are"} healthy`;
+  const margin = blocked
+    ? `${count}, and ${majority()} ${majority() === 1 ? "is" : "are"} needed.`
+    : spare > 0
+      ? `${count}. You can lose ${spare} more.`
+      : `${count}. If one more fails, writes stop.`;
+  /** @type {Finding[]} */
+  const found = [];
+  if (full.length) {
+    found.push({
+      ...effect,
+      headline: full.length > 1 ? `The disks of ${namesOf(full)} are full.` : `${namesOf(full)}'s disk is full.`,
+      detail: spare > 0 ? margin : `${count}. If one more fails, writes can stop at any moment.`,
+      next: `Free up disk space on ${namesOf(full)}. No restart is needed.`,
+    });
+  }
+  if (stalled.length) {
+    const since = Math.min(...stalled.map((state) => state.stalled));
+    found.push({
+      ...effect,
+      headline: `${subject(stalled, "has", "have")} been stalled for ${lasted(frame.t - since)}.`,
+      detail: margin,
+      next: `Check the log of ${namesOf(stalled)} for a hung disk, a broken link to the leader, or a snapshot in transfer.`,
+    });
+  }
+  if (down.length) found.push({ ...effect, ...membersDown(frame, down, margin, !blocked && !found.length) });
+  if (behind.length) {
+    const gaining = behind.every((state) => gains(frame, state));
+    found.push({
+      ...effect,
+      headline: `${subject(behind, "is", "are")} far behind${gaining ? ", but catching up" : " and not catching up"}.`,
+      detail: margin,
+      next: gaining ? "Wait for that before you restart another member." : `Check the disk and network of ${namesOf(behind)}.`,
+    });
+  }
+  return found;
+}
 /**
  * @param {Frame} frame
  * @param {State[]} down
- * @returns {["doubt" | "bad", string, string, string]}
+ * @param {string} margin
+ * @param {boolean} isFirst whether this is the worst trouble, so that the margin is the headline
+ * @returns {Omit<Finding, "level" | "word">}
  */
-function leaderless(frame, down) {
-  const most = Math.max(0, ...frame.of.filter(runs).map((state) => votesAround(frame, state)));
-  let at = feed.frames.length - 1;
-  while (at > 0 && !serves(feed.frames[at])) at--;
-  const waited = frame.t - feed.frames[at].t;
-  if (most >= majority()) {
-    return waited < 5000
-      ? [
-          "doubt",
-          "Choosing a leader",
-          "The members are choosing a new leader.",
-          "Writes wait until then; it takes about half a second.",
-        ]
-      : [
-          "bad",
-          "Writes wait",
-          `The members have found no leader for ${lasted(waited)}.`,
-          "A majority runs, yet nobody gets its votes: their lines or disks may be too slow.",
-        ];
-  }
-  const off = down.filter((state) => !runs(state));
-  const why = off.length ? `${namesOf(off)} ${off.length > 1 ? "do" : "does"} not answer.` : "The lines between them are cut.";
-  return [
-    "bad",
-    "Writes wait",
-    `No majority: ${spelled(majority())} of ${spelled(voters().length)} members must hear each other.`,
-    prose(
-      why,
-      "Nothing is lost; reads that may be old are answered.",
-      `${off.length ? "Bring one back" : "Heal one"}, and writes go on.`,
-    ),
-  ];
+function membersDown(frame, down, margin, isFirst) {
+  const quiet = frame.t - Math.min(...down.map(unheardSince));
+  const cause = down.every(({ role }) => role === "starting")
+    ? `${subject(down, "is", "are")} starting.`
+    : `${subject(down, "has", "have")} been unreachable for ${lasted(quiet)}.`;
+  const found = isFirst && down.some(votes) ? { headline: margin, detail: cause } : { headline: cause, detail: margin };
+  // In `quorate dev` the user did it on purpose.
+  if (feed.hello?.dev) return found;
+  const urls = feed.members.filter((member) => down.some(({ id }) => id === member.id)).flatMap(({ peer }) => peer);
+  const next = `Check that ${subject(down, "is", "are")} running and reachable at ${listed(urls)}.`;
+  if (quiet < LONG_DOWN) return { ...found, next };
+  return {
+    ...found,
+    next,
+    steps: [
+      "A member catches up on its own when it comes back.",
+      "If its machine is gone for good, remove it and add a new member.",
+    ],
+    tools: () => el("div", { class: "tools" }, linkButton("#members", "Open Members")),
+  };
 }
 
 /**
- * What asks for somebody, each with the next step.
- * @typedef {{grave: boolean, title: string, text: string, steps?: string[], tools?: () => Child}} Alarm
- */
-/**
+ * What doesn't reduce redundancy yet.
  * @param {Frame} frame
- * @returns {Alarm[]}
+ * @returns {Finding[]}
  */
-function alarms(frame) {
-  /** @type {Alarm[]} */
-  const found = [];
-  const dev = feed.hello?.dev;
-  if (frame.alarms.some((one) => one.alarm === "NOSPACE")) found.push(outOfSpace(frame));
-  for (const { id, alarm } of frame.alarms) {
-    if (alarm !== "CORRUPT") continue;
-    const one = /^0*$/.test(id) ? "" : nameOf(id);
+function warnings(frame) {
+  // The members of `quorate dev` share one disk with everything else on the machine.
+  if (feed.hello?.dev) return [];
+  const warning = /** @type {const} */ ({ level: "doubt", word: "Needs attention" });
+  const slow = frame.of.filter((state) => state.slow && runs(state));
+  const quick = healthyVoters(frame).filter((state) => !state.slow);
+  const leader = slow.find(({ id }) => id === frame.leader);
+  const found = spaceWarnings(frame).map((one) => /** @type {Finding} */ ({ ...warning, ...one }));
+  if (slow.length) {
+    const canMove = leader && quick.length >= majority();
     found.push({
-      grave: true,
-      title: one ? `${one} holds other data than the majority` : "Members hold different data, and no majority agrees",
-      text: "A disk or a memory changed what was stored. Compare the members' hashes; those that agree are to be trusted.",
-      steps: [
-        "Save a backup of a member that agrees with another.",
-        `Replace ${one || "those that differ"}: remove the member, empty its data directory, add it anew.`,
-        "Then lift the alarm.",
-      ],
-      tools: () => command(`${program()} endpoint hashkv --cluster -w table\n${program()} alarm disarm`),
-    });
-  }
-  const leader = leaderOf(frame);
-  const others = frame.of.filter((state) => state.disk !== null && state.disk < SLOW_DISK).map((state) => Number(state.disk));
-  // In `quorate dev` a silent member is somebody's experiment.
-  const silent = dev ? [] : frame.of.filter((state) => !runs(state) && state.silent && frame.t - state.silent > 60_000);
-  if (!leader && silent.length) found.push(noMajority(frame, silent));
-  for (const state of frame.of) {
-    const [name, member] = [nameOf(state.id), feed.members.find(({ id }) => id === state.id)];
-    if (leader && silent.includes(state)) {
-      found.push({
-        grave: false,
-        title: `${name} has been silent since ${clock(state.silent, false)}`,
-        text: prose(
-          `Nothing answers at ${member?.peer.join(", ") || "its address"}. It catches up by itself when it comes back.`,
-          "If its machine is lost for good, add a new member, then remove this one.",
-        ),
-        tools: () => el("div", { class: "tools" }, el("a", { class: "button", href: "#members" }, "To the members")),
-      });
-    } else if (runs(state) && leader && frame.head - state.same > FAR_BEHIND) {
-      found.push({
-        grave: false,
-        title: `${name} is far behind`,
-        text: gains(frame, state)
-          ? "It is catching up. Until it has, it cannot step in for another."
-          : "It does not catch up: it takes in less than is written. Its disk or its line is too slow.",
-      });
-    }
-    if (state.disk !== null && state.disk >= SLOW_DISK && runs(state)) {
-      const rest = others.length ? `; others need ${lasted(Math.min(...others))}` : "";
-      found.push({
-        grave: false,
-        title: `${name}'s disk is slow`,
-        text: prose(
-          `One of a hundred durable writes takes longer than ${lasted(Math.floor(state.disk / 5) * 5)}${rest}.`,
-          state === leader
-            ? "It leads, so every write waits for it: let another lead."
-            : "Writes do not wait for it while the others are well.",
-        ),
-        tools: () =>
-          state === leader && el("div", { class: "tools" }, el("a", { class: "button", href: "#members" }, "To the members")),
-      });
-    }
-  }
-  const wanted = frame.quota > 0 ? Math.max(0, frame.quota - frame.size) : 1e9;
-  if (frame.free > 0 && frame.free < Math.min(wanted, 1e10)) {
-    found.push({
-      grave: frame.free < 5e8,
-      title: `The disk ${feed.hello?.me ? `of ${nameOf(feed.hello.me)} ` : ""}is nearly full`,
-      text: prose(
-        `Less than ${bytes(Math.ceil(frame.free / 5e8) * 5e8)} are free, and the quota lets the store grow by more.`,
-        "A member without room stands by while a majority has some; then writes wait.",
+      ...warning,
+      headline: slow.length > 1 ? `The disks of ${namesOf(slow)} are slow.` : `${namesOf(slow)}'s disk is slow.`,
+      detail: prose(
+        "1% of disk syncs took over 25 ms for at least 10 s.",
+        leader || quick.length < majority()
+          ? "That slows down every write."
+          : "Writes don't wait for it while the others are healthy.",
       ),
+      next: canMove ? `Move leadership to ${nameOf(quick[0].id)}.` : `Check what else is using the disk on ${namesOf(slow)}.`,
+      tools: canMove ? () => el("div", { class: "tools" }, linkButton("#members", "Open Members")) : undefined,
     });
   }
-  return found.sort((a, b) => Number(b.grave) - Number(a.grave));
+  return found;
 }
+
 /**
- * Whether a member has come nearer to the leader in the last seconds.
+ * Whether a member has come closer to the leader in the last few seconds.
  * @param {Frame} frame
  * @param {State} state
  */
@@ -211,108 +288,67 @@ function gains(frame, state) {
   const was = before.of.find(({ id }) => id === state.id);
   return was !== undefined && frame.head - state.same < before.head - was.same;
 }
+
 /**
- * @param {Frame} frame
- * @param {State[]} silent
- * @returns {Alarm}
+ * The cards below the headline: the remaining steps for the worst finding, and all other findings. A card's steps and buttons
+ * are rebuilt only when they change, so that a button doesn't vanish under the pointer.
  */
-function noMajority(frame, silent) {
-  const alive = frame.of
-    .filter(runs)
-    .map(({ id }) => feed.members.find((member) => member.id === id)?.client[0])
-    .find(Boolean);
-  const since = Math.min(...silent.map((state) => state.silent));
-  return {
-    grave: true,
-    title: `${namesOf(silent)} ${silent.length > 1 ? "are" : "is"} silent, since ${clock(since, false)}`,
-    text: prose(
-      "Look at their machines, their network and the last lines of their logs.",
-      `${capital(spelled(majority()))} members must run again, with the data that they have; then all goes on by itself.`,
-    ),
-    steps: [
-      "Only if so many are lost for good: save a backup of a member that still runs, before you restart it.",
-      "Stop all that are left, and start the one with the highest revision with --force-new-cluster, once. It goes on alone.",
-      "Add new members to it.",
-    ],
-    tools: () => alive && command(`quorate --endpoints ${quoted(typed(alive))} snapshot save backup.db`),
-  };
-}
-/**
- * @param {Frame} frame
- * @returns {Alarm}
- */
-function outOfSpace(frame) {
-  const raised = feed.events.find((event) => event.kind === "alarm");
-  const drop = () => frameAt((latest() ?? frame).t - SPAN).revision;
-  const full = frame.size >= frame.quota && frame.quota > 0;
-  const compact = async () => {
-    const yes = await ask(
-      "Drop old revisions?",
-      el(
-        "div",
-        el("p", "Keys and values stay as they are now."),
-        el(
-          "p",
-          { class: "lead" },
-          "History begins five minutes ago from then on, and a watch that is further behind starts anew.",
+function findingCards() {
+  const box = el("ul", { class: "alarms" });
+  let drawn = "";
+  /** @param {Finding[]} found */
+  function draw(found) {
+    const cards = found
+      .map((one, i) => (i ? one : { ...one, headline: one.steps ? "Next steps" : "", detail: "", next: "" }))
+      .filter((one, i) => i || one.steps || one.tools)
+      .map((one) => ({
+        ...one,
+        rest: el(
+          "div",
+          one.steps &&
+            el(
+              "ol",
+              one.steps.map((step) => el("li", step)),
+            ),
+          one.tools?.(),
         ),
-      ),
-      "Drop them",
-    );
-    if (yes) await call("kv/compaction", { revision: drop(), physical: true });
-    if (yes) told("Old revisions are dropped. The space comes back within a minute.");
-  };
-  const lift = async () => {
-    for (const { id, alarm } of latest()?.alarms.filter((one) => one.alarm === "NOSPACE") ?? []) {
-      await call("maintenance/alarm", { action: "DEACTIVATE", memberID: unsigned(id), alarm });
+      }));
+    const state = JSON.stringify(cards.map(({ level, headline, rest }) => [level, !headline, rest.textContent]));
+    if (state !== drawn) {
+      put(
+        box,
+        cards.map(({ level, headline, rest }) => el("li", { class: headline ? level : "bare" }, el("b"), el("p"), rest)),
+      );
     }
-    told("The alarm is lifted: writes are accepted.");
-  };
-  if (!full) {
-    return {
-      grave: true,
-      title: "There is room by the quota, and writes are refused until the alarm is lifted",
-      text: "If a disk was full, make space there first. Nothing needs to be defragmented.",
-      tools: () =>
-        writes()
-          ? el(
-              "div",
-              { class: "tools" },
-              button("Lift the alarm", () => attempt(lift), { class: "first" }),
-            )
-          : command(`${program()} alarm disarm`),
-    };
+    drawn = state;
+    cards.forEach(({ headline, detail = "", next = "" }, i) => {
+      const [title, text] = box.children[i].children;
+      say(title, headline);
+      say(text, prose(detail, next));
+    });
   }
-  return {
-    grave: true,
-    title: `The ${bytes(frame.quota)} that you allow are in use${raised ? ` since ${clock(raised.t, false)}` : ""}`,
-    text: "Every member refuses puts and new leases, so that no disk runs full; deleting works.",
-    steps: [
-      "Drop old revisions, delete what nobody needs, or raise the limit with --quota-backend-bytes.",
-      "Then lift the alarm. Nothing needs to be defragmented.",
-    ],
-    tools: () => [
-      writes() ? null : command(`${program()} compaction ${drop()}\n${program()} alarm disarm`),
-      el(
-        "div",
-        { class: "tools" },
-        writes() && button("Drop revisions older than 5 minutes…", () => attempt(compact), { class: "first" }),
-        el("a", { class: "button", href: "#keys" }, "See what is there"),
-      ),
-    ],
-  };
+  return { box, draw };
 }
-/** @param {Alarm} alarm */
-const alarmed = (alarm) =>
-  el(
-    "li",
-    { class: alarm.grave ? "" : "doubt" },
-    el("b", alarm.title),
-    el("p", alarm.text),
-    alarm.steps &&
-      el(
-        "ol",
-        alarm.steps.map((step) => el("li", step)),
-      ),
-    alarm.tools?.(),
-  );
+
+/** The state of the cluster as plain text, for an incident channel. */
+function incidentSummary() {
+  const frame = latest();
+  if (!frame) return "";
+  const time = (/** @type {number} */ t) => `${new Date(t).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+  const found = findings(frame);
+  const member = (/** @type {State} */ state) =>
+    `- ${nameOf(state.id)}: ${[ROLES[state.role] ?? state.role, ...lag(frame, state)].filter(Boolean).join(", ")}`;
+  const events = recentEvents().map((event) => `- ${event.t ? `${time(event.t)}: ` : ""}${event.text}`);
+  return [
+    `${feed.hello?.cluster}: ${found[0].word} (${time(frame.t)})`,
+    ...found.map(({ headline, detail = "", next = "" }) => prose(headline, detail, next && `Next: ${next}`)),
+    "",
+    gone() ? "Members at the last update:" : "Members:",
+    ...frame.of.map(member).sort(),
+    ...(events.length ? ["", "Recent events:", ...events] : []),
+    "",
+    location.href,
+  ]
+    .join("\n")
+    .replaceAll("\u00a0", " ");
+}

@@ -9,9 +9,9 @@ const LINES = 1000;
  * @param {Key | undefined} end
  * @param {number} start the first revision to tell; 0: what comes from here on
  * @param {(changes: Change[]) => void} came
- * @param {{begun?: (revision: number) => void, missed?: (until: number) => void, failed?: (error: unknown) => void}} [hooks]
+ * @param {{connected?: () => void, begun?: (revision: number) => void, missed?: (until: number) => void, failed?: (error: unknown) => void}} [hooks]
  */
-function follow(key, end, start, came, { begun, missed, failed } = {}) {
+function follow(key, end, start, came, { connected, begun, missed, failed } = {}) {
   let next = start;
   return whileSeen(async (signal) => {
     const question = { key: btoa(key || "\0"), ...(end === undefined ? {} : { range_end: btoa(end) }), start_revision: next };
@@ -30,8 +30,9 @@ function follow(key, end, start, came, { begun, missed, failed } = {}) {
         missed?.(compacted);
         return;
       }
-      if (result.canceled) throw new Refused(400, result.cancel_reason || "the watch was ended");
+      if (result.canceled) throw new Refused(400, result.cancel_reason || "the watch was canceled");
       const revision = Number(result.header.revision);
+      if (result.created) connected?.();
       if (result.created && !next) {
         next = revision + 1;
         begun?.(revision);
@@ -65,8 +66,8 @@ function watchView(box, address) {
 
   const filter = el("input", {
     type: "search",
-    placeholder: "Only with this text",
-    "aria-label": "Show only changes with this text",
+    placeholder: "Filter",
+    "aria-label": "Show only changes that contain this text",
     oninput: () => {
       word = filter.value.toLowerCase();
       fresh = true;
@@ -78,13 +79,14 @@ function watchView(box, address) {
     set(pausing, { "aria-pressed": paused });
     fresh = true;
   });
-  const [count, trouble, list] = [el("span"), el("div"), el("div")];
+  const [count, trouble, gap, list] = [el("span"), el("div"), el("div"), el("div")];
   put(
     box,
-    heading("Watch", "Every change of a key or below a prefix, once and in order."),
+    heading("Watch", "See changes to a key or prefix as they happen."),
     el("div", { class: "tools" }, scopeField(scope, "watch", "Key or prefix to watch", "Watch"), filter, pausing),
     el("div", { class: "tools counted" }, count),
     trouble,
+    gap,
     el(
       "div",
       { class: "console", tabindex: 0, role: "group", "aria-label": "Changes, newest first" },
@@ -101,7 +103,7 @@ function watchView(box, address) {
   /** @param {{change: Change, time: string}} line */
   function lineOf({ change, time }) {
     const object = kubernetes(change.value);
-    const text = object ? `${object.kind} ${object.name}` : (textOf(change.value.subarray(0, 4096)) ?? "bytes");
+    const text = object ? `${object.kind} ${object.name}` : (textOf(change.value.subarray(0, 4096)) ?? "binary");
     return el(
       "div",
       { class: "row" },
@@ -121,7 +123,6 @@ function watchView(box, address) {
     scope.end,
     0,
     (changes) => {
-      put(trouble);
       total += changes.length;
       const at = now();
       const time = `${clock(at)}.${String(Math.floor(at % 1000)).padStart(3, "0")}`;
@@ -134,6 +135,7 @@ function watchView(box, address) {
       fresh ||= !paused;
     },
     {
+      connected: () => put(trouble),
       // What was written just before gives an idea of what will come.
       begun: (revision) =>
         attempt(async () => {
@@ -143,33 +145,25 @@ function watchView(box, address) {
         }, trouble),
       missed: (until) =>
         put(
-          trouble,
+          gap,
           el(
             "div",
             { class: "notice" },
-            `Changes before revision ${grouped(until)} were compacted while this page did not watch: some are missing below.`,
+            `Changes before revision ${grouped(until)} were compacted while this page was disconnected, so some are missing below.`,
           ),
         ),
-      failed: (error) =>
-        put(
-          trouble,
-          el(
-            "div",
-            { class: "notice bad" },
-            `The watch ended: ${error instanceof Error ? error.message : error}. It is tried again.`,
-          ),
-        ),
+      failed: (error) => put(trouble, el("div", { class: "notice bad" }, `${reasonOf(error)} Retrying…`)),
     },
   );
   return {
     leave: stop,
     slowly() {
-      say(pausing, paused ? `Go on (${grouped(waiting.length)} wait)` : "Pause");
+      say(pausing, paused ? `Resume (${grouped(waiting.length)} new)` : "Pause");
       say(
         count,
         prose(
           `${counted(total, "change", "changes")} since ${clock(began)}.`,
-          paused && "Paused: the list stands still, changes are kept.",
+          paused && "The list is paused, and new changes are kept until you resume.",
         ),
       );
       if (!fresh) return;
@@ -179,11 +173,7 @@ function watchView(box, address) {
         list,
         seen.length
           ? seen.map(lineOf)
-          : el(
-              "p",
-              { class: "note empty" },
-              word ? "Nothing with this text yet." : "Nothing yet: the next change appears here.",
-            ),
+          : el("p", { class: "note empty" }, word ? "No changes match the filter." : "No changes yet."),
       );
     },
   };

@@ -1,0 +1,156 @@
+// What an operator sees at night. Every situation is a real one, in real members.
+
+import assert from "node:assert/strict";
+import { spawn } from "node:child_process";
+import { open, readdir, readFile, rm } from "node:fs/promises";
+import { test } from "node:test";
+
+import { cluster, look, needs, says, shot } from "../browser.js";
+
+/** @typedef {import("../member.js").Member} Member */
+
+const HEALTHY = "All 3 members are healthy. You can lose any one.";
+
+/** The leader first. @param {Member[]} members */
+async function byRole(members) {
+  const ids = await Promise.all(members.map((member) => member.ids()));
+  const leader = ids.findIndex(([id, leads]) => id === leads);
+  return [members[leader], ...members.filter((_, i) => i !== leader)];
+}
+
+test(
+  "a full disk is the headline on every member's page",
+  needs(["unshare", "--map-root-user", "--mount", "true"]),
+  async (t) => {
+    const [full, other] = await cluster(t, { size: 3, disk: "400m", flags: ["--quota-backend-bytes=50000000"] });
+    const ballast = `/proc/${full.pid}/root${full.directory}/ballast`;
+    await look(other.url, "", async (page) => {
+      await says(page, HEALTHY);
+      const file = await open(ballast, "w");
+      await assert.rejects(async () => {
+        for (;;) await file.write(Buffer.alloc(1 << 22));
+      }, /ENOSPC/);
+      await file.close();
+      await says(page, "n1's disk is full.");
+      t.after(other.keepWriting("load"));
+      await page.getByText("Free up disk space on n1.").waitFor();
+      await page.locator(".lately", { hasText: "n1's disk is full" }).waitFor();
+      await shot(page, "full-disk");
+      await look(full.url, "#members", async (own) => {
+        await own.getByRole("row", { name: /^n1 .*disk full.* 0 B free/ }).waitFor();
+        await shot(own, "full-disk-members");
+        assert.equal(await own.title(), "! At risk · etcd-cluster");
+      });
+      await rm(ballast);
+      await says(page, HEALTHY);
+    });
+  },
+);
+
+test("at the quota the page offers to clear the alarm only when that helps", async (t) => {
+  const [member] = await cluster(t, { flags: ["--quota-backend-bytes=4000000"] });
+  await assert.rejects(async () => {
+    for (let i = 0; ; i++) await member.put(`logs/${i % 20}`, "x".repeat(10_000));
+  }, /database space exceeded/);
+  await look(member.url, "", async (page) => {
+    await says(page, "The 4.0 MB quota is used up.");
+    await page.getByText(/Old revisions take up 9\d% of the space/).waitFor();
+    await page.getByRole("table", { name: "Space used" }).getByText("logs/").waitFor();
+    assert.equal(await page.getByRole("button", { name: "Clear the alarm" }).count(), 0);
+    assert.equal(await page.title(), "✕ Writes are rejected · etcd-cluster");
+    await shot(page, "quota");
+    await page.getByRole("button", { name: "Compact old revisions…" }).click();
+    await page.getByRole("button", { name: "Compact", exact: true }).click();
+    await says(page, "There is space again, but the NOSPACE alarm is still active.");
+    await page.getByRole("button", { name: "Clear the alarm" }).click();
+    await says(page, "The only member is healthy.");
+  });
+  await member.put("logs/0", "x".repeat(10_000));
+});
+
+test("a corruption alarm names the member, on every view", async (t) => {
+  const [one, other] = await cluster(t, { size: 3 });
+  const [memberID] = await other.ids();
+  await one.call("maintenance/alarm", { action: "ACTIVATE", alarm: "CORRUPT", memberID });
+  await look(one.url, "#members", async (page) => {
+    await page.locator(".notice.bad", { hasText: "The data on n2 differs" }).getByRole("link", { name: "Details" }).click();
+    await says(page, "The data on n2 differs from the other members' data.");
+    await page.getByText("Replace n2: remove the member").waitFor();
+    await shot(page, "corrupt");
+  });
+});
+
+test("a member whose disk hangs counts as failed, although it responds", needs(["strace", "-V"]), async (t) => {
+  const [leader, stalled] = await byRole(await cluster(t, { size: 3 }));
+  const threads = await readdir(`/proc/${stalled.pid}/task`);
+  const names = await Promise.all(threads.map((id) => readFile(`/proc/${stalled.pid}/task/${id}/comm`, "utf8")));
+  const writer = threads[names.indexOf("raft-log\n")];
+  const hang = spawn("strace", ["-p", writer, "-e", "inject=pwrite64,fdatasync:delay_enter=600s"], { stdio: "ignore" });
+  t.after(() => hang.kill("SIGKILL"));
+  t.after(leader.keepWriting("load"));
+  await look(leader.url, "", async (page) => {
+    await says(page, new RegExp(`^${stalled.name} has been stalled for`));
+    // It still applies what the others commit, so only its own report gives it away.
+    const applied = async () => (await stalled.call("maintenance/status", {})).raftAppliedIndex;
+    const before = await applied();
+    await page.waitForFunction("(window.first ??= latest().t) < latest().t");
+    assert.notEqual(await applied(), before);
+    await page.getByText("2 of 3 members are healthy. If one more fails, writes stop.").waitFor();
+    await shot(page, "stalled");
+    hang.kill("SIGKILL");
+    await says(page, /^All 3 members are healthy|disk is slow/);
+  });
+});
+
+test("without a quorum no view shows numbers that it can't know", async (t) => {
+  const [survivor, ...lost] = await cluster(t, { size: 3 });
+  t.after(survivor.keepWriting("load"));
+  await look(
+    survivor.url,
+    "",
+    async (page) => {
+      await says(page, HEALTHY);
+      await shot(page, "healthy");
+      await lost[0].close();
+      await says(page, "2 of 3 members are healthy. If one more fails, writes stop.");
+      await shot(page, "one-down");
+      await lost[1].close();
+      await says(page, "No quorum: only 1 of 3 members is reachable, and 2 are needed.");
+      await page.locator(".facts div", { hasText: /^leases\s*unknown$/ }).waitFor();
+      await page.locator(".figure span", { hasText: /^–median write latency$/ }).waitFor();
+      await shot(page, "no-quorum");
+      await page.getByRole("link", { name: "Leases" }).click();
+      await page.getByText("Leases can't be shown because the cluster has no leader.").waitFor();
+    },
+    { expected: /status of 50[034]/ },
+  );
+});
+
+test("a follower's page can move leadership", async (t) => {
+  const [, asked, chosen] = await byRole(await cluster(t, { size: 3 }));
+  await look(asked.url, "#members", async (page) => {
+    const row = page.getByRole("row", { name: new RegExp(`^${chosen.name} `) });
+    await row.getByRole("button", { name: "Make leader" }).click();
+    await page.getByText(`${chosen.name} is now the leader.`).waitFor();
+  });
+  const [id, leader] = await chosen.ids();
+  assert.equal(leader, id);
+});
+
+test("when its member is gone, the page shows no member as alive and links to the others", async (t) => {
+  const [member, other] = await cluster(t, { size: 3 });
+  await look(
+    member.url,
+    "",
+    async (page) => {
+      await says(page, HEALTHY);
+      await member.close();
+      await says(page, "This page can't reach n1.");
+      await page.getByRole("img", { name: "Log of n1: unknown" }).waitFor();
+      assert.equal(await page.locator(".dot[visibility=visible], .ring[visibility=visible]").count(), 0);
+      assert.equal(await page.getByRole("link", { name: "Open n2" }).getAttribute("href"), `${other.url}/ui/`);
+      await shot(page, "connection-lost");
+    },
+    { expected: /ERR_(CONNECTION|INCOMPLETE|EMPTY)/ },
+  );
+});
