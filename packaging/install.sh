@@ -60,7 +60,7 @@ tr -d '\r' < "$work/SHA256SUMS" | grep -qxF "$sum" \
 tar -xzf "$work/$archive.tar.gz" -C "$work"
 
 mkdir -p "$PREFIX/bin" "$PREFIX/share"
-# Beside the old program and then in its place: a member that runs keeps the file that it was started from.
+# Copy next to the old binary, then rename, so that a running member keeps the file it was started from.
 cp "$work/$archive/quorate" "$PREFIX/bin/.quorate.new"
 mv -f "$PREFIX/bin/.quorate.new" "$PREFIX/bin/quorate"
 for name in $NAMES; do

@@ -20,7 +20,7 @@ Usage:
   quorate history|diff|revert          inspect and undo past changes
   quorate watch                        stream events, or run a command for each
   quorate lease grant|revoke|timetolive|list|keep-alive
-  quorate lock|elect                   hold a lock or leadership, optionally around a command
+  quorate lock|elect                   hold a lock or leadership, optionally while a command runs
   quorate status                       show the status of the endpoints
   quorate endpoint status|health|hashkv
   quorate member list|add|remove|update|promote

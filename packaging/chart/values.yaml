@@ -201,7 +201,7 @@ sidecars: []
 extraVolumes: []
 extraVolumeMounts: []
 extraVolumeClaimTemplates: []
-# Pods that follow replicaCount always get the token.
+# The token is always mounted while the cluster follows replicaCount (see rbac.create below).
 automountServiceAccountToken: false
 serviceAccount:
   create: true

@@ -103,7 +103,7 @@ const CLEANS: &str = "files are removed as soon as they are no longer needed";
 const COMPACTS: &str = "compaction is paced automatically";
 const COMPARES: &str = "members always compare their hashes";
 const TIMERS: &str = "peer connections have their own timeouts";
-const SILENCE: &str = "either side of a connection can send keepalive pings at any rate";
+const SILENCE: &str = "keepalive pings are not rate-limited in either direction";
 const TRACING: &str = "distributed tracing is not implemented";
 const LEASES: &str = "leases always keep their remaining TTL";
 const MEETING: &str = "idle connections get a keepalive ping after 10 s";
@@ -152,8 +152,8 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("initial-cluster-state", Text, "new", "'new', or 'existing' to join a running cluster"),
     works("initial-cluster-token", Text, "etcd-cluster", "token that distinguishes clusters with the same URLs"),
     works("advertise-client-urls", List, "http://localhost:2379", "client URLs to advertise"),
-    only("discovery", Text, NONE, "v2 discovery has been removed, from etcd too"),
-    only("discovery-proxy", Text, NONE, "v2 discovery has been removed, from etcd too"),
+    only("discovery", Text, NONE, "etcd has also removed v2 discovery"),
+    only("discovery-proxy", Text, NONE, "etcd has also removed v2 discovery"),
     only("discovery-fallback", Text, &["exit"], "Quorate has no proxy mode"),
     works("discovery-token", Text, "", "token shared by the initial members to find each other at --discovery-endpoints"),
     works("discovery-endpoints", List, "", "endpoints of the etcd cluster used for discovery"),
@@ -173,7 +173,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("strict-reconfig-check", Switch, "true", "reject membership changes that would cause quorum loss"),
     works("max-learners", Count, "1", "maximum number of learners"),
     idle("pre-vote", Switch, "true", "pre-vote is always enabled"),
-    works("auto-compaction-mode", Text, "periodic", "'periodic' retains a period of time, 'revision' a number of revisions"),
+    works("auto-compaction-mode", Text, "periodic", "'periodic' retains history by age, 'revision' by number of revisions"),
     works("auto-compaction-retention", Text, "0", "history to retain: '1h', '10m', or a number of hours or revisions; 0 disables"),
     idle("v2-deprecation", Text, "write-only", "there is no v2 store"),
     // Security.
@@ -234,7 +234,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     idle("bootstrap-defrag-threshold-megabytes", Count, "0", "space is reclaimed without defragmentation"),
     idle("downgrade-check-time", Duration, "5s", "downgrades need no monitoring"),
     idle("snapshot-catchup-entries", Count, "5000", "up to 5000 entries or 64 MiB are kept"),
-    works("force-new-cluster", Switch, "false", "restart as a one-member cluster with this data, after losing the others for good"),
+    works("force-new-cluster", Switch, "false", "restart as a one-member cluster with this data, after permanently losing the other members"),
     idle("unsafe-no-fsync", Switch, "false", "acknowledged writes are always synced to disk"),
     // What etcd 3.4 to 3.6 called them.
     older("experimental-initial-corrupt-check", Switch, "initial-corrupt-check"),

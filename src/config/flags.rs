@@ -143,7 +143,7 @@ impl Given {
         let mut notes = Vec::new();
         if !ignored.is_empty() {
             let ignored = ignored.join(", ");
-            notes.push(format!("all settings come from {file}: {ignored} ignored"));
+            notes.push(format!("all settings come from {file}; ignoring {ignored}"));
         }
         Self {
             values: self.values,

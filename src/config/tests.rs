@@ -690,7 +690,7 @@ fn a_file_speaks_for_all_flags_but_quorate_s_own() {
     assert_eq!(config.peer_dial["http://a:1"], "127.0.0.1:9");
     let expected = [
         format!(
-            "all settings come from {path}: --max-txn-ops, --name, ETCD_NAME, ETCD_CERT_FILE ignored"
+            "all settings come from {path}; ignoring --max-txn-ops, --name, ETCD_NAME, ETCD_CERT_FILE"
         ),
         format!("unknown fields in {path}: unheard-of"),
     ];

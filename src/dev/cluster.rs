@@ -132,7 +132,11 @@ impl Cluster {
                     member: Upstream::to(&env.network, &address(member))?,
                 };
                 let listener = env.network.listen(&places.client(member)).await;
-                serve(listener.context("listen for clients")?, door, &stopped);
+                serve(
+                    listener.context("cannot listen for clients")?,
+                    door,
+                    &stopped,
+                );
             }
         }
         let upstream = (1..=MEMBERS).map(|member| Upstream::to(&env.network, &address(member)));
@@ -168,7 +172,7 @@ impl Cluster {
             let status = client
                 .status(StatusRequest {})
                 .await
-                .context("get a member's status")?;
+                .context("cannot get a member's status")?;
             let id = status.header.map_or(0, |header| header.member_id);
             self.members.lock().learn_id(member, id);
             ids.push(id);

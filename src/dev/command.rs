@@ -33,8 +33,8 @@ pub(super) async fn run(
     (endpoints, page): (&str, &str),
     signals: &mut Signals,
 ) -> Result<u8> {
-    adopt_orphans().context("adopt the command's orphaned processes")?;
-    let before = children().context("list child processes")?;
+    adopt_orphans().context("cannot adopt the command's orphaned processes")?;
+    let before = children().context("cannot list child processes")?;
     let (program, arguments) = words.split_first().context("no command given")?;
     let mut command = Command::new(program);
     command.args(arguments);
@@ -68,7 +68,7 @@ pub(super) async fn run(
             }
         };
         tokio::select! {
-            status = child.wait() => break status.context("wait for the command")?,
+            status = child.wait() => break status.context("cannot wait for the command")?,
             asked = signals.next() => {
                 if asked != Asked::Interrupt || !has_terminal() {
                     send(child.id(), asked.signal());

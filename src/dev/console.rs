@@ -21,7 +21,7 @@ use tokio::time::sleep;
 /// How often keys are read and the status line is redrawn.
 const TICK: Duration = Duration::from_millis(50);
 const HELP: &str = "
-  k  kill the leader      h  heal everything    ?  show these keys
+  k  kill the leader      h  heal everything    ?  show this help
   p  pause the leader     s  run a storm        q  quit
   c  cut off the leader
 ";
@@ -49,7 +49,7 @@ pub(super) async fn run(live: &Live, load: &Load, storm: &Arc<Storm>) -> Result<
         return std::future::pending().await;
     }
     let listen = |which: Signal| {
-        signal(SignalKind::from_raw(which.as_raw())).context("install a signal handler")
+        signal(SignalKind::from_raw(which.as_raw())).context("cannot install a signal handler")
     };
     let (mut quit, mut suspend) = (listen(Signal::QUIT)?, listen(Signal::TSTP)?);
     let mut console: Option<Console<'_>> = None;
@@ -81,7 +81,7 @@ pub(super) async fn run(live: &Live, load: &Load, storm: &Arc<Storm>) -> Result<
             // Under `ssh -t HOST quorate dev` no shell could resume us, so Ctrl-Z is ignored.
             _ = suspend.recv() => if getsid(None) != Ok(getpgrp()) {
                 console = None;
-                kill_process(getpid(), Signal::STOP).context("suspend the process")?;
+                kill_process(getpid(), Signal::STOP).context("cannot suspend the process")?;
             }
         }
     }
@@ -117,7 +117,10 @@ impl Console<'_> {
             self.lines.push(storm_line(&report));
         }
         let storm = match report.state {
-            State::Running => format!(" | storm {} s", report.seconds - report.elapsed_ms / 1000),
+            State::Running => format!(
+                " | storm {} s left",
+                report.seconds - report.elapsed_ms / 1000
+            ),
             State::Checking => " | checking".to_owned(),
             State::Idle | State::Done | State::Failed => String::new(),
         };
@@ -148,7 +151,7 @@ fn storm_line(report: &Report) -> String {
         State::Running => format!("Storm started: {} s of random faults.", report.seconds),
         State::Checking => "Reading back every acknowledged write...".to_owned(),
         State::Done => format!(
-            "Storm finished: {} {}, {} writes acknowledged, {} missing, longest wait {:.1} s.",
+            "Storm finished: {} {}, {} writes acknowledged, {} lost, longest wait {:.1} s.",
             report.faults,
             if report.faults == 1 {
                 "fault"

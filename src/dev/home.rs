@@ -26,7 +26,7 @@ impl Home {
             // Nobody can have put something there before: other users may write here too.
             let path = among.join(format!("{NAME}{:016x}", env.randomness.next_u64()));
             let make = || env.disk.create_dir_all(&path);
-            make().with_context(|| format!("create a directory in {}", among.display()))?;
+            make().with_context(|| format!("cannot create a directory in {}", among.display()))?;
             let lock = path.join(LOCK);
             // Who sweeps just now may have been quicker, and has removed it.
             if let Ok(held) = env.disk.lock(&lock)

@@ -115,7 +115,7 @@ impl Running {
         let pid = self.pid.context("the process is not running")?;
         let pid = i32::try_from(pid).ok().and_then(Pid::from_raw);
         let pid = pid.context("the process id is out of range")?;
-        kill_process(pid, signal).with_context(|| format!("send {signal:?}"))
+        kill_process(pid, signal).with_context(|| format!("cannot send {signal:?}"))
     }
 
     fn turn(&self, runs: bool) {

@@ -74,7 +74,7 @@ pub(super) fn foreign_variables() -> Vec<String> {
 
 impl Members {
     pub(super) async fn start(places: Places, settings: &Settings<'_>) -> Result<Self> {
-        let program = std::env::current_exe().context("find the path of this program")?;
+        let program = std::env::current_exe().context("cannot find the path of this program")?;
         let conditions = NetworkConditions::new(0);
         let (mut members, mut proxies) = (Vec::new(), Vec::new());
         for member in 1..=MEMBERS {

@@ -5,12 +5,12 @@ use std::ffi::OsString;
 
 /// Run a local three-member cluster, watch it in your browser, and inject faults.
 ///
-/// In a terminal you can also inject faults from the keyboard: press ? for the keys.
-/// All processes and data are removed on exit.
+/// In a terminal you can also inject faults from the keyboard: press ? for the shortcuts.
+/// On exit, the members are stopped and their data is deleted.
 #[derive(Debug, Parser)]
 #[command(name = "quorate dev", bin_name = "quorate dev")]
 pub(super) struct Options {
-    /// Print the page's URL without opening a browser
+    /// Print the web page's URL without opening a browser
     #[arg(long)]
     pub(super) no_open: bool,
 

@@ -82,9 +82,10 @@ impl Process {
     /// It runs already, or cannot be started.
     pub fn start(&mut self) -> Result<()> {
         if self.pid().is_some() {
-            bail!("already running");
+            bail!("the process is already running");
         }
-        let log = log_file(&self.log).with_context(|| format!("open {}", self.log.display()))?;
+        let log =
+            log_file(&self.log).with_context(|| format!("cannot open {}", self.log.display()))?;
         let binary = self.binary.display().to_string();
         let words: Vec<&str> = self
             .by
@@ -100,13 +101,13 @@ impl Process {
             // Ctrl-C at the terminal is for this program, which ends its children itself.
             .process_group(0)
             .stdin(Stdio::null())
-            .stdout(log.try_clone().context("share the log file")?)
+            .stdout(log.try_clone().context("cannot share the log file")?)
             .stderr(log);
         for name in &self.without {
             command.env_remove(name);
         }
         command.envs(self.environment.iter().map(|(name, value)| (name, value)));
-        let child = spawn(command).with_context(|| format!("start {binary}"))?;
+        let child = spawn(command).with_context(|| format!("cannot start {binary}"))?;
         self.identity.start(child.id());
         self.child = Some(child);
         Ok(())

@@ -37,8 +37,10 @@ impl Status {
             (1..=MEMBERS).filter(follows).count()
         });
         let is_unwell = frame.of.iter().any(|it| it.full || it.stalled != 0);
-        let state = if followers < MEMBERS / 2 || !frame.alarms.is_empty() {
+        let state = if followers < MEMBERS / 2 {
             "Writes blocked"
+        } else if !frame.alarms.is_empty() {
+            "Writes rejected"
         } else if followers < MEMBERS - 1 || is_unwell || members.cuts().next().is_some() {
             "At risk"
         } else {

@@ -33,7 +33,7 @@ impl Upstream {
     /// `address`: `host:port` of a member's client port.
     pub(super) fn to(network: &Arc<dyn Network>, address: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
-            .context("parse a member's address")?;
+            .context("cannot parse a member's address")?;
         let endpoint = endpoint
             .connect_timeout(CONNECT_TIMEOUT)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)

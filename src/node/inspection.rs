@@ -138,9 +138,15 @@ impl Node {
         }
         let mut all = self.look_at_others();
         while let Some(seen) = asked.join_next().await {
-            if let Ok(Some(seen)) = seen
+            if let Ok(Some(mut seen)) = seen
                 && let Some(known) = all.iter_mut().find(|known| known.member == seen.member)
             {
+                // Released versions report a full disk only in Hello.
+                if let (Some(said), Some(heard)) = (&mut seen.said, &known.said)
+                    && said.version.is_empty()
+                {
+                    said.disk_full = heard.disk_full;
+                }
                 *known = seen;
             }
         }

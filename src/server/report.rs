@@ -121,7 +121,7 @@ fn state(node: &Node) -> String {
     let leads = members.iter().find(|member| member.id == leader);
     one_line(&match leads {
         None => format!("{among}; no leader: writes and linearizable reads fail"),
-        Some(_) if leader == me => format!("serving; {among}, the leader"),
+        Some(_) if leader == me => format!("serving as leader; {among}"),
         Some(leader) => format!("serving; {among}, led by {}", leader.name),
     })
 }

@@ -91,7 +91,7 @@ fn write(mut output: impl Write, queued: &Receiver<Item>, counters: &Counters) {
         let lost = counters.dropped.swap(0, Ordering::Relaxed);
         if lost > 0 {
             let line = format!(
-                "{{\"level\":\"warn\",\"msg\":\"log lines were dropped, nobody took them\",\
+                "{{\"level\":\"warn\",\"msg\":\"dropped log lines; the output could not keep up\",\
                  \"dropped\":{lost}}}\n"
             );
             output.write_all(line.as_bytes()).unwrap_or_default();

@@ -436,7 +436,7 @@ fn the_same_seed_is_the_same_trouble() {
     );
     let put = "/etcdserverpb.KV/Put";
     let expected = [
-        format!("13, {put}: all history was compacted just before it"),
+        format!("13, {put}: all history was compacted just before this request"),
         format!("15, {put}: not applied, because the leader changed"),
         format!("20, {put}: applied, but the client got a timeout"),
     ];
@@ -611,7 +611,7 @@ fn keys_inject_faults_and_the_status_line_follows() {
     pty.expect("Healthy");
     assert_eq!(ask(page, "POST /dev/storm", "", "{\"seconds\":3}").0, 200);
     pty.expect("Storm finished: ");
-    pty.expect(" 0 missing, longest wait ");
+    pty.expect(" 0 lost, longest wait ");
     pty.press("s");
     pty.expect("Storm started: 60 s");
     pty.press("q");

@@ -77,7 +77,7 @@ fn its_manager_hears_that_it_serves_lives_and_stops() {
     assert!(start[0].starts_with("STATUS="), "{start:?}");
     let extended = "EXTEND_TIMEOUT_USEC=";
     assert!(start.iter().any(|line| line.starts_with(extended)));
-    let serves = "STATUS=serving; the only member, the leader".to_owned();
+    let serves = "STATUS=serving as leader; the only member".to_owned();
     assert!(start.contains(&serves), "{start:?}");
     assert_eq!(server.text(&["put", "k", "v"]), "OK\n");
     for _ in 0..5 {
@@ -332,7 +332,7 @@ fn a_survivor_says_that_the_quorum_is_lost_and_what_can_be_done() {
     members.truncate(1);
     let said = members[0].says_in_its_log("quorum is lost");
     for words in [
-        "of 3 voting members, 2 are not responding (n1 at http://",
+        "2 of 3 voting members are not responding (n1 at http://",
         "--force-new-cluster",
     ] {
         assert!(said.contains(words), "{said}");

@@ -30,7 +30,7 @@ kind: Role
 metadata:
   {{- include "etcd.metadata" (list . $name) | nindent 2 }}
 rules:
-  # How many members are wanted, and nothing else.
+  # Only used to read the replica count.
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [{{ $name }}]

@@ -16,7 +16,7 @@ spec:
           labels:
             {{- include "etcd.labels" . | nindent 12 }}
             app.kubernetes.io/component: snapshotter
-            # The network policy may ask for it.
+            # The NetworkPolicy can require this label.
             {{ $name }}-client: "true"
             {{- with $recovery.cronjob.podLabels }}
             {{- include "etcd.render" (list . $) | nindent 12 }}
@@ -57,7 +57,7 @@ spec:
                   value: {{ $name | quote }}
                 - name: ETCD_CLUSTER_DOMAIN
                   value: {{ printf "%s.%s.svc.%s" (include "etcd.headless" .) .Release.Namespace .Values.clusterDomain | quote }}
-                # For the port of the pods.
+                # Tells the job which client port the pods use.
                 - name: ETCD_ADVERTISE_CLIENT_URLS
                   value: "{{ .Values.auth.client.secureTransport | ternary "https" "http" }}://{{ include "etcd.headless" . }}:{{ .Values.containerPorts.client }}"
                 - name: ETCD_SNAPSHOT_HISTORY_LIMIT

@@ -46,7 +46,7 @@ spec:
       {{- include "etcd.pullSecrets" . | nindent 6 }}
       serviceAccountName: {{ include "etcd.serviceAccount" . }}
       automountServiceAccountToken: {{ or .Values.automountServiceAccountToken (include "etcd.followsSize" . | empty | not) }}
-      # A service named etcd would put its address among the settings.
+      # A Service named etcd would inject ETCD_* variables, which would be read as settings.
       enableServiceLinks: false
       {{- with include "etcd.affinity" . | trim }}
       affinity:

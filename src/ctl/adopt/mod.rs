@@ -139,7 +139,7 @@ async fn take_over(
             () = signals.next() => {}
         }
         return Ok(Done::text(format!(
-            "followed up to revision {}. Run the same command to resume\n",
+            "copied changes up to revision {}. Run the same command to resume\n",
             adoption.follower.revision()
         )));
     };
@@ -367,7 +367,7 @@ impl<'c> Adoption<'c> {
             return Ok(());
         }
         Err(Failure::error(format!(
-            "the old cluster receives writes faster than they can be copied and is {left} \
+            "the old cluster is receiving writes faster than they can be copied and is {left} \
              revisions ahead: the cutover would block writes for {} s. Reduce the write load and \
              run this again",
             needed.as_secs()

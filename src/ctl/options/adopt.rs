@@ -15,8 +15,8 @@ pub(in crate::ctl) struct Adopt {
     /// Block writes to the old cluster, and exit once the new one has everything
     #[arg(long)]
     pub(in crate::ctl) cut_over: bool,
-    /// After the cutover, keep renewing all leases while clients move: for this long, or until the
-    /// old cluster stops
+    /// How long to keep renewing all leases after the cutover, while clients move over; ends early
+    /// if the old cluster stops
     #[arg(long, default_value = "0s", value_parser = go::parse_duration, requires = "cut_over")]
     pub(in crate::ctl) keep_leases: Duration,
     /// NAME:PASSWORD for the old cluster [default: --user]

@@ -8,7 +8,7 @@ use std::ffi::OsString;
 pub(in crate::ctl) struct PastRange {
     /// <key>
     pub(in crate::ctl) arguments: Vec<OsString>,
-    /// Use all keys that start with <key>
+    /// Apply to all keys that start with <key>
     #[arg(long)]
     pub(in crate::ctl) prefix: bool,
 }

@@ -183,7 +183,7 @@ impl Listing<'_> {
         }
         if unsearched > 0 {
             text.push_str(&format!(
-                "The search for mass deletions stopped at revision {unsearched}. Use --to {unsearched} to continue it.\n"
+                "The search for mass deletions stopped at revision {unsearched}. Use --to {unsearched} to continue.\n"
             ));
         }
         text

@@ -136,7 +136,7 @@ impl Times {
             .rev()
             .find(|note| note.revision == revision);
         last.map_or_else(String::new, |note| {
-            format!(" (current at {})", time_text(note.unix_ms))
+            format!(" (as of {})", time_text(note.unix_ms))
         })
     }
 }

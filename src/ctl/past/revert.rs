@@ -119,7 +119,7 @@ async fn show(mut differences: Differences<'_>, target: &str) -> Result<u64, Fai
             .map(|(verb, keys, noun)| format!("{verb} {}", counted(keys, noun)))
             .collect();
         text.push_str(&format!(
-            "going back to {target} will {}\n",
+            "reverting to {target} will {}\n",
             actions.join(", ")
         ));
         write_out(text.as_bytes())?;
@@ -244,7 +244,7 @@ impl Reverting<'_> {
         // No separators in this number: scripts read it.
         let plural = if self.done == 1 { "" } else { "s" };
         let mut text = format!(
-            "reverted {} key{plural}, now at revision {}\n",
+            "reverted {} key{plural}; the cluster is now at revision {}\n",
             self.done, self.revision
         );
         if self.kept > 0 {

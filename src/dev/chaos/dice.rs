@@ -41,8 +41,8 @@ impl fmt::Display for Trouble {
         formatter.write_str(match self {
             Self::TimedOutAfterwards => "applied, but the client got a timeout",
             Self::LeaderChange => "not applied, because the leader changed",
-            Self::LostLease => "the newest lease was revoked just before it",
-            Self::Compaction => "all history was compacted just before it",
+            Self::LostLease => "the newest lease was revoked just before this request",
+            Self::Compaction => "all history was compacted just before this request",
         })
     }
 }

@@ -22,7 +22,7 @@ pub(super) fn write(page: &mut Page, node: &Node) {
     );
     page.gauge(
         "etcd_mvcc_db_total_size_in_bytes",
-        "Total size of the underlying database in bytes, as it counts towards the quota.",
+        "Total size of the underlying database in bytes, as counted against the quota.",
         status.database_bytes(),
     );
     page.gauge(

@@ -15,7 +15,7 @@ use tonic::Status;
 
 /// Keys in one `past` request. Each is a separate read.
 const KEYS_MAX: usize = 128;
-const DELETIONS_MAX: u32 = 20;
+const DELETIONS_MAX: u32 = 200;
 
 /// A request from the page.
 pub(super) struct Question<'q> {
@@ -149,7 +149,7 @@ impl Question<'_> {
             before_part: self.number("part")?,
             limit: self.number("limit")?,
             keys_only: self.query.is_true("keys_only"),
-            deletes_only: self.query.is_true("deletes_only"),
+            deletes_only: false,
         };
         let asked = gateway::ask(self.service, path, self.headers, &question).await?;
         let answer: wire::ChangesResponse = asked.0;

@@ -110,8 +110,9 @@ impl EventDetector {
             format!("The previous leader, {}, {why}.", name(previous.id))
         }));
         let gap = now.t.saturating_sub(before.leaderless);
+        // A member that was cut off can't know whether the others had a leader.
         if before.leaderless != 0 && gap >= MEASURABLE_MS {
-            details.push(format!("There was no leader for about {}.", lasted(gap)));
+            details.push(format!("No leader was visible for about {}.", lasted(gap)));
         }
         let leader = name(now.leader);
         let (text, mark) = match is_new {
@@ -119,7 +120,7 @@ impl EventDetector {
                 format!("{leader} was elected leader (term {})", now.term),
                 format!("{leader} elected"),
             ),
-            false => (format!("{leader} has a majority again"), String::new()),
+            false => (format!("{leader} is still the leader"), String::new()),
         };
         let event = Event::new(now.t, "leader", text).explained(details.join(" "));
         events.push(Event { mark, ..event });
@@ -195,8 +196,8 @@ fn election(t: u64, then: &MemberState, now: &MemberState, name: &str, events: &
     }
     if then.own > 0 && now.own == 0 && now.silent == 0 {
         let text = match then.own {
-            1 => format!("{name} discarded 1 unconfirmed entry"),
-            own => format!("{name} discarded {own} unconfirmed entries"),
+            1 => format!("{name} discarded 1 uncommitted entry"),
+            own => format!("{name} discarded {own} uncommitted entries"),
         };
         let detail = "No acknowledged writes were affected.";
         events.push(Event::new(t, "healed", text).explained(detail));
@@ -332,7 +333,7 @@ mod tests {
             "lost: n1 stopped responding",
             "leader: n2 was elected leader (term 7)",
             "healed: n1 is responding again",
-            "healed: n1 discarded 3 unconfirmed entries",
+            "healed: n1 discarded 3 uncommitted entries",
             "members: n3 was added",
             "alarm: NOSPACE alarm raised on n2",
             "members: n1 was removed",
@@ -359,7 +360,7 @@ mod tests {
             frame(68_057, (1, 8), &all),
         ]);
         let detail = |at: usize| events[at].as_ref().unwrap().detail.as_str();
-        assert_eq!(detail(2), "There was no leader for about 66 s.");
+        assert_eq!(detail(2), "No leader was visible for about 66 s.");
         assert_eq!(detail(4), "");
     }
 

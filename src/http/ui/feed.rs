@@ -211,7 +211,9 @@ impl Feed {
         let Ok(place) = self.places.clone().try_acquire_owned() else {
             return refusal(
                 StatusCode::SERVICE_UNAVAILABLE,
-                &format!("this member already has {STREAMS_MAX} open pages: use another member"),
+                &format!(
+                    "this member is already serving {STREAMS_MAX} browser tabs: open the page on another member"
+                ),
             );
         };
         if self.pages() == 1 {

@@ -234,7 +234,8 @@ impl Frames {
             0 => heard().map(|said| said.term).max().unwrap_or(0),
             _ => claimed_term,
         };
-        let fullest = heard().filter(|said| is_whole(said));
+        // The first release reports no term ends, and no alarms or sizes either.
+        let fullest = heard().filter(|said| is_whole(said) && !said.term_ends.is_empty());
         let fullest = fullest.max_by_key(|said| (said.revision, said.leases));
         let state = fullest.cloned().unwrap_or_default();
         let lately = || self.known.values().map(|known| &known.lately);
@@ -439,7 +440,10 @@ impl Known {
             },
             term: said.term,
             same,
-            own: last.saturating_sub(same),
+            own: match said.term_ends.is_empty() || head.term_ends.is_empty() {
+                true => 0,
+                false => last.saturating_sub(same),
+            },
             answers: self.round_trip.filter(|_| !is_silent).map(|took| {
                 let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
                 millis(micros)
@@ -748,6 +752,16 @@ mod tests {
         assert_eq!(stalled(4000, 49), [0, 0, 0]);
         assert_eq!(stalled(7000, 49), [0, 0, 1000]);
         assert_eq!(stalled(8000, 50), [0, 0, 0]);
+    }
+
+    #[test]
+    fn a_member_of_the_first_release_hides_no_alarm() {
+        let mut new = said(1, "leader", 1, &[at(5, 50)]);
+        new.said.as_mut().unwrap().alarms.push(Default::default());
+        let mut old = said(2, "follower", 1, &[at(5, 50)]);
+        old.said.as_mut().unwrap().term_ends.clear();
+        let frame = frames(&[1, 2]).next(1000, &[new, old]);
+        assert_eq!((frame.alarms.len(), frame.of[1].own), (1, 0));
     }
 
     #[test]

@@ -48,7 +48,7 @@ impl Guard {
             return Ok(());
         }
         let text = format!(
-            "unknown host name {host:?}: use the member's IP address, or start it with --host-whitelist {host}"
+            "unknown host name {host:?}: use the member's IP address, or start the member with --host-whitelist {host}"
         );
         Err(Box::new(refusal(StatusCode::MISDIRECTED_REQUEST, &text)))
     }

@@ -37,12 +37,17 @@ impl Progress {
 #[derive(Default)]
 pub(super) struct SlowDisk {
     slow_since: Option<u64>,
+    noted: u64,
     shown_until: u64,
 }
 
 impl SlowDisk {
     /// Call it only for seconds in which the log was synced.
     pub(super) fn note(&mut self, t: u64, p99_ms: f64) {
+        // Two slow seconds that are far apart say nothing about the time in between.
+        if t.saturating_sub(std::mem::replace(&mut self.noted, t)) >= SLOW_AFTER_MS / 2 {
+            self.slow_since = None;
+        }
         if p99_ms < SLOW_SYNC_MS {
             self.slow_since = None;
         } else if t.saturating_sub(*self.slow_since.get_or_insert(t)) >= SLOW_AFTER_MS {

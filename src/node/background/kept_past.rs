@@ -57,7 +57,7 @@ pub(super) async fn run(node: Node, wanted: Option<Duration>, patience: Duration
                 Ok(_) if retention.is_zero() => {
                     tracing::info!("undo retention disabled");
                 }
-                Ok(_) => tracing::debug!(since, "advanced start of retained history"),
+                Ok(_) => tracing::debug!(since, "moved the start of retained history forward"),
                 Err(error) => tracing::debug!(%error, "cannot update retained history"),
             },
             Err(NodeError::Stopped) => return,

@@ -135,8 +135,8 @@ fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Result<()> {
     };
     ensure!(
         theirs == ours,
-        "member {} is starting {}, but this one {}: either all members of a new cluster restore \
-         the same backup, or none does",
+        "member {} is starting {}, but this one is starting {}: either all members of a new \
+         cluster restore the same backup, or none does",
         HexId(node),
         comes(theirs),
         comes(ours)

@@ -37,8 +37,8 @@ pub const LOCK: &str = "LOCK";
 /// data and serves that.
 const KEEPS_ETCD_OUT: &str = "snap";
 const WHY_IT_IS_OUT: &[u8] =
-    b"This is the data directory of a Quorate. An etcd that is started here by mistake finds this \
-file where\nits database would be, and ends: else it would begin with an empty one.\n";
+    b"This is a Quorate data directory. If etcd is started here by mistake, this file makes it \
+exit\ninstead of starting with an empty database.\n";
 
 /// Beside `member`: what a restore is making of a backup. Its last step is to give it that name.
 pub const RESTORING: &str = "member.restoring";

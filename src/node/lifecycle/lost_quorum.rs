@@ -62,7 +62,7 @@ async fn loss(consensus: &Consensus, links: &Links) -> Option<String> {
 
 fn text(voters: usize, silent: &[String]) -> String {
     format!(
-        "quorum is lost: of {voters} voting members, {} are not responding ({}). The cluster \
+        "quorum is lost: {} of {voters} voting members are not responding ({}). The cluster \
          resumes as soon as a majority is back. If they are gone for good: back up this member \
          (`quorate snapshot save`), stop all remaining members, and start the one with the \
          highest revision with --force-new-cluster. It keeps all its data and becomes the only \

@@ -27,7 +27,7 @@ pub(super) fn check(tables: usize, files_max: Option<u64>) -> anyhow::Result<()>
             tables,
             files_max,
             suggested_limit = suggestion(tables),
-            "the state will soon exceed the open file limit; raise the hard limit"
+            "the number of data files will soon exceed the open file limit; raise the hard limit"
         );
     }
     Ok(())

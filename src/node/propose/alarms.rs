@@ -65,7 +65,7 @@ impl Node {
             None => None,
             Some(Objection::Refusal(refusal)) => Some(refusal),
             Some(Objection::Quota) => {
-                let raised = self.raise_no_space("the quota is exceeded", deadline);
+                let raised = self.raise_no_space("storage quota exceeded", deadline);
                 if let Err(error) = Box::pin(raised).await {
                     // Refused all the same; the next command tries again.
                     tracing::warn!(%error, "cannot raise NOSPACE alarm");

@@ -101,7 +101,7 @@ impl Node {
             Ok(()) => {}
             // Another member can tell.
             Err(error @ (NodeError::DiskFull | NodeError::NoQuorum)) => return Err(error),
-            Err(error) => tracing::debug!(%error, "cannot catch up to look up unknown token"),
+            Err(error) => tracing::debug!(%error, "cannot catch up before checking unknown token"),
         }
         self.known(&id)?.ok_or(refused)
     }
@@ -151,7 +151,7 @@ impl Node {
             // The leader judges instead.
             Err(NodeError::DiskFull) => return Err(NodeError::DiskFull),
             Err(error) => {
-                tracing::debug!(%error, "denied request based on possibly stale permissions")
+                tracing::debug!(%error, "denied request based on possibly stale permissions");
             }
         }
         let rights = self.rights();

@@ -359,9 +359,9 @@ impl Consensus {
             return None;
         }
         Some(format!(
-            "the Raft log ends at entry {held}, and this member had acknowledged all up to entry \
-             {acknowledged}: its end was damaged or lost, with a vote perhaps; remove this member from \
-             the cluster and add it again with an empty data directory"
+            "the Raft log ends at entry {held}, but this member had acknowledged everything up to \
+             entry {acknowledged}: the end of the log was damaged or lost, and may have included a \
+             vote; remove this member from the cluster and add it again with an empty data directory"
         ))
     }
 

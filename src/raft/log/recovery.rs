@@ -387,7 +387,7 @@ impl Replay {
                         != (self.vote, self.index.purged(), self.index.last())
                     {
                         return Err(wrong(
-                            "the state record does not continue the previous segment",
+                            "the state record is inconsistent with the previous segment",
                         ));
                     }
                 }

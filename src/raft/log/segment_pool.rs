@@ -289,7 +289,7 @@ impl SegmentPool {
             .map_err(LogError::io("rename a file to", &path))?;
         self.sync_dir()?;
         inner.next_sequence = header.sequence.checked_add(1).ok_or_else(|| {
-            LogError::io("number another segment in", &self.dir)(
+            LogError::io("allocate a segment number in", &self.dir)(
                 std::io::ErrorKind::QuotaExceeded.into(),
             )
         })?;

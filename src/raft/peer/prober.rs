@@ -77,7 +77,8 @@ pub async fn probe(consensus: Consensus, links: Links) {
                     heartbeat_interval = ?timers.heartbeat,
                     election_timeout = ?timers.election,
                     "the round trip to a member exceeds the heartbeat interval; on all members, set \
-                     --heartbeat-interval to at least one round trip and --election-timeout to ten"
+                     --heartbeat-interval to at least one round trip and --election-timeout to at \
+                     least ten round trips"
                 );
             }
             if let Some(news) = known.note(failure.is_none(), Instant::now()) {

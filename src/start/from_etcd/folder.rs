@@ -179,7 +179,7 @@ fn lock(disk: &dyn Disk, dir: &Path, database: &Path) -> anyhow::Result<Option<L
         // Nobody writes there.
         Err(error) if error.kind() == io::ErrorKind::ReadOnlyFilesystem => Ok(None),
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-            bail!("{shown} is in use: stop the etcd that uses it with SIGTERM")
+            bail!("{shown} is in use: stop the running etcd process with SIGTERM")
         }
         Err(error) => Err(error).with_context(|| format!("cannot lock {}", database.display())),
     }

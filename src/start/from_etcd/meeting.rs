@@ -264,7 +264,7 @@ impl<'a> Founder<'a> {
             .await
             .map_err(anyhow::Error::msg)?;
         let names: Vec<String> = names.json().await?;
-        ensure!(!names.is_empty(), "it has no state");
+        ensure!(!names.is_empty(), "it has no data to copy");
         let mut report = self
             .start
             .reporter("copying etcd's data from the newest member");

@@ -50,8 +50,8 @@ pub(in crate::start) async fn take_over(
     // Only a majority is sure to include a member that has every acknowledged write.
     ensure!(
         2 * founding.members.len() > folder.members,
-        "the etcd in {} had {} members, but --initial-cluster lists {}: list them all, or use \
-         `quorate snapshot restore` to convert only this member",
+        "the etcd cluster in {} had {} members, but --initial-cluster lists {}: list them all, or \
+         use `quorate snapshot restore` to convert only this member",
         data_dir.display(),
         folder.members,
         founding.members.len()

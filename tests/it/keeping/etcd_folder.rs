@@ -101,7 +101,7 @@ fn a_folder_that_is_in_use_or_not_whole_is_refused_in_one_sentence() {
     );
     let first = open(&dir, None, true).unwrap();
     let in_use = refusal(&dir, None);
-    assert!(in_use.contains("stop the etcd that uses it"), "{in_use}");
+    assert!(in_use.contains("stop the running etcd"), "{in_use}");
     drop(first);
     // The log elsewhere, as with etcd's --wal-dir.
     let wal = outside.path().join("wal");

@@ -86,7 +86,7 @@ fn a_mass_deletion_is_one_line_with_a_command_that_undoes_it() {
     server.text(&["put", "app/shop/new", "fresh"]);
     let undo: Vec<_> = undo.split(' ').chain(["-y"]).collect();
     let reverted = server.text(&undo);
-    let plan = "going back to revision 3 will restore 239 deleted keys\n";
+    let plan = "reverting to revision 3 will restore 239 deleted keys\n";
     assert!(reverted.contains(plan), "{reverted}");
     let values = server.text(&["get", "--prefix", "app/shop/", "--print-value-only"]);
     assert_eq!(values, format!("fresh\n{}fresh\n", "old\n".repeat(239)));

@@ -51,20 +51,20 @@ test("after the leader is killed another one takes over, and the buttons stay in
     // It takes twelve times as long as the members took.
     const patient = { timeout: 60_000 };
     // On a busy machine somebody may stand for leader before the first write is missed.
-    await page.locator(".told p", { hasText: /No heartbeats\.|asks the others for their votes/ }).waitFor(patient);
+    await page.locator(".told p", { hasText: /No heartbeats\.|asks the other members for their votes/ }).waitFor(patient);
     await page.locator(".told p", { hasText: "clients get responses again" }).waitFor(patient);
-    await page.getByRole("heading", { name: "Members and their logs" }).waitFor();
+    await page.getByRole("heading", { name: "Members and their Raft logs" }).waitFor();
     await healed(page);
   }));
 
-test("a leader that is cut off shows an unconfirmed entry, and discards it later", () =>
+test("a leader that is cut off shows an uncommitted entry, and discards it later", () =>
   withFaults(async (page) => {
     await healed(page);
     const name = await leader(page);
     const faults = page.getByRole("group", { name: `Faults for ${name}` });
     const row = page.locator(".member", { has: faults });
     await faults.getByRole("button", { name: "Cut off" }).click();
-    await row.getByText(/\d+ unconfirmed/).waitFor();
+    await row.getByText(/\d+ uncommitted/).waitFor();
     await page.getByText(new RegExp(`${name} has been unreachable for [1-9][\\d.]*\\ss\\.`)).waitFor();
     await row.locator("svg g[visibility=visible]", { hasText: /^\+\d+$/ }).waitFor();
     await faults.getByRole("button", { name: "Heal" }).click();
@@ -79,7 +79,7 @@ test("faults by key: k kills the leader, h heals; a line of the graph is a butto
     await page.getByRole("heading", { name: /^2 of 3 members are healthy/ }).waitFor();
     await page.keyboard.press("h");
     await page.getByRole("heading", { name: /^All 3 members are healthy/ }).waitFor();
-    const line = page.getByRole("button", { name: /^Cut or heal the link/ }).first();
+    const line = page.getByRole("button", { name: /^Cut or restore the link/ }).first();
     await line.focus();
     await page.keyboard.press("Enter");
     await page.locator(".wire.off").waitFor();
@@ -97,13 +97,13 @@ test("a storm ends with a card that can be saved as a picture", { skip: !REAL &&
     await page.getByRole("button", { name: "Storm" }).click();
     await page.getByText(/^Storm: \d s left/).waitFor();
     const card = page.getByRole("img", {
-      name: /^No acknowledged write was lost\. [1-9]\d* faults?, [1-9][\d,]* writes acknowledged, 0 missing/,
+      name: /^No acknowledged write was lost\. [1-9]\d* faults?, [1-9][\d,]* writes acknowledged, 0 lost/,
     });
     await card.waitFor({ timeout: 90_000 });
     await shot(page, "storm");
     const [saved] = await Promise.all([
       page.waitForEvent("download"),
-      page.getByRole("button", { name: "Save as a picture" }).click(),
+      page.getByRole("button", { name: "Save as image" }).click(),
     ]);
     assert.equal((await readFile(await saved.path())).toString("latin1", 1, 4), "PNG");
     await healed(page);

@@ -21,7 +21,7 @@ test("two people edit a key: the second sees the conflict", () =>
     await page.getByText("Not saved: the key has changed since you opened it.").waitFor();
     await page.locator(".diff .less", { hasText: "USD" }).waitFor();
     assert.match(String(await store.get("config/checkout/limits.json")), /USD/);
-    await page.getByRole("button", { name: "Overwrite it" }).click();
+    await page.getByRole("button", { name: "Overwrite with my changes" }).click();
     await page.locator(".value pre", { hasText: "7000" }).waitFor();
     assert.equal(await store.get("config/checkout/limits.json"), mine);
   }));
@@ -42,7 +42,7 @@ test("a folder is deleted and put back", () =>
     await page.getByRole("button", { name: "Restore 6 keys…" }).click();
     await page.getByRole("checkbox", { name: "config/checkout/banner.txt" }).uncheck();
     await page.getByRole("button", { name: "Undo changes" }).click();
-    await page.getByText("5 keys restored to revision").waitFor();
+    await page.getByText("5 keys reverted to revision").waitFor();
     assert.equal(await store.get("config/checkout/limits.json"), before);
     assert.equal(await store.get("config/checkout/banner.txt"), null);
   }));
@@ -51,7 +51,7 @@ test("nothing is put back over what somebody wrote meanwhile", () =>
   look(url, "#history/flags/dark-mode", async (page) => {
     await store.put("flags/dark-mode", "off");
     await page.reload();
-    await page.getByRole("button", { name: "Revert 1 key…" }).click();
+    await page.getByRole("button", { name: "Overwrite 1 key…" }).click();
     await store.put("flags/dark-mode", "by somebody else");
     await page.getByRole("button", { name: "Undo changes" }).click();
     await page.getByText("Nothing was written.").waitFor();
@@ -65,7 +65,7 @@ test("more keys than fit one transaction go in steps", () =>
     await page.reload();
     await page.getByRole("button", { name: "Restore 250 keys…" }).click();
     await page.getByRole("button", { name: "Undo changes" }).click();
-    await page.getByText("250 keys restored to revision").waitFor();
+    await page.getByText("250 keys reverted to revision").waitFor();
     assert.equal(await store.get("many/249"), "249");
   }));
 
@@ -148,7 +148,7 @@ test("a folder of more keys than are asked for at once is read as one goes", asy
     await page.locator(".value h2", { hasText: name(850) }).waitFor();
     await page.getByRole("tree").press("Home");
     await page.getByRole("treeitem", { name: "bytes/" }).waitFor();
-    await page.getByRole("treeitem", { name: "↑ Show earlier keys" }).click();
+    await page.getByRole("treeitem", { name: "↑ Show previous keys" }).click();
     await page.getByRole("treeitem", { name: "0000" }).waitFor();
   });
 });

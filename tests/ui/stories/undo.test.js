@@ -39,9 +39,10 @@ test("20,000 deleted keys all come back, including one that was written again", 
     await page.getByRole("link", { name: "Review and undo" }).click();
     await page.getByRole("heading", { name: /: 19,999 deleted, 1 changed$/ }).waitFor();
     await page.getByRole("button", { name: "Deleted 20,000 keys" }).waitFor();
-    await page.getByRole("button", { name: "Restore 19,999 keys and revert 1 key…" }).click();
+    await page.getByRole("checkbox", { name: "Only restore deleted keys" }).uncheck();
+    await page.getByRole("button", { name: "Restore 19,999 keys and overwrite 1 key…" }).click();
     await page.getByRole("button", { name: "Undo changes" }).click();
-    await page.locator(".notice.good", { hasText: "20,000 keys restored" }).waitFor();
+    await page.locator(".notice.good", { hasText: "20,000 keys reverted" }).waitFor();
     await page.getByRole("button", { name: "Undo this…" }).click();
     await page.getByRole("heading", { name: /: 1 changed, 19,999 created$/ }).waitFor();
   });
@@ -66,7 +67,7 @@ test("keys written during an undo keep their new values, and all others come bac
       await route.continue();
     });
     await page.getByRole("button", { name: "Undo changes" }).click();
-    await page.locator(".notice:not(.good)", { hasText: /^4,996 keys restored.*Skipped 4 keys/ }).waitFor();
+    await page.locator(".notice:not(.good)", { hasText: /^4,996 keys reverted.*Skipped 4 keys/ }).waitFor();
   });
   assert.deepEqual(await contents("busy"), expected);
 });
@@ -87,7 +88,7 @@ test("a key gets its lease back unless the lease has ended", async () => {
       });
       await page.getByRole("button", { name: "Restore 3 keys…" }).click();
       await page.getByRole("button", { name: "Undo changes" }).click();
-      await page.getByText("3 keys restored").waitFor();
+      await page.getByText("3 keys reverted").waitFor();
     },
     { expected: /404/ },
   );
@@ -113,12 +114,16 @@ test("a mass deletion behind a busy writer is an event, and only the missing key
     await event.getByRole("link", { name: "Review and undo" }).click();
     await says(page, /: 299 deleted, 1 changed, 100 created$/);
     assert.equal(new URL(page.url()).hash, `#history/app/@${before}`);
-    await page.getByRole("checkbox", { name: "Only restore deleted keys" }).check();
-    await page.getByRole("button", { name: "Restore 299 keys…" }).waitFor();
     await shot(page, "undo-missing");
+    // While the wider plan is still loading, the old button must not apply it.
+    let proceed = () => {};
+    const held = new Promise((resolve) => (proceed = () => resolve(null)));
+    await page.route("**/api/diff?*", (route) => held.then(() => route.continue()), { times: 1 });
+    await page.getByRole("checkbox", { name: "Only restore deleted keys" }).uncheck();
     await page.getByRole("button", { name: "Restore 299 keys…" }).click();
+    proceed();
     await page.getByRole("button", { name: "Undo changes" }).click();
-    await page.getByText("299 keys restored").waitFor();
+    await page.getByText("299 keys reverted").waitFor();
   });
   const restored = await contents("app");
   assert.deepEqual([restored.size, restored.get("app/00001"), restored.get("app/00299")], [400, "fresh", "old 299"]);
@@ -134,6 +139,16 @@ test("the history of large values loads without them", async (t) => {
     await page.getByRole("button", { name: "Wrote 0", exact: true }).click();
     await says(page, /: 20 created$/);
     await page.waitForURL(/#history\/large\/@1$/);
+  });
+});
+
+test("a link to a compacted revision offers no undo", async (t) => {
+  const [member] = await cluster(t);
+  for (const key of ["other", "other", "other", "shop/new"]) await member.put(key, "x");
+  await member.call("kv/compaction", { revision: 4 });
+  await look(member.url, "#history/shop/@2", async (page) => {
+    await says(page, "Revision 2 has been compacted.");
+    assert.equal(await page.getByRole("button", { name: /keys?…$/ }).count(), 0);
   });
 });
 

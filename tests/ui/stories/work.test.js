@@ -84,7 +84,7 @@ test("a page that only reads gives commands that do what the button says", async
     await page.locator("dialog code", { hasText: /^quorate .*del --prefix config\/checkout\/$/ }).waitFor();
     await page.getByRole("button", { name: "Close" }).click();
     await page.goto(`${url}/ui/#history/config/`);
-    await page.getByRole("button", { name: /^(Restore|Revert|Delete) \d+ keys?.*…$/ }).click();
+    await page.getByRole("button", { name: /^(Restore|Overwrite|Delete) \d+ keys?.*…$/ }).click();
     await page.locator("dialog code", { hasText: /^quorate .*revert --prefix --to \d+ config\/$/ }).waitFor();
   });
 });
@@ -108,7 +108,7 @@ test("a member is added as a learner, and removed", async () => {
     await page.getByRole("button", { name: "Add as a learner" }).click();
     await page.getByRole("button", { name: "Close" }).click();
     const row = page.getByRole("row", { name: /^not started yet/ });
-    await row.getByText("no vote").waitFor();
+    await row.getByText("non-voting").waitFor();
     assert.equal((await member.call("cluster/member/list", {})).members.length, 2);
     await row.getByRole("button", { name: "Remove…" }).click();
     await page.getByText("That would leave 5 of 5 voters healthy. You could still lose 2.").waitFor();

@@ -81,8 +81,10 @@ impl Proxy {
     ) -> Result<Self> {
         let listener = TcpListener::bind(&resolve(listen).await?[..])
             .await
-            .with_context(|| format!("listen on {listen}"))?;
-        let address = listener.local_addr().context("a listener's address")?;
+            .with_context(|| format!("cannot listen on {listen}"))?;
+        let address = listener
+            .local_addr()
+            .context("cannot get the proxy's listen address")?;
         let accept = tokio::spawn(accept(listener, origin, target, Arc::clone(conditions)));
         Ok(Self { address, accept })
     }

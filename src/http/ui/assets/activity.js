@@ -33,7 +33,7 @@ function activity() {
 
   async function loadDeletions() {
     if ((isLive()?.revision ?? 0) <= deleted.revision) return;
-    const { list, revision } = await deletionsOf("", deleted.revision);
+    const { list, revision } = await deletionsOf("", undefined, deleted.revision);
     // A burst of deletes that is still going on is reported again, with more keys.
     const older = deleted.list.filter((known) => list.every((one) => one.revision !== known.revision));
     Object.assign(deleted, { list: [...list, ...older].slice(0, EVENTS_SHOWN), revision });
@@ -49,7 +49,7 @@ function activity() {
         el("td", user && `${user} at `, el("code", address)),
         el("td", { class: "number" }, `${rate(count) < 10 ? rate(count).toFixed(1) : grouped(rate(count))} writes/s`),
       );
-    const title = `Clients writing through ${feed.hello?.me ? nameOf(feed.hello.me) : "one member"}`;
+    const title = `Clients writing through ${feed.hello?.me ? nameOf(feed.hello.me) : "one of the members"}`;
     put(
       writers,
       found.writers.length > 0 && [

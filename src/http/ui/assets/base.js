@@ -109,7 +109,7 @@ const button = (label, press, attributes = {}) => el("button", { type: "button",
  */
 const fact = (name, value) => el("div", el("dt", name), el("dd", value));
 /**
- * @param {string} title
+ * @param {Child} title
  * @param {Child} lead
  * @param {Child[]} tools
  */

@@ -75,11 +75,12 @@ const call = async (path, body, options = {}) =>
  * What only the page asks for.
  * @param {string} path
  * @param {Record<string, string | number | string[]>} [query]
+ * @param {AbortSignal} [signal]
  * @returns {Promise<any>}
  */
-const look = async (path, query = {}) => {
+const look = async (path, query = {}, signal = undefined) => {
   const pairs = Object.entries(query).flatMap(([name, value]) => [value].flat().map((one) => [name, String(one)]));
-  return (await request(`api/${path}?${new URLSearchParams(pairs)}`)).json();
+  return (await request(`api/${path}?${new URLSearchParams(pairs)}`, { signal })).json();
 };
 
 /** @param {any} kv */

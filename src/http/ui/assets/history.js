@@ -5,7 +5,7 @@ const ROWS = 200;
 /** How a key differs, and what an undo does to it. @type {Record<string, {name: string, verb: string, effect: string}>} */
 const KINDS = {
   gone: { name: "deleted", verb: "restore", effect: "will be restored" },
-  changed: { name: "changed", verb: "revert", effect: "will be reverted" },
+  changed: { name: "changed", verb: "overwrite", effect: "will be overwritten" },
   new: { name: "created", verb: "delete", effect: "will be deleted" },
 };
 
@@ -18,12 +18,13 @@ function historyView(box, address) {
   const line = timeline(past, choose);
   const [begin, list, what] = [el("span"), el("ol", { class: "steps" }), el("section", { "aria-label": "Differences" })];
   const notices = el("div");
+  const search = new AbortController();
   put(what, el("p", { class: "note" }, "Loading…"));
   put(
     box,
     heading(
-      "Undo changes",
-      "Drag the handle to a point in time to see what has changed since then.",
+      "History",
+      "Drag the handle to a point in time to see what has changed since then, and to undo it.",
       el("div", { class: "tools find" }, scopeField(scope, "history", "Key or prefix", "Show")),
     ),
     el("div", { class: "past" }, line.parts, el("div", { class: "ends" }, begin, el("span", "now"))),
@@ -35,7 +36,8 @@ function historyView(box, address) {
     tellBegin();
   }
   function tellBegin() {
-    const oldest = past.oldest > 0 ? `compacted before revision ${grouped(past.oldest)}` : "the first revision";
+    const oldest =
+      past.oldest > 0 ? `history before revision ${grouped(past.oldest)} has been compacted` : "the first revision";
     put(begin, past.older ? button("Load older changes", () => attempt(more), { class: "link" }) : oldest);
   }
   async function more() {
@@ -47,12 +49,13 @@ function historyView(box, address) {
   }
   /** Opens at the linked revision, or else just before a recent deletion, or else before the last change. */
   async function first() {
-    const [{ list: deletions }] = await Promise.all([scope.all ? deletionsOf(scope.key) : { list: [] }, start()]);
-    const placeAt = (/** @type {number} */ revision) =>
-      past.placeAt(
-        revision,
-        deletions.find((one) => one.revision === revision + 1),
-      );
+    const [deletions] = await Promise.all([scope.all ? deletionsIfKnown(scope.key, search.signal) : [], start()]);
+    const placeAt = (/** @type {number} */ revision) => {
+      const deletion = deletions.find((one) => one.revision === revision + 1);
+      // Running clients have probably written fresh values since, and those should stay.
+      missingOnly = deletion !== undefined;
+      return past.placeAt(revision, deletion);
+    };
     const offer = (/** @type {Deletion} */ deletion) =>
       el(
         "li",
@@ -65,7 +68,13 @@ function historyView(box, address) {
     );
     const lost = deletions.find(isRecent) ?? past.massDeletion();
     const revision = linked ? Number(linked) : lost && lost.revision - 1;
-    move(revision === undefined ? past.steps.length - 1 : placeAt(revision), Infinity);
+    const isCompacted = linked !== undefined && Number(linked) < past.oldest;
+    move(isCompacted ? Infinity : revision === undefined ? past.steps.length - 1 : placeAt(revision), Infinity);
+    if (isCompacted) {
+      asked++;
+      const oldest = el("p", { class: "lead" }, `The oldest available revision is ${grouped(past.oldest)}.`);
+      put(what, el("h3", `Revision ${grouped(Number(linked))} has been compacted.`), oldest);
+    }
     tellBegin();
   }
   /**
@@ -127,7 +136,7 @@ function historyView(box, address) {
   let [asked, comparing] = [0, Promise.resolve()];
   /** @param {number} turn */
   async function compare(turn) {
-    if (!past.steps.length) return put(what, el("h3", "The history has no changes to these keys."));
+    if (!past.steps.length) return put(what, el("h3", "No changes found in the history."));
     const next = past.steps[then];
     const hint = el("p", { class: "lead" }, "Drag the handle to the left to see older values.");
     if (!next) return put(what, el("h3", "This is the current state"), hint);
@@ -136,24 +145,27 @@ function historyView(box, address) {
     const frame = latest();
     const newest = frame && !serves(frame) ? past.steps[past.steps.length - 1].revision : 0;
     const revisions = { from: next.revision - 1, to: until < past.steps.length ? past.steps[until].revision - 1 : newest };
+    // The button that is drawn below must do what it says, even after the checkbox has changed.
+    const only = missingOnly;
     const rows = /** @type {Difference[]} */ ([]);
     const counts = /** @type {Record<string, number>} */ ({ gone: 0, changed: 0, new: 0 });
     for await (const page of planOf(scope, { ...revisions, preview: ROWS })) {
       if (turn !== asked) return;
       revisions.to = page.to;
-      rows.push(...page.rows.filter(isWanted).slice(0, ROWS - rows.length));
+      rows.push(...wanted(page.rows, only).slice(0, ROWS - rows.length));
       for (const kind in counts) counts[kind] += page.counts[kind];
     }
     const all = counts.gone + counts.changed + counts.new;
     if (!all) return put(what, el("h3", "No differences"), hint);
-    const since = line.nameOfPlace(then).split(",")[0];
-    const span = until < past.steps.length ? `Between ${since} and ${line.nameOfPlace(until).split(",")[0]}` : `Since ${since}`;
+    const since = line.nameOfPlace(then).split(", ")[0];
+    const span =
+      until < past.steps.length ? `Between ${since} and ${line.nameOfPlace(until).split(", ")[0]}` : `Since ${since}`;
     const kinds = Object.entries(counts).flatMap(([kind, count]) => (count ? [`${grouped(count)} ${KINDS[kind].name}`] : []));
-    const total = missingOnly ? counts.gone : all;
-    const effects = Object.entries(missingOnly ? { gone: counts.gone } : counts).filter(([, count]) => count);
+    const total = only ? counts.gone : all;
+    const effects = Object.entries(only ? { gone: counts.gone } : counts).filter(([, count]) => count);
     const actions = listed(effects.map(([kind, count]) => `${KINDS[kind].verb} ${counted(count, "key", "keys")}`));
     const toggle = () => {
-      missingOnly = !missingOnly;
+      missingOnly = !only;
       move(then, until);
     };
     const link = new URL(momentAddress(scope, revisions.from), location.href).href;
@@ -167,15 +179,12 @@ function historyView(box, address) {
           ? button("Compare with now", () => move(then, past.steps.length))
           : [
               total > 0 &&
-                button(`${capital(actions)}…`, () => attempt(() => back(rows, total, revisions, since)), {
+                button(`${capital(actions)}…`, () => attempt(() => back(rows, total, revisions, since, only)), {
                   class: "first wraps",
                 }),
-              (missingOnly || (counts.gone > 0 && counts.gone < all)) &&
-                el(
-                  "label",
-                  el("input", { type: "checkbox", checked: missingOnly, onchange: toggle }),
-                  " Only restore deleted keys",
-                ),
+              (only || counts.gone > 0) &&
+                counts.gone < all &&
+                el("label", el("input", { type: "checkbox", checked: only, onchange: toggle }), " Only restore deleted keys"),
             ],
         el("span", { class: "grow" }),
         button("Copy link", () => copyText(link)),
@@ -188,7 +197,8 @@ function historyView(box, address) {
       ),
     );
   }
-  const isWanted = (/** @type {Difference} */ row) => !missingOnly || row.kind === "gone";
+  const wanted = (/** @type {Difference[]} */ rows, /** @type {boolean} */ only) =>
+    rows.filter((row) => !only || row.kind === "gone");
   const andMore = (/** @type {number} */ count) => count > 0 && el("p", { class: "note" }, `and ${grouped(count)} more`);
   /**
    * A key that differs; how, once it is opened.
@@ -227,8 +237,9 @@ function historyView(box, address) {
    * @param {number} total
    * @param {Revisions} revisions
    * @param {string} since
+   * @param {boolean} only whether to restore only deleted keys
    */
-  async function back(rows, total, revisions, since) {
+  async function back(rows, total, revisions, since, only) {
     const boxes = rows.map((row) => {
       const check = el("input", { type: "checkbox", checked: true, hidden: !writes() });
       const will = KINDS[row.kind].effect;
@@ -257,11 +268,9 @@ function historyView(box, address) {
       ),
       andMore(total - rows.length),
     );
-    const flags = prose(scope.all && "--prefix", missingOnly && "--missing", `--to ${revisions.from}`);
-    const title = `Return ${counted(total, "key", "keys")} to ${total === 1 ? "its" : "their"} state at ${since}?`;
+    const flags = prose(scope.all && "--prefix", only && "--missing", `--to ${revisions.from}`);
+    const title = `Revert ${counted(total, "key", "keys")} to ${total === 1 ? "its" : "their"} state at ${since}?`;
     if (!(await confirmChange(title, question, "Undo changes", `${program()} revert ${flags} ${quoted(scope.key)}`))) return;
-    // The user can't change the filter of an undo that is running.
-    const skipped = missingOnly ? ["changed", "new"] : [];
     const unchecked = new Set(boxes.filter(({ check }) => !check.checked).map(({ row }) => row.key));
     const chosen = total - unchecked.size;
     if (!chosen) return;
@@ -269,9 +278,9 @@ function historyView(box, address) {
     const progress = () => `${grouped(done.written)} of ${counted(chosen, "key", "keys")}`;
     try {
       for await (const page of planOf(scope, revisions)) {
-        const left = page.rows.filter((row) => !unchecked.has(row.key) && !skipped.includes(row.kind));
+        const left = wanted(page.rows, only).filter((row) => !unchecked.has(row.key));
         while (left.length) {
-          put(what, el("h3", `Restoring: ${progress()}`));
+          put(what, el("h3", `Reverting: ${progress()}`));
           await restore(left.splice(0, AT_ONCE), done);
         }
       }
@@ -284,7 +293,7 @@ function historyView(box, address) {
       missingOnly = false;
       choose(past.placeAt(revisions.to), Infinity);
     };
-    if (past.closed) return told(`Undo finished: ${progress()} restored.`);
+    if (past.closed) return told(`Undo finished: ${progress()} reverted.`);
     await start();
     move(past.steps.length, past.steps.length);
     // What follows stands in place of a comparison.
@@ -300,7 +309,7 @@ function historyView(box, address) {
         el(
           "b",
           written
-            ? `${counted(written, "key", "keys")} restored to revision ${grouped(revisions.from)}.`
+            ? `${counted(written, "key", "keys")} reverted to revision ${grouped(revisions.from)}.`
             : "Nothing was written.",
         ),
         written > 0 && ` The last write was revision ${grouped(done.revision)}.`,
@@ -322,6 +331,7 @@ function historyView(box, address) {
   return {
     leave() {
       past.closed = true;
+      search.abort();
       asked++;
       clearTimeout(linking);
       removeEventListener("resize", line.draw);

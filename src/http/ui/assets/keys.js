@@ -3,13 +3,18 @@
 /** @type {ViewOf} */
 function keysView(box, address) {
   let chosen = "";
+  /** Ends the search for deletions in the folder that was chosen before. */
+  let search = new AbortController();
   const value = el("section", { class: "value", "aria-label": "Value" });
   const tree = keyTree((key, folder) => {
     if (!box.isConnected) return;
     chosen = key;
+    search.abort();
+    search = new AbortController();
     history.replaceState(null, "", `#keys/${inAddress(key)}`);
     attempt(() => (folder ? showFolder(key) : showKey(key)), value);
   });
+  const total = el("span");
   let going = Promise.resolve();
   /** One at a time, so that the last one wins. */
   const go = (/** @type {Key} */ key) => (going = going.then(() => attempt(() => tree.go(key), value)));
@@ -39,7 +44,7 @@ function keysView(box, address) {
   put(
     box,
     heading(
-      counted(latest()?.keys ?? 0, "key", "keys"),
+      total,
       "Keys are grouped at each slash.",
       changing("New key…", () => `${program()} put ${quoted(chosen || "KEY")} VALUE`, create),
     ),
@@ -96,14 +101,12 @@ function keysView(box, address) {
    * @param {Key} prefix
    */
   async function lastDeletion(prefix) {
-    const large = (await deletionsOf(prefix)).list.find(isRecent);
+    const large = (await deletionsIfKnown(prefix, search.signal)).find(isRecent);
     if (large || chosen !== prefix) return large;
     const past = new Past(scopeOfPrefix(prefix));
     await Promise.all([past.more(0), loadTimes()]);
     const step = past.massDeletion();
-    // The load of `quorate dev` deletes its old keys all the time.
-    const isLoad = feed.hello?.dev && step?.key.startsWith("load/");
-    return step && !isLoad ? { keys: step.deleted, revision: step.revision } : undefined;
+    return step && { keys: step.deleted, revision: step.revision };
   }
   /** @param {Key} prefix */
   async function removeAll(prefix) {
@@ -122,7 +125,7 @@ function keysView(box, address) {
     );
     await tree.refresh(prefix);
   }
-  const kept = () => el("p", { class: "lead" }, "You can undo this in History until the next compaction.");
+  const kept = () => el("p", { class: "lead" }, "You can undo this in History, at least until the next compaction.");
 
   // --- One key.
 
@@ -163,7 +166,7 @@ function keysView(box, address) {
           el("p", el("code", shown(pair.key))),
           writes() && el("p", { class: "lead" }, "If it has changed since you opened it, nothing is deleted."),
           kept(),
-          pair.lease && el("p", "It is attached to a lease, so its owner may recreate it right away."),
+          pair.lease && el("p", "This key is attached to a lease, so its owner may recreate it right away."),
         ),
         "Delete",
         `${program()} del ${quoted(pair.key)}`,
@@ -255,7 +258,7 @@ function keysView(box, address) {
         el(
           "div",
           { class: "tools apart" },
-          button("Overwrite it", () =>
+          button("Overwrite with my changes", () =>
             attempt(() => {
               seen = theirs?.mod ?? 0;
               return save();
@@ -335,15 +338,17 @@ function keysView(box, address) {
       go(fromAddress(next));
     },
     unsaved: () => unsaved(),
+    slowly: () => say(total, counted(latest()?.keys ?? 0, "key", "keys")),
     leave() {
       clearTimeout(typing);
+      search.abort();
       alone();
     },
   };
 }
 
 const mayBeOld = () =>
-  el("div", { class: "notice" }, "The cluster has no quorum. This is the member's own copy, which may be stale.");
+  el("div", { class: "notice" }, "A quorum didn't respond. This is the member's own copy, which may be stale.");
 /**
  * The first pairs of many, a line each.
  * @param {Pair[]} pairs

@@ -24,7 +24,7 @@ function leasesView(box) {
   const unavailable = el(
     "p",
     { class: "notice" },
-    "Leases can't be shown because the cluster has no leader. They don't expire until there is one again.",
+    "Leases can't be shown because the cluster has no leader. No leases expire until a leader is elected.",
   );
   const tables = el(
     "div",
@@ -33,7 +33,7 @@ function leasesView(box) {
       "section",
       heading(
         "Locks and elections",
-        "The oldest key holds the lock. The next in line gets it when it is released or its lease expires.",
+        "The oldest key holds the lock. The next in line takes over when the holder releases the lock or the holder's lease expires.",
       ),
       table(["name", "held by", "held for", "lease expires in", "queue", "fencing token"], locks),
     ),
@@ -78,7 +78,7 @@ function leasesView(box) {
         also.length > 0 && el("small", `same lease as ${also[0]}`),
       ),
       el("td", since === null ? "" : lasted(Math.max(0, now() - since))),
-      el("td", lease ? bar(lease.id) : el("span", { class: "note" }, "later")),
+      el("td", lease ? bar(lease.id) : el("span", { class: "note" }, "not loaded")),
       el(
         "td",
         waiting.length

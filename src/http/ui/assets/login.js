@@ -58,6 +58,7 @@ function login() {
     document.body.append(box);
     box.showModal();
   });
+  announce();
   return asking;
 }
 

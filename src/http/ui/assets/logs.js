@@ -88,12 +88,12 @@ function memberRow(member, press) {
 function lag(frame, state) {
   const leader = leaderOf(frame);
   const behind = Math.max(0, frame.head - state.same);
-  const entries = `${grouped(behind)} behind`;
+  const entries = `${counted(behind, "entry", "entries")} behind`;
   const silence = state.silent && frame.t > state.silent ? `for ${lasted(frame.t - state.silent)}` : "";
-  if (!leader) return runs(state) ? ["", state.own > 0 ? `${grouped(state.own)} unconfirmed` : ""] : ["no response", silence];
+  if (!leader) return runs(state) ? ["", state.own > 0 ? `${grouped(state.own)} uncommitted` : ""] : ["no response", silence];
   if (unheard(frame, state)) {
     const why = runs(state) ? "cut off" : silence && `down ${silence}`;
-    return [behind ? entries : "", state.own > 0 ? `${grouped(state.own)} unconfirmed` : why];
+    return [behind ? entries : "", state.own > 0 ? `${grouped(state.own)} uncommitted` : why];
   }
   if (state.full) return ["disk full", behind ? entries : ""];
   if (state.stalled) return ["stalled", behind ? entries : ""];
@@ -272,7 +272,7 @@ function drawGraph(press) {
         event.preventDefault();
         toggle();
       };
-      const words = `Cut or heal the link between ${a.name} and ${b.name}`;
+      const words = `Cut or restore the link between ${a.name} and ${b.name}`;
       return {
         a,
         b,

@@ -9,17 +9,21 @@ function membersView(box) {
     box,
     heading(
       "Members",
-      "Every write needs a majority. Use an odd number of members: with four you can still lose only one.",
+      "Every write needs a majority. Use an odd number of members: four tolerate only one failure, the same as three.",
       button("Add a member…", () => attempt(add), { class: "first" }),
     ),
     tally,
-    table(["member", "role", "log", "data", "disk", "running since", ""], body),
+    table(["member", "role", "Raft log", "space used", "disk", "running since", ""], body),
     el(
       "div",
       { class: "parts apart" },
       el(
         "section",
-        heading("Backup", "A snapshot is one file with all keys, history and leases. Clients are not interrupted.", backup),
+        heading(
+          "Backup",
+          "A backup is a snapshot: one file with all keys, history and leases. Clients are not interrupted.",
+          backup,
+        ),
         command(`${program()} snapshot save backup.db`),
       ),
       el(
@@ -49,7 +53,7 @@ function membersView(box) {
     // These change all the time, so they are updated in place: a button must not vanish under the pointer.
     const numbers = rows.map(({ member, state, lag: [main, small], part }) => [
       member.learner && member.name ? `${part}% copied` : main,
-      member.learner ? "no vote" : small,
+      member.learner ? "non-voting" : small,
       state?.size === undefined ? "–" : bytes(state.size),
       state?.free === undefined ? "–" : `${bytes(state.free)} free`,
       state?.disk ? `sync p99 ${lasted(state.disk)}` : "",
@@ -146,7 +150,7 @@ function membersView(box) {
       const how = el(
         "p",
         { class: "lead" },
-        "This member couldn't pass the request on. Run this where you can reach the leader:",
+        "The request couldn't be forwarded to the leader. Run this where you can reach the leader:",
       );
       await ask("Leadership was not moved", [how, command(`${program()} move-leader ${member.id}`)], null);
     }
@@ -171,7 +175,7 @@ function membersView(box) {
         "p",
         { class: "lead" },
         prose(
-          member.id === latest()?.leader && "It hands over leadership first.",
+          member.id === latest()?.leader && `${name} hands over leadership first.`,
           "The member shuts down, and its data directory can't be used again.",
         ),
       ),
@@ -217,7 +221,11 @@ function membersView(box) {
       put(
         code,
         !writes() && instead(`${program()} member add --learner --peer-urls ${word(peer.value)} ${word(name.value)}`),
-        el("p", { class: "lead apart" }, "Then start it with this command, plus any other flags that your members use:"),
+        el(
+          "p",
+          { class: "lead apart" },
+          "After you add the member, start it with this command, plus any other flags that your members use:",
+        ),
         command(line()),
       );
     const row = (/** @type {string} */ label, /** @type {HTMLInputElement} */ input) => [
@@ -226,7 +234,11 @@ function membersView(box) {
     ];
     const form = el(
       "div",
-      el("p", { class: "lead" }, "It joins as a learner, so it doesn't count towards the quorum until you promote it."),
+      el(
+        "p",
+        { class: "lead" },
+        "The new member joins as a learner, so it doesn't count toward the quorum until you promote it.",
+      ),
       el("div", { class: "fields", oninput: draw }, row("Name", name), row("Peer URL", peer), row("Client URL", client)),
       code,
     );

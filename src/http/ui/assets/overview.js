@@ -33,7 +33,7 @@ function overview(box) {
   const killer = button("Kill the leader", killLeader, { class: "first", "aria-keyshortcuts": "k", ...hover("Shortcut: k") });
   const healer = button("Heal everything", healAll, { "aria-keyshortcuts": "h", ...hover("Shortcut: h") });
   const storm = dev ? stormControl() : null;
-  const title = el("h2", "Members and their logs");
+  const title = el("h2", "Members and their Raft logs");
   const marks = markStrip();
   const rows = feed.members.map((member) => memberRow(member, dev ? press : null));
   const graph = drawGraph(dev ? press : null);
@@ -48,7 +48,7 @@ function overview(box) {
   );
   const stage = el(
     "section",
-    { class: dev ? "stage" : "stage plain", "aria-label": "Members and their logs" },
+    { class: dev ? "stage" : "stage plain", "aria-label": "Members and their Raft logs" },
     el(
       "div",
       { class: "tools" },
@@ -90,7 +90,7 @@ function overview(box) {
     for (const row of rows) row.tell(seen, slow !== null);
     killer.toggleAttribute("disabled", !leaderOf(frame));
     healer.toggleAttribute("disabled", !(frame.cuts?.length || frame.of.some((state) => !runs(state))));
-    say(title, slow ? "Replay, 12 times slower" : "Members and their logs");
+    say(title, slow ? "Replay, 12 times slower" : "Members and their Raft logs");
     stage.classList.toggle("slow", slow !== null);
     const last =
       dev && feed.outage && serves(frame) && frame.t - feed.outage.to < 30_000 && feed.outage.from > feed.frames[0].t
@@ -105,7 +105,7 @@ function overview(box) {
       facts,
       fact("keys", grouped(frame.keys)),
       fact("revision", grouped(frame.revision)),
-      fact("space", bytes(frame.size) + (frame.quota > 0 ? ` of ${bytes(frame.quota)}` : "")),
+      fact("space used", bytes(frame.size) + (frame.quota > 0 ? ` of ${bytes(frame.quota)}` : "")),
       fact("watchers", grouped(frame.watchers)),
       fact("leases", frame.leases === null ? "unknown" : grouped(frame.leases)),
       fact("rejected requests", `${grouped(frame.refused)}/s`),
@@ -126,10 +126,10 @@ function overview(box) {
         // With a command, `quorate dev` runs no load of its own.
         frame.acknowledged ? `${grouped(frame.lost ?? 0)} of ${grouped(frame.acknowledged)} acknowledged writes lost.` : false,
       );
-    if (!serves(frame)) return "Writes wait or fail until there is a leader again. No acknowledged write is lost.";
-    if (frame.alarms.some((one) => one.alarm === "NOSPACE")) return "Only deletes are accepted.";
+    if (!serves(frame)) return "Writes wait or fail until there is a leader again. Acknowledged writes are safe.";
+    if (frame.alarms.some((one) => one.alarm === "NOSPACE")) return "Only reads, deletes and compactions are accepted.";
     if (dev)
-      return `Each block is 0.2 s of writes. It is safe once ${most} have it. Kill the leader, or click a link to cut it.`;
+      return `Each block is 0.2 s of writes. A write is safe once ${most} have it. Kill the leader, or click a link to cut it.`;
     return majority() === 1 ? "A write is safe once it is on disk." : `A write is safe once ${most} have it on disk.`;
   }
 
@@ -192,6 +192,6 @@ function tale(t, began) {
       `${at}${nameOf(leader.id)} wins the election for term ${frame.term}.`,
       "Only a member that has every acknowledged write can win.",
     );
-  if (stands) return `${at}${nameOf(stands.id)} times out and asks the others for their votes.`;
+  if (stands) return `${at}${nameOf(stands.id)} times out and asks the other members for their votes.`;
   return `${at}No heartbeats. Each follower waits a random time, so that they don't all start an election at once.`;
 }

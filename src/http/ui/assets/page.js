@@ -59,7 +59,7 @@ const confirmChange = (title, effects, action, line, grave) =>
 
 /** @param {unknown} error */
 function reasonOf(error) {
-  if (isDenied(error)) return `${feed.user} doesn't have permission for this.`;
+  if (isDenied(error)) return `${feed.user} doesn't have permission to do this.`;
   if (error instanceof DOMException) return "The request timed out.";
   if (error instanceof TypeError && /fetch|network|load failed/i.test(error.message)) return "The member can't be reached.";
   return `${capital(error instanceof Error ? error.message : String(error)).replace(/\.$/, "")}.`;

@@ -53,11 +53,12 @@ const momentAddress = (scope, revision) => `#history/${addressOf(scope)}@${revis
 /**
  * Newest first. The member finds them behind any number of other changes.
  * @param {Key} prefix
+ * @param {AbortSignal} [signal]
  * @param {number} [after]
  * @returns {Promise<{list: Deletion[], revision: number}>}
  */
-async function deletionsOf(prefix, after = 0) {
-  const { deletions, revision } = await look("deletions", { prefix: btoa(prefix), after });
+async function deletionsOf(prefix, signal, after = 0) {
+  const { deletions, revision } = await look("deletions", { prefix: btoa(prefix), after }, signal);
   if (deletions.length) await loadTimes();
   /** @type {Deletion[]} */
   const list = deletions.map((/** @type {any} */ one) => ({
@@ -66,9 +67,23 @@ async function deletionsOf(prefix, after = 0) {
     prefix: atob(one.prefix),
     t: whenOf(one.revision) ?? 0,
   }));
-  // Kubernetes lets its events expire by the hundred.
-  return { list: list.filter((one) => !one.prefix.startsWith("/registry/events/")), revision };
+  return { list: list.filter((one) => !isRoutine(one.prefix)), revision };
 }
+/**
+ * Kubernetes' events and the load of `quorate dev` are deleted by the hundred all the time.
+ * @param {Key} key
+ */
+const isRoutine = (key) => key.startsWith("/registry/events/") || (Boolean(feed.hello?.dev) && key.startsWith("load/"));
+/**
+ * Like deletionsOf(), for views that also work without the result.
+ * @param {Key} prefix
+ * @param {AbortSignal} signal
+ */
+const deletionsIfKnown = (prefix, signal) =>
+  deletionsOf(prefix, signal).then(
+    ({ list }) => list,
+    () => [],
+  );
 /** @param {Deletion} deletion */
 const isRecent = ({ t }) => !t || now() - t < 8.64e7;
 /** @param {Deletion} deletion */
@@ -160,7 +175,7 @@ class Past {
   }
   /** The latest step that deleted several keys that are still missing. */
   massDeletion() {
-    return this.steps.filter((step) => step.missing > 1).pop();
+    return this.steps.filter((step) => step.missing > 1 && !isRoutine(step.key)).pop();
   }
 }
 

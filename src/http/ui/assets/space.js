@@ -37,16 +37,16 @@ const usageTable = ({ children, bytes: total, complete }) =>
   );
 
 /** The usage of the whole store. It is measured only while the quota is tight. */
-const measured = { usage: /** @type {Usage | null} */ (null), revision: 0, after: 0 };
+const measured = { usage: /** @type {Usage | null} */ (null), size: 0, after: 0 };
 /** @param {Frame} frame */
 function storeUsage(frame) {
-  if (frame.revision !== measured.revision && Date.now() > measured.after && !document.hidden) {
+  if (frame.size !== measured.size && Date.now() > measured.after && !document.hidden) {
     const begun = Date.now();
     measured.after = Infinity;
     usageOf("")
-      .then((usage) => Object.assign(measured, { usage, revision: frame.revision }))
+      .then((usage) => Object.assign(measured, { usage, size: frame.size }))
       // Without it the advice is only less specific.
-      .catch((error) => isDenied(error) && Object.assign(measured, { revision: frame.revision }))
+      .catch((error) => isDenied(error) && Object.assign(measured, { size: frame.size }))
       // It reads every key, so a large store is measured less often.
       .finally(() => (measured.after = Date.now() + 2000 + 20 * (Date.now() - begun)));
   }
@@ -57,7 +57,7 @@ function storeUsage(frame) {
  * A write that would exceed the quota is rejected, so the size never quite reaches it.
  * @param {Frame} frame
  */
-const isQuotaUsedUp = ({ size, quota }) => quota > 0 && quota - size < Math.max(quota / 20, Math.min(REQUEST_MAX, quota / 2));
+const isQuotaUsedUp = ({ size, quota }) => quota > 0 && quota - size < Math.max(quota / 20, Math.min(REQUEST_MAX, quota / 5));
 
 /**
  * @param {Frame} frame
@@ -75,7 +75,7 @@ function outOfSpace(frame) {
       ...advice,
       headline: `The ${bytes(frame.quota)} quota is used up.`,
       detail: prose(detail, advice.detail ?? false),
-      steps: [...(advice.steps ?? []), "Once there is space, this page will offer to clear the alarm."],
+      steps: [...(advice.steps ?? []), "Once there is enough space, this page will offer to clear the alarm."],
     };
   }
   const full = frame.of.filter((state) => state.full && runs(state));
@@ -118,11 +118,15 @@ function quotaAdvice(frame) {
     const effects = el(
       "div",
       el("p", "Current keys and values are not affected."),
-      el("p", { class: "lead" }, "Earlier changes can't be undone afterwards, and watchers that are behind must start over."),
+      el(
+        "p",
+        { class: "lead" },
+        "Watchers that are behind must resync. Without --undo-retention, you can no longer undo earlier changes.",
+      ),
     );
     if (!(await confirmChange("Compact old revisions?", effects, "Compact", `${program()} compaction ${revision}`))) return;
     await call("kv/compaction", { revision, physical: true });
-    told("Compacted. The space is freed within a minute.");
+    told("Compacted. The space will be freed within a minute.");
   };
   const raise = "raise --quota-backend-bytes on every member";
   return {

@@ -11,7 +11,7 @@ function stormControl() {
   let left = false;
   const start = button("Storm", () => attempt(() => track({ method: "POST", body: "{}" })), {
     "aria-keyshortcuts": "s",
-    ...hover("A minute of random faults (s)"),
+    ...hover("A minute of random faults. Shortcut: s"),
   });
   const isOn = () => storm?.state === "running" || storm?.state === "checking";
   const load = async (/** @type {Options} */ options = {}) => {
@@ -49,7 +49,7 @@ function stormControl() {
 async function showStorm(storm) {
   if (storm.state !== "done") return ask("The storm's result could not be checked", failure(capital(storm.error)), null);
   const card = stormCard(storm);
-  if (await ask("The storm is over", card, "Save as a picture")) {
+  if (await ask("The storm is over", card, "Save as image")) {
     card.toBlob((picture) => picture && saveFile(picture, "quorate-storm.png"));
   }
 }
@@ -60,12 +60,12 @@ async function showStorm(storm) {
  */
 function stormCard({ seconds, faults, acknowledged, missing, longest_wait_ms: wait }) {
   const title = missing
-    ? `${counted(missing, "acknowledged write is", "acknowledged writes are")} missing.`
+    ? `${counted(missing, "acknowledged write was", "acknowledged writes were")} lost.`
     : "No acknowledged write was lost.";
   const figures = [
     [grouped(faults), faults === 1 ? "fault" : "faults"],
     [grouped(acknowledged), "writes acknowledged"],
-    [grouped(missing), "missing"],
+    [grouped(missing), "lost"],
     [lasted(wait), "longest wait"],
   ];
   const label = `${title} ${figures.map((figure) => figure.join(" ")).join(", ")}.`;
@@ -82,11 +82,11 @@ function stormCard({ seconds, faults, acknowledged, missing, longest_wait_ms: wa
   pen.fillRect(0, 0, 1200, 630);
   pen.fillStyle = accent;
   pen.fillRect(0, 0, 1200, 10);
-  print(`Quorate: 3 members, ${seconds} s of crashes, pauses and network splits`, 72, 110, "30px", soft);
+  print(`Quorate: 3 members, ${seconds} s of crashes, pauses and network partitions`, 72, 110, "30px", soft);
   print(title, 72, 205, "600 62px", ink);
   figures.forEach(([value, name], i) => {
     const x = 72 + [0, 210, 580, 800][i];
-    print(value, x, 385, "600 80px", name === "missing" ? accent : ink, [190, 350, 200, 260][i]);
+    print(value, x, 385, "600 80px", name === "lost" ? accent : ink, [190, 350, 200, 260][i]);
     print(name, x, 432, "28px", soft);
   });
   print("Every acknowledged write was read back. Try it: quorate dev", 72, 560, "28px", soft);

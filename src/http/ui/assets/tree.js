@@ -111,7 +111,7 @@ function keyTree(picked) {
       return el(
         "div",
         { class: "row note", role: "treeitem", style, onclick: () => attempt(() => rest(row)) },
-        row.rest === "before" ? "↑ Show earlier keys" : "Loading…",
+        row.rest === "before" ? "↑ Show previous keys" : "Loading…",
       );
     return el(
       "div",

@@ -21,6 +21,11 @@ const namesOf = (states) => listed(states.map(({ id }) => nameOf(id)).sort(byNam
 const subject = (states, one, many) => `${namesOf(states)} ${states.length > 1 ? many : one}`;
 /** @param {State} state */
 const votes = (state) => voters().some(({ id }) => id === state.id);
+/** Learners don't count. */
+const votingMembers = () =>
+  voters().length < feed.members.length
+    ? counted(voters().length, "voter", "voters")
+    : counted(voters().length, "member", "members");
 /** @param {Frame} frame */
 const leaderLine = (frame) =>
   `${nameOf(frame.leader)} ${frame.since ? `has been the leader since ${clock(frame.since, false)}` : "is the leader"} ` +
@@ -47,6 +52,7 @@ const healthyVoters = (frame) => frame.of.filter((state) => votes(state) && !tro
  */
 function findings(frame) {
   if (!frame) return [{ level: "doubt", word: "Connecting", headline: "Checking the cluster…" }];
+  if (asking) return [{ level: "doubt", word: "Logged out", headline: "Log in to see the current state." }];
   if (gone()) return [connectionLost(frame)];
   const blockers = [corruption(frame), outOfSpace(frame)].filter((found) => found !== null);
   if (!serves(frame)) return [leaderless(frame), ...blockers];
@@ -66,13 +72,13 @@ function allWell(frame) {
   const detail =
     frame.p50 && recent?.p50 && recent.p99 ? `Writes take ${lasted(recent.p50)} (median), ${lasted(recent.p99)} (p99).` : "";
   if (spare > 0) {
-    const headline = `All ${n} members are healthy. You can lose any ${spare === 1 ? "one" : spare}.`;
+    const headline = `All ${votingMembers()} are healthy. You can lose any ${spare === 1 ? "one" : spare}.`;
     return { level: "good", word: "Healthy", headline, detail };
   }
   const headline =
     n === 1
-      ? "The only member is healthy. If it fails, the cluster stops."
-      : "Both members are healthy. If either fails, writes stop.";
+      ? `The only ${feed.members.length > n ? "voter" : "member"} is healthy. If it fails, the cluster stops.`
+      : `Both ${feed.members.length > n ? "voters" : "members"} are healthy. If either fails, writes stop.`;
   return { level: "doubt", word: "No redundancy", headline, detail };
 }
 
@@ -89,7 +95,7 @@ function connectionLost(frame) {
     detail: prose(feed.refusal, `The last update was at ${clock(frame.t)}.`, Boolean(me) && "The cluster itself may be fine."),
     ...(me && feed.members.length > 1
       ? { next: "Open another member's page.", tools: otherPages }
-      : { next: "Check that it is still running. This page reconnects automatically." }),
+      : { next: `Check that ${me ? nameOf(me) : "quorate dev"} is still running. This page reconnects automatically.` }),
   };
 }
 
@@ -110,15 +116,14 @@ function leaderless(frame) {
       ...blocked,
       headline: `There has been no leader for ${lasted(waited)}.`,
       detail: "A majority is up, but no member can win an election.",
-      next: "Check the network between the members, and their disks.",
+      next: "Check the members' disks and the network between them.",
     };
   }
   const off = frame.of.filter((state) => votes(state) && !runs(state));
   const { dev, me = "" } = feed.hello ?? {};
-  const n = voters().length;
   const found = {
     ...blocked,
-    headline: `No quorum: only ${most} of ${n} members ${most === 1 ? "is" : "are"} reachable, and ${majority()} are needed.`,
+    headline: `No quorum: only ${most} of ${votingMembers()} ${most === 1 ? "is" : "are"} reachable, and ${majority()} are needed.`,
     detail: prose(
       off.length ? `${subject(off, "isn't", "aren't")} responding.` : "The links between the members are cut.",
       "Acknowledged writes are safe, and serializable (possibly stale) reads still work.",
@@ -127,15 +132,15 @@ function leaderless(frame) {
   if (dev) return found;
   const missing = majority() - most;
   const next =
-    `Bring ${missing === 1 ? "one" : missing} of them back. ` +
-    `If they are running, ${nameOf(me)} is cut off from them: check their pages.`;
+    `Bring back at least ${counted(missing, "member", "members")}. ` +
+    `If ${subject(off, "is", "are")} running, ${nameOf(me)} is cut off: check the other members' pages.`;
   if (waited < LONG_DOWN) return { ...found, next, tools: otherPages };
   return {
     ...found,
     next,
     steps: [
-      "Only if they are gone for good: save a snapshot from a surviving member with the command below.",
-      "Stop the survivors. Start the one with the highest revision once with --force-new-cluster.",
+      "Follow these steps only if a majority is gone for good. First, save a snapshot from a surviving member with the command below.",
+      "Stop the survivors. Start the one with the highest revision, using --force-new-cluster for that start only.",
       "Add new members to it.",
     ],
     tools: () => [command(`${program()} snapshot save backup.db`), otherPages()],
@@ -173,7 +178,7 @@ function corruption(frame) {
 function memberTrouble(frame) {
   const having = (/** @type {string} */ trouble) => frame.of.filter((state) => troubleOf(frame, state) === trouble);
   const [down, full, stalled, behind] = ["down", "full", "stalled", "behind"].map(having);
-  const [n, healthy] = [voters().length, healthyVoters(frame).length];
+  const healthy = healthyVoters(frame).length;
   const spare = healthy - majority();
   // A member with a full disk keeps working from its reserve when the others need it.
   const blocked = healthy + full.filter(votes).length < majority();
@@ -181,7 +186,7 @@ function memberTrouble(frame) {
   const effect = blocked
     ? { level: "bad", word: "Writes are blocked" }
     : { level: "doubt", word: spare > 0 ? "Degraded" : "At risk" };
-  const count = `${healthy} of ${n} members ${healthy === 1 ? "is" : "are"} healthy`;
+  const count = `${healthy} of ${votingMembers()} ${healthy === 1 ? "is" : "are"} healthy`;
   const margin = blocked
     ? `${count}, and ${majority()} ${majority() === 1 ? "is" : "are"} needed.`
     : spare > 0
@@ -192,8 +197,8 @@ function memberTrouble(frame) {
   if (full.length) {
     found.push({
       ...effect,
-      headline: full.length > 1 ? `The disks of ${namesOf(full)} are full.` : `${namesOf(full)}'s disk is full.`,
-      detail: spare > 0 ? margin : `${count}. If one more fails, writes can stop at any moment.`,
+      headline: full.length > 1 ? `The disks on ${namesOf(full)} are full.` : `${namesOf(full)}'s disk is full.`,
+      detail: spare > 0 || blocked ? margin : `${count}. If one more fails, writes can stop at any moment.`,
       next: `Free up disk space on ${namesOf(full)}. No restart is needed.`,
     });
   }
@@ -203,7 +208,7 @@ function memberTrouble(frame) {
       ...effect,
       headline: `${subject(stalled, "has", "have")} been stalled for ${lasted(frame.t - since)}.`,
       detail: margin,
-      next: `Check the log of ${namesOf(stalled)} for a hung disk, a broken link to the leader, or a snapshot in transfer.`,
+      next: `Check the logs on ${namesOf(stalled)} for a hung disk, a broken link to the leader, or a snapshot transfer in progress.`,
     });
   }
   if (down.length) found.push({ ...effect, ...membersDown(frame, down, margin, !blocked && !found.length) });
@@ -213,7 +218,9 @@ function memberTrouble(frame) {
       ...effect,
       headline: `${subject(behind, "is", "are")} far behind${gaining ? ", but catching up" : " and not catching up"}.`,
       detail: margin,
-      next: gaining ? "Wait for that before you restart another member." : `Check the disk and network of ${namesOf(behind)}.`,
+      next: gaining
+        ? `Wait until ${subject(behind, "has", "have")} caught up before you restart another member.`
+        : `Check the disk and network on ${namesOf(behind)}.`,
     });
   }
   return found;
@@ -241,7 +248,7 @@ function membersDown(frame, down, margin, isFirst) {
     next,
     steps: [
       "A member catches up on its own when it comes back.",
-      "If its machine is gone for good, remove it and add a new member.",
+      "If its machine is gone for good, remove the member and add a new one.",
     ],
     tools: () => el("div", { class: "tools" }, linkButton("#members", "Open Members")),
   };
@@ -264,12 +271,12 @@ function warnings(frame) {
     const canMove = leader && quick.length >= majority();
     found.push({
       ...warning,
-      headline: slow.length > 1 ? `The disks of ${namesOf(slow)} are slow.` : `${namesOf(slow)}'s disk is slow.`,
+      headline: slow.length > 1 ? `The disks on ${namesOf(slow)} are slow.` : `${namesOf(slow)}'s disk is slow.`,
       detail: prose(
-        "1% of disk syncs took over 25 ms for at least 10 s.",
+        "The p99 disk sync time stayed above 25 ms for at least 10 s.",
         leader || quick.length < majority()
           ? "That slows down every write."
-          : "Writes don't wait for it while the others are healthy.",
+          : "Writes aren't affected as long as the other members are healthy.",
       ),
       next: canMove ? `Move leadership to ${nameOf(quick[0].id)}.` : `Check what else is using the disk on ${namesOf(slow)}.`,
       tools: canMove ? () => el("div", { class: "tools" }, linkButton("#members", "Open Members")) : undefined,

@@ -158,12 +158,12 @@ function watchView(box, address) {
   return {
     leave: stop,
     slowly() {
-      say(pausing, paused ? `Resume (${grouped(waiting.length)} new)` : "Pause");
+      say(pausing, paused ? `Resume (${grouped(waiting.length)}${waiting.length < LINES ? "" : "+"} new)` : "Pause");
       say(
         count,
         prose(
           `${counted(total, "change", "changes")} since ${clock(began)}.`,
-          paused && "The list is paused, and new changes are kept until you resume.",
+          paused && "The list is paused. New changes will appear when you resume.",
         ),
       );
       if (!fresh) return;
