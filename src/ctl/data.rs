@@ -342,7 +342,7 @@ fn from_etcd(imported: &Imported) -> String {
         let (users, roles) = (rights.users().count(), rights.roles().count());
         let state = if rights.is_enabled() { "on" } else { "off" };
         text.push_str(&format!(
-            "restored {users} users and {roles} roles; authentication is still {state}\n"
+            "restored {users} user(s) and {roles} role(s); authentication is still {state}\n"
         ));
     }
     if hash.of_etcd != hash.hash {
@@ -360,7 +360,7 @@ fn from_etcd(imported: &Imported) -> String {
     if !contents.alarms.is_empty() {
         let alarms = contents.alarms.len();
         text.push_str(&format!(
-            "{alarms} alarms from the old cluster were not restored\n"
+            "did not restore {alarms} alarm(s) from the old cluster\n"
         ));
     }
     text

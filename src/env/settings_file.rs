@@ -30,7 +30,7 @@ fn read_up_to(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
         .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > bytes_max {
         let mebibytes = bytes_max >> 20;
-        return Err(io::Error::other(format!("longer than {mebibytes} MiB")));
+        return Err(io::Error::other(format!("larger than {mebibytes} MiB")));
     }
     Ok(bytes)
 }

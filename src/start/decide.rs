@@ -156,8 +156,9 @@ fn check_restored_for(
     names.sort_unstable();
     ensure!(
         listed.members.len() <= names.len(),
-        "data directory {} was restored for a cluster of {}, but --initial-cluster lists {} \
-         members: remove it, and restore each member with the full --initial-cluster",
+        "data directory {} was restored for a cluster containing only {}, but --initial-cluster \
+         lists {} members: delete the directory, and restore each member with the full \
+         --initial-cluster",
         config.data_dir.display(),
         names.join(", "),
         listed.members.len()

@@ -494,7 +494,7 @@ fn links_with_the_names_of_etcds_tools_do_what_its_scripts_say() {
     let mut alone = Server::spawn(serve(), place, &["--initial-cluster", &two]);
     let words = alone.last_words().concat();
     assert!(
-        words.contains("was restored for a cluster of default"),
+        words.contains("was restored for a cluster containing only default"),
         "{words}"
     );
     alone.spawn_again(serve(), &["--initial-cluster-token", "other"]);

@@ -116,7 +116,8 @@ impl Taken {
         if let Err(error) = State::of(&new.client).await {
             return Err(Failure {
                 text: format!(
-                    "the new cluster now has the old cluster's users and passwords: {}",
+                    "the new cluster now has the old cluster's users and passwords, but \
+                     the next request to it failed: {}",
                     error.text
                 ),
                 ..error
@@ -164,7 +165,7 @@ pub(super) async fn warn_if_cut_over_would_fail(
 fn needs_root(caller: &str) -> String {
     let problem = match caller {
         "" => "no user was given".to_owned(),
-        name => format!("{name:?} doesn't have it in the old one"),
+        name => format!("{name:?} doesn't have that role in the old cluster"),
     };
     format!(
         "--cut-over needs a user with the root role in both clusters, but {problem}. Specify one \

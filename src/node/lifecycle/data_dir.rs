@@ -243,8 +243,8 @@ impl Contents {
         let (shown, cluster, node) = (data_dir.display(), identity.cluster, identity.node);
         ensure!(
             !identity.removed,
-            "{REMOVED}: data directory {shown} belonged to member {}; remove it and add a new \
-             member",
+            "{REMOVED}: data directory {shown} belonged to member {}; delete the directory and \
+             add a new member",
             HexId(node)
         );
         if let Some(reason) = identity.lost.filter(|_| !alone) {

@@ -71,8 +71,8 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError
         && used == 0
         && first.segment.header.sequence > 1
     {
-        let reason = "no state here, and the segments before are gone: the vote and the entries of \
-                      this log are lost";
+        let reason = "this segment has no state record and the earlier segments are missing, so \
+                      the log's vote and entries are lost";
         return Err(first.damaged(RECORDS_AT, reason));
     }
     for file in &files[used..] {

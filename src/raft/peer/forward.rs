@@ -71,7 +71,7 @@ pub(super) async fn forward(
         }
         Ok(Ok(Err(ProposeFailure::NotLeader))) => refused(Reason::NotLeader),
         Ok(Ok(Err(ProposeFailure::Unknown)) | Err(_)) | Err(_) => {
-            let reason = "the entry's fate is not known here".to_owned();
+            let reason = "the outcome of the entry is unknown".to_owned();
             without_position(Answer::Unknown(peer::Unknown { reason }))
         }
     })

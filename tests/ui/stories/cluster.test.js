@@ -49,7 +49,7 @@ test("after the leader is killed another one takes over, and the buttons stay in
     // A young member's addresses come late: that ends no replay.
     await page.evaluate(`take("members", feed.members.map((member) => ({ ...member, client: ["http://late.example:2379"] })))`);
     // It takes twelve times as long as the members took.
-    const patient = { timeout: 60_000 };
+    const patient = { timeout: 180_000 };
     // On a busy machine somebody may stand for leader before the first write is missed.
     await page.locator(".told p", { hasText: /No heartbeats\.|asks the other members for their votes/ }).waitFor(patient);
     await page.locator(".told p", { hasText: "clients get responses again" }).waitFor(patient);

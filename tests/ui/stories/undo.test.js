@@ -25,7 +25,7 @@ async function fill(folder, count) {
 /** @param {string} folder */
 async function contents(folder) {
   const { kvs = [] } = await store.call("kv/range", below(folder));
-  return new Map(kvs.map((/** @type {any} */ pair) => [atob(pair.key), atob(pair.value)]));
+  return new Map(kvs.map((/** @type {any} */ pair) => [atob(pair.key), atob(pair.value ?? "")]));
 }
 
 test("20,000 deleted keys all come back, including one that was written again", async () => {
@@ -118,7 +118,7 @@ test("a mass deletion behind a busy writer is an event, and only the missing key
     // While the wider plan is still loading, the old button must not apply it.
     let proceed = () => {};
     const held = new Promise((resolve) => (proceed = () => resolve(null)));
-    await page.route("**/api/diff?*", (route) => held.then(() => route.continue()), { times: 1 });
+    await page.route("**/api/diff?*", (route) => held.then(() => route.continue()));
     await page.getByRole("checkbox", { name: "Only restore deleted keys" }).uncheck();
     await page.getByRole("button", { name: "Restore 299 keys…" }).click();
     proceed();
