@@ -7,6 +7,7 @@ use super::read::Barrier;
 use super::{Node, NodeError};
 use crate::config::request_timeout;
 use crate::raft::{Consensus, Room};
+use crate::state_machine::Command;
 use crate::types::NodeId;
 use std::future::{Future, pending};
 use std::time::Duration;
@@ -220,6 +221,14 @@ impl Node {
             answer = ask() => answer,
             state = self.becomes(|state| state != Serving) => Err(state.refusal()),
         }
+    }
+
+    /// Whether the state has every change of users and permissions that is in the log. A crash can take the state back to before
+    /// such a change, even to before authentication was enabled, and only a leader can confirm the rest of the log.
+    pub async fn has_current_rights(&self) -> bool {
+        let consensus = self.inner.consensus.clone();
+        let search = move || consensus.has_unapplied(|it| matches!(it, Command::ChangeRights(_)));
+        matches!(self.inner.readers.run(search).await, Ok(Ok(false)))
     }
 
     /// Waits until the local state can be read: the log is applied, or no leader is there to confirm its last entries.

@@ -189,14 +189,20 @@ impl<'a> Member<'a> {
     async fn wait_until_ready(&self, front: &Front) -> anyhow::Result<()> {
         let (node, progress) = (&self.node, &self.vitals.progress);
         let password = self.config.root_password.as_ref();
+        let (mut before, mut shows_data) = (Availability::Starting, false);
         loop {
             let state = node.availability();
-            match state {
-                _ if state.has_started() => break,
-                Availability::Stranded if password.is_none() || node.is_guarded() => {
-                    front.show_data(&self.service, &self.site);
-                }
-                _ => front.show_progress(&self.site),
+            if state.has_started() {
+                break;
+            }
+            if std::mem::replace(&mut before, state) != state {
+                shows_data = state == Availability::Stranded
+                    && (password.is_none() || node.is_guarded())
+                    && node.has_current_rights().await;
+            }
+            match shows_data {
+                true => front.show_data(&self.service, &self.site),
+                false => front.show_progress(&self.site),
             }
             progress.is_at(&stage(node));
             timeout(PROGRESS_INTERVAL, node.becomes(|next| next != state))

@@ -113,6 +113,32 @@ async fn the_leader_checks_who_makes_a_relayed_call() {
     assert_eq!(read.into_inner().kvs[0].value, "1");
 }
 
+/// Found by the fault `snapshot-power-cut`.
+#[test]
+fn a_lone_survivor_whose_state_predates_authentication_serves_only_its_socket() {
+    let (mut servers, flags) = Server::three(serve);
+    let mut survivor = servers.remove(0);
+    let member_dir = survivor.place.data_dir.join("member");
+    survivor.says(&["user", "add", "root:secret"]);
+    survivor.says(&["auth", "enable"]);
+    drop(servers);
+    survivor.kill();
+    // It is never synced, so a power cut can lose it.
+    fs::remove_file(member_dir.join("committed")).unwrap();
+    survivor.spawn_again(serve(), &[&flags[0][0], &flags[0][1]]);
+    survivor.says_in_its_log("waiting for a quorum");
+
+    let read = ["get", "a", "--consistency=s"];
+    let socket = format!("unix://{}/admin.sock", member_dir.display());
+    let mut operator = survivor.client();
+    let output = operator
+        .env("ETCDCTL_ENDPOINTS", socket)
+        .args(read)
+        .output();
+    assert!(output.unwrap().status.success());
+    survivor.fails(&read);
+}
+
 #[tokio::test]
 async fn a_lone_survivor_can_be_read_saved_and_forced_after_a_kill() {
     let (mut servers, flags) = Server::three(serve);

@@ -5,14 +5,17 @@
 //! durable, after one fsync for a whole group. Votes go through the same queue, so a completed
 //! callback means that everything before it is durable too; openraft relies on that.
 
+use super::facade::Consensus;
 use crate::canary::{Canary, planted};
 use crate::raft::log::{LogEntry, SegmentedLog, Vote as LogVote};
 use crate::raft::type_config::{Entry, LogId, TypeConfig, Vote, log_id_of, position_of, vote_of};
 use crate::raft::wire::{decode_payload, encode_payload};
+use crate::state_machine::Command;
+use crate::state_machine::codec::decode_batch;
 use crate::types::Position;
 use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
-use openraft::{LogState, OptionalSend, RaftLogReader};
+use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
@@ -40,6 +43,27 @@ impl LogStore {
             .into_iter()
             .map(entry_from_log)
             .collect()
+    }
+}
+
+impl Consensus {
+    /// Whether the log has a command that is `wanted` and not applied yet. Blocks, because it reads the disk.
+    pub fn has_unapplied(&self, wanted: impl Fn(&Command) -> bool) -> io::Result<bool> {
+        let entries = Pieces {
+            store: LogStore::new(self.log().clone(), None),
+            next: self.store().load().applied().map_or(0, |at| at.index + 1),
+            to: u64::MAX,
+            piece: Vec::new().into_iter(),
+        };
+        for entry in entries {
+            if let EntryPayload::Normal(batch) = entry?.payload {
+                let commands = decode_batch(batch.0).map_err(io::Error::other)?;
+                if commands.iter().any(|it| wanted(&it.command)) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
     }
 }
 
