@@ -1,6 +1,7 @@
 # Sourced by scripts/test: the page at /ui, checked and played in a browser. Building Quorate needs none of this.
 # shellcheck shell=bash
 UI="$ROOT/tests/ui"
+UI_PATH="$PATH:/usr/sbin:$TOOLS/usr/sbin"
 
 # Fails aloud without Node or a browser; with them installs what the checks need, once.
 setup_ui() {
@@ -13,7 +14,8 @@ setup_ui() {
         install_packages chromium fonts-noto-core
     fi
     # Without them the tests behind a proxy and with a hanging disk are skipped.
-    ([ -x /usr/sbin/nginx ] || install_packages nginx-light) || true
+    # nginx is only unpacked, because installing it would start a server.
+    PATH="$UI_PATH" command -v nginx > /dev/null || (unpack_debian nginx "$TOOLS") || true
     (need strace) || true
     [ "$UI/node_modules/.package-lock.json" -nt "$UI/package-lock.json" ] && return
     say "installing what the page's tests need into $UI/node_modules"
@@ -28,7 +30,7 @@ ui_stories() {
     local within=()
     ! "$TARGET/debug/quorate" dev --help > /dev/null 2>&1 || within=("$TARGET/debug/quorate" dev --no-open --)
     # `dev` keeps its own variables from a command.
-    (cd "$UI" && "${within[@]}" env QUORATE_BIN="$TARGET/debug/quorate" npm run stories)
+    (cd "$UI" && "${within[@]}" env PATH="$UI_PATH" QUORATE_BIN="$TARGET/debug/quorate" npm run stories)
 }
 
 # ui_picture FILE: the page of a real `quorate dev` a moment after the leader was killed, for the README.

@@ -22,42 +22,38 @@ async function watchSees(page, member, key) {
   await page.locator(".console").getByRole("link", { name: key }).waitFor();
 }
 
-test(
-  "behind nginx with a plain proxy_pass and a path prefix, frames and watches arrive",
-  needs(["/usr/sbin/nginx", "-v"]),
-  async (t) => {
-    const [member] = await cluster(t);
-    const [port, { directory }] = [await freePort(), member];
-    const temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(
-      (kind) => `${kind}_temp_path ${directory}/${kind};`,
-    );
-    await writeFile(
-      `${directory}/nginx.conf`,
-      `daemon off; master_process off; pid ${directory}/pid; events {}
+test("behind nginx with a plain proxy_pass and a path prefix, frames and watches arrive", needs(["nginx", "-v"]), async (t) => {
+  const [member] = await cluster(t);
+  const [port, { directory }] = [await freePort(), member];
+  const temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(
+    (kind) => `${kind}_temp_path ${directory}/${kind};`,
+  );
+  await writeFile(
+    `${directory}/nginx.conf`,
+    `daemon off; master_process off; pid ${directory}/pid; events {}
      http { access_log off; ${temporary.join(" ")}
        server { listen 127.0.0.1:${port}; location /quorate/ { proxy_pass ${member.url}/; } } }`,
-    );
-    const nginx = spawn("/usr/sbin/nginx", ["-e", "stderr", "-c", `${directory}/nginx.conf`], { stdio: "inherit" });
-    t.after(() => nginx.kill("SIGKILL"));
-    const url = `http://127.0.0.1:${port}/quorate`;
-    const redirected = () => fetch(`${url}/ui`).catch(() => null);
-    while (nginx.exitCode === null && !(await redirected())) await pause(50);
-    assert.equal((await redirected())?.url, `${url}/ui/`);
-    await look(url, "", async (page) => {
-      await says(page, HEALTHY);
-      // With buffering, frames arrive in bursts, and only the last of each is fresh.
-      const arrivals = await page.evaluate(`new Promise((resolve) => {
+  );
+  const nginx = spawn("nginx", ["-e", "stderr", "-c", `${directory}/nginx.conf`], { stdio: "inherit" });
+  t.after(() => nginx.kill("SIGKILL"));
+  const url = `http://127.0.0.1:${port}/quorate`;
+  const redirected = () => fetch(`${url}/ui`).catch(() => null);
+  while (nginx.exitCode === null && !(await redirected())) await pause(50);
+  assert.equal((await redirected())?.url, `${url}/ui/`);
+  await look(url, "", async (page) => {
+    await says(page, HEALTHY);
+    // With buffering, frames arrive in bursts, and only the last of each is fresh.
+    const arrivals = await page.evaluate(`new Promise((resolve) => {
       const seen = new Set();
       const first = latest().t;
       setInterval(() => seen.add(latest().t).size > 5 && resolve(feed.frames.filter(({ t }) => t >= first).length), 20);
     })`);
-      assert(Number(arrivals) < 12, `${arrivals} frames arrived in six bursts`);
-      await page.getByRole("link", { name: "Watch" }).click();
-      await watchSees(page, member, "first");
-      await watchSees(page, member, "second");
-    });
-  },
-);
+    assert(Number(arrivals) < 12, `${arrivals} frames arrived in six bursts`);
+    await page.getByRole("link", { name: "Watch" }).click();
+    await watchSees(page, member, "first");
+    await watchSees(page, member, "second");
+  });
+});
 
 test("after all connections die silently, the page and its watch recover", async (t) => {
   const [member] = await cluster(t);
