@@ -48,12 +48,13 @@ export class Member {
   }
 
   /**
-   * Starts a cluster on free ports, and waits until it serves. `disk` gives the first member a tmpfs of that size.
+   * Starts a cluster on free ports, and waits until it serves. `disk` gives the first member a tmpfs of that size, and `tlsPort`
+   * gives a single member a second client port.
    * @param {string} program
    * @param {string} mode what its page can do
-   * @param {{size?: number, flags?: string[], disk?: string}} [options]
+   * @param {{size?: number, flags?: string[], disk?: string, tlsPort?: number}} [options]
    */
-  static async start(program, mode, { size = 1, flags = [], disk } = {}) {
+  static async start(program, mode, { size = 1, flags = [], disk, tlsPort } = {}) {
     const url = async () => `http://127.0.0.1:${await freePort()}`;
     const places = await Promise.all(Array.from({ length: size }, async (_, i) => [`n${i + 1}`, await url(), await url()]));
     const cluster = places.map(([name, , peer]) => `${name}=${peer}`).join(",");
@@ -63,7 +64,7 @@ export class Member {
         name,
         ui: mode,
         "data-dir": join(directory, name),
-        "listen-client-urls": client,
+        "listen-client-urls": tlsPort ? `${client},https://127.0.0.1:${tlsPort}` : client,
         "advertise-client-urls": client,
         "listen-peer-urls": peer,
         "initial-advertise-peer-urls": peer,

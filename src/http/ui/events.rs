@@ -92,8 +92,8 @@ impl EventDetector {
         if !is_new && before.leaderless == 0 {
             return;
         }
-        if led.0 == 0 {
-            // This member has just started. The election may have been long ago.
+        if led.0 == 0 || !is_new {
+            // This member has just started, or was cut off. The election may have been long ago.
             let text = format!("{} is the leader (term {})", name(now.leader), now.term);
             return events.push(Event::new(now.t, "leader", text));
         }
@@ -115,13 +115,8 @@ impl EventDetector {
             details.push(format!("No leader was visible for about {}.", lasted(gap)));
         }
         let leader = name(now.leader);
-        let (text, mark) = match is_new {
-            true => (
-                format!("{leader} was elected leader (term {})", now.term),
-                format!("{leader} elected"),
-            ),
-            false => (format!("{leader} is still the leader"), String::new()),
-        };
+        let text = format!("{leader} was elected leader (term {})", now.term);
+        let mark = format!("{leader} elected");
         let event = Event::new(now.t, "leader", text).explained(details.join(" "));
         events.push(Event { mark, ..event });
     }

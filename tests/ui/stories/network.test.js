@@ -55,12 +55,17 @@ test("behind nginx with a plain proxy_pass and a path prefix, frames and watches
   });
 });
 
-test("after all connections die silently, the page and its watch recover", async (t) => {
-  const [member] = await cluster(t);
+/**
+ * @param {import("node:test").TestContext} t
+ * @param {"http" | "https"} scheme browsers use HTTP/2 only with TLS
+ */
+async function recoversFromDeadConnections(t, scheme) {
+  const tlsPort = scheme === "https" ? await freePort() : undefined;
+  const [member] = await cluster(t, { tlsPort, flags: tlsPort ? ["--auto-tls"] : [] });
   /** @type {[import("node:net").Socket, import("node:net").Socket][]} */
   const pairs = [];
   const relay = createServer((browser) => {
-    const upstream = connect(Number(new URL(member.url).port), "127.0.0.1");
+    const upstream = connect(tlsPort ?? Number(new URL(member.url).port), "127.0.0.1");
     for (const socket of [browser, upstream]) socket.on("error", () => {});
     browser.pipe(upstream).pipe(browser);
     pairs.push([browser, upstream]);
@@ -71,20 +76,29 @@ test("after all connections die silently, the page and its watch recover", async
     relay.close();
     for (const socket of pairs.flat()) socket.destroy();
   });
-  await look(`http://127.0.0.1:${port}`, "#watch/", async (page) => {
-    await watchSees(page, member, "before");
-    // Fill the browser's pool with idle connections. They die too.
-    await page.evaluate(`Promise.all(Array.from({ length: 12 }, loadTimes))`);
-    for (const [browser, upstream] of pairs) {
-      browser.unpipe(upstream);
-      upstream.unpipe(browser);
-    }
-    const died = Date.now();
-    const lost = page.locator(".notice.bad", { hasText: "This page can't reach n1." });
-    await lost.waitFor();
-    await lost.waitFor({ state: "detached" });
-    t.diagnostic(`correct again after ${Date.now() - died} ms`);
-    await watchSees(page, member, "after");
-    assert.equal(await page.locator(".notice").count(), 0);
-  });
-});
+  await look(
+    `${scheme}://127.0.0.1:${port}`,
+    "#watch/",
+    async (page) => {
+      await watchSees(page, member, "before");
+      // Fill the browser's pool with idle connections. They die too.
+      await page.evaluate(`Promise.all(Array.from({ length: 12 }, loadTimes))`);
+      for (const [browser, upstream] of pairs) {
+        browser.unpipe(upstream);
+        upstream.unpipe(browser);
+      }
+      const died = Date.now();
+      const lost = page.locator(".notice.bad", { hasText: "This page can't reach n1." });
+      await lost.waitFor();
+      await lost.waitFor({ state: "detached" });
+      t.diagnostic(`correct again after ${Date.now() - died} ms`);
+      await watchSees(page, member, "after");
+      assert.equal(await page.locator(".notice").count(), 0);
+    },
+    { ignoreHTTPSErrors: true },
+  );
+}
+test("after all HTTP/1.1 connections die silently, the page and its watch recover", (t) =>
+  recoversFromDeadConnections(t, "http"));
+test("after an HTTP/2 connection dies silently, the page and its watch recover", (t) =>
+  recoversFromDeadConnections(t, "https"));

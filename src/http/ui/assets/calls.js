@@ -17,15 +17,29 @@ class Refused extends Error {
 let connections = new AbortController();
 /** Browsers keep up to this many connections to a host. */
 const POOL = 6;
+/** Browsers keep separate connections for requests with and without credentials. @type {RequestCredentials} */
+let credentials = "same-origin";
 /**
- * After sleep or a VPN change, every pooled connection can be dead without being closed. A request that times out closes its
- * connection, so this leaves only working ones.
+ * After sleep or a VPN change, every pooled connection can be dead without being closed. With HTTP/1.1, a request that times out
+ * closes its connection. With HTTP/2 it doesn't, so the page moves to the other pool, unless a proxy or TLS needs credentials.
  */
 async function dropConnections() {
-  connections.abort(new Error("the connection to the member was lost"));
-  connections = new AbortController();
-  const probe = () => fetch("./", { cache: "no-store", signal: AbortSignal.timeout(500) }).then((answer) => answer.text());
-  await Promise.allSettled(Array.from({ length: POOL }, probe));
+  const abortAll = () => {
+    connections.abort(new Error("the connection to the member was lost"));
+    connections = new AbortController();
+  };
+  abortAll();
+  const works = (/** @type {RequestCredentials} */ credentials, /** @type {number} */ ms) =>
+    fetch("./", { cache: "no-store", redirect: "error", credentials, signal: AbortSignal.timeout(ms) }).then(
+      (answer) => answer.ok,
+      () => false,
+    );
+  const other = credentials === "omit" ? "same-origin" : "omit";
+  const probes = await Promise.all(Array.from({ length: POOL }, () => works(credentials, 500)));
+  if (probes.includes(true) || !(await works(other, 1000))) return;
+  credentials = other;
+  // Streams have retried on the dead connection meanwhile.
+  abortAll();
 }
 
 /**
@@ -43,7 +57,7 @@ async function request(path, options = {}) {
   const headers = { ...options.headers, ...(token && { Authorization: token }) };
   const limit = options.within ? AbortSignal.timeout(options.within) : options.signal;
   const signal = AbortSignal.any(limit ? [limit, connections.signal] : [connections.signal]);
-  const response = await fetch(path, { ...options, signal, headers, cache: "no-store" });
+  const response = await fetch(path, { ...options, signal, headers, credentials, cache: "no-store" });
   if (response.ok) return response;
   const text = await response.text();
   // A proxy answers with a page of HTML.
