@@ -19,7 +19,7 @@ impl Progress {
         self.waiting = is_behind.then(|| unchanged.unwrap_or((position, t)));
     }
 
-    /// A follower whose disk hangs keeps applying what the others have committed, so its position doesn't show it.
+    /// The member itself knows how long its disk has been hanging, even if the page was opened just now.
     pub(super) fn note_log(&mut self, t: u64, pending_ms: u64) {
         if pending_ms >= STALLED_AFTER_MS {
             self.waiting = Some((u64::MAX, t.saturating_sub(pending_ms)));

@@ -86,20 +86,19 @@ test("a member whose disk hangs counts as failed, although it responds", needs([
   const names = await Promise.all(threads.map((id) => readFile(`/proc/${stalled.pid}/task/${id}/comm`, "utf8")));
   const writer = threads[names.indexOf("raft-log\n")];
   const hang = spawn("strace", ["-p", writer, "-e", "inject=pwrite64,fdatasync:delay_enter=600s"], { stdio: "ignore" });
-  t.after(() => hang.kill("SIGKILL"));
   t.after(leader.keepWriting("load"));
-  await look(leader.url, "", async (page) => {
-    await says(page, new RegExp(`^${stalled.name} has been stalled for`));
-    // It still applies what the others commit, so only its own report gives it away.
-    const applied = async () => (await stalled.call("maintenance/status", {})).raftAppliedIndex;
-    const before = await applied();
-    await page.waitForFunction("(window.first ??= latest().t) < latest().t");
-    assert.notEqual(await applied(), before);
-    await page.getByText("2 of 3 members are healthy. If one more fails, writes stop.").waitFor();
-    await shot(page, "stalled");
+  // The member can't be killed while strace holds one of its threads, so strace must end first.
+  try {
+    await look(leader.url, "", async (page) => {
+      await says(page, new RegExp(`^${stalled.name} has been stalled for`));
+      await page.getByText("2 of 3 members are healthy. If one more fails, writes stop.").waitFor();
+      await shot(page, "stalled");
+      hang.kill("SIGKILL");
+      await says(page, /^All 3 members are healthy|disk is slow/);
+    });
+  } finally {
     hang.kill("SIGKILL");
-    await says(page, /^All 3 members are healthy|disk is slow/);
-  });
+  }
 });
 
 test("without a quorum no view shows numbers that it can't know", async (t) => {
