@@ -105,7 +105,7 @@ async fn who_lacks_what_it_had_acknowledged_stops_for_good_and_its_leader_goes_o
 
     cluster.start_with(hurt, config.clone());
     let end = cluster.take(hurt).end().unwrap_err().to_string();
-    assert!(end.contains("had acknowledged entries up to"), "{end}");
+    assert!(end.contains("had acknowledged everything up to"), "{end}");
     assert!(end.contains("remove this member from the cluster"), "{end}");
     cluster.start(third);
     cluster.put(leader, "k", "after").await;
