@@ -18,7 +18,8 @@ quorate ($VERSION) unstable; urgency=medium
  -- Quorate's maintainers <maintainers@quorate.invalid>  $(LC_ALL=C date -u -R -d "@$SOURCE_DATE_EPOCH")
 END
     # More than one thread cuts the compressed stream elsewhere on another machine.
-    (cd "$work" && DPKG_DEB_THREADS_MAX=1 LC_ALL=C dpkg-buildpackage --build=binary --no-sign --no-check-builddeps) \
+    (cd "$work" && DPKG_DEB_THREADS_MAX=1 LC_ALL=C dpkg-buildpackage --host-arch "$MACHINE" --build=binary --no-sign \
+        --no-check-builddeps) \
         > "$STAGE/deb/log" 2>&1 || { tail -n 30 "$STAGE/deb/log" >&2; die "the .deb cannot be made"; }
     cp "$STAGE"/deb/*.deb "$DIST/"
 }

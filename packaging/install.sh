@@ -39,6 +39,7 @@ fetch() {
 case "$(uname -m)" in
     x86_64) machine=amd64 ;;
     aarch64) machine=arm64 ;;
+    armv[678]*) fail "this is a 32-bit system; Quorate needs a 64-bit one, such as Raspberry Pi OS (64-bit)" ;;
     *) fail "no binary is available for $(uname -m); build from source" ;;
 esac
 for name in $NAMES; do

@@ -3,7 +3,7 @@
 
 # A line for each crate that is compiled in: name, version, licence, with tabs between.
 crates() {
-    cargo tree --locked --package quorate --edges normal --target "$SHIPPED_TARGET" --prefix none --no-dedupe \
+    cargo tree --locked --package quorate --edges normal --target "$(rust_target)" --prefix none --no-dedupe \
         --format $'{p}\t{l}' | sed -E 's/^([^ ]+) v([^ \t]+)[^\t]*/\1\t\2/' | LC_ALL=C sort -u | grep -vE '^quorate(-proto)?'$'\t'
 }
 
@@ -37,14 +37,18 @@ licences_of() {
 
 # What is linked in and no crate: name, version, licence.
 system_libraries() {
-    printf 'glibc\t%s\tLGPL-2.1-or-later\n' "$(getconf GNU_LIBC_VERSION | cut -d ' ' -f 2)"
-    printf 'libstdc++\t%s\tGPL-3.0-or-later WITH GCC-exception-3.1\n' "$("${CXX:-c++}" -dumpfullversion)"
+    printf 'glibc\t%s\tLGPL-2.1-or-later\n' \
+        "$("$(cxx)" -x c -E -P -imacros features.h - <<< '__GLIBC__.__GLIBC_MINOR__' | tr -d ' \n')"
+    printf 'libstdc++\t%s\tGPL-3.0-or-later WITH GCC-exception-3.1\n' "$("$(cxx)" -dumpfullversion)"
     printf 'rust-std\t%s\tMIT OR Apache-2.0\n' "$(rustc --version | cut -d ' ' -f 2)"
 }
 
-# CycloneDX 1.5. The purl is what scanners look up.
+# CycloneDX 1.5, for all architectures of the release. The purl is what scanners look up.
 make_bill() {
-    { crates | sed 's/^/cargo\t/'; system_libraries | sed 's/^/generic\t/'; } \
+    for ARCH in "${ARCHES[@]}"; do
+        crates | sed 's/^/cargo\t/'
+        system_libraries | sed 's/^/generic\t/'
+    done | LC_ALL=C sort -u \
         | jq --raw-input --null-input --arg version "$VERSION" --arg time "$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)" '
         [inputs | split("\t")] as $libraries
         | {

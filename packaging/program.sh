@@ -10,7 +10,7 @@ is_static() { ! readelf --program-headers --wide "$1" | grep -q INTERP; }
 # strip_program FROM TO
 strip_program() {
     local bytes
-    strip --strip-all --remove-section=.comment -o "$2" "$1"
+    "$(tool strip)" --strip-all --remove-section=.comment -o "$2" "$1"
     chmod 755 "$2"
     if ! is_static "$2"; then
         say "$1 needs shared libraries: what is made of it starts on machines like this one only"

@@ -6,11 +6,12 @@ sums() { (cd "$DIST" && sha256sum -- *); }
 
 # An in-toto statement with SLSA's provenance. It has no time and no host name, so a rebuild gives the same bytes.
 make_provenance() {
-    local files
+    local files compilers
     files="$(sums)"
+    compilers="$(for ARCH in "${ARCHES[@]}"; do "$(cxx)" --version | sed -n 1p; done)"
     jq --raw-input --null-input --arg repository "$REPOSITORY" --arg version "$VERSION" --arg only "$ONLY" \
-        --arg revision "$REVISION" --arg changes "$(git status --porcelain)" --arg prebuilt "$IS_PREBUILT" \
-        --arg rustc "$(rustc --version)" --arg cxx "$("${CXX:-c++}" --version | head -n 1)" '{
+        --arg revision "$REVISION" --arg changes "$(git status --porcelain)" --arg prebuilt "$PROGRAM" \
+        --arg rustc "$(rustc --version)" --arg cxx "$compilers" --arg arch "$MACHINES" '{
             _type: "https://in-toto.io/Statement/v1",
             subject: [inputs | {name: .[66:], digest: {sha256: .[:64]}}],
             predicateType: "https://slsa.dev/provenance/v1",
@@ -18,9 +19,10 @@ make_provenance() {
                 buildDefinition: {
                     buildType: "\($repository)/scripts/release",
                     externalParameters: {
-                        version: $version, only: $only, prebuiltProgram: ($prebuilt != ""), uncommittedChanges: ($changes != "")
+                        version: $version, arch: $arch, only: $only,
+                        prebuiltProgram: ($prebuilt != ""), uncommittedChanges: ($changes != "")
                     },
-                    internalParameters: {rustc: $rustc, cxx: $cxx},
+                    internalParameters: {rustc: $rustc, cxx: ($cxx | split("\n"))},
                     resolvedDependencies: [{uri: "git+\($repository)", digest: {gitCommit: $revision}}]
                 },
                 runDetails: {builder: {id: $repository}}

@@ -11,13 +11,13 @@ archive() {
 describe() {
     local program="$1" share="$2" page name
     mkdir -p "$share"/{man/man1,bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
-    for page in $("$program" manual); do
-        "$program" manual "$page" | gzip -n9 > "$share/man/man1/$page.1.gz"
+    for page in $(run_as quorate "$program" manual); do
+        run_as quorate "$program" manual "$page" | gzip -n9 > "$share/man/man1/$page.1.gz"
     done
     for name in quorate etcdctl; do
-        (exec -a "$name" "$program" completion bash) > "$share/bash-completion/completions/$name"
-        (exec -a "$name" "$program" completion zsh) > "$share/zsh/site-functions/_$name"
-        (exec -a "$name" "$program" completion fish) > "$share/fish/vendor_completions.d/$name.fish"
+        run_as "$name" "$program" completion bash > "$share/bash-completion/completions/$name"
+        run_as "$name" "$program" completion zsh > "$share/zsh/site-functions/_$name"
+        run_as "$name" "$program" completion fish > "$share/fish/vendor_completions.d/$name.fish"
     done
 }
 

@@ -17,8 +17,8 @@ smoke_release() (
     rm -rf "$SMOKE_DIR"
     mkdir -p "$SMOKE_DIR"
     make_key maintainer
-    scripts/release "$version" --to "$SMOKE_DIR/dist" --key "$SMOKE_DIR/maintainer.key"
-    scripts/release "$version" --to "$SMOKE_DIR/again"
+    scripts/release "$version" --arch "$(debian_arch)" --to "$SMOKE_DIR/dist" --key "$SMOKE_DIR/maintainer.key"
+    scripts/release "$version" --arch "$(debian_arch)" --to "$SMOKE_DIR/again"
     cmp "$SMOKE_DIR/dist/SHA256SUMS" "$SMOKE_DIR/again/SHA256SUMS"
     if scripts/release 99.0.0 --to "$SMOKE_DIR/wrong" 2> "$SMOKE_DIR/refusal"; then
         printf 'a version that is not in Cargo.toml was packed\n'
@@ -119,7 +119,7 @@ smoke_install() (
 )
 
 # A Debian of its own, to install into: made once.
-DEBIAN="$QUORATE_CACHE/debian-bookworm-$(uname -m | sed 's/x86_64/amd64/; s/aarch64/arm64/').tar.gz"
+DEBIAN="$QUORATE_CACHE/debian-bookworm-$(dpkg --print-architecture 2> /dev/null || true).tar.gz"
 setup_debian() (
     set -e
     [ ! -f "$DEBIAN" ] || return 0
@@ -295,7 +295,7 @@ make_hollow_image() (
     source "$ROOT/packaging/image.sh"
     rm -rf "$SMOKE_DIR"
     STAGE="$SMOKE_DIR" DIST="$SMOKE_DIR" NAME=hollow
-    VERSION="$(release_version)" MACHINE="$(uname -m)" REVISION=none SOURCE_DATE_EPOCH=0
+    VERSION="$(release_version)" MACHINE="$(debian_arch)" REVISION=none SOURCE_DATE_EPOCH=0
     mkdir -p "$STAGE/$NAME"
     touch "$STAGE/$NAME"/{quorate,LICENSE,LICENSES-OF-LIBRARIES}
     make_image

@@ -284,6 +284,14 @@ part_packages() {
     smoke_cosign
 }
 
+part arm64 "the release for arm64, under emulation; runs only by name or with --long"
+part_arm64() {
+    [ "$(uname -m)" = x86_64 ] || skip "this machine runs the other parts on arm64 itself"
+    arm64_release
+    arm64_machines
+    arm64_mixed_cluster
+}
+
 part chart "the chart for Helm: linted, rendered, checked by schemas; its pods as processes, scaled and upgraded under load"
 part_chart() {
     setup_chart_tools

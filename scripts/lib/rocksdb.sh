@@ -1,21 +1,25 @@
-# Sourced after env.sh: RocksDB as a library that is compiled once, for every checkout and profile.
+# Sourced by setup.sh: RocksDB as a library that is compiled once and shared by every checkout.
 # shellcheck shell=bash
 #
-# The crate librocksdb-sys compiles 343 C++ files one by one: 40 minutes of processor time, most of it for the same
-# headers again and again. Here some forty of them at a time are one file, which takes a fifth. cargo finds the
-# library by .cargo/config.toml, which is made here and ignored by git; without it cargo compiles RocksDB by itself.
+# The crate librocksdb-sys compiles 343 C++ files one by one. That takes 40 minutes of CPU time, mostly for parsing the same headers.
+# Compiling them in groups takes a fifth of that. Cargo finds the library through .cargo/config.toml, which is generated here and
+# ignored by git. Without that file, Cargo compiles RocksDB itself.
 
-# How many sources are compiled as one. More of them need more memory than they save time.
+# How many sources are compiled together. Larger groups need more memory and save little time.
 GROUP=43
-# Rises when another library comes of the same sources.
-MAKING=2
+# Raise this when a change here produces a different library from the same sources.
+REVISION_OF_FLAGS=2
+# -O1 compiles in 60% of the time of -O2, which is for releases (build_release).
+OPTIMIZATION=O1
 
-rocksdb_library() { printf '%s/rocksdb-%s-%s-%s' "$QUORATE_CACHE" "$(locked_version librocksdb-sys)" "$MAKING" "$(uname -m)"; }
+rocksdb_library() {
+    printf '%s/rocksdb-%s-%s-%s-%s' "$QUORATE_CACHE" "$(locked_version librocksdb-sys)" "$REVISION_OF_FLAGS" "$ARCH" "$OPTIMIZATION"
+}
 
 setup_rocksdb() {
     local library config=.cargo/config.toml
     library="$(rocksdb_library)"
-    [ -f "$library/librocksdb.a" ] || compile_rocksdb "$library"
+    compile_rocksdb
     ! grep -qsF "\"$library\"" "$config" || return 0
     grep -qs 'Made by scripts/lib/rocksdb.sh' "$config" || [ ! -e "$config" ] \
         || die "$config is yours: please give it [env] ROCKSDB_LIB_DIR = \"$library\" and ROCKSDB_STATIC = \"1\""
@@ -41,15 +45,32 @@ crate_source() {
     printf '%s' "${found[0]}"
 }
 
-# Each byte of a table is summed by CRC-32C. RocksDB has it with the processor's own instructions, which it takes only if all
-# of it is compiled for processors that have them. So both ways are compiled, and the processor is asked.
-write_crc32c() {
+# RocksDB checksums every table with CRC-32C. It uses the processor's instructions for that only if the compiler may assume them,
+# and older processors lack them. So only this code is compiled with them, and it asks the processor at run time.
+write_crc32c_aarch64() {
+    cat > "$1/crc32c.cc" << 'EOF'
+#include <array>
+#include <string>
+#include <utility>
+#include "port/lang.h"
+#include "util/coding.h"
+#include "util/math.h"
+#pragma GCC target("+crc+crypto")
+#define __ARM_FEATURE_CRC32 1
+#define __ARM_FEATURE_CRYPTO 1
+#include "rocksdb/util/crc32c.cc"
+#include "rocksdb/util/crc32c_arm64.cc"
+EOF
+}
+
+# Here RocksDB has no such check of its own, so both versions are compiled.
+write_crc32c_x86_64() {
     local work="$1"
     cat > "$work/crc32c-plain.cc" << 'EOF'
 #define crc32c crc32c_plain
 #include "rocksdb/util/crc32c.cc"
 EOF
-    # What the headers bring is compiled for every processor: the linker may take it for all.
+    # The headers come before the pragma, because the linker may pick their inline functions for the whole program.
     cat > "$work/crc32c-quick.cc" << 'EOF'
 #include <array>
 #include <string>
@@ -87,31 +108,32 @@ EOF
 }
 
 compile_rocksdb() {
-    local library="$1" work="$1.part" source lz4 own='util/build_version.cc'
-    say "compiling RocksDB, once: about five minutes on two processors"
+    local library work source lz4 own='util/build_version.cc'
+    library="$(rocksdb_library)" work="$library.part"
+    [ ! -f "$library/librocksdb.a" ] || return 0
+    say "compiling RocksDB ($ARCH, -$OPTIMIZATION), once: a few minutes"
     cargo fetch --locked
     source="$(crate_source librocksdb-sys)"
     lz4="$(crate_source lz4-sys)/liblz4/lib"
     rm -rf "$work"
     mkdir -p "$work"
-    if [ "$(uname -m)" = x86_64 ]; then
-        own='util/\(build_version\|crc32c\).cc'
-        write_crc32c "$work"
+    if declare -F "write_crc32c_$ARCH" > /dev/null; then
+        own='util/\(build_version\|crc32c\|crc32c_arm64\).cc'
+        "write_crc32c_$ARCH" "$work"
     fi
     grep -vx "$own" "$source/rocksdb_lib_sources.txt" | sed -E '/^$/d; s|.*|#include "rocksdb/&"|' \
         | split -l "$GROUP" -d --additional-suffix=.cc - "$work/group-"
     printf '#include "build_version.cc"\n' > "$work/version.cc"
-    # As build.rs of librocksdb-sys has them for Linux, but optimised as by RocksDB's own Makefile.
-    # Where the sources lay must not show in a program that ships.
-    local flags=(-O2 -fPIC -std=c++20 -w -include cstdint -ffunction-sections -fdata-sections
+    # The definitions are those of librocksdb-sys's build.rs for Linux. A released program must not contain the sources' paths.
+    local flags=("-$OPTIMIZATION" -fPIC -std=c++20 -w -include cstdint -ffunction-sections -fdata-sections
         "-ffile-prefix-map=$source=librocksdb-sys" "-ffile-prefix-map=$work=rocksdb"
         "-I$source/rocksdb/include" "-I$source/rocksdb" "-I$source" "-I$lz4"
         -DNDEBUG -DLZ4=1 -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX
         -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
         -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
-    printf '%s\0' "$work"/*.cc | xargs -0 -P "$(nproc)" -I {} "${CXX:-c++}" "${flags[@]}" -c {} -o {}.o \
+    printf '%s\0' "$work"/*.cc | xargs -0 -P "$(nproc)" -I {} "$(cxx)" "${flags[@]}" -c {} -o {}.o \
         || die "RocksDB does not compile; plain cargo may be able to do it"
-    ar crs "$work/librocksdb.a" "$work"/*.o
+    "$(tool ar)" crs "$work/librocksdb.a" "$work"/*.o
     rm "$work"/*.o "$work"/*.cc
     rm -rf "$library"
     mv -T "$work" "$library"

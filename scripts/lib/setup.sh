@@ -1,5 +1,7 @@
 # Sourced after env.sh. Installs what a fresh Debian machine with Rust lacks, and builds.
 # shellcheck shell=bash
+# shellcheck source=scripts/lib/architecture.sh
+source "$ROOT/scripts/lib/architecture.sh"
 # shellcheck source=scripts/lib/rocksdb.sh
 source "$ROOT/scripts/lib/rocksdb.sh"
 
@@ -44,7 +46,7 @@ need() { command -v "$1" > /dev/null || install_packages "${2:-$1}"; }
 need_python() { python3 -c 'import ensurepip, venv' 2> /dev/null || install_packages python3 python3-venv; }
 
 # What the build needs: a C++ compiler and libclang for RocksDB, make for jemalloc, protoc for the wire types.
-setup_build() {
+setup_compilers() {
     command -v cargo > /dev/null || die "no cargo on the PATH; Rust comes from https://rustup.rs"
     local missing=()
     { command -v c++ && command -v make; } > /dev/null || missing+=(build-essential)
@@ -52,6 +54,10 @@ setup_build() {
     command -v protoc > /dev/null || missing+=(protobuf-compiler libprotobuf-dev)
     has_libclang || missing+=(libclang-dev)
     install_packages "${missing[@]}"
+}
+
+setup_build() {
+    setup_compilers
     setup_rocksdb
 }
 
@@ -172,23 +178,25 @@ build_simulation() {
         --bin quorate-sim --bin cluster-tests --config profile.release.package.quorate.opt-level=1
 }
 
-# What ships: one file, with glibc and libstdc++ inside, which needs nothing of the Linux on which it is started.
-SHIPPED_TARGET="$(uname -m)-unknown-linux-gnu"
-SHIPPED="$TARGET/$SHIPPED_TARGET/release/quorate"
+# What ships: one static file, with glibc and libstdc++ inside. It is at $SHIPPED afterward.
 build_release() {
-    setup_build
+    setup_compilers
+    setup_cross
+    local OPTIMIZATION=O2
+    compile_rocksdb
     local library="$TARGET/static" home="${CARGO_HOME:-$HOME/.cargo}"
-    # librocksdb-sys asks for the shared libstdc++. The first folder that the linker searches has only the other one.
+    ! is_cross || library+="-$ARCH"
+    # librocksdb-sys asks for the shared libstdc++, so the linker's first directory offers only the static one.
     mkdir -p "$library"
     ln -sfn "$(rocksdb_library)/librocksdb.a" "$library/librocksdb.a"
-    ln -sfn "$("${CXX:-c++}" -print-file-name=libstdc++.a)" "$library/libstdc++.a"
-    # Without --target the flags would hit the compiler's own plugins, which cannot be static. Where it was built must not
-    # show in the program. A panic ends the process anyway (src/program.rs): the code that would clean up after one stays out.
-    # C's compilers write down the day: always the same one, or else each commit would compile everything anew.
+    ln -sfn "$("$(cxx)" -print-file-name=libstdc++.a)" "$library/libstdc++.a"
+    # Without --target, the flags would also apply to procedural macros, which cannot be static. Paths and dates of the build
+    # must not show in the program. A panic ends the process anyway (src/program.rs), so the unwinding code is left out.
     SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
         RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
-        cargo build --release --locked --workspace --bin quorate --target "$SHIPPED_TARGET"
+        cargo build --release --locked --workspace --bin quorate --target "$(rust_target)"
+    SHIPPED="$TARGET/$(rust_target)/release/quorate"
 }
 
-# jemalloc serves pages up to the size that it is compiled for. Some kernels for arm64 have 64 KiB.
-largest_page() { if [ "$(uname -m)" = aarch64 ]; then echo 16; else echo 12; fi; }
+# jemalloc works with pages up to the size that it is compiled for. arm64 kernels use 4, 16 or 64 KiB.
+largest_page() { if [ "$ARCH" = aarch64 ]; then echo 16; else echo 12; fi; }
