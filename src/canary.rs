@@ -69,9 +69,8 @@ pub enum Canary {
     /// first (Raft thesis 6.3 without sessions). Seen when the leader is killed or cut off: what was
     /// written once happens twice.
     UnknownProposalRetried,
-    /// Rights are judged by the member that takes a command and not again where it is applied (etcd judges
-    /// Compact, Alarm and changes of members so). Seen when a member that has not heard of a change yet takes
-    /// a command of whoever lost his right by it.
+    /// Rights are judged by the member that takes a command and not again where it is applied. Seen when a
+    /// member that has not heard of a change yet takes a command of whoever lost his right by it.
     RightsAtDoorOnly,
     /// A token outlives its user and the password that it was given for, and names whoever has the name next.
     /// Seen when a user is deleted and made again while somebody still has the token.

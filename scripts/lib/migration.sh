@@ -126,7 +126,7 @@ smoke_migration() (
     start_etcd back.etcd 23790
     expect "HashKV of the etcd after it" "$expected" "$(hash_kv "$AT")"
     expect "ann reads there" $'n/00500\nthird500' "$(etcdctl --endpoints "$AT" --user ann:annpw get n/00500)"
-    # What kills an etcd whose file has a wrong tree.
+    # Writes, deletes and a compaction show that the file's tree is valid.
     fill 0 3000 sixth
     etcdctl --endpoints "$AT" $ROOT_USER del --prefix n/01 > /dev/null
     etcdctl --endpoints "$AT" $ROOT_USER compaction --physical 85 > /dev/null

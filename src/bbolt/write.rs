@@ -3,8 +3,7 @@
 //! The first pages say where the last one is. So the rows are gone through twice: [`Layout`] needs to know only how long they
 //! are, and [`Writer`] writes.
 //!
-//! Two rules are checked by none of bbolt's tools, and who breaks them kills etcd at its first compaction: a branch names each
-//! child by exactly its first key, and no branch has a single child.
+//! A valid tree follows two rules: a branch names each child by exactly its first key, and no branch has a single child.
 
 use super::page::{
     BUCKET_BYTES, ELEMENT_BYTES, ELEMENTS_MAX, HEADER_BYTES, Kind, Meta, put_header,

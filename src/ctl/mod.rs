@@ -1,6 +1,6 @@
 //! Floor 8: the client's command line, with etcdctl's commands, flags and output.
 //!
-//! Scripts written for `etcdctl` work with `quorate`, byte for byte. Where etcdctl panics, we print an error.
+//! Scripts written for `etcdctl` work with `quorate`, byte for byte.
 //! `docs/compatibility.md` lists the differences.
 //!
 //! | file | what |

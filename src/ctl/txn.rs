@@ -109,7 +109,7 @@ fn parse_compare(line: &str) -> Result<Compare, Failure> {
         ),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
-        // Hexadecimal, as `--lease` is. (etcdctl panics here.)
+        // Hexadecimal, as `--lease` is.
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         _ => return Err(malformed(format!(" (unknown target {target})"))),
     };

@@ -55,7 +55,7 @@ pub struct NodeStatus {
 }
 
 impl NodeStatus {
-    /// What etcd calls the database size. Never 0, because etcdctl divides by it.
+    /// What etcd calls the database size. Never 0, as in etcd.
     pub fn database_bytes(&self) -> u64 {
         self.bytes_in_use.max(DATABASE_BYTES_MIN)
     }

@@ -12,21 +12,21 @@
 //! lacks too much gets a [`snapshot`]. Used everywhere: [`type_config`] has the types that openraft
 //! works with, [`wire`] their bytes, [`fatal`] the reasons for which a member stops itself.
 //!
-//! openraft leaves gaps. Each is closed here:
+//! What Quorate adds around openraft:
 //!
-//! | gap in openraft | closed by |
+//! | what | where |
 //! |---|---|
-//! | no byte limits on messages and appends | [`consensus::log_store`] (`READ_BYTES_MAX`); `node` limits batches |
-//! | a write on a leader without a quorum never returns | deadlines, in `node` |
-//! | a slow follower keeps the leader's log from being purged | [`peer::append`]: a watchdog, and housekeeping in `node` resets the stream |
-//! | a slow state machine blocks heartbeats and votes | `peer/append/server.rs` (`APPLY_LAG_MAX`), [`apply::applier`] (its own thread) |
-//! | a member that comes back with an empty disk may vote twice | [`peer::identity`]: data directories have identities |
-//! | a follower that lost a part of its log stops the leader | `peer/append/acknowledged.rs`: the follower stops, for good |
-//! | `pre_vote` is granted without asking | [`peer::service`]: a real call |
-//! | an old answer can confirm leadership for a newer read | [`consensus::read_index`]: a round of questions of our own |
-//! | a follower gets the last snapshot, however old | [`snapshot::refresh`]: a new one is made first |
-//! | a leader without a quorum still reports itself as leader | [`consensus::facade::Consensus::status`] |
-//! | after a fatal error the process lives on | [`consensus::facade::Consensus::stopped`]: `node` ends it |
+//! | byte limits on messages and appends | [`consensus::log_store`] (`READ_BYTES_MAX`); `node` limits batches |
+//! | every write has a deadline | `node` |
+//! | the leader's log is purged even if a follower is slow | [`peer::append`]: a watchdog, and housekeeping in `node` resets the stream |
+//! | heartbeats and votes continue while the state machine is slow | `peer/append/server.rs` (`APPLY_LAG_MAX`), [`apply::applier`] (its own thread) |
+//! | a member that comes back with an empty disk can't vote twice | [`peer::identity`]: data directories have identities |
+//! | a follower that lost a part of its log stops for good | `peer/append/acknowledged.rs` |
+//! | `pre_vote` asks the peer | [`peer::service`] |
+//! | reads confirm leadership with their own quorum round | [`consensus::read_index`] |
+//! | an old snapshot is replaced before it is sent | [`snapshot::refresh`] |
+//! | a leader without a quorum isn't reported as leader | [`consensus::facade::Consensus::status`] |
+//! | a fatal error ends the process | [`consensus::facade::Consensus::stopped`], in `node` |
 
 mod apply;
 mod consensus;

@@ -235,8 +235,7 @@ impl Rights {
     }
 }
 
-/// Replaces what was granted for the same range. etcd looks only at the first entry of the key, so that there a right
-/// that was to be lowered may stay.
+/// Replaces what was granted for the same range.
 fn grant(role: &mut Role, permission: &Permission) {
     let permissions = &mut role.permissions;
     if let Some(same) = permissions

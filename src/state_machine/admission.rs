@@ -84,7 +84,7 @@ fn of_put(put: &Put) -> u64 {
     PAIR_BYTES + (put.key.len() + put.value.len()) as u64
 }
 
-/// The dearer branch. Puts of nested transactions count, which etcd forgets; recursion is bounded,
+/// The dearer branch. Puts of nested transactions count too; recursion is bounded,
 /// because the door refuses deep nesting.
 fn of_txn(txn: &Txn) -> u64 {
     let branch = |operations: &[Operation]| operations.iter().map(of_operation).sum::<u64>();

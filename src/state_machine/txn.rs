@@ -6,8 +6,7 @@
 //!    a key that a put needs and that is not there, refuses the whole.
 //! 3. The operations run in order and see each other's changes; all changes share one revision.
 //!
-//! Where etcd panics because a check passed and the operation then fails (a put that keeps the
-//! value of a key that the same transaction deleted), the whole is taken back and refused.
+//! If the check passes and an operation then fails, the whole is taken back and refused.
 
 use super::apply::put_key;
 use super::command::{Compare, CompareTarget, Operation, Relation, Txn};

@@ -3,8 +3,8 @@
 //! Log lines are JSON objects in etcd's shape (`level`, `ts`, `caller`, `msg`, then the
 //! fields), because people and tools look for etcd's texts in them. [`json`] makes a line out of an
 //! event; [`writer`] takes it to stderr, or where the flags say, on a thread of its own through a bounded queue. If the
-//! pipe is not read, lines are dropped and counted: a full pipe must never stop a request (etcd
-//! #22214 hung linearizable reads that way). [`repetition`] bounds what a fault that lasts may write.
+//! pipe is not read, lines are dropped and counted: a full pipe must never stop a request.
+//! [`repetition`] bounds what a fault that lasts may write.
 //!
 //! [`audit`] is a log of its own: who did what, for those who ask for it.
 //!

@@ -1,6 +1,6 @@
 //! Certificates that their issuer has taken back.
 //!
-//! As in etcd, a list counts however old it is, and for every certificate of a chain. Not as there, it counts only for
+//! As in etcd, a list counts however old it is, and for every certificate of a chain. It counts only for
 //! certificates of its own issuer: small CAs number theirs from 1 on.
 
 use super::certificate::Certificate;

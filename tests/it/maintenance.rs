@@ -225,7 +225,7 @@ async fn what_is_no_alarm_action_is_refused_before_the_log() {
     assert_eq!(list(&cluster, 0, AlarmType::None).await, []);
 }
 
-/// etcdctl divides by it: `endpoint status`, the first command of most guides, would end with a panic.
+/// Clients expect a size above 0.
 #[tokio::test]
 async fn a_new_cluster_has_a_size() {
     let cluster = Cluster::started(1);

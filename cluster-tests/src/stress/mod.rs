@@ -83,8 +83,7 @@ impl Story {
         }
     }
 
-    /// etcd 3.4 holds in memory what a watcher does not read, and its leader that wakes up revokes by way
-    /// of its successor. What is undone is ours to undo.
+    /// Stories that check Quorate's own guarantees run only on Quorate.
     fn runs_on(self, program: Program) -> bool {
         match self {
             Self::Fsync | Self::Hostile => true,

@@ -476,7 +476,7 @@ mod tests {
             compare: vec![],
         };
         assert_eq!(serializable(&both), Some(false));
-        // No range at all is behind a barrier, unlike etcd's.
+        // No range at all is behind a barrier.
         assert_eq!(serializable(&TxnRequest::default()), Some(false));
         let writes = TxnRequest {
             success: vec![range(true)],

@@ -318,7 +318,6 @@ pub(in crate::api) fn not_for_learners() -> Status {
     Status::failed_precondition("etcdserver: rpc not supported for learner")
 }
 
-/// etcd crashes.
 pub(in crate::api) fn unknown_alarm_action(action: i32) -> Status {
     Status::invalid_argument(format!("quorate: unknown alarm action {action}"))
 }

@@ -1,11 +1,11 @@
-//! The rule against two changes of one key in a transaction, with all its gaps.
+//! The rule against two changes of one key in a transaction.
 //!
-//! Per list of operations etcd first collects the deletes of this level; then takes the nested
+//! Per list of operations the check first collects the deletes of this level; then takes the nested
 //! transactions in order, testing their puts against the deletes and puts known so far and only
 //! then adding their deletes; at last it tests this level's own puts against everything. Hence
 //! put-then-delete in two sibling transactions passes, delete-then-put does not. A delete "from
-//! this key on" (`range_end` one zero byte) is an inverted interval to etcd's check and covers
-//! nothing, so it passes too; apply must survive several changes of one key in one revision.
+//! this key on" (`range_end` one zero byte) covers nothing in this check, so it passes too. Apply
+//! handles several changes of one key in one revision.
 
 use crate::proto::etcdserverpb::request_op::Request;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, RequestOp};
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn two_changes_of_one_key_are_refused_with_etcds_gaps() {
+    fn two_changes_of_one_key_are_refused_by_the_rule() {
         let accepted = [
             vec![put("a"), put("b")],
             vec![delete("a", "c"), delete("b", "d")],
@@ -256,7 +256,7 @@ mod tests {
                 txn(vec![put("a")], vec![]),
                 txn(vec![delete("a", "")], vec![]),
             ],
-            // "From this key on" and an end before the start cover nothing in etcd's check.
+            // "From this key on" and an end before the start cover nothing in this check.
             vec![delete("a", "\0"), put("b")],
             vec![put("a"), delete("a", "\0")],
             vec![delete("c", "a"), put("b"), put("c")],

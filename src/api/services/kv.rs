@@ -70,8 +70,7 @@ pub(in crate::api) async fn delete_range(
 
 /// A transaction of nothing but ranges is read, not logged; a nested one counts as a write.
 ///
-/// etcd answers a transaction without any operation from local state, possibly stale. Here it is
-/// read behind a barrier: a client only notices that it is never stale.
+/// A transaction without any operation is read behind a barrier, so it is never stale.
 pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, Status> {
     validate::txn(&request, call.limits().max_txn_ops).map_err(status::invalid)?;
     let read = convert::read_only(&request);

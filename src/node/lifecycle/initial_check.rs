@@ -2,9 +2,8 @@
 //! before it takes part in anything. Members that cannot be reached, or are starting too, are left out,
 //! as in etcd.
 //!
-//! etcd gives up a start as soon as one other member differs, so that a single corrupt member keeps
-//! every sound one from starting. Here the majority of those that could be compared is right; where
-//! there is none, the member does not start either.
+//! The majority of those that could be compared is right. Where there is none, the member does not
+//! start.
 
 use crate::env::Worker;
 use crate::mvcc::hash::deep_hash::{DeepHash, deep_hash};

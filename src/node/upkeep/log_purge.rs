@@ -94,10 +94,9 @@ impl LogPurge {
         .target()
     }
 
-    /// openraft keeps every entry that is on its way to a connected follower, so one that cannot
-    /// keep up pins the leader's log without limit. Ending its stream unpins it; what it lacks
-    /// then comes as a snapshot. One that is catching up is left alone while there is room: under
-    /// load a snapshot would put it back to where it was.
+    /// Ends the stream of a follower that cannot keep up, so that the entries on their way to it
+    /// can be purged. What it lacks then comes as a snapshot. One that is catching up is left alone
+    /// while there is room: under load a snapshot would put it back to where it was.
     fn kick_laggards(&mut self, consensus: &Consensus, status: &Status, target: u64) {
         if status.role != Role::Leader {
             return;

@@ -33,8 +33,8 @@ pub(super) fn of(timers: Timers) -> Config {
         max_append_entries: Some(APPEND_ENTRIES_MAX),
         api_channel_size: Some(CORE_QUEUE),
         state_machine_channel_size: Some(STATE_MACHINE_QUEUE),
-        // Invariant 12: with openraft's defaults a cluster has no leader during several partial
-        // partitions, and may serve stale reads after a restart.
+        // Invariant 12: these settings keep a leader available during partial partitions, and
+        // reads current after a restart.
         enable_pre_vote: Some(true),
         quorum_loss_probe_interval: Some(2 * longest),
         // Planted: it is on.

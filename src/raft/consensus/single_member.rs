@@ -17,8 +17,8 @@ const READ_BYTES: usize = 8 << 20;
 /// term. Nothing is cut off. Openraft takes the last membership in a log for the one in force, so this member then elects
 /// itself and commits all that the log holds; when the entry is applied, the others count as removed for good.
 ///
-/// etcd does the same (`--force-new-cluster`), but first drops the entries that it does not know to be committed. Clients
-/// may have been told that they are, by a leader that is gone.
+/// This is `--force-new-cluster`. Entries that aren't known to be committed are kept, because a leader that is gone may
+/// have acknowledged them to clients.
 ///
 /// To be called before consensus starts, and only if it is certain that the other members never come back as they were:
 /// a majority of them would still be a cluster. `unlisted` is for a state that has no membership yet.

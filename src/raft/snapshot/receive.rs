@@ -310,7 +310,7 @@ pub(in crate::raft) fn higher_vote(status: &MemberStatus, vote: &Vote) -> Option
     is_lower.then_some(own)
 }
 
-/// Checks what openraft only asserts: a value from the network must not make it panic.
+/// Validates a snapshot's position, because it comes from the network.
 pub(in crate::raft) fn check_position(
     last: Option<Position>,
     vote: &Vote,

@@ -395,7 +395,7 @@ async fn a_snapshot_that_the_log_does_not_go_on_from_is_forgotten() {
 }
 
 #[test]
-fn what_openraft_asserts_of_a_snapshot_is_asked_first() {
+fn the_position_of_a_snapshot_is_checked_first() {
     let vote = vote_of(3, 1, true);
     let position = |term, index| Some(Position { term, index });
     assert!(check_position(None, &vote, position(3, 9)).is_ok());

@@ -144,7 +144,7 @@ impl FounderServer {
             .auto_date_header(false)
             .max_buf_size(BUFFER_BYTES)
             .serve_connection(TokioIo::new(stream), service);
-        // hyper would wait for ever for a client that stops reading.
+        // Gives up on a client that stops reading.
         let stalled = async { while timeout(TIMEOUT, progress.notified()).await.is_ok() {} };
         tokio::select! {
             _ = connection => {}

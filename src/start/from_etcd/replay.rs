@@ -107,7 +107,7 @@ pub(super) fn replay(
     }))
 }
 
-/// Whose right to do it counts. Of other requests etcd looks at that only before it logs them.
+/// Whose permissions count in the replay. Other requests were authorized before they were logged.
 fn caller(header: &RequestHeader, command: &Command) -> Caller {
     match command {
         Command::Put(_)

@@ -62,7 +62,6 @@ async fn no_log_has_a_password_a_token_or_a_value_and_the_disk_has_only_values()
     auth.user_add(add("root", "passw0rd-1", false))
         .await
         .unwrap();
-    // etcd writes this one into its log as it is.
     auth.user_add(add("machine", "passw0rd-2", true))
         .await
         .unwrap();

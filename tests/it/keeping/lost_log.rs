@@ -68,8 +68,8 @@ async fn published(cluster: &Cluster, number: usize, config: &Config) {
     .await;
 }
 
-/// Found by seed 149 of the simulation: openraft takes a follower that lacks what it had acknowledged
-/// for impossible, and the leader stopped.
+/// From seed 149 of the simulation: the leader must keep running when a follower lacks what it
+/// had acknowledged.
 #[tokio::test]
 async fn who_lacks_what_it_had_acknowledged_stops_for_good_and_its_leader_goes_on() {
     let mut cluster = Cluster::started(3);

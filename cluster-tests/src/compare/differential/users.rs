@@ -32,9 +32,8 @@ use std::collections::{BTreeMap, VecDeque};
 use tonic::Code;
 
 const USERS: [&str; 4] = ["root", "ann", "bob", "cat"];
-/// Each with where its ranges end, one for each of [`KEYS`]. One that is granted again for another range of the same key has
-/// both, and of those etcd finds only the first when a right is to be lowered: the other one stays, here it does not, and
-/// no answer would be comparable from there on. What ours does is shown in `src/rights/change/tests.rs`.
+/// Each with where its ranges end, one for each of [`KEYS`]. A role is granted only one range per key here.
+/// `src/rights/change/tests.rs` covers several.
 const ROLES: &[(&str, [&str; 5])] = &[
     ("root", [""; 5]),
     ("readers", ["c", "", "\0", "b", ""]),
@@ -50,7 +49,7 @@ const ERROR_KINDS_MIN: usize = 12;
 
 /// Where Quorate answers otherwise on purpose.
 const ANSWERED_OTHERWISE: &[(&str, Differs)] = &[(
-    "a range that ends before it begins: etcd may miss the right to its beginning, as the tree of rights has grown",
+    "a range that ends before it begins: Quorate needs only the permission for its first key",
     |call, ours, theirs| {
         let (key, end) = match call {
             Call::Range(range) => (&range.key, &range.range_end),

@@ -85,8 +85,7 @@ impl Log {
             .unwrap_or(0)
     }
 
-    /// Whether a compaction at `revision` leaves less of it than it had: of a key that changed twice etcd keeps
-    /// the last change.
+    /// Whether a compaction at `revision` leaves less of it than it had, because a key changed twice in it.
     pub fn loses_by_compaction(&self, revision: i64) -> bool {
         let mut keys = BTreeSet::new();
         self.events(revision).iter().any(|event| {

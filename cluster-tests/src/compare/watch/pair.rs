@@ -24,7 +24,7 @@ pub struct Pair {
     theirs: Stream,
     /// Those that have not ended.
     watchers: BTreeMap<i64, Live>,
-    /// Whether a compaction ended one: etcd keeps it, behind for ever, and tells of no progress any more.
+    /// Whether a compaction ended one. Progress is not compared after that.
     lost_one: bool,
 }
 

@@ -4,7 +4,7 @@
 //! answer to an append of entries also acknowledges every later commit notice without entries (its
 //! queue of requests in flight is drained by log position), as if the answer had been given after
 //! the notice was sent. A follower that answered and then voted for another member could thus
-//! confirm a read that began after both.
+//! confirm a read that began after both. openraft 0.10.2 fixes this.
 //!
 //! Here every answer belongs to its question. The question carries the leader's vote, and a voter
 //! that has granted a higher one says so.

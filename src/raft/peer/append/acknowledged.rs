@@ -9,8 +9,8 @@
 //! So every append tells the peer how far it has acknowledged this leader's entries. A peer whose
 //! log is shorter stops for good ([`crate::raft::peer::service`]), as etcd's does ("was the raft
 //! log corrupted, truncated, or lost?"), and must be removed and added again. If a peer
-//! nevertheless answers that it lacks an acknowledged entry, openraft does not get to see the
-//! answer: it would stop the leader, which is healthy and may be the last member with that entry.
+//! nevertheless answers that it lacks an acknowledged entry, the answer is not passed on.
+//! The leader must keep running: it is healthy and may be the last member with that entry.
 
 use crate::raft::type_config::{LogId, TypeConfig, Vote};
 use crate::types::NodeId;

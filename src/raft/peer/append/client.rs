@@ -2,9 +2,8 @@
 //! one.
 //!
 //! The stream has no deadline but a watchdog: if a request is not answered for
-//! [`NetworkTimes::stall`], the stream ends and the follower counts as unreachable. Otherwise a
-//! stalled follower would keep the leader's log from ever being purged (openraft keeps every entry
-//! that is in flight), and a half-open connection would never be replaced. The HTTP/2 connection
+//! [`NetworkTimes::stall`], the stream ends and the follower counts as unreachable. That releases
+//! the entries in flight for purging, and replaces a half-open connection. The HTTP/2 connection
 //! may hold on to the request body until a stalled follower reads again, so openraft's requests are
 //! taken back from it ([`revocable_stream`]).
 //!
@@ -145,7 +144,7 @@ async fn send_heartbeat(
     let answer = answer.map_err(unreachable)?.map_err(unreachable)?;
     let answer = wire::answer_from_proto(answer.into_inner()).map_err(unreachable)?;
     if is_first && matches!(answer, Err(StreamAppendError::Conflict(_))) {
-        // openraft would panic: a request without a previous entry cannot conflict.
+        // A request without a previous entry cannot conflict.
         return Err(unreachable(
             "the peer reported a conflict for a request without a previous entry",
         ));
