@@ -15,7 +15,7 @@ use crate::history::call::Call;
 use crate::history::operation::{Operation, Outcome};
 
 pub const NAME: &str = "compaction";
-const PROMISE: &str = "The past is there until it is compacted, and refused from then on.";
+const PROMISE: &str = "A revision is readable until it is compacted, and not afterward.";
 const COMPACTED: &str = "has been compacted";
 const FUTURE: &str = "future revision";
 const SHOWN: usize = 3;
@@ -49,9 +49,9 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
             Outcome::Refused(why) if why.contains(FUTURE) => {
                 let floor = floors.get(number).copied().unwrap_or_default();
                 (floor.revision >= revision).then(|| {
-                    let why = format!("revision {} had been told before", floor.revision);
+                    let why = format!("a client had already seen revision {}", floor.revision);
                     (
-                        "A revision that was told is refused as the future",
+                        "An existing revision was rejected as a future revision",
                         why,
                         floor.by,
                     )
@@ -62,8 +62,8 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
                     *at > revision && acknowledged.is_some_and(|at| at < operation.invoked)
                 });
                 done.map(|(at, .., by)| {
-                    let why = format!("the compaction at {at} had been acknowledged before");
-                    ("A compacted revision is still answered", why, Some(*by))
+                    let why = format!("a compaction at revision {at} was already acknowledged");
+                    ("A compacted revision was still readable", why, Some(*by))
                 })
             }
             _ => None,
@@ -73,10 +73,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         {
             violations.push(Violation {
                 title: title.to_owned(),
-                explanation: format!(
-                    "n{}, asked for \"{}\": {why}",
-                    operation.node, operation.call
-                ),
+                explanation: format!("request to n{} ({}): {why}", operation.node, operation.call),
                 contradicts: why,
                 operations: case.in_order(by.into_iter().chain([number]).collect()),
                 offender: Some(number),
@@ -87,7 +84,8 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     }
     let acknowledged = compactions.iter().filter(|one| one.2.is_some()).count();
     let summary = format!(
-        "{acknowledged} compactions, {evaluated} questions about the past, {refused} refused as compacted"
+        "{acknowledged} compactions, {evaluated} requests for a specific revision, {refused} \
+         rejected as compacted"
     );
     vec![Finding::of(NAME, PROMISE, evaluated, summary, violations)]
 }
@@ -138,11 +136,11 @@ fn unjust(
         .max();
     (!just).then(|| {
         let why = match newest {
-            Some((at, ..)) => format!("the farthest compaction so far was asked for at {at}"),
-            None => "no compaction had been asked for".to_owned(),
+            Some((at, ..)) => format!("the highest compaction requested was at revision {at}"),
+            None => "no compaction had been requested".to_owned(),
         };
         (
-            "A revision is refused that was not compacted",
+            "A revision was wrongly rejected as compacted",
             why,
             newest.map(|one| one.3),
         )

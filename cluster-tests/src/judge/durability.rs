@@ -17,15 +17,15 @@ use std::collections::BTreeMap;
 pub const DURABILITY: &str = "durability";
 pub const SAME_STATE: &str = "same-state";
 pub const END_STATE: &str = "end-state";
-const DURABILITY_PROMISE: &str = "No acknowledged write is lost, on any member.";
-const SAME_STATE_PROMISE: &str = "In the end all members hold the same.";
-const END_STATE_PROMISE: &str = "In the end there is exactly what the history makes.";
+const DURABILITY_PROMISE: &str = "No acknowledged write is lost on any member.";
+const SAME_STATE_PROMISE: &str = "All members end up with the same data.";
+const END_STATE_PROMISE: &str = "The final state matches the history of writes.";
 const SHOWN: usize = 3;
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     let final_states = &case.recording.final_states;
     if final_states.is_empty() {
-        let why = "the members' last state is not known";
+        let why = "the members' final state is unknown";
         return vec![
             Finding::not_applicable(DURABILITY, DURABILITY_PROMISE, why),
             Finding::not_applicable(SAME_STATE, SAME_STATE_PROMISE, why),
@@ -97,16 +97,16 @@ fn lost(
     there: Option<i64>,
 ) -> Violation {
     let what = case.operation(operation);
-    let who = what.map_or("somebody", |what| what.client.as_str());
+    let who = what.map_or("a client", |what| what.client.as_str());
     let call = what.map(|what| what.call.to_string()).unwrap_or_default();
     let found = match there {
-        Some(there) => format!("a value of revision {there}"),
-        None => "nothing".to_owned(),
+        Some(there) => format!("a value from revision {there}"),
+        None => "no such key".to_owned(),
     };
     Violation {
-        title: format!("An acknowledged write of {key} is lost on n{}", last.node),
+        title: format!("An acknowledged write to {key} was lost on n{}", last.node),
         explanation: format!(
-            "{who} was told that \"{call}\" was done at revision {at}; at the end n{} has {found}",
+            "\"{call}\" from {who} was acknowledged at revision {at}, but at the end of the run n{} had {found}",
             last.node
         ),
         contradicts: format!("{key} written at revision {at}"),
@@ -123,7 +123,7 @@ fn same_state(final_states: &[FinalState]) -> Finding {
     let differ = |title: String, explanation: String| Violation {
         title,
         explanation,
-        contradicts: "members that applied the same log are the same".to_owned(),
+        contradicts: "members that applied the same log have the same state".to_owned(),
         ..Violation::default()
     };
     if let Some((first, others)) = final_states.split_first() {
@@ -146,11 +146,11 @@ fn same_state(final_states: &[FinalState]) -> Finding {
             let odd = keys.find(|key| mine.get(*key) != theirs.get(*key));
             if let Some(key) = odd {
                 let words = |pair: Option<&&crate::history::call::Pair>| {
-                    pair.map_or("nothing".to_owned(), |pair| format!("{pair:?}"))
+                    pair.map_or("no such key".to_owned(), |pair| format!("{pair:?}"))
                 };
                 violations.push(differ(
-                    format!("n{} and n{} differ in {key}", first.node, other.node),
-                    format!("{} and {}", words(mine.get(key)), words(theirs.get(key))),
+                    format!("n{} and n{} disagreed on {key}", first.node, other.node),
+                    format!("{} vs. {}", words(mine.get(key)), words(theirs.get(key))),
                 ));
             }
         }
@@ -161,14 +161,20 @@ fn same_state(final_states: &[FinalState]) -> Finding {
         let first = hashes.entry(last.hashed_at).or_insert(last);
         if first.hash != last.hash {
             violations.push(differ(
-                format!("n{} and n{} have different hashes", first.node, last.node),
-                format!("at {}: {} and {}", last.hashed_at, first.hash, last.hash),
+                format!(
+                    "n{} and n{} had different state hashes",
+                    first.node, last.node
+                ),
+                format!(
+                    "at position {}: {} vs. {}",
+                    last.hashed_at, first.hash, last.hash
+                ),
             ));
         }
     }
     violations.truncate(SHOWN);
     let summary = format!(
-        "{} members, {} positions of hashes",
+        "{} members, state hashes at {} positions",
         final_states.len(),
         hashes.len()
     );
@@ -203,18 +209,19 @@ fn end_state(case: &Case<'_>, final_states: &[FinalState]) -> Finding {
                 _ => false,
             };
             if !fine && violations.len() < SHOWN {
-                let log = expected.map_or(format!("{name} not there"), |view| view.to_string());
+                let log =
+                    expected.map_or(format!("{name} does not exist"), |view| view.to_string());
                 let operation =
                     expected.and_then(|view| super::oracle::writer(case, view.mod_revision));
                 violations.push(Violation {
                     title: format!(
-                        "At the end n{} holds another {name} than the history makes",
+                        "n{}'s final state for {name} did not match the history",
                         last.node
                     ),
                     explanation: format!(
-                        "at revision {} it has {}; the log has {log}",
+                        "at revision {} it had {}. The history implies: {log}",
                         last.revision,
-                        there.map_or("nothing".to_owned(), ToString::to_string)
+                        there.map_or("no such key".to_owned(), ToString::to_string)
                     ),
                     contradicts: log,
                     operations: operation.into_iter().collect(),
@@ -225,7 +232,7 @@ fn end_state(case: &Case<'_>, final_states: &[FinalState]) -> Finding {
             }
         }
     }
-    let mut summary = format!("{evaluated} keys of {} members", final_states.len());
+    let mut summary = format!("{evaluated} keys across {} members", final_states.len());
     if unchecked > 0 {
         summary.push_str(&format!("; {unchecked} could not be checked"));
     }

@@ -22,9 +22,9 @@ use std::collections::BTreeMap;
 pub const EARLY: &str = "lease-early";
 pub const LATE: &str = "lease-late";
 pub const AGAIN: &str = "lease-again";
-const EARLY_PROMISE: &str = "A key with a lease is there as long as its lease is renewed in time.";
-const LATE_PROMISE: &str = "A key with a lease goes soon after the renewals stop.";
-const AGAIN_PROMISE: &str = "A key that went with its lease does not come back.";
+const EARLY_PROMISE: &str = "A leased key exists as long as its lease is renewed on time.";
+const LATE_PROMISE: &str = "A leased key is deleted soon after its lease expires.";
+const AGAIN_PROMISE: &str = "A key deleted with its lease never reappears.";
 
 const SECOND: u64 = 1_000_000;
 /// Beside the time to live: looking for expired leases, agreeing on each, a busy machine.
@@ -53,7 +53,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     let leases = leases(case);
     let looks: u64 = leases.values().map(|lease| lease.looks.len() as u64).sum();
     if looks == 0 {
-        let why = "no key with a lease was looked at";
+        let why = "no leased key was read";
         return vec![
             Finding::not_applicable(EARLY, EARLY_PROMISE, why),
             Finding::not_applicable(LATE, LATE_PROMISE, why),
@@ -79,14 +79,14 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
                     if *asked > limit {
                         let last = lease.renewed.iter().map(|(.., number)| *number).max();
                         let ms = (asked - limit) / 1000;
-                        let why = format!("it was not renewed, and expired {ms} ms earlier");
-                        late.push(violation("A key outlives its lease", &why, last));
+                        let why = format!("it still existed {ms} ms past its TTL and grace period");
+                        late.push(violation("A key outlived its lease", &why, last));
                     }
                 }
                 let revoked = lease.revoked.and_then(|(_, at, by)| Some((at?, by)));
                 if let Some((_, by)) = gone.or(revoked).filter(|(at, _)| at < asked) {
-                    let title = "A key comes back after its lease ended";
-                    let why = "it had gone before this was asked";
+                    let title = "A key reappeared after its lease ended";
+                    let why = "it existed, but had been deleted before the read began";
                     again.push(violation(title, why, Some(by)));
                 }
                 continue;
@@ -103,10 +103,10 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
                 nearest = nearest.min(answered.saturating_sub(until));
                 if *answered < until {
                     let (title, ms) = (
-                        "A key goes before its lease ends",
+                        "A key was deleted before its lease expired",
                         (until - answered) / 1000,
                     );
-                    let why = format!("it had been renewed for {ms} ms more");
+                    let why = format!("it was gone with {ms} ms left on its lease");
                     early.push(violation(title, &why, Some(*by)));
                 }
             }
@@ -116,15 +116,16 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         violations.truncate(SHOWN);
     }
     let count = leases.len();
-    let summary = format!("{count} leases, {looks} looks, {absent} of them after the end");
+    let summary =
+        format!("{count} leases, {looks} reads, {absent} of them after the key was deleted");
     let mut early = Finding::of(EARLY, EARLY_PROMISE, absent, &summary, early);
     if nearest != u64::MAX {
         let ms = nearest / 1000;
-        early = early.with_margin(format!("the earliest end was {ms} ms after it might be"));
+        early = early.with_margin(format!("earliest deletion seen {ms} ms after the TTL"));
     }
     let (slowest, grace) = (slowest / 1000, GRACE / 1000);
     let late = Finding::of(LATE, LATE_PROMISE, looks - absent, &summary, late);
-    let late = late.with_margin(format!("latest {slowest} ms after its time, of {grace} ms"));
+    let late = late.with_margin(format!("at most {slowest} of {grace} ms of grace used"));
     let again = Finding::of(AGAIN, AGAIN_PROMISE, looks - absent, &summary, again);
     vec![early, late, again]
 }
@@ -266,8 +267,8 @@ fn violation(
     let node = look.map_or(0, |look| look.node);
     Violation {
         title: title.to_owned(),
-        explanation: format!("n{node} was asked for {key}: {why}"),
-        contradicts: format!("{key}, with a lease of {} s", lease.ttl / SECOND),
+        explanation: format!("read of {key} on n{node}: {why}"),
+        contradicts: format!("{key} had a lease with a TTL of {} s", lease.ttl / SECOND),
         operations: case.in_order(put.into_iter().chain(by).chain([number]).collect()),
         offender: Some(number),
         key: Some(key.to_owned()),

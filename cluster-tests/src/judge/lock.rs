@@ -16,9 +16,9 @@ use crate::workload::Workload;
 
 pub const FENCED: &str = "lock-fenced";
 pub const UNFENCED: &str = "lock-unfenced";
-const FENCED_PROMISE: &str = "Guarded by its token, nobody works under a lock that has passed on.";
+const FENCED_PROMISE: &str = "A fencing token blocks writes from a former lock holder.";
 const UNFENCED_PROMISE: &str =
-    "Shown, and no fault of the store: without the token, old holders work on beside new ones.";
+    "For information only: without a fencing token, a former lock holder can still write.";
 const KEY: &str = "lock/key";
 const GUARDED: &str = "lock/guarded";
 const UNGUARDED: &str = "lock/unguarded";
@@ -60,8 +60,8 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     }
     if done.is_empty() && refused == 0 {
         return vec![
-            Finding::not_applicable(FENCED, FENCED_PROMISE, "nobody worked under a lock"),
-            Finding::not_applicable(UNFENCED, UNFENCED_PROMISE, "nobody worked under a lock"),
+            Finding::not_applicable(FENCED, FENCED_PROMISE, "no client wrote under a lock"),
+            Finding::not_applicable(UNFENCED, UNFENCED_PROMISE, "no client wrote under a lock"),
         ];
     }
     let mut violations = Vec::new();
@@ -77,7 +77,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     };
     let evaluated = (done.len() + refused) as u64;
     let summary = format!(
-        "{} pieces of work by {holders} holders in turn; {refused} of holders that no longer were refused",
+        "{} fenced writes by {holders} successive holders; {refused} writes by former holders rejected",
         done.len()
     );
     vec![
@@ -109,7 +109,7 @@ fn by_revision(case: &Case<'_>, done: &mut [Work], violations: &mut Vec<Violatio
         if let Some(newest) = newest
             && work.token < newest.token
         {
-            violations.push(violation(case, newest, *work, "at a later revision"));
+            violations.push(violation(case, newest, *work, "at a later revision than"));
         }
         newest = newest
             .filter(|newest| newest.token > work.token)
@@ -133,7 +133,7 @@ fn by_time(case: &Case<'_>, done: &mut [Work], violations: &mut Vec<Violation>) 
         if let Some(newest) = newest
             && work.token < newest.token
         {
-            violations.push(violation(case, newest, *work, "later"));
+            violations.push(violation(case, newest, *work, "after"));
         }
     }
 }
@@ -144,11 +144,11 @@ fn unanswered(case: &Case<'_>, violations: &mut Vec<Violation>) {
     for (at, token) in tokens(case, GUARDED) {
         if token < newest {
             violations.push(Violation {
-                title: "Work under a lock that had passed on".to_owned(),
+                title: "A write with a stale fencing token succeeded".to_owned(),
                 explanation: format!(
-                    "revision {at} of {GUARDED} was made with token {token}, after work with token {newest}"
+                    "{GUARDED} was written at revision {at} with token {token}, after a write with token {newest}"
                 ),
-                contradicts: format!("the lock's token was {newest} already"),
+                contradicts: format!("the fencing token was already {newest}"),
                 operations: super::oracle::writer(case, at).into_iter().collect(),
                 key: Some(GUARDED.to_owned()),
                 ..Violation::default()
@@ -179,7 +179,7 @@ fn unfenced(case: &Case<'_>) -> Finding {
         newest = newest.max(*token);
     }
     let summary = format!(
-        "{late} of {} unguarded pieces of work came from a holder whose lock had passed on",
+        "{late} of {} unfenced writes came from a former lock holder",
         tokens.len()
     );
     Finding::passed(UNFENCED, UNFENCED_PROMISE, tokens.len() as u64, summary)
@@ -188,14 +188,14 @@ fn unfenced(case: &Case<'_>) -> Finding {
 fn violation(case: &Case<'_>, newest: Work, work: Work, when: &str) -> Violation {
     let who = case.operation(work.number);
     Violation {
-        title: "Work under a lock that had passed on".to_owned(),
+        title: "A write with a stale fencing token succeeded".to_owned(),
         explanation: format!(
-            "{} worked with token {} {when} than somebody with token {}",
-            who.map_or("somebody", |who| who.client.as_str()),
+            "{} wrote with token {} {when} a write with token {}",
+            who.map_or("a client", |who| who.client.as_str()),
             work.token,
             newest.token
         ),
-        contradicts: format!("the lock's token was {} already", newest.token),
+        contradicts: format!("the fencing token was already {}", newest.token),
         operations: case.in_order(vec![newest.number, work.number]),
         offender: Some(work.number),
         key: Some(KEY.to_owned()),

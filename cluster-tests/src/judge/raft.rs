@@ -27,7 +27,7 @@ fn finding(
 ) -> Finding {
     let samples = recording.samples.len() as u64;
     if samples == 0 {
-        return Finding::not_applicable(judge, promise, "no member was asked");
+        return Finding::not_applicable(judge, promise, "no member's status was sampled");
     }
     violations.truncate(TOLD);
     Finding::of(judge, promise, samples, summary, violations)
@@ -36,7 +36,7 @@ fn finding(
 fn violation(sample: &Sample, title: String, contradicts: String) -> Violation {
     Violation {
         explanation: format!(
-            "n{} said so {}.{:03} s after the run began, as {} of term {}",
+            "n{} reported this {}.{:03} s into the run, as {} in term {}",
             sample.node,
             sample.at / 1_000_000,
             sample.at / 1000 % 1000,
@@ -73,28 +73,31 @@ pub fn one_leader(recording: &Recording) -> Finding {
             violations.push(violation(
                 sample,
                 format!(
-                    "two leaders in term {}: n{} and n{}",
+                    "Two leaders in term {}: n{} and n{}",
                     sample.term, first.node, sample.node
                 ),
-                format!("n{} led term {}", first.node, first.term),
+                format!("n{} was the leader in term {}", first.node, first.term),
             ));
         } else if first.boot != sample.boot && !sample.term_lags {
             // It no longer knows what it told clients to be committed.
             violations.push(violation(
                 sample,
                 format!(
-                    "n{} leads term {} again after a restart, and nobody elected it",
+                    "n{} restarted and resumed leading term {} without an election",
                     sample.node, sample.term
                 ),
-                format!("it led term {} before it was restarted", first.term),
+                format!(
+                    "it was the leader in term {} before the restart",
+                    first.term
+                ),
             ));
         }
     }
     finding(
         "raft-one-leader",
-        "No term has two leaders, and none has one that was restarted",
+        "Each term has at most one leader, and a restarted leader must be reelected.",
         recording,
-        format!("{} terms had a leader, each one", leaders.len()),
+        format!("{} terms with exactly one leader", leaders.len()),
         violations,
     )
 }
@@ -108,17 +111,17 @@ pub fn terms_rise(recording: &Recording) -> Finding {
         {
             violations.push(violation(
                 sample,
-                format!("n{} forgot a term", sample.node),
-                format!("n{} was in term {} before", before.node, before.term),
+                format!("n{} went back to an earlier term", sample.node),
+                format!("n{} had already reached term {}", before.node, before.term),
             ));
         }
     }
     let highest = recording.samples.iter().map(|sample| sample.term).max();
     finding(
         "raft-terms-rise",
-        "No member forgets a term that it knew, not even by dying",
+        "A member's term never decreases, even after a crash.",
         recording,
-        format!("up to term {}", highest.unwrap_or(0)),
+        format!("the highest term was {}", highest.unwrap_or(0)),
         violations,
     )
 }
@@ -130,7 +133,7 @@ pub fn order(recording: &Recording) -> Finding {
             if !fine {
                 violations.push(violation(
                     sample,
-                    format!("n{}: {words}", sample.node),
+                    format!("n{} {words}", sample.node),
                     format!(
                         "purged {}, applied {}, committed {}, last entry {}",
                         sample.purged, sample.applied, sample.committed, sample.last_log
@@ -140,29 +143,29 @@ pub fn order(recording: &Recording) -> Finding {
         };
         check(
             sample.purged <= sample.applied,
-            "purged what it has not applied",
+            "purged entries it had not applied",
         );
         check(
             sample.applied <= sample.committed,
-            "applied what is not committed",
+            "applied uncommitted entries",
         );
         check(
             sample.applied <= sample.last_log.max(sample.snapshot)
                 || installs(&recording.samples, at),
-            "applied what it does not have",
+            "applied entries that are in neither its log nor its snapshot",
         );
         // A follower may have heard of more than it has.
         check(
             !leads(sample) || sample.committed <= sample.last_log,
-            "leads without all that is committed",
+            "was the leader but lacked committed entries",
         );
     }
     finding(
         "raft-order",
-        "Nothing is applied before it is committed, nothing thrown away before it is applied",
+        "Log entries are committed before they are applied, and applied before they are purged.",
         recording,
         format!(
-            "{} looks at {} members",
+            "{} samples from {} members",
             recording.samples.len(),
             members(recording)
         ),
@@ -210,16 +213,16 @@ pub fn progress(recording: &Recording) -> Finding {
             continue;
         };
         let fell = [
-            ("committed index", before.committed > sample.committed),
+            ("commit index", before.committed > sample.committed),
             ("applied index", before.applied > sample.applied),
             ("revision", before.revision > sample.revision),
         ];
         for (what, _) in fell.iter().filter(|(_, fell)| *fell) {
             violations.push(violation(
                 sample,
-                format!("the {what} of n{} fell", sample.node),
+                format!("n{}'s {what} went backward", sample.node),
                 format!(
-                    "committed {}, applied {}, revision {} before",
+                    "previously committed {}, applied {}, revision {}",
                     before.committed, before.applied, before.revision
                 ),
             ));
@@ -227,9 +230,13 @@ pub fn progress(recording: &Recording) -> Finding {
     }
     finding(
         "raft-progress",
-        "What a member knows to be committed it does not take back",
+        "A running member's commit index, applied index, and revision never decrease.",
         recording,
-        format!("{} lives of {} members", last.len(), members(recording)),
+        format!(
+            "{} process lifetimes across {} members",
+            last.len(),
+            members(recording)
+        ),
         violations,
     )
 }
@@ -283,7 +290,7 @@ mod tests {
         assert_eq!(finding.verdict, Verdict::Failed);
         assert_eq!(
             finding.violations[0].title,
-            "two leaders in term 4: n1 and n2"
+            "Two leaders in term 4: n1 and n2"
         );
     }
 
@@ -300,7 +307,7 @@ mod tests {
         assert_eq!(finding.verdict, Verdict::Failed);
         assert_eq!(
             finding.violations[0].title,
-            "n1 leads term 4 again after a restart, and nobody elected it"
+            "n1 restarted and resumed leading term 4 without an election"
         );
     }
 

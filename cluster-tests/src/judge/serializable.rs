@@ -14,7 +14,7 @@ use rustc_hash::FxHashMap;
 
 pub const NAME: &str = "serializable";
 const PROMISE: &str =
-    "A read that may be old shows a state that was, and a member never goes back.";
+    "Serializable reads are consistent and never go back in time on a running member.";
 const SHOWN: usize = 3;
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
@@ -37,13 +37,13 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
                     .collect();
                 writes.push(number);
                 violations.push(Violation {
-                    title: "A read shows half of a transaction".to_owned(),
+                    title: "A read returned part of a transaction".to_owned(),
                     explanation: format!(
-                        "n{} shows {}, and all of these are only written together",
+                        "n{} returned different values ({}) for keys that are always written together",
                         operation.node,
                         values.join(", ")
                     ),
-                    contradicts: "all keys have one value, at every revision".to_owned(),
+                    contradicts: "these keys share one value at every revision".to_owned(),
                     operations: case.in_order(writes),
                     offender: Some(number),
                     at: Some(operation.completed),
@@ -60,11 +60,12 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         return vec![Finding::not_applicable(
             NAME,
             PROMISE,
-            "nobody asked for a read that may be old",
+            "no serializable read completed",
         )];
     }
-    let summary =
-        format!("{answers} reads that may be old, each not older than what its member had told");
+    let summary = format!(
+        "{answers} serializable reads, none older than an earlier response from the same member"
+    );
     vec![Finding::of(NAME, PROMISE, evaluated, summary, violations)]
 }
 
@@ -164,13 +165,13 @@ fn back(
     by: usize,
 ) -> Violation {
     Violation {
-        title: format!("n{} goes back in time", operation.node),
+        title: format!("n{} went back to an older revision", operation.node),
         explanation: format!(
-            "it answered {} at revision {revision}; before that was asked, the same process had told \
-             {told}",
+            "it responded to {} at revision {revision}, but the same process had reported \
+             revision {told} before the request was sent",
             operation.client
         ),
-        contradicts: format!("n{} had been at revision {told}", operation.node),
+        contradicts: format!("n{} had already reached revision {told}", operation.node),
         operations: case.in_order(vec![by, number]),
         offender: Some(number),
         at: Some(operation.completed),

@@ -14,7 +14,7 @@ use crate::workload::Workload;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 pub const NAME: &str = "set";
-const PROMISE: &str = "What was added to a set stays in it, once.";
+const PROMISE: &str = "An element added to a set stays in it and appears only once.";
 const SHOWN: usize = 3;
 
 /// When an element was there for sure, and by whom that is known.
@@ -43,7 +43,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
                     violations.push(Violation {
                         title: title.to_owned(),
                         explanation,
-                        contradicts: "the requests that were made".to_owned(),
+                        contradicts: "the requests that clients sent".to_owned(),
                         operations: case.in_order(other.into_iter().chain([*number]).collect()),
                         offender: Some(*number),
                         key: Some(pair.key.clone()),
@@ -54,22 +54,24 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
             };
             let Pair { key, value, .. } = pair;
             if !seen.insert(key.as_str()) {
-                let why = format!("{key} is in an answer twice");
-                note("An element is there twice", why, None);
+                let why = format!("{key} appears twice in one response");
+                note("A read returned an element twice", why, None);
             }
             let Some(element) = elements.get_mut(key.as_str()) else {
                 let why = format!("no client added {key}");
-                note("An element appears that was never added", why, None);
+                note("A read returned an element that was never added", why, None);
                 continue;
             };
             if element.refused || element.value != value {
                 let (added, by) = (element.value, Some(element.added));
                 let fate = match element.refused {
-                    true => "was refused",
-                    false => "put another value",
+                    true => "was rejected",
+                    false => "wrote a different value",
                 };
-                let why = format!("{key} = {value} is shown; the request for {added} {fate}");
-                note("An element differs from what was added", why, by);
+                let why = format!(
+                    "the read returned {key} = {value}, but the request to add {added} {fate}"
+                );
+                note("An element does not match what was added", why, by);
             }
             if element.sure.is_none_or(|sure| operation.completed < sure.0) {
                 element.sure = Some((operation.completed, *number));
@@ -95,7 +97,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         }
     }
     let summary = format!(
-        "{} elements, {} reads of whole sets, {evaluated} times an element that had to be there",
+        "{} elements, {} full-set reads, {evaluated} membership checks",
         elements.len(),
         reads.len()
     );
@@ -168,19 +170,19 @@ fn missing(
         .find(|(.., pairs)| pairs.iter().any(|pair| pair.key == key));
     let (title, then) = match back {
         Some((_, read, ..)) => (
-            "A read misses an element that is there",
+            "A read missed an existing element",
             format!("{} saw it again later", read.client),
         ),
         None => (
-            "An element is lost",
-            format!("{} later reads miss it too", later.count()),
+            "An element was lost",
+            format!("{} later reads also missed it", later.count()),
         ),
     };
     let back = back.map(|(number, ..)| *number);
     Violation {
         title: title.to_owned(),
         explanation: format!(
-            "{key} was there before {} asked n{}, and is not in the answer; {then}",
+            "{key} existed before {} read from n{}, but is not in the response; {then}",
             operation.client, operation.node
         ),
         contradicts: format!("{key} = {} in the set", element.value),
@@ -229,7 +231,7 @@ mod tests {
             found_in(one, read).kvs.remove(0);
         });
         assert_eq!(stale.verdict, Verdict::Failed);
-        assert!(stale.violations[0].title.contains("misses"));
+        assert!(stale.violations[0].title.contains("missed"));
         let lost = judged(|one, read| {
             found_in(one, read).kvs.remove(0);
             found_in(one, read + 1).kvs.remove(0);

@@ -29,14 +29,16 @@ use crate::workload::users::{INVALID_TOKEN, Rights};
 use rustc_hash::FxHashMap;
 
 pub const RIGHTS: &str = "rights";
-const RIGHTS_PROMISE: &str = "Nobody is let in who should not be, nor kept out who should.";
+const RIGHTS_PROMISE: &str = "A request is allowed exactly when the user has permission.";
 pub const TOKENS: &str = "tokens";
-const TOKENS_PROMISE: &str = "A token is good on every member for as long as its user is there.";
+const TOKENS_PROMISE: &str = "An auth token is valid on every member as long as its user exists.";
 const SHOWN: usize = 3;
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     if !case.ran(Workload::Users) {
-        let none = |name, promise| Finding::not_applicable(name, promise, "nobody had rights");
+        let none = |name, promise| {
+            Finding::not_applicable(name, promise, "the users workload did not run")
+        };
         return vec![none(RIGHTS, RIGHTS_PROMISE), none(TOKENS, TOKENS_PROMISE)];
     }
     let records = Records::gather(case);
@@ -59,11 +61,9 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
             Heard::Forgotten | Heard::Nothing => {}
         }
         let (title, into) = match heard {
-            Heard::LetIn if !some => ("Somebody was let in who has no right to it", &mut wrong),
-            Heard::Denied if all => ("Somebody was kept out who has the right", &mut wrong),
-            Heard::Forgotten if met.is_due => {
-                ("A token is refused whose user is there", &mut forgotten)
-            }
+            Heard::LetIn if !some => ("A user without permission was allowed access", &mut wrong),
+            Heard::Denied if all => ("A user with permission was denied access", &mut wrong),
+            Heard::Forgotten if met.is_due => ("A valid auth token was rejected", &mut forgotten),
             _ => continue,
         };
         if into.len() < SHOWN {
@@ -71,7 +71,8 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         }
     }
     let summary = format!(
-        "{let_in} times let in, {kept_out} times kept out, {either} times amidst a change; {} changes of {} users",
+        "{let_in} requests allowed, {kept_out} denied, {either} concurrent with a permission \
+         change; {} changes to {} users",
         records
             .histories
             .values()
@@ -80,7 +81,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         records.histories.len()
     );
     let logins = format!(
-        "{} tokens, of which {renewed} refusals were no user's fault",
+        "{} tokens, {renewed} rejections of a valid token",
         records.logins.len()
     );
     vec![
@@ -358,19 +359,19 @@ fn violation(
         .map(|operation| operation.call.to_string())
         .collect();
     let answer = match &operation.outcome {
-        Outcome::Ok { .. } => "did it".to_owned(),
-        Outcome::Refused(why) | Outcome::Unknown(why) => format!("said {why}"),
+        Outcome::Ok { .. } => "succeeded".to_owned(),
+        Outcome::Refused(why) | Outcome::Unknown(why) => format!("failed with \"{why}\""),
     };
     Violation {
         title: title.to_owned(),
         explanation: format!(
-            "{} asked n{}: {}, and it {answer}; around it: {}",
+            "the request from {} to n{} ({}) {answer}; related operations: {}",
             operation.client,
             operation.node,
             operation.call,
             changes.join(", ")
         ),
-        contradicts: "the changes that were acknowledged before".to_owned(),
+        contradicts: "the permission changes acknowledged earlier".to_owned(),
         operations: case.in_order(met.evidence.iter().copied().chain([number]).collect()),
         offender: Some(number),
         at: Some(operation.completed),

@@ -20,10 +20,10 @@ pub(super) enum Edge {
 impl Edge {
     pub(super) fn in_words(self) -> &'static str {
         match self {
-            Self::WriteWrite => "appended just before",
-            Self::WriteRead => "appended what was seen by",
-            Self::ReadWrite => "did not see the append of",
-            Self::Time => "was answered before the question of",
+            Self::WriteWrite => "appended just before the next one",
+            Self::WriteRead => "appended an element that the next one read",
+            Self::ReadWrite => "did not see the next one's append",
+            Self::Time => "finished before the next one started",
         }
     }
 }

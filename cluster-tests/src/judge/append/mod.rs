@@ -26,7 +26,8 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use std::collections::BTreeMap;
 
 pub const NAME: &str = "append";
-const PROMISE: &str = "Transactions over several keys happen in one order, which time respects.";
+const PROMISE: &str =
+    "Multi-key transactions take effect in a single order that respects real time.";
 const SHOWN: usize = 4;
 
 /// What a transaction saw of a list and what it added.
@@ -66,7 +67,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     }
     violations.truncate(SHOWN);
     let summary = format!(
-        "{} transactions on {} lists, {edges} times one came before another; no circle",
+        "{} transactions on {} lists, {edges} dependencies, no cycles",
         transactions.len(),
         orders.len()
     );
@@ -201,7 +202,7 @@ fn orders<'a>(
             };
             if !long.starts_with(short) {
                 let why = format!(
-                    "{} was seen as [{}] and as [{}]",
+                    "{} was read as both [{}] and [{}]",
                     access.list,
                     saw.join(" "),
                     entry.0.join(" ")
@@ -209,7 +210,7 @@ fn orders<'a>(
                 let operations = vec![entry.1, transaction.number];
                 violations.push(impossible(
                     case,
-                    "A list is seen in two orders",
+                    "A list was read in two different orders",
                     why,
                     operations,
                     access.list,
@@ -217,11 +218,11 @@ fn orders<'a>(
             }
             let mut once = FxHashSet::default();
             if let Some(twice) = saw.iter().find(|element| !once.insert(**element)) {
-                let why = format!("{twice} is in {} twice", access.list);
+                let why = format!("{twice} appears twice in {}", access.list);
                 let operations = vec![transaction.number];
                 violations.push(impossible(
                     case,
-                    "An element is there twice",
+                    "A list contained an element twice",
                     why,
                     operations,
                     access.list,
@@ -241,9 +242,9 @@ fn orders<'a>(
                 _ => {
                     let by = refused.get(element).copied();
                     let title = if by.is_some() {
-                        "An append that was not done is seen"
+                        "A failed append was visible"
                     } else {
-                        "An element that nobody appended"
+                        "A list contained an element that was never appended"
                     };
                     let why = format!("{element} is in {list}");
                     let operations = by.into_iter().chain([seen_by]).collect();
@@ -298,14 +299,14 @@ fn lost(case: &Case<'_>, transactions: &[Transaction<'_>], violations: &mut Vec<
                 .find(|(_, element, _)| !saw.contains(element));
             if let Some((_, element, number)) = missing {
                 let why = format!(
-                    "{element} was appended to {} and acknowledged before this was asked, which saw [{}]",
+                    "the append of {element} to {} was acknowledged, but a later read returned [{}]",
                     access.list,
                     saw.join(" ")
                 );
                 let operations = vec![*number, transaction.number];
                 violations.push(impossible(
                     case,
-                    "An acknowledged append is missing",
+                    "An acknowledged append was missing",
                     why,
                     operations,
                     access.list,
@@ -326,7 +327,7 @@ fn circular(
         .iter()
         .map(|(at, edge)| {
             let operation = case.operation(number(*at));
-            let who = operation.map_or("somebody", |operation| operation.client.as_str());
+            let who = operation.map_or("a client", |operation| operation.client.as_str());
             let call = operation.map(|operation| operation.call.to_string());
             format!("{who} ({}) {}", call.unwrap_or_default(), edge.in_words())
         })
@@ -334,12 +335,12 @@ fn circular(
     let numbers: Vec<usize> = circle.iter().map(|(at, _)| number(*at)).collect();
     let offender = numbers.last().copied();
     Violation {
-        title: format!(
-            "{} transactions each come before the next, in a circle",
-            circle.len()
+        title: format!("{} transactions formed a dependency cycle", circle.len()),
+        explanation: format!(
+            "each must precede the next, and the last must precede the first: {}",
+            steps.join("; ")
         ),
-        explanation: format!("{}, which is the first", steps.join(" ")),
-        contradicts: "one order of all transactions".to_owned(),
+        contradicts: "a single order of all transactions".to_owned(),
         operations: case.in_order(numbers),
         offender,
         at: offender

@@ -80,9 +80,9 @@ fn a_lost_append_fails() {
 #[test]
 fn two_orders_an_element_twice_and_a_stranger_fail() {
     for (wrong, title) in [
-        ("b,a", "two orders"),
+        ("b,a", "two different orders"),
         ("a,b,b", "twice"),
-        ("a,b,z", "nobody"),
+        ("a,b,z", "never appended"),
     ] {
         let (mut store, _) = lists();
         let again = read(&mut store, "append.2");
@@ -105,7 +105,7 @@ fn a_refused_append_that_is_seen_fails() {
         found
             .violations
             .iter()
-            .any(|one| one.title.contains("not done")),
+            .any(|one| one.title.contains("failed append")),
         "{found:#?}"
     );
 }
@@ -126,7 +126,7 @@ fn write_skew_is_a_circle() {
     let found = judged(&recording);
     assert_eq!(found.verdict, Verdict::Failed);
     let circle = found.violations.last().unwrap();
-    assert!(circle.title.contains("circle"), "{found:#?}");
+    assert!(circle.title.contains("cycle"), "{found:#?}");
     assert_eq!(circle.operations, [one, other]);
 }
 

@@ -35,7 +35,8 @@ use search::{Calls, Span, State};
 use std::collections::BTreeMap;
 
 pub const NAME: &str = "linearizable";
-const PROMISE: &str = "Every read shows the newest acknowledged value, as if there were one copy.";
+const PROMISE: &str =
+    "Every read returns the latest value, as if there were a single copy of the data.";
 
 /// Steps of the search for one key, and for all. Ten million take about a second in a release build;
 /// a healthy key takes a few for each operation.
@@ -53,7 +54,7 @@ fn find(case: &Case<'_>, key_budget: u64, mut budget: u64) -> Finding {
     let registers = registers(&case.recording.operations);
     let evaluated = registers.values().map(|one| one.steps.len() as u64).sum();
     if evaluated == 0 {
-        return Finding::not_applicable(NAME, PROMISE, "nobody used a key as a register");
+        return Finding::not_applicable(NAME, PROMISE, "no key was used as a register");
     }
     let mut violations = Vec::new();
     let mut over = Vec::new();
@@ -83,7 +84,7 @@ fn find(case: &Case<'_>, key_budget: u64, mut budget: u64) -> Finding {
         );
         return Finding::unknown(NAME, PROMISE, evaluated, why);
     }
-    let margin = format!("at most {most:.1} steps of the search for an operation");
+    let margin = format!("at most {most:.1} search steps per operation");
     Finding::of(NAME, PROMISE, evaluated, summary, violations).with_margin(margin)
 }
 
@@ -262,28 +263,28 @@ impl Register<'_> {
         let node = offender.map_or(0, |operation| operation.node);
         let explanation = match told {
             Some(told) => format!(
-                "{who} was told {told} by n{node}, but no order of the operations on {key} that \
-                 respects their times leads there: {} of {} can be ordered",
+                "{who} got {told} from n{node}, but no ordering of the operations on {key} that \
+                 respects real time produces that result; only {} of {} can be ordered",
                 longest.len(),
                 self.steps.len()
             ),
             None => format!(
-                "the answer that n{node} gave {who} fits no order of the operations on {key}: {} of \
-                 {} can be ordered",
+                "no ordering of the operations on {key} explains n{node}'s response to {who}; \
+                 only {} of {} can be ordered",
                 longest.len(),
                 self.steps.len()
             ),
         };
         let title = match (offender.map(|operation| operation.call.writes()), told) {
             (Some(false), Some(told)) => {
-                format!("A read of {key} shows {told}, which cannot be the newest value")
+                format!("A read of {key} returned {told}, which cannot be the latest value")
             }
-            _ => format!("An answer about {key} that no order of the operations explains"),
+            _ => format!("No ordering of operations explains a response for {key}"),
         };
         Violation {
             title,
             explanation,
-            contradicts: format!("{key} = {value} after the longest order that works"),
+            contradicts: format!("{key} = {value} after the longest valid ordering"),
             operations: case.in_order(few.into_iter().map(|step| self.number(step)).collect()),
             offender: Some(number),
             watch: None,

@@ -104,7 +104,7 @@ fn serves(window: &Window, timeout: u64) -> Option<(u64, u64)> {
 
 pub fn during(recording: &Recording) -> Finding {
     const JUDGE: &str = "liveness-during";
-    const PROMISE: &str = "While a majority can talk, somebody serves";
+    const PROMISE: &str = "The cluster accepts writes as long as a majority can communicate.";
     let timeout = recording.election_timeout_us();
     let writes = acknowledged(recording);
     let mut violations = Vec::new();
@@ -121,28 +121,32 @@ pub fn during(recording: &Recording) -> Finding {
         }
         if silence > bound {
             violations.push(Violation {
-                title: format!("nobody served for {} during {}", seconds(silence), window.nemesis),
+                title: format!(
+                    "No write was acknowledged for {} during {}",
+                    seconds(silence),
+                    window.nemesis
+                ),
                 explanation: format!(
-                    "{}; a majority could talk, so a write had to be acknowledged every {within} election \
-                     timeouts",
+                    "{}; a majority could communicate, so writes should not stall for more than \
+                     {within} election timeouts",
                     window.text
                 ),
-                contradicts: format!("{within} election timeouts are {}", seconds(bound)),
+                contradicts: format!("a limit of {within} election timeouts ({})", seconds(bound)),
                 at: Some(window.began),
                 ..Violation::default()
             });
         }
     }
     let Some((silence, window)) = worst else {
-        return Finding::not_applicable(JUDGE, PROMISE, "no fault that leaves a majority");
+        return Finding::not_applicable(JUDGE, PROMISE, "no fault left a working majority");
     };
     let margin = format!(
-        "longest silence {} ({}), during {}",
+        "longest write stall {} ({}), during {}",
         seconds(silence),
         in_timeouts(silence, timeout),
         window.nemesis
     );
-    let summary = format!("{judged} faults that leave a majority");
+    let summary = format!("{judged} faults that left a working majority");
     Finding::of(JUDGE, PROMISE, judged, summary, violations).with_margin(margin)
 }
 
@@ -172,7 +176,7 @@ pub fn recovered(recording: &Recording, writes: &[Write], window: &Window) -> Op
 
 pub fn recovery(recording: &Recording) -> Finding {
     const JUDGE: &str = "liveness-recovery";
-    const PROMISE: &str = "After every fault it serves again at once";
+    const PROMISE: &str = "The cluster accepts writes again soon after each fault ends.";
     let timeout = recording.election_timeout_us();
     let writes = acknowledged(recording);
     let mut violations = Vec::new();
@@ -189,13 +193,13 @@ pub fn recovery(recording: &Recording) -> Finding {
             worst = Some((longest, window));
         }
         if took.is_none_or(|took| took > bound) {
-            let took = took.map_or("never again".to_owned(), |took| {
-                format!("only after {}", seconds(took))
+            let took = took.map_or("never recovered".to_owned(), |took| {
+                format!("took {} to recover", seconds(took))
             });
             violations.push(Violation {
-                title: format!("after {} it served {took}", window.nemesis),
+                title: format!("After {}, the cluster {took}", window.nemesis),
                 explanation: format!(
-                    "{}; healed, it had to serve within {}",
+                    "{}; once the fault ended, the cluster had {} to acknowledge a write",
                     window.text,
                     seconds(bound)
                 ),
@@ -219,7 +223,7 @@ pub fn recovery(recording: &Recording) -> Finding {
         return finding;
     }
     finding.with_margin(format!(
-        "slowest {} ({}), after {}",
+        "slowest recovery {} ({}), after {}",
         seconds(longest),
         in_timeouts(longest, timeout),
         window.nemesis
@@ -230,7 +234,7 @@ pub fn recovery(recording: &Recording) -> Finding {
 /// everybody else from leading. That it wakes up harmless is what all other judges hold.
 pub fn deposed(recording: &Recording) -> Finding {
     const JUDGE: &str = "liveness-deposed";
-    const PROMISE: &str = "A leader whose disk hangs hands over";
+    const PROMISE: &str = "A leader whose disk hangs is replaced.";
     let bound = DEPOSED_WITHIN * recording.election_timeout_us();
     let mut violations = Vec::new();
     let mut judged = 0;
@@ -259,29 +263,29 @@ pub fn deposed(recording: &Recording) -> Finding {
         let took = next.map(|sample| sample.at - window.began);
         slowest = slowest.max(took.unwrap_or(0));
         if took.is_none_or(|took| took > bound) {
-            let took = took.map_or("never".to_owned(), |took| {
-                format!("only after {}", seconds(took))
+            let took = took.map_or("never replaced".to_owned(), |took| {
+                format!("not replaced for {}", seconds(took))
             });
             violations.push(Violation {
-                title: format!("n{leader}, whose disk hung, was replaced {took}"),
+                title: format!("Leader n{leader} had a hung disk and was {took}"),
                 explanation: window.text.clone(),
-                contradicts: format!("another one leads within {}", seconds(bound)),
+                contradicts: format!("a new leader within {}", seconds(bound)),
                 at: Some(window.began),
                 ..Violation::default()
             });
         }
     }
     if judged == 0 {
-        return Finding::not_applicable(JUDGE, PROMISE, "no leader's disk hung for long");
+        return Finding::not_applicable(JUDGE, PROMISE, "no leader's disk hung long enough");
     }
     let summary = format!("{judged} leaders whose disk hung");
     Finding::of(JUDGE, PROMISE, judged, summary, violations)
-        .with_margin(format!("slowest {}", seconds(slowest)))
+        .with_margin(format!("slowest failover {}", seconds(slowest)))
 }
 
 pub fn elections(recording: &Recording) -> Finding {
     const JUDGE: &str = "liveness-elections";
-    const PROMISE: &str = "Who cannot win does not disturb those who lead";
+    const PROMISE: &str = "A member that cannot win an election does not disrupt the leader.";
     let mut violations = Vec::new();
     let mut judged = 0;
     let mut most = 0;
@@ -301,18 +305,20 @@ pub fn elections(recording: &Recording) -> Finding {
         most = most.max(changes);
         if changes > allowed as usize {
             violations.push(Violation {
-                title: format!("{changes} changes of leadership during {}", window.nemesis),
+                title: format!("{changes} leader changes during {}", window.nemesis),
                 explanation: window.text.clone(),
-                contradicts: format!("{allowed} at most; terms that were led: {terms:?}"),
+                contradicts: format!("at most {allowed} allowed; terms with a leader: {terms:?}"),
                 at: Some(window.began),
                 ..Violation::default()
             });
         }
     }
     if judged == 0 {
-        return Finding::not_applicable(JUDGE, PROMISE, "no fault that must not cost an election");
+        return Finding::not_applicable(JUDGE, PROMISE, "no fault had a limit on leader changes");
     }
-    let summary = format!("{judged} faults that must not disturb; {most} changes in one at most");
+    let summary = format!(
+        "{judged} faults that should not disrupt the leader; at most {most} leader changes per fault"
+    );
     Finding::of(JUDGE, PROMISE, judged, summary, violations)
 }
 

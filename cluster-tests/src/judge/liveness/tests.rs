@@ -106,7 +106,7 @@ fn recovery_is_counted_from_the_heal() {
     let never = recording(cut(), &every(40, &[(1000, 7000)]));
     let finding = recovery(&never);
     assert_eq!(finding.verdict, Verdict::Failed);
-    assert!(finding.violations[0].title.contains("never again"));
+    assert!(finding.violations[0].title.contains("never recovered"));
 }
 
 #[test]

@@ -228,12 +228,12 @@ impl<'a> Gatherer<'a> {
         }
         let revision = first.revision;
         let explanation = if first.operation.is_some() && other.operation.is_some() {
-            format!("two acknowledged writes were both told revision {revision}")
+            format!("two writes were both acknowledged with revision {revision}")
         } else if changes == others {
             return;
         } else {
             format!(
-                "the client was told that revision {revision} is {}, the watchers were told {}",
+                "at revision {revision}, the client saw {}, but watchers saw {}",
                 self.in_words(changes),
                 self.in_words(others)
             )
@@ -252,7 +252,7 @@ impl<'a> Gatherer<'a> {
             let name = self.log.keys.name(*key);
             match version.value {
                 Some(value) => format!(
-                    "put {name}={value} (created {}, version {}, lease {:x})",
+                    "put {name}={value} (created at {}, version {}, lease {:x})",
                     version.create_revision, version.version, version.lease
                 ),
                 None => format!("delete {name}"),

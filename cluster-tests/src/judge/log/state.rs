@@ -31,7 +31,7 @@ impl fmt::Display for View<'_> {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
-            "{} = {} (written at {}, created at {}, version {}",
+            "{} = {} (modified at {}, created at {}, version {}",
             self.key, self.value, self.mod_revision, self.create_revision, self.version
         )?;
         if self.lease != 0 {

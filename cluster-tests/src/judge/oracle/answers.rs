@@ -65,9 +65,9 @@ fn check(case: &Case<'_>, operation: &Operation, header: &Header, answer: &Answe
         | (Call::Change(_), Answer::Changed)
         | (Call::LogIn { .. }, Answer::Token(_)) => Ok(Ok(())),
         _ => wrong(
-            "An answer to another question",
+            "A response had the wrong type",
             format!("{answer:?}"),
-            "an answer of the call's kind".to_owned(),
+            "a response that matches the request type".to_owned(),
             None,
             Vec::new(),
         ),
@@ -104,8 +104,8 @@ fn check_range(
         0 => current,
         asked if asked > current => {
             return wrong(
-                "A read of the future",
-                format!("an answer at revision {asked} while the store is at {current}"),
+                "A read at a future revision succeeded",
+                format!("a result for revision {asked} while the store was at {current}"),
                 "an error".to_owned(),
                 Some(&range.key),
                 Vec::new(),
@@ -153,7 +153,7 @@ fn check_range(
     let more = count > shown;
     if found.more != more || usize::try_from(found.count).ok() != Some(count) {
         return wrong(
-            "A list is counted wrongly",
+            "A range response had the wrong count or \"more\" flag",
             format!("{} keys, more: {}", found.count, found.more),
             format!("{count} keys, more: {more}"),
             Some(&range.key),
@@ -171,12 +171,12 @@ fn differs(key: &str, expected: Option<View<'_>>, told: Option<&Pair>) -> Judgem
         .chain(told.map(|pair| pair.mod_revision))
         .collect();
     let title = match (&expected, told) {
-        (Some(_), None) => format!("{key} is missing from an answer"),
-        (None, Some(_)) => format!("An answer shows {key}, which was not there"),
+        (Some(_), None) => format!("{key} was missing from a response"),
+        (None, Some(_)) => format!("A response included {key}, which did not exist"),
         (Some(expected), Some(told)) if told.mod_revision < expected.mod_revision => {
-            format!("An answer shows an old value of {key}")
+            format!("A response had a stale value for {key}")
         }
-        _ => format!("An answer shows {key} as it was not at that revision"),
+        _ => format!("A response did not match the state of {key} at its revision"),
     };
     wrong(
         &title,
@@ -189,7 +189,7 @@ fn differs(key: &str, expected: Option<View<'_>>, told: Option<&Pair>) -> Judgem
 
 fn in_words(key: &str, pair: Option<&Pair>) -> String {
     match pair {
-        None => format!("{key} not there"),
+        None => format!("{key} does not exist"),
         Some(pair) => View {
             key: &pair.key,
             value: &pair.value,
@@ -203,7 +203,7 @@ fn in_words(key: &str, pair: Option<&Pair>) -> String {
 }
 
 fn view_in_words(key: &str, view: Option<View<'_>>) -> String {
-    view.map_or_else(|| format!("{key} not there"), |view| view.to_string())
+    view.map_or_else(|| format!("{key} does not exist"), |view| view.to_string())
 }
 
 fn check_txn(
@@ -227,7 +227,7 @@ fn check_txn(
         let views = views.collect::<Result<Vec<_>, Gap>>()?;
         let words = keys.iter().zip(&views);
         let words: Vec<String> = words.map(|(key, view)| view_in_words(key, *view)).collect();
-        let branch = if succeeded { "hold" } else { "do not hold" };
+        let branch = if succeeded { "succeeded" } else { "failed" };
         return wrong(
             "A transaction took the wrong branch",
             format!("the comparisons {branch}"),
@@ -242,9 +242,9 @@ fn check_txn(
     }
     if acts.len() != done.len() {
         return wrong(
-            "A transaction answers for acts that it has not",
-            format!("{} answers", done.len()),
-            format!("{} acts", acts.len()),
+            "A transaction returned the wrong number of responses",
+            format!("{} responses", done.len()),
+            format!("{} operations", acts.len()),
             None,
             Vec::new(),
         );
@@ -312,7 +312,7 @@ fn check_act<'t>(
             Ok(Ok(()))
         }
         _ => wrong(
-            "An act of a transaction is answered as another",
+            "An operation in a transaction got the wrong type of response",
             format!("{done:?}"),
             act.to_string(),
             None,
@@ -341,7 +341,7 @@ fn violation(
     Violation {
         title: wrong.title,
         explanation: format!(
-            "n{} answered {} ({}) at revision {at}: {}. The log has: {}",
+            "n{} responded to {} ({}) at revision {at}: {}. The history implies: {}",
             operation.node, operation.client, operation.call, wrong.told, wrong.expected
         ),
         contradicts: format!("{} at revision {at}", wrong.expected),

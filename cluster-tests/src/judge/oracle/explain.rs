@@ -97,12 +97,12 @@ pub fn finding(case: &Case<'_>, floors: &[Floor]) -> Finding {
     }
     let placed = unmade.len() - unmatched.len();
     let mut summary = format!(
-        "{told} acknowledged writes, each at its own revision; {placed} of {} without an answer took \
-         effect, once each; {expired} ends of leases",
+        "{told} acknowledged writes, each at its own revision; {placed} of {} writes with an \
+         unknown outcome applied, once each; {expired} leases expired or revoked",
         unanswered(case)
     );
     if foreign > 0 {
-        summary.push_str(&format!("; {foreign} changes by others"));
+        summary.push_str(&format!("; {foreign} changes by other clients"));
     }
     let evaluated = (told + unmade.len() + expired) as u64;
     Finding::of(
@@ -262,40 +262,38 @@ fn violation<'a>(
     let at = revision.revision;
     let words = changes.iter().map(|(key, put)| match put {
         Some((value, _)) => format!("{key} = {value}"),
-        None => format!("{key} is deleted"),
+        None => format!("{key} deleted"),
     });
     let words = words.collect::<Vec<String>>().join(", ");
     let guilty = refused.of(changes);
     let near = unknown.of(changes);
     let (title, explanation, operations) = if !may.is_empty() {
         (
-            "A write happened twice",
+            "A write was applied twice",
             format!(
-                "at revision {at} {words}; every request that might have done it did so before"
+                "every request that could explain revision {at} ({words}) had already been applied"
             ),
             may.to_vec(),
         )
     } else if !guilty.is_empty() {
         (
-            "A write happened that the client was told was refused",
-            format!("at revision {at} {words}; the one request for it was answered with a refusal"),
+            "A rejected write was applied",
+            format!("the only request that could explain revision {at} ({words}) was rejected"),
             guilty.to_vec(),
         )
     } else if !near.is_empty() {
         (
-            "A write happened in part, too early, or against its comparisons",
+            "A write was applied partially, too early, or despite its comparisons",
             format!(
-                "at revision {at} {words}; the requests without an answer that speak of it do not \
-                 make this change there"
+                "revision {at} ({words}) resembles requests with an unknown outcome, but none of \
+                 them would make this exact change at that revision"
             ),
             near.to_vec(),
         )
     } else {
         (
-            "A change that nobody asked for",
-            format!(
-                "at revision {at} {words}; no client asked for that, and no lease ended with it"
-            ),
+            "The store made a change that no client requested",
+            format!("no request or lease expiration explains revision {at} ({words})"),
             Vec::new(),
         )
     };

@@ -32,18 +32,18 @@ pub const REAL_TIME: &str = "real-time";
 pub const EXACTLY_ONCE: &str = "exactly-once";
 
 const REVISIONS_PROMISE: &str =
-    "Every answer is exactly the store's state at the revision that it names.";
+    "Every response matches the store's state at the revision it reports.";
 const REAL_TIME_PROMISE: &str =
-    "Nobody is shown a state older than one that was already acknowledged when they asked.";
+    "A response reflects everything acknowledged before the request was sent.";
 const EXACTLY_ONCE_PROMISE: &str =
-    "What was acknowledged happened once, what was refused never, and nothing happened unasked.";
+    "Acknowledged writes apply exactly once, and rejected or unrequested writes never apply.";
 
 /// So many of a kind are shown.
 pub const SHOWN: usize = 5;
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     if case.recording.operations.is_empty() {
-        let none = |name, promise| Finding::not_applicable(name, promise, "nothing was asked");
+        let none = |name, promise| Finding::not_applicable(name, promise, "no requests were sent");
         return vec![
             none(REVISIONS, REVISIONS_PROMISE),
             none(REAL_TIME, REAL_TIME_PROMISE),
@@ -63,9 +63,15 @@ fn revisions(case: &Case<'_>) -> Finding {
     let chained = numbers::check(case, &mut replay.violations);
     for conflict in &case.log.conflicts {
         replay.violations.push(Violation {
-            title: format!("Revision {} is two things at once", conflict.revision),
+            title: format!(
+                "Revision {} was reported for two different changes",
+                conflict.revision
+            ),
             explanation: conflict.explanation.clone(),
-            contradicts: format!("a revision is one change, and {} is two", conflict.revision),
+            contradicts: format!(
+                "revision {} must identify a single change",
+                conflict.revision
+            ),
             operations: case.in_order(conflict.operations.clone()),
             offender: conflict.operations.last().copied(),
             watch: conflict.told,
@@ -75,14 +81,13 @@ fn revisions(case: &Case<'_>) -> Finding {
     }
     let unknown = case.log.unknown_revisions();
     let mut summary = format!(
-        "{} answers compared with the state at their revision, {chained} changes with the one before, \
-         {} revisions",
+        "{} responses and {chained} key changes checked across {} revisions",
         replay.checked,
         case.log.revisions.len()
     );
     if unknown > 0 {
         summary.push_str(&format!(
-            "; {unknown} revisions are not known, {} answers could not be checked",
+            "; {unknown} revisions are unknown, {} responses could not be checked",
             replay.unchecked
         ));
     }

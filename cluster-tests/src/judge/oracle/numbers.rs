@@ -53,17 +53,16 @@ fn violation(case: &Case<'_>, key: &str, before: &Version<'_>, now: &Version<'_>
     let told = case.log.revision(now.revision).and_then(|one| one.told);
     let (title, explanation) = match now.value {
         None => (
-            format!("{key} was deleted while it was not there"),
+            format!("{key} was deleted when it did not exist"),
             format!(
-                "revision {} deletes {key}, which was not there",
+                "revision {} deleted {key}, which did not exist",
                 now.revision
             ),
         ),
         Some(value) => (
-            format!("The numbers of {key} do not follow from its history"),
+            format!("{key} had the wrong version or create revision"),
             format!(
-                "revision {} makes {key} = {value} version {} created at {}, but before it, at \
-                 revision {}, it was {}",
+                "revision {} set {key} = {value} (version {}, created at {}), but at revision {} it was {}",
                 now.revision,
                 now.version,
                 now.create_revision,
@@ -76,7 +75,7 @@ fn violation(case: &Case<'_>, key: &str, before: &Version<'_>, now: &Version<'_>
         title,
         explanation,
         contradicts: format!(
-            "{key}: {}, from revision {}",
+            "{key} was {} as of revision {}",
             state(before),
             before.revision
         ),
@@ -90,9 +89,9 @@ fn violation(case: &Case<'_>, key: &str, before: &Version<'_>, now: &Version<'_>
 
 fn state(version: &Version<'_>) -> String {
     match version.value {
-        None => "not there".to_owned(),
+        None => "absent".to_owned(),
         Some(value) => format!(
-            "{value}, version {}, created at {}",
+            "{value} (version {}, created at {})",
             version.version, version.create_revision
         ),
     }

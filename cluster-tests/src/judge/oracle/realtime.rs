@@ -109,7 +109,7 @@ pub fn finding(case: &Case<'_>, floors: &[Floor]) -> Finding {
             violations.push(violation(case, number, operation, header.revision, floor));
         }
     }
-    let summary = format!("{evaluated} answers, each against all that had been told before it");
+    let summary = format!("{evaluated} responses, each checked against all earlier responses");
     Finding::of(REAL_TIME, REAL_TIME_PROMISE, evaluated, summary, violations)
 }
 
@@ -123,23 +123,23 @@ fn violation(
     let by = floor.by.and_then(|by| case.operation(by));
     let earlier = by.map_or(0, |by| operation.invoked.saturating_sub(by.completed));
     let title = if operation.call.writes() {
-        "A write was given a revision that was already taken"
+        "A write was assigned a revision that was already in use"
     } else {
-        "A read shows a state that was already past when it was asked"
+        "A read returned a stale revision"
     };
     Violation {
         title: title.to_owned(),
         explanation: format!(
-            "n{} answered {} ({}) at revision {revision}, but {} us before it was asked, {} had been \
-             told revision {}",
+            "n{} responded to {} ({}) at revision {revision}, but {} microseconds before the \
+             request was sent, {} had already seen revision {}",
             operation.node,
             operation.client,
             operation.call,
             earlier,
-            by.map_or("somebody", |by| by.client.as_str()),
+            by.map_or("a client", |by| by.client.as_str()),
             floor.revision
         ),
-        contradicts: format!("the store had been at revision {}", floor.revision),
+        contradicts: format!("the store had already reached revision {}", floor.revision),
         operations: case.in_order(floor.by.into_iter().chain([number]).collect()),
         offender: Some(number),
         watch: None,

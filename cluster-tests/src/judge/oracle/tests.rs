@@ -65,7 +65,7 @@ fn a_right_history_passes() {
     for finding in judge(&Case::new(&recording)) {
         assert_eq!(finding.verdict, Verdict::Passed, "{finding:#?}");
         assert!(finding.evaluated > 500, "{finding:?}");
-        assert!(!finding.summary.contains("not known"), "{finding:?}");
+        assert!(!finding.summary.contains("unknown"), "{finding:?}");
     }
 }
 
@@ -85,7 +85,7 @@ fn without_a_witness_nothing_is_guessed() {
     assert!(
         found
             .summary
-            .contains("1 revisions are not known, 2 answers"),
+            .contains("1 revisions are unknown, 2 responses"),
         "{}",
         found.summary
     );
@@ -212,7 +212,7 @@ fn a_refused_write_that_happened_fails() {
         crate::history::operation::Outcome::Refused("no leader".into());
     let found = finding(judge, EXACTLY_ONCE, &store.end());
     assert_eq!(found.verdict, Verdict::Failed);
-    assert!(found.violations[0].title.contains("refused"));
+    assert!(found.violations[0].title.contains("rejected"));
     assert_eq!(found.violations[0].operations, [write]);
 }
 

@@ -25,12 +25,15 @@ pub(super) fn check(
         } else if event.previous.is_some() {
             tally.evaluated(Check::PreviousPair, 1);
             tally.violation(Check::PreviousPair, || {
-                let why = format!("it did not ask for the pair before {}", in_words(event));
+                let why = format!(
+                    "did not set prev_kv but received one with {}",
+                    in_words(event)
+                );
                 stream.violation(
                     case,
                     response,
                     Some(event),
-                    "An unasked previous pair",
+                    "An event carried an unrequested previous key-value pair",
                     &why,
                 )
             });
@@ -63,12 +66,12 @@ fn contents(
         tally.violation(Check::Reliable, || {
             let why = match written.and_then(|version| version.value) {
                 Some(value) => format!(
-                    "it was told of {}; what was written there is {value}",
+                    "received {}, which does not match the write of {value} at that revision",
                     full(event)
                 ),
-                None => format!("it was told of {}, which never happened", full(event)),
+                None => format!("received {}, which never happened", full(event)),
             };
-            let title = "A watcher is told of a change that was not made";
+            let title = "A watcher received an event that matches no write";
             stream.violation(case, response, Some(event), title, &why)
         });
     }
@@ -80,13 +83,13 @@ fn contents(
         if says != before.is_none() || says != (event.kv.version == 1) {
             tally.violation(Check::IsCreate, || {
                 let why = format!(
-                    "{} says it was created at {}, version {}; before it there was {}",
+                    "received {} with create revision {} and version {}; the previous key-value pair was {}",
                     in_words(event),
                     event.kv.create_revision,
                     event.kv.version,
-                    before.map_or("nothing".to_owned(), |view| view.to_string())
+                    before.map_or("none".to_owned(), |view| view.to_string())
                 );
-                let title = "An event is wrong about whether its key was new";
+                let title = "An event misreported whether its key was just created";
                 stream.violation(case, response, Some(event), title, &why)
             });
         }
@@ -109,7 +112,7 @@ fn is_of(event: &Event, version: &Version<'_>) -> bool {
 fn full(event: &Event) -> String {
     let kv = &event.kv;
     format!(
-        "{} (created {}, version {}, lease {:x})",
+        "{} (created at {}, version {}, lease {:x})",
         in_words(event),
         kv.create_revision,
         kv.version,
@@ -146,12 +149,12 @@ fn previous(
         tally.violation(Check::PreviousPair, || {
             let told = event.previous.as_ref();
             let why = format!(
-                "with {} it was told that before it there was {}; there was {}",
+                "received {} with prev_kv {}; expected {}",
                 in_words(event),
-                told.map_or("nothing".to_owned(), ToString::to_string),
-                expected.map_or("nothing".to_owned(), |view| view.to_string())
+                told.map_or("none".to_owned(), ToString::to_string),
+                expected.map_or("none".to_owned(), |view| view.to_string())
             );
-            let title = "A previous pair is not what was there before";
+            let title = "An event carried the wrong previous key-value pair";
             stream.violation(case, response, Some(event), title, &why)
         });
     }
@@ -186,13 +189,13 @@ fn cancellations(
             tally.violation(Check::Compacted, || {
                 let why = if asked {
                     format!(
-                        "the next event is at {next} or later, and was not compacted: the compaction \
-                         is at {compact_revision}"
+                        "was canceled by a compaction at revision {compact_revision}, but only \
+                         needed revision {next} and later"
                     )
                 } else {
-                    format!("nobody asked for a compaction at {compact_revision}")
+                    format!("was canceled by a compaction at revision {compact_revision} that no client requested")
                 };
-                let title = "A watcher is cut off from a past that was not compacted";
+                let title = "A watch was wrongly canceled as compacted";
                 stream.violation(case, response, None, title, &why)
             });
         }
@@ -324,20 +327,22 @@ fn lost(
     };
     let then = stream.stream.told.get(response).map(|told| &told.what);
     let then = match then {
-        Some(Tidings::Progress) => "it was told that it is complete beyond that".to_owned(),
+        Some(Tidings::Progress) => {
+            "it received a progress notification covering that revision".to_owned()
+        }
         Some(Tidings::Events { events, .. }) => format!(
-            "it was told of {} instead",
+            "it received {} instead",
             events.last().map(in_words).unwrap_or_default()
         ),
-        _ => "it was told of something newer".to_owned(),
+        _ => "it received a later revision instead".to_owned(),
     };
     let title = match check {
-        Check::Progress => "A watcher is told that it is complete, and is not",
-        Check::Resumable => "A watcher that came back misses the first change",
-        Check::Edge => "A deletion at the edge of a compaction is lost",
-        _ => "A watcher misses a change",
+        Check::Progress => "A progress notification skipped an undelivered event",
+        Check::Resumable => "A resumed watch missed its first event",
+        Check::Edge => "A delete event at the compaction revision was lost",
+        _ => "A watcher missed an event",
     };
-    let why = format!("it was never told of {what}; {then}");
+    let why = format!("never received {what}; {then}");
     let operation = super::super::oracle::writer(case, at);
     Violation {
         contradicts: what,

@@ -26,22 +26,22 @@ fn filter(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
         if unwanted || !request.range.contains(&event.kv.key) {
             tally.violation(Check::Filter, || {
                 let why = format!(
-                    "it asked for {}{}, and was told of {}",
+                    "watched {}{} but received {}",
                     request.range,
-                    if unwanted { ", filtered" } else { "" },
+                    if unwanted { " with a filter" } else { "" },
                     in_words(event)
                 );
-                let title = "A watcher is told of what it did not ask for";
+                let title = "A watcher received an event it did not request";
                 stream.violation(case, response, Some(event), title, &why)
             });
         }
         if event.kv.mod_revision < begins {
             tally.violation(Check::Future, || {
                 let why = format!(
-                    "its stream begins at {begins}; it was told of {}",
+                    "started at revision {begins} but received {}",
                     in_words(event)
                 );
-                let title = "A watcher is told of what is older than its beginning";
+                let title = "A watcher received an event older than its start revision";
                 stream.violation(case, response, Some(event), title, &why)
             });
         }
@@ -55,8 +55,8 @@ fn order(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
             tally.evaluated(Check::Ordered, 1);
             if event.kv.mod_revision < last.kv.mod_revision {
                 tally.violation(Check::Ordered, || {
-                    let why = format!("after {} came {}", in_words(last), in_words(event));
-                    let title = "A watcher is told of changes out of order";
+                    let why = format!("received {}, then {}", in_words(last), in_words(event));
+                    let title = "A watcher received events out of order";
                     stream.violation(case, response, Some(event), title, &why)
                 });
             }
@@ -71,8 +71,8 @@ fn unique(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
         tally.evaluated(Check::Unique, 1);
         if !seen.insert((event.kv.mod_revision, &event.kv.key)) {
             tally.violation(Check::Unique, || {
-                let why = format!("it was told twice of {}", in_words(event));
-                let title = "A watcher is told of a change twice";
+                let why = format!("received {} twice", in_words(event));
+                let title = "A watcher received the same event twice";
                 stream.violation(case, response, Some(event), title, &why)
             });
         }
@@ -91,8 +91,8 @@ fn responses(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
                 bookmark = Some(told.revision.max(bookmark.unwrap_or(0)));
                 if in_parts {
                     tally.violation(Check::Fragments, || {
-                        let why = "progress came between the parts of a response".to_owned();
-                        let title = "A response in parts is interrupted";
+                        let why = "received a progress notification between fragments".to_owned();
+                        let title = "A fragmented response was interrupted";
                         stream.violation(case, response, None, title, &why)
                     });
                 }
@@ -107,8 +107,8 @@ fn responses(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
             tally.evaluated(Check::Atomic, 1);
             if before == first.kv.mod_revision && !in_parts {
                 tally.violation(Check::Atomic, || {
-                    let why = format!("revision {before} came in two responses");
-                    let title = "A transaction reaches a watcher in pieces";
+                    let why = format!("received revision {before} in two responses");
+                    let title = "A transaction's events were split across responses";
                     stream.violation(case, response, Some(first), title, &why)
                 });
             }
@@ -118,10 +118,10 @@ fn responses(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
             if first.kv.mod_revision <= bookmark {
                 tally.violation(Check::Bookmarkable, || {
                     let why = format!(
-                        "it had been told that it knows all up to revision {bookmark}; then came {}",
+                        "received a progress notification for revision {bookmark}, then {}",
                         in_words(first)
                     );
-                    let title = "A change comes after the word that all was told";
+                    let title = "An event arrived after a progress notification that covered it";
                     stream.violation(case, response, Some(first), title, &why)
                 });
             }
@@ -130,8 +130,8 @@ fn responses(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
             tally.evaluated(Check::Fragments, 1);
             if !stream.stream.request.fragment {
                 tally.violation(Check::Fragments, || {
-                    let why = "it was answered in parts and had not asked for them".to_owned();
-                    let title = "An answer in parts that nobody asked for";
+                    let why = "received fragments without requesting them".to_owned();
+                    let title = "A response was unexpectedly fragmented";
                     stream.violation(case, response, Some(first), title, &why)
                 });
             }
@@ -144,7 +144,7 @@ fn responses(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
 pub(super) fn in_words(event: &Event) -> String {
     let at = event.kv.mod_revision;
     match event.kind {
-        Kind::Put => format!("{} = {} at {at}", event.kv.key, event.kv.value),
-        Kind::Delete => format!("the deletion of {} at {at}", event.kv.key),
+        Kind::Put => format!("{} = {} at revision {at}", event.kv.key, event.kv.value),
+        Kind::Delete => format!("the deletion of {} at revision {at}", event.kv.key),
     }
 }

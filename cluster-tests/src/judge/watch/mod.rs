@@ -91,22 +91,28 @@ impl Check {
 
     fn promise(self) -> &'static str {
         match self {
-            Self::Filter => "A watcher is told only of what it asked for.",
-            Self::Ordered => "A watcher is told of changes in the order in which they happened.",
-            Self::Unique => "A watcher is told of each change once.",
-            Self::Atomic => "Changes of one transaction reach a watcher together.",
-            Self::Bookmarkable => "What a watcher was told is complete stays complete.",
-            Self::Reliable => "A watcher misses no change, and sees each as it was written.",
-            Self::Resumable => "A watcher that comes back continues exactly where it left.",
-            Self::PreviousPair => "The previous value in an event is the one just before it.",
-            Self::IsCreate => "An event knows whether its key was new.",
-            Self::Progress => "A watcher is told that it is complete only when it is.",
-            Self::Compacted => {
-                "A watcher is cut off only from a past that was compacted, and told so."
+            Self::Filter => "A watcher receives only events that match its key range and filters.",
+            Self::Ordered => "A watcher receives events in revision order.",
+            Self::Unique => "A watcher never receives the same event twice.",
+            Self::Atomic => "All events from one transaction arrive in the same response.",
+            Self::Bookmarkable => {
+                "No event arrives after a progress notification that covers its revision."
             }
-            Self::Future => "A watcher that begins at a revision is told of nothing older.",
-            Self::Fragments => "An answer in parts comes whole.",
-            Self::Edge => "A deletion at the edge of a compaction is not lost.",
+            Self::Reliable => "A watcher receives every change exactly as it was written.",
+            Self::Resumable => "A resumed watch picks up exactly where it left off.",
+            Self::PreviousPair => "An event carries the correct previous key-value pair.",
+            Self::IsCreate => "An event correctly reports whether its key was just created.",
+            Self::Progress => {
+                "A progress notification is sent only after all events up to its revision."
+            }
+            Self::Compacted => {
+                "A watch is canceled as compacted only if its next revision was compacted."
+            }
+            Self::Future => "A watcher receives no events older than its start revision.",
+            Self::Fragments => {
+                "Responses are fragmented only on request and are never interrupted."
+            }
+            Self::Edge => "A delete event at the compaction revision is still delivered.",
         }
     }
 }
@@ -179,7 +185,7 @@ impl<'a> Stream<'a> {
         let node = self.stream.node;
         Violation {
             title: title.into(),
-            explanation: format!("{watcher}, on n{node}: {explanation}"),
+            explanation: format!("{watcher} on n{node} {explanation}"),
             contradicts: String::new(),
             operations: operation.into_iter().collect(),
             offender: operation,
@@ -228,10 +234,12 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         }
         let mut summary = match check {
             Check::Reliable => format!("{evaluated} of {events} events on {streams} streams"),
-            _ => format!("{evaluated} times on {streams} streams"),
+            _ => format!("{evaluated} checks on {streams} streams"),
         };
         if check == Check::Reliable && unchecked > 0 {
-            summary.push_str(&format!("; {unchecked} revisions are not known otherwise"));
+            summary.push_str(&format!(
+                "; {unchecked} revisions could not be cross-checked"
+            ));
         }
         Finding::of(name, promise, evaluated, summary, violations)
     };
@@ -240,12 +248,12 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
 
 fn nothing(check: Check) -> &'static str {
     match check {
-        Check::Compacted => "no stream was cancelled",
-        Check::Fragments => "no response came in parts",
-        Check::Edge => "no watcher looked at a deletion at the revision of a compaction",
-        Check::Progress | Check::Bookmarkable => "no watcher was told of progress",
-        Check::PreviousPair => "nobody asked for previous pairs",
-        _ => "nobody was told of an event",
+        Check::Compacted => "no watch was canceled",
+        Check::Fragments => "no response was fragmented",
+        Check::Edge => "no watch covered a deletion at a compaction revision",
+        Check::Progress | Check::Bookmarkable => "no watcher received a progress notification",
+        Check::PreviousPair => "no watcher requested previous key-value pairs",
+        _ => "no watcher received an event",
     }
 }
 
