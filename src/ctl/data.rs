@@ -11,7 +11,7 @@
 
 use super::options::{Global, parse};
 use super::outcome::{Done, Failure};
-use super::print::{Format, draw_table};
+use super::print::{Format, counted, draw_table};
 use super::usage;
 use crate::backup::Report;
 use crate::backup::Summary;
@@ -327,16 +327,17 @@ fn from_etcd(imported: &Imported) -> String {
         without_lease,
     } = imported;
     let mut text = format!(
-        "HashKV at revision {revision} is {} in both the file and the restored data: {keys} \
-         keys, {} leases\n",
+        "HashKV at revision {revision} is {} in both the file and the restored data: {}, {}\n",
         hash.hash,
-        contents.leases.len()
+        counted(*keys, "key"),
+        counted(contents.leases.len() as u64, "lease")
     );
     if let Some(rights) = &contents.rights {
-        let (users, roles) = (rights.users().count(), rights.roles().count());
+        let users = counted(rights.users().count() as u64, "user");
+        let roles = counted(rights.roles().count() as u64, "role");
         let state = if rights.is_enabled() { "on" } else { "off" };
         text.push_str(&format!(
-            "restored {users} user(s) and {roles} role(s); authentication is still {state}\n"
+            "restored {users} and {roles}; authentication is still {state}\n"
         ));
     }
     if hash.of_etcd != hash.hash {

@@ -27,7 +27,7 @@ impl Fetched {
         };
         let path = fetched.path.display();
         complain(&format!(
-            "{why}: saving a snapshot of the old cluster to {path} and loading it into the new one"
+            "{why}: saving a snapshot of the old cluster to {path}"
         ));
         snapshot::fetch(old, &fetched.path, SnapshotFormat::Etcd).await?;
         Ok(fetched)

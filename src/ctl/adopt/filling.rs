@@ -56,7 +56,7 @@ pub(super) async fn fill(
     new: &Side,
     leases: &Leases<'_>,
 ) -> Result<users::State, Failure> {
-    let fetched = Fetched::from(from, "the new cluster is empty").await?;
+    let fetched = Fetched::from(from, "filling the empty new cluster").await?;
     let file = fetched.open()?;
     let database = open(file.as_ref())?;
     sum(file.as_ref(), &database, true)?;

@@ -164,7 +164,11 @@ async fn take_over(
          which rejects writes and would serve stale reads.\n"
     );
     write_out(text.as_bytes())?;
+    complain("to undo this, run `alarm disarm` on the old cluster, which has a CORRUPT alarm");
     if !options.keep_leases.is_zero() {
+        complain(
+            "renewing leases until the old cluster stops or --keep-leases runs out; don't wait for that",
+        );
         let until_old_stops = leases.keep(old.wait_until_stopped());
         tokio::select! {
             stopped = timeout(options.keep_leases, until_old_stops) => stopped.unwrap_or(Ok(()))?,

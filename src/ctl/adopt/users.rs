@@ -104,7 +104,7 @@ impl Taken {
                  them from another cluster",
             ));
         };
-        let why = "users or roles may have changed since the snapshot";
+        let why = "comparing users and roles";
         let fetched = Fetched::from(from, why).await?;
         let file = fetched.open()?;
         let wanted = Wanted::read(&rows(&open(file.as_ref())?)?)?;

@@ -20,6 +20,7 @@ use super::go;
 use super::kv::range;
 use super::options::PastRange;
 use super::outcome::Failure;
+use super::print::counted;
 use crate::client::ClientError;
 use bytes::Bytes;
 use tonic::Code;
@@ -39,16 +40,6 @@ impl PastRange {
 /// Whether a cluster does not know the question: it is an etcd, or a Quorate of an older version.
 fn is_foreign(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if status.code() == Code::Unimplemented)
-}
-
-/// A number with its noun, such as `1 key` or `20,000 keys`.
-fn counted(number: u64, noun: &str) -> String {
-    let mut digits = number.to_string();
-    for at in (1..digits.len()).rev().skip(2).step_by(3) {
-        digits.insert(at, ',');
-    }
-    let plural = if number == 1 { "" } else { "s" };
-    format!("{digits} {noun}{plural}")
 }
 
 /// A key for display, quoted unless it is one printable word.
