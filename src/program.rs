@@ -144,14 +144,7 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
             return fail(&error, 1);
         }
     }
-    let env = match &config.sync_journal {
-        None => Ok(Env::real()),
-        Some(path) => Env::real().with_sync_journal(path),
-    };
-    let env = match env {
-        Ok(env) => env,
-        Err(error) => return fail(&format!("cannot open the sync journal: {error}"), 1),
-    };
+    let env = Env::real();
     let _log = match telemetry::start(&config, &env) {
         Ok(guard) => guard,
         Err(error) => return fail(&format!("cannot start logging: {error:#}"), 1),

@@ -361,7 +361,7 @@ async fn one_run(name: &str, arguments: &command::Arguments) -> Result<(Plan, Op
     println!("{}", plan.schedule);
     let dir = PathBuf::from("target/partition").join(format!("canary-{name}-{}", plan.seed));
     let recording = Box::pin(run::run(&plan)).await?;
-    recording.save(&dir)?;
+    recording.save(&dir, false)?;
     let judged = tokio::task::block_in_place(|| verdict::conclude(&recording, &dir, None))?;
     verdict::print(&recording, &judged);
     // With nothing planted a judge that cannot decide is as bad as one that finds something.

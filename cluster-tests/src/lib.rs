@@ -3,8 +3,12 @@
 //!
 //! | module | what it is |
 //! |---|---|
-//! | [`local_cluster`] | a crate of its own: real processes, links that can be cut, a client of one member |
+//! | [`trial`] | `quorate-lab judge`: everything below, pointed at any store |
 //! | [`cluster`] | a cluster as a run sees it: real processes, a simulation, or only endpoints |
+//! | [`supervisor`] | a member's system calls on its files: listed, delayed, failed, and taken back |
+//! | [`door`] [`dial`] [`caller`] | a client of one member, without hidden retries; its channel; its token |
+//! | [`observe`] [`wait`] | what a member says about itself; polling until a deadline |
+//! | [`feature`] | the parts of the API that a store may lack |
 //! | [`raw`] | calls whose request is bytes |
 //! | [`schedule`] | which faults, when, as data; what each makes of the world |
 //! | [`workload`] | what the clients do |
@@ -23,22 +27,45 @@
 #![allow(clippy::print_stdout, reason = "the laboratory talks to a terminal")]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
+#[cfg(feature = "product")]
 pub mod bench;
+pub mod caller;
+#[cfg(feature = "product")]
 pub mod canaries;
 pub mod cluster;
 pub mod compare;
+pub mod dial;
+pub mod door;
+pub mod feature;
 pub mod history;
 pub mod judge;
 pub mod list;
 pub mod metrics;
+pub mod observe;
 pub mod raw;
 pub mod report;
 pub mod run;
 pub mod schedule;
+#[cfg(feature = "product")]
 pub mod script;
 pub mod shrink;
+#[cfg(feature = "product")]
 pub mod sim;
+#[cfg(feature = "product")]
 pub mod stress;
+pub mod supervisor;
+pub mod trial;
+pub mod wait;
 pub mod workload;
 
-pub use local_cluster::{door, observe, wait};
+/// Makes `… | head` end without a panic. Restoring SIGPIPE's default action would need unsafe code.
+pub fn quiet_on_a_closed_pipe() {
+    let usual = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let text = panic.payload().downcast_ref::<String>();
+        if text.is_some_and(|text| text.contains("Broken pipe")) {
+            std::process::exit(141);
+        }
+        usual(panic);
+    }));
+}

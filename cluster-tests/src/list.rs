@@ -1,12 +1,12 @@
 //! `cluster-tests list`: which faults, workloads, judges and stories there are. Each is described by the code
 //! that it is made of, so the list is always complete.
 
+use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::judge::judge;
 use crate::schedule::nemesis::{CATALOGUE, COMBINED, Nemesis};
 use crate::workload::Workload;
 use anyhow::{Context as _, Result};
-use clap::ValueEnum as _;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use std::fmt::Write as _;
@@ -15,22 +15,21 @@ use std::path::Path;
 /// A name and what it stands for.
 type Entry = (String, String);
 
-/// The whole list, as it is printed.
+/// The whole list, with the stories in this directory.
 ///
 /// # Errors
 /// The stories cannot be read.
-pub fn text() -> Result<String> {
-    let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
+pub fn text(home: Option<&Path>) -> Result<String> {
     let mut text = String::new();
-    let sections = [
-        (
-            "Faults (--nemesis), with the lengths and measures that one seed draws",
-            faults(),
-        ),
-        ("Workloads (--workload)", workloads()),
-        ("Judges, and what each holds", judges()),
-        ("Stories (cluster-tests/scripts/*.script)", stories(&home)?),
+    let mut sections = vec![
+        ("Features (--require)", described::<Feature>()),
+        ("Faults (--nemesis), with sample values", faults()),
+        ("Workloads (--workload)", described::<Workload>()),
+        ("Judges of a run with faults", judges()),
     ];
+    if let Some(home) = home {
+        sections.push(("Stories (cluster-tests/scripts/*.script)", stories(home)?));
+    }
     for (title, entries) in sections {
         let width = entries.iter().map(|(name, _)| name.len()).max();
         let width = width.unwrap_or(0);
@@ -74,12 +73,12 @@ fn conditions(nemesis: &Nemesis) -> String {
     conditions.join(", ")
 }
 
-fn workloads() -> Vec<Entry> {
-    let describe = |workload: &Workload| {
-        let help = workload.to_possible_value()?.get_help()?.to_string();
-        Some((workload.name().to_owned(), help))
+fn described<T: clap::ValueEnum>() -> Vec<Entry> {
+    let describe = |value: &T| {
+        let value = value.to_possible_value()?;
+        Some((value.get_name().to_owned(), value.get_help()?.to_string()))
     };
-    Workload::ALL.iter().filter_map(describe).collect()
+    T::value_variants().iter().filter_map(describe).collect()
 }
 
 /// Every judge says what it holds, also of a run in which nothing happened.
@@ -121,7 +120,7 @@ mod tests {
         let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
         for (entries, at_least) in [
             (faults(), CATALOGUE.len() + 1),
-            (workloads(), Workload::ALL.len()),
+            (described::<Workload>(), Workload::ALL.len()),
             (judges(), 35),
             (stories(&home).unwrap(), 25),
         ] {

@@ -10,7 +10,7 @@ use cluster_tests::compare::differential::{self, Plan};
 use cluster_tests::compare::{ctl, gateway, traps};
 use cluster_tests::run::{command, matrix, moving};
 use cluster_tests::stress::{self, Story};
-use cluster_tests::{canaries, list, script, sim};
+use cluster_tests::{canaries, list, quiet_on_a_closed_pipe, script, sim};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -55,7 +55,7 @@ enum Command {
         #[arg(long, default_value = "target/faults")]
         dir: PathBuf,
     },
-    /// The thirty traps of the etcd API, on a real etcd and on Quorate.
+    /// The traps of the etcd API, on a real etcd and on Quorate.
     Traps {
         /// Only on this server.
         #[arg(long, value_enum)]
@@ -63,6 +63,9 @@ enum Command {
         /// Only these, by number.
         #[arg(long, value_delimiter = ',')]
         only: Vec<u32>,
+        /// Write etcd's responses to cluster-tests/src/compare/traps/answers.txt.
+        #[arg(long, conflicts_with_all = ["program", "only"])]
+        record: bool,
     },
     /// The JSON gateway beside a real etcd's.
     Gateway,
@@ -187,18 +190,6 @@ fn main() -> ExitCode {
     }
 }
 
-/// Makes `cluster-tests … | head` end without a panic. Restoring SIGPIPE's default action would need unsafe code.
-fn quiet_on_a_closed_pipe() {
-    let usual = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        let text = panic.payload().downcast_ref::<String>();
-        if text.is_some_and(|text| text.contains("Broken pipe")) {
-            std::process::exit(141);
-        }
-        usual(panic);
-    }));
-}
-
 /// What a run that did not pass is to the shell.
 fn passed(passed: bool) -> Result<()> {
     anyhow::ensure!(passed, "the run did not pass");
@@ -238,7 +229,13 @@ fn run(arguments: Arguments) -> Result<()> {
         }
         Command::Script(arguments) => passed(script::command::run(&arguments, runtime.handle())?),
         Command::List => {
-            print!("{}", list::text()?);
+            print!(
+                "{}",
+                list::text(Some(Path::new(concat!(
+                    env!("CARGO_MANIFEST_DIR"),
+                    "/scripts"
+                ))))?
+            );
             Ok(())
         }
         Command::Check { dir, control } => passed(command::check(&dir, control.as_deref())?),
@@ -274,7 +271,10 @@ fn run(arguments: Arguments) -> Result<()> {
             let dir = Path::new("target/faults");
             runtime.block_on(Box::pin(ctl::run(dir, users_of)))
         }
-        Command::Traps { program, only } => {
+        Command::Traps { record: true, .. } => {
+            runtime.block_on(Box::pin(traps::record(Path::new("target/faults/traps"))))
+        }
+        Command::Traps { program, only, .. } => {
             let both = vec![Program::Etcd, Program::Quorate];
             let programs = program.map_or(both, |program| vec![program]);
             let dir = Path::new("target/faults/traps");

@@ -131,10 +131,6 @@ pub(super) fn config(given: &mut Given) -> Result<Config, ConfigError> {
         etcd_wal_dir: etcd_wal_dir(given)?,
         root_password: None,
         peer_dial: parse_peer_dial(given.get("peer-dial").unwrap_or(""))?,
-        sync_journal: given
-            .get("sync-journal")
-            .filter(|path| !path.is_empty())
-            .map(PathBuf::from),
     })
 }
 
@@ -249,9 +245,8 @@ fn quota(given: &Given) -> Result<Option<u64>, ConfigError> {
     })
 }
 
-/// As etcd: a bare number is hours in one mode and revisions in the other, 0 turns it off. Not as
-/// etcd: a negative retention, at which it compacts without end, and a time where revisions are
-/// counted, which it takes for as many revisions as nanoseconds, are refused.
+/// As in etcd, a bare number is hours in one mode and revisions in the other, and 0 turns it off. A negative retention is
+/// refused, and so is a duration where revisions are counted.
 fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
     let is_periodic = match given.get("auto-compaction-mode") {
         None | Some("periodic") => true,

@@ -286,7 +286,6 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     Flag { form: Switch, default: "false", help: "replace the etcd member whose data is in --data-dir, keeping all its data", ..own("take-over-etcd", "QUORATE_TAKE_OVER_ETCD") },
     own("peer-dial", "QUORATE_PEER_DIAL"),
     own("nameserver", "QUORATE_NAMESERVER"),
-    own("sync-journal", "QUORATE_SYNC_JOURNAL"),
 ]
 };
 

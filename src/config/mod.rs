@@ -168,8 +168,6 @@ pub struct Config {
     pub log_rotation: Option<LogRotation>,
     /// Where to dial a peer instead of its advertised URL (`http://host:port` -> `host:port`).
     pub peer_dial: BTreeMap<String, String>,
-    /// Where to note what the disk could still lose, for tests that cut the power.
-    pub sync_journal: Option<PathBuf>,
 }
 
 /// The StatefulSet of Kubernetes that a member is a pod of.

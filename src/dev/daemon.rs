@@ -5,8 +5,6 @@
 
 use super::cluster::Cluster;
 use super::fault::Fault;
-use super::lines::link_state::{Cut, LinkStates};
-use super::lines::topology::{Topology, node_number};
 use super::members::Life;
 use super::observer::ExternalObserver;
 use super::options::Options;
@@ -23,6 +21,8 @@ use crate::proto::etcdserverpb::{HashKvRequest, StatusRequest};
 use anyhow::{Context as _, Result, bail, ensure};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
+use quorate_rig::lines::link_state::{Cut, LinkStates};
+use quorate_rig::lines::topology::{Topology, node_number};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

@@ -4,17 +4,17 @@
 //! that is cut off still tells them what it believes.
 
 use super::fault::Fault;
-use super::identity::Signal;
-use super::lines::diallers::Diallers;
-use super::lines::link_state::{Cut, LinkStates};
-use super::lines::network_conditions::NetworkConditions;
-use super::lines::proxy::{Origin, Proxy, Target};
-use super::lines::topology::Topology;
 use super::places::{Places, name};
 use super::plan::Plan;
-use super::process::Process;
 use crate::http::ui::events::Event;
 use anyhow::{Context, Result, bail, ensure};
+use quorate_rig::identity::Signal;
+use quorate_rig::lines::diallers::Diallers;
+use quorate_rig::lines::link_state::{Cut, LinkStates};
+use quorate_rig::lines::network_conditions::NetworkConditions;
+use quorate_rig::lines::proxy::{Origin, Proxy, Target};
+use quorate_rig::lines::topology::Topology;
+use quorate_rig::process::Process;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;

@@ -17,8 +17,7 @@
 //! | [`command`] [`signals`] | somebody's tests, from their start to what they leave running; what asks for the end |
 //! | [`chaos`] | failures for clients, repeatable with a seed |
 //!
-//! [`process`], [`identity`] and [`lines`] are public only because the laboratory (`cluster-tests/local`) builds its own clusters
-//! from them. Those can change their membership, run in network namespaces, and be upgraded.
+//! The child processes and the proxies come from [`quorate_rig`].
 
 mod chaos;
 mod cluster;
@@ -28,8 +27,6 @@ mod daemon;
 mod fault;
 mod foreground;
 mod home;
-pub mod identity;
-pub mod lines;
 mod live;
 mod load;
 mod members;
@@ -37,7 +34,6 @@ mod observer;
 mod options;
 mod places;
 mod plan;
-pub mod process;
 mod samples;
 mod signals;
 mod site;

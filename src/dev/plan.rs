@@ -1,8 +1,8 @@
 //! What kind of cluster to start, and each member's command line.
 
 use super::places::{Places, name};
-use super::process::Process;
 use anyhow::{Context as _, Result};
+use quorate_rig::process::Process;
 use std::path::{Path, PathBuf};
 
 /// The first word of a member's command line: [`crate::program`] knows it.

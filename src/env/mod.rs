@@ -25,13 +25,11 @@
 //! |---|---|
 //! | [`network_memory`] | a network inside one process |
 //! | [`disk_memory`] | a disk in memory whose power can be cut |
-//! | [`disk_journal`] | a real disk that writes down what a power cut could take (a hidden flag of the server) |
 
 mod aligned_buffer;
 pub mod clock;
 pub mod disk;
 mod disk_direct;
-pub mod disk_journal;
 pub mod disk_memory;
 pub mod disk_real;
 pub(crate) mod log_file;
@@ -57,8 +55,6 @@ pub use supervisor::Supervisor;
 pub use threads::{Threads, Worker};
 pub use traffic::{ConnectionTraffic, Traffic};
 
-use std::io;
-use std::path::Path;
 use std::sync::Arc;
 
 /// One member's outside world.
@@ -81,14 +77,5 @@ impl Env {
             randomness: Arc::new(clock::SystemRandomness),
             threads: Arc::new(threads::RealThreads),
         }
-    }
-
-    /// With a journal of what its disk could still lose: see [`disk_journal`].
-    ///
-    /// # Errors
-    /// The journal cannot be opened.
-    pub fn with_sync_journal(mut self, path: &Path) -> io::Result<Self> {
-        self.disk = Arc::new(disk_journal::JournalledDisk::open(self.disk, path)?);
-        Ok(self)
     }
 }

@@ -185,19 +185,23 @@ fn every_module_has_a_floor() {
     }
 }
 
-/// `unsafe` has one home: libc's symbols in the simulator's own binary. Its crate has the workspace's
-/// lints, word for word, with `deny` for `forbid`, which nothing could allow.
+/// `unsafe` has two homes, both in the laboratory: libc's symbols in the simulator, and the supervisor's seccomp calls. That
+/// crate has the workspace's lints word for word, except `deny` for `forbid`, which nothing could allow.
 #[test]
-fn unsafe_stays_with_the_shims() {
-    let home = "cluster-tests/src/bin/quorate-sim/shim.rs";
+fn unsafe_stays_in_the_laboratory() {
+    let homes = [
+        "cluster-tests/src/bin/quorate-sim/shim.rs",
+        "cluster-tests/src/supervisor/seccomp.rs",
+    ];
     let top = Path::new(env!("CARGO_MANIFEST_DIR"));
     let laboratory = sources(&top.join("cluster-tests"));
-    let allowing: Vec<_> = laboratory
+    let mut allowing: Vec<_> = laboratory
         .iter()
         .filter(|path| fs::read_to_string(path).unwrap().contains("unsafe_code"))
         .map(|path| path.strip_prefix(top).unwrap().to_owned())
         .collect();
-    assert_eq!(allowing, [Path::new(home)]);
+    allowing.sort();
+    assert_eq!(allowing, homes.map(Path::new));
     let lints = |manifest: &str, from: &str| -> Vec<String> {
         let text = fs::read_to_string(top.join(manifest)).unwrap();
         let lines = text
@@ -217,6 +221,7 @@ fn unsafe_stays_with_the_shims() {
 const PLACES: &[&str] = &[
     "src/",
     "proto/",
+    "rig/",
     "scripts/",
     "tests/",
     "cluster-tests/",
@@ -280,7 +285,14 @@ fn paths_in(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn what_comments_name_exists() {
     let top = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let directories = ["src", "proto", "tests/it", "benches", "cluster-tests"];
+    let directories = [
+        "src",
+        "proto",
+        "rig",
+        "tests/it",
+        "benches",
+        "cluster-tests",
+    ];
     let mut wrong = Vec::new();
     for file in directories.iter().flat_map(|it| sources(&top.join(it))) {
         let text = fs::read_to_string(&file).unwrap();

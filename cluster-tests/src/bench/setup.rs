@@ -355,7 +355,7 @@ impl Spent {
 pub async fn log_fsyncs(cluster: &Cluster, node: usize) -> Result<u64> {
     match cluster.program() {
         Program::Quorate => Ok(cluster.observe(node, false).await?.log_fsyncs),
-        Program::Etcd => {
+        Program::Etcd | Program::Other => {
             let name = "etcd_disk_wal_fsync_duration_seconds_count";
             metric(&cluster.client_address(node), name).await
         }

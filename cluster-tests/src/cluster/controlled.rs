@@ -6,11 +6,11 @@
 
 use super::link_state::LinkStates;
 use super::local::ELECTION_TIMEOUT;
+use crate::cluster::members::ClusterMembers;
 use crate::history::timeline::Life;
 use crate::schedule::effect::{Skew, World};
 use crate::schedule::fault::{Fault, Harm, Store, Trouble};
 use anyhow::{Result, bail, ensure};
-use local_cluster::members::ClusterMembers;
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
 use std::fmt;

@@ -3,18 +3,18 @@
 use super::controlled::{BoxFuture, ControlledCluster, LocalBoxFuture, Transition};
 use super::link_state::LinkStates;
 use super::local::Cluster;
-use super::power_cut::cut_power_of;
-use super::program::Program;
+use super::proxies::Proxies;
 use crate::history::timeline::Life;
 use crate::schedule::effect::World;
-use crate::schedule::fault::Fault;
+use crate::schedule::fault::{Fault, Trouble};
 use anyhow::{Context as _, Result};
 use rand::rngs::StdRng;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 impl ControlledCluster for Cluster {
     fn program(&self) -> String {
-        self.program().to_string()
+        self.name()
     }
 
     fn nodes(&self) -> Vec<usize> {
@@ -26,34 +26,39 @@ impl ControlledCluster for Cluster {
     }
 
     fn limits(&self) -> Vec<String> {
-        vec![self.carrier().limits().to_owned()]
+        let limits = self.proxies().map(Proxies::limits);
+        limits.into_iter().map(str::to_owned).collect()
     }
 
     fn cannot(&self, fault: &Fault, world: &World) -> Option<String> {
         let why = match fault {
-            fault if fault.cuts_power() && self.program() != Program::Quorate => {
-                Some("etcd keeps no journal of what it has synced")
+            Fault::Disk {
+                trouble: Trouble::ReadError,
+                ..
+            } => "only the simulation can fail reads",
+            Fault::Damage { .. } => "only the simulation can damage files",
+            Fault::Clock { .. } => "only the simulation can change a member's clock",
+            _ if fault.needs_supervisor() && self.supervisor(1).is_err() => {
+                "this kernel doesn't let the laboratory intercept system calls"
             }
-            Fault::Disk { .. } => {
-                Some("nobody comes between a real process and its disk: that is for the simulation")
+            _ if world.links.ways().any(|(.., way)| way.is_of_messages()) => {
+                "TCP hides duplicated and reordered packets"
             }
-            Fault::Damage { .. } => Some(
-                "the laboratory does not know what is where in a real process's files: that is for \
-                 the simulation",
-            ),
-            Fault::Clock { .. } => {
-                Some("real processes have the machine's clock: that is for the simulation")
-            }
-            _ => {
-                let mut ways = world.links.ways();
-                ways.find_map(|(.., way)| self.carrier().cannot(way))
-            }
+            _ => return None,
         };
-        why.map(str::to_owned)
+        Some(why.to_owned())
     }
 
     fn set_links<'a>(&'a mut self, links: &'a LinkStates) -> BoxFuture<'a, Result<()>> {
-        Box::pin(self.set_links(links))
+        Box::pin(async { self.set_links(links) })
+    }
+
+    fn set_disks(&mut self, disks: &BTreeMap<usize, Trouble>) -> Result<()> {
+        for node in Self::nodes(self) {
+            let trouble = disks.get(&node).copied();
+            self.supervisor(node)?.set_trouble(trouble);
+        }
+        Ok(())
     }
 
     fn change_lives<'a>(
@@ -118,8 +123,8 @@ fn change_life(cluster: &mut Cluster, transition: Transition, random: &mut StdRn
         Life::Up => {}
         Life::Slowed(percent) => cluster.throttle(node, percent)?,
         Life::Paused => member.pause()?,
-        Life::Down | Life::Gone => member.kill(),
-        Life::PowerCut => drop(cut_power_of(cluster, &[node], random)?),
+        Life::Down | Life::Gone => super::process::kill(member),
+        Life::PowerCut => cluster.cut_power(&[node], random)?,
     }
     Ok(())
 }

@@ -1,17 +1,26 @@
-//! The clusters that the laboratory works on, and what it does to them.
-//!
-//! Real processes on this machine, and the links between them, are the crate [`local_cluster`].
+//! The clusters that the laboratory works on, and what it does to them. Members are numbered from 1.
 //!
 //! | file | idea |
 //! |---|---|
-//! | [`controlled`] `local_controlled` | a cluster as a run sees it, whatever it is made of; real processes as that |
-//! | [`power_cut`] | a power cut for killed members: takes what they had not synced |
+//! | [`local`] | real processes on this machine: starting them, waiting until they serve, who leads |
+//! | [`program`] [`store`] | the command lines of Quorate and etcd; that of any other store, with placeholders |
+//! | [`layout`] | who listens where; a loopback address for each cluster |
+//! | [`process`] [`throttle`] | ending a member politely, and what it uses; a share of the CPU |
+//! | [`proxies`] | the links between members, each direction of which can be cut |
+//! | [`members`] | what can be asked of any cluster's members, and waiting for them |
+//! | [`controlled`] `local_controlled` | a cluster as a run sees it, real or simulated; real processes as such a cluster |
 //! | [`endpoints`] | a cluster that the laboratory did not start |
 
 pub mod controlled;
 pub mod endpoints;
+pub mod layout;
+pub mod local;
 mod local_controlled;
-pub mod power_cut;
+pub mod members;
+pub mod process;
+pub mod program;
+pub mod proxies;
+pub mod store;
+pub mod throttle;
 
-pub use local_cluster::cluster as local;
-pub use local_cluster::{carrier, layout, link_state, namespace, process, program, topology};
+pub use quorate_rig::lines::{link_state, topology};

@@ -7,6 +7,7 @@ use super::call::{Answer, Call};
 use super::lockstep::Stores;
 use super::step::{Step, WatchStep};
 use super::ties;
+use crate::cluster::program::Program;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse, WatchCreateRequest};
@@ -49,7 +50,7 @@ const ANSWERED_OTHERWISE: &[(&str, Differs)] = &[
         },
     ),
     (
-        "keys alone: etcd answers from its index, which knows no lease",
+        "keys alone: Quorate includes their leases",
         |call, ours, theirs| {
             let mut ours = ours.clone();
             ranges(call).any(|range| range.keys_only) && {
@@ -62,19 +63,17 @@ const ANSWERED_OTHERWISE: &[(&str, Differs)] = &[
     ),
 ];
 
-/// What is not sent: etcd does not survive it, or decides by chance, or the stores would differ from
-/// there on.
+/// What is not compared, with what Quorate does.
 const LEFT_OUT: &[(&str, IsLeftOut)] = &[
     (
-        "a watch from the very revision of a compaction, if that holds a key twice (7): etcd keeps the last",
+        "a watch from the very revision of a compaction, if that holds a key twice (7): Quorate sends both events",
         |step, stores| {
             let start = creates(step).map(|create| create.start_revision);
             stores.compaction_lost && start == Some(stores.compacted)
         },
     ),
     (
-        "the id of a watcher that a compaction has ended: etcd keeps it until it is canceled, Quorate \
-         does not",
+        "the id of a watcher that a compaction has ended: Quorate frees it at once",
         |step, stores| match step {
             Step::Watch { stream, what } => {
                 let id = match what {
@@ -90,19 +89,14 @@ const LEFT_OUT: &[(&str, IsLeftOut)] = &[
         },
     ),
     (
-        "a nested transaction with an alarm raised (12): etcd carries out its puts",
+        "a nested transaction with an alarm raised (12): Quorate refuses its puts",
         |step, stores| {
             let is_nested = |request: &&Request| matches!(request, Request::RequestTxn(_));
             !stores.alarms.is_empty() && operations(step).iter().any(is_nested)
         },
     ),
     (
-        // A put that keeps something needs its key. etcd looks for it before it carries a transaction
-        // out, and panics when the transaction itself has deleted the key by then: every member, at
-        // every start. It means to refuse a put of a key that the same transaction deletes, as a
-        // duplicate, but takes the end "\0", every key from the first on, for an empty range.
-        "a put that keeps a value or a lease in a transaction that deletes all keys from one on: etcd \
-         does not survive it; trap 20 asks Quorate",
+        "a put that keeps a value or a lease, beside an open-ended deletion: Quorate refuses it if the key is gone (trap 20)",
         |step, _| {
             let operations = operations(step);
             let deletes = operations.iter().any(|request| {
@@ -115,7 +109,7 @@ const LEFT_OUT: &[(&str, IsLeftOut)] = &[
         },
     ),
     (
-        "a put of the one size that etcd takes or refuses by chance",
+        "a put of the one size that depends on the request's id: Quorate refuses it",
         |step, _| match step {
             Step::Call(Call::Put(put)) => put.value.len() == AMBIGUOUS_VALUE_BYTES,
             _ => false,
@@ -125,10 +119,24 @@ const LEFT_OUT: &[(&str, IsLeftOut)] = &[
 
 /// What the streams of both must first agree on: `Pair::progress`.
 pub(super) const PROGRESS: &str = "progress while a watcher waits for a revision to come, still reads the \
-    past, or is not there (8.4): neither answers; nor etcd where a compaction has ended one";
+    past, or is not there (8.4): Quorate does not answer";
 
 /// Why two different answers are no difference, if so.
-pub(super) fn excuse(call: &Call, ours: &Answer, theirs: &Answer) -> Option<&'static str> {
+pub(super) fn excuse(
+    subject: Program,
+    call: &Call,
+    ours: &Answer,
+    theirs: &Answer,
+) -> Option<&'static str> {
+    match (subject, call) {
+        (Program::Etcd, _) => return None,
+        (Program::Other, Call::LeaseGrantAndRevoke(_))
+            if !ours.is_error() && !theirs.is_error() =>
+        {
+            return Some("the shortest lease depends on the election timeout");
+        }
+        _ => {}
+    }
     let known = ANSWERED_OTHERWISE
         .iter()
         .find(|(_, differs)| differs(call, ours, theirs));
@@ -139,15 +147,6 @@ pub(super) fn excuse(call: &Call, ours: &Answer, theirs: &Answer) -> Option<&'st
 pub(super) fn left_out(step: &Step, stores: &Stores) -> Option<&'static str> {
     let known = LEFT_OUT.iter().find(|(_, is_so)| is_so(step, stores));
     known.map(|(why, _)| *why)
-}
-
-/// Stories of [`traps`](super::traps) that etcd is not told.
-const TRAPS: &[(u32, &str)] = &[(20, "it does not survive that")];
-
-/// Why etcd does not walk into a trap, if so.
-pub(super) fn left_trap_out(number: u32) -> Option<&'static str> {
-    let known = TRAPS.iter().find(|(trap, _)| *trap == number);
-    known.map(|(_, why)| *why)
 }
 
 /// Command lines whose exit codes differ from those of the old `etcdctl`: the program's own, as since 3.5.

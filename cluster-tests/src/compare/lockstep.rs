@@ -6,7 +6,7 @@ use super::members::{Members, Target};
 use super::step::{STREAMS, Step, WatchStep};
 use super::watch::log::Log;
 use super::watch::pair::{Creation, Pair};
-use super::{differ, difference, erase};
+use super::{differ, difference, erase, unimplemented};
 use crate::cluster::program::Program;
 use crate::wait::{Look, until};
 use anyhow::{Context, Result};
@@ -83,9 +83,21 @@ impl Lockstep {
         timers: &[&str],
     ) -> Result<Self> {
         erase(dir)?;
-        let subject = Box::pin(Members::start(subject, nodes, dir.join("subject"), timers)).await?;
-        let reference = Members::start(Program::Etcd, 1, dir.join("reference"), timers);
-        let reference = Box::pin(reference).await?;
+        let subject = Box::pin(Members::start(
+            &subject.into(),
+            nodes,
+            dir.join("subject"),
+            timers,
+        ))
+        .await?;
+        let etcd = Program::Etcd.into();
+        let reference = Box::pin(Members::start(&etcd, 1, dir.join("reference"), timers)).await?;
+        Self::between(subject, reference, dir).await
+    }
+
+    /// Of two new clusters, whose data is in `dir`.
+    pub(super) async fn between(subject: Members, reference: Members, dir: &Path) -> Result<Self> {
+        let nodes = subject.count();
         let log = Log::open(reference.listener(1)?).await?;
         let mut lockstep = Self {
             subject,
@@ -151,8 +163,9 @@ impl Lockstep {
         let (our_answer, answer) = (our_answer?, answer?);
         let mut excuse = None;
         if our_answer != answer {
-            if self.subject.program() == Program::Quorate {
-                excuse = exceptions::excuse(call, &our_answer, &answer);
+            excuse = exceptions::excuse(self.subject.program(), call, &our_answer, &answer);
+            if self.subject.program() == Program::Other {
+                unimplemented(&our_answer)?;
             }
             if excuse.is_none() {
                 // A process that has ended is what to look at first.
@@ -241,12 +254,17 @@ impl Lockstep {
     /// # Errors
     /// A difference.
     pub async fn finish(&mut self) -> Result<usize> {
+        let heard = self.finish_streams().await?;
+        self.subject.agree().await?;
+        Ok(heard)
+    }
+
+    pub(super) async fn finish_streams(&mut self) -> Result<usize> {
         let now = self.read_log().await?;
         let mut heard = 0;
         for (_, pair) in &mut self.streams {
             heard += pair.sync(&self.log, now).await?;
         }
-        self.subject.agree().await?;
         Ok(heard)
     }
 

@@ -11,10 +11,11 @@ use super::exceptions::ETCD;
 use crate::cluster::layout::Layout;
 use crate::cluster::local::{Cluster, PATIENCE, Spec};
 use crate::cluster::program::Program;
+use crate::cluster::store::Store;
 use crate::door::Door;
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// On a loaded machine the default timers elect now and then, and a write that meets an election has
 /// an unknown outcome: nothing to compare. Elections are the fault suite's.
@@ -26,7 +27,7 @@ pub const BRISK: &[&str] = &["--heartbeat-interval=50", "--election-timeout=500"
 pub fn nodes(subject: Program) -> usize {
     match subject {
         Program::Quorate => 3,
-        Program::Etcd => 1,
+        Program::Etcd | Program::Other => 1,
     }
 }
 
@@ -45,6 +46,27 @@ pub async fn start(
         flags: flags.iter().map(|flag| (*flag).to_owned()).collect(),
         ..Spec::new(program, nodes, layout, dir)
     };
+    serve(spec).await
+}
+
+/// As [`start`], for any store.
+///
+/// # Errors
+/// It does not come up.
+pub async fn start_store(
+    store: &Store,
+    nodes: usize,
+    dir: &Path,
+    flags: &[&str],
+) -> Result<Cluster> {
+    let mut spec = store.spec(nodes, dir)?;
+    spec.flags
+        .extend(flags.iter().map(|flag| (*flag).to_owned()));
+    serve(spec).await
+}
+
+async fn serve(spec: Spec) -> Result<Cluster> {
+    let program = spec.program;
     let mut cluster = Cluster::start(spec).await?;
     let all: Vec<usize> = cluster.nodes().collect();
     cluster.wait_serving(&all, PATIENCE).await?;
@@ -78,19 +100,26 @@ pub struct Target {
 
 impl Members {
     pub(super) async fn start(
-        program: Program,
+        store: &Store,
         nodes: usize,
         dir: PathBuf,
         timers: &[&str],
     ) -> Result<Self> {
-        let cluster = Box::pin(start(program, nodes, Layout::claim()?, dir, timers)).await?;
+        let cluster = Box::pin(start_store(store, nodes, &dir, timers)).await?;
         let all: Vec<usize> = cluster.nodes().collect();
-        let leader = cluster.wait_leader(&all, PATIENCE).await?;
+        // Another store may have no leader. Without one, every member reads linearizably before it answers from its own state.
+        let leader = match store.program {
+            Program::Other => 0,
+            Program::Quorate | Program::Etcd => cluster.wait_leader(&all, PATIENCE).await?,
+        };
         let mut targets = Vec::new();
         for &node in &all {
             targets.push(Target {
                 door: cluster.door(node, PATIENCE)?,
-                id: cluster.observe(node, false).await?.member_id,
+                id: cluster
+                    .observe(node, false)
+                    .await
+                    .map_or(0, |seen| seen.member_id),
                 address: cluster.client_address(node),
             });
         }
@@ -104,6 +133,10 @@ impl Members {
 
     pub(super) fn program(&self) -> Program {
         self.cluster.program()
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.targets.len()
     }
 
     pub(super) fn leader(&self) -> usize {
@@ -145,6 +178,9 @@ impl Members {
 
     /// The member's number and role, for messages.
     pub(super) fn describe(&self, node: usize) -> String {
+        if self.program() == Program::Other {
+            return self.cluster.name();
+        }
         let role = if node == self.leader {
             "the leader"
         } else {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | [`differential`] | random gRPC requests and watches |
 //! | [`gateway`] | the HTTP requests of a list |
-//! | [`traps`] | thirty answers that surprise, and stories of members |
+//! | [`traps`] | answers that surprise, and stories of members |
 //! | [`ctl`] | command lines, to `quorate` and to `etcdctl` |
 //!
 //! | what they share | |
@@ -22,7 +22,7 @@ pub mod exceptions;
 pub mod gateway;
 pub mod lockstep;
 pub mod members;
-mod requests;
+pub(crate) mod requests;
 pub mod step;
 mod ties;
 pub mod traps;
@@ -53,15 +53,39 @@ macro_rules! differ {
 }
 use differ;
 
-/// Both answers as one text: what only etcd says, `-`, and what only Quorate says, `+`.
+/// Both answers as one text: what only etcd says, `-`, and what only the other store says, `+`.
 fn difference(theirs: &impl fmt::Debug, ours: &impl fmt::Debug) -> String {
     let (theirs, ours) = (format!("{theirs:#?}\n"), format!("{ours:#?}\n"));
     let lines = similar::TextDiff::from_lines(&theirs, &ours);
-    lines.unified_diff().header("etcd", "quorate").to_string()
+    lines.unified_diff().header("etcd", "store").to_string()
+}
+
+/// Turns an `Unimplemented` response into an error, which findings count as "not asked".
+fn unimplemented(answer: &call::Answer) -> Result<()> {
+    match answer {
+        call::Answer::Error(tonic::Code::Unimplemented, text) => {
+            Err(tonic::Status::unimplemented(text).into())
+        }
+        call::Answer::Several(answers) => answers.iter().try_for_each(unimplemented),
+        _ => Ok(()),
+    }
+}
+
+/// In hexadecimal. By coreutils, so that it shares no code with Quorate.
+pub(crate) fn sha256(file: &Path) -> Result<String> {
+    let mut command = std::process::Command::new("sha256sum");
+    let output = command
+        .stdin(std::fs::File::open(file)?)
+        .output()
+        .context("sha256sum")?;
+    Ok(String::from_utf8_lossy(&output.stdout)
+        .chars()
+        .take(64)
+        .collect())
 }
 
 /// Removes what a run left, if there is any.
-fn erase(dir: &Path) -> Result<()> {
+pub(crate) fn erase(dir: &Path) -> Result<()> {
     if dir.exists() {
         std::fs::remove_dir_all(dir).with_context(|| format!("erase {}", dir.display()))?;
     }

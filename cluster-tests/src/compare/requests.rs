@@ -37,6 +37,14 @@ pub(crate) fn get(key: impl Into<Bytes>) -> RangeRequest {
     range(key, "")
 }
 
+/// The first key after all that begin with `prefix`.
+pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
+    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
+        None => Bytes::from_static(b"\0"),
+    }
+}
+
 /// Every key there is.
 pub(crate) fn all() -> RangeRequest {
     range("\0", "\0")
@@ -108,13 +116,14 @@ pub(crate) fn value_is(key: &'static str, result: CompareResult, value: &'static
 /// That a call is refused so.
 pub(crate) fn refused<T>(answer: Answer<T>, code: Code, text: &str) -> Result<()> {
     match answer {
-        Ok(_) => bail!("answered instead of {code:?}: {text}"),
+        Ok(_) => bail!("it succeeded instead of failing with {code:?}: {text}"),
         Err(status) => is_status(&status, code, text),
     }
 }
 
 /// That a status is this one.
 pub(crate) fn is_status(status: &Status, code: Code, text: &str) -> Result<()> {
+    ensure!(status.code() != Code::Unimplemented, status.clone());
     ensure!(
         status.code() == code && status.message() == text,
         "{:?} {:?} instead of {code:?} {text:?}",

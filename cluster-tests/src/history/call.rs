@@ -358,10 +358,10 @@ impl fmt::Display for Change {
             (Right::Login, false) => write!(formatter, "delete user {user}"),
             (Right::Role, true) => write!(formatter, "add role {user}"),
             (Right::Role, false) => write!(formatter, "delete role {user}"),
-            (Right::Member, true) => write!(formatter, "give {user} his role"),
-            (Right::Member, false) => write!(formatter, "take from {user} his role"),
-            (Right::Keys, true) => write!(formatter, "give role {user} its keys"),
-            (Right::Keys, false) => write!(formatter, "take from role {user} its keys"),
+            (Right::Member, true) => write!(formatter, "grant {user} their role"),
+            (Right::Member, false) => write!(formatter, "revoke {user}'s role"),
+            (Right::Keys, true) => write!(formatter, "grant role {user} its keys"),
+            (Right::Keys, false) => write!(formatter, "revoke the keys of role {user}"),
         }
     }
 }

@@ -4,12 +4,16 @@ use super::call::Pair;
 use super::operation::Operation;
 use super::timeline::{LifeChange, LinkChange, Sample, Window};
 use super::watch::WatchStream;
+use crate::feature::Feature;
 use crate::schedule::Schedule;
 use anyhow::{Context, Result};
+use flate2::Compression;
+use flate2::read::GzDecoder;
+use flate2::write::GzEncoder;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
-use std::io::{BufRead, BufReader, BufWriter, Write};
+use std::io::{BufRead, BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
 /// Of the format of the directory.
@@ -45,6 +49,9 @@ pub struct About {
     pub nodes: usize,
     pub seed: u64,
     pub workloads: Vec<String>,
+    /// Features that the store does not have, or that are broken.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub lacks: Vec<Feature>,
     pub nemeses: Vec<String>,
     /// Repeats the run.
     pub command: String,
@@ -58,7 +65,7 @@ pub struct About {
     pub stopped: u64,
     /// The unit of liveness bounds, in milliseconds; several on a machine that does other work too.
     pub election_timeout_ms: u64,
-    /// `proxies`, `packets`, `simulation`, `none`.
+    /// `proxies`, `simulation`, `none`.
     pub carrier: String,
     /// What this cluster cannot express, in sentences.
     pub cannot: Vec<String>,
@@ -88,11 +95,12 @@ pub struct FinalState {
 }
 
 impl Recording {
-    /// Writes the directory: `about.json`, `schedule.json`, `final_states.json`, and JSON lines for the rest.
+    /// Writes the directory: `about.json`, `schedule.json`, `final_states.json`, and JSON lines for the rest, which are
+    /// compressed with `gzip` if the recording is to be shared.
     ///
     /// # Errors
     /// The disk's.
-    pub fn save(&self, dir: &Path) -> Result<()> {
+    pub fn save(&self, dir: &Path, gzip: bool) -> Result<()> {
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         let about = About {
             format_version: FORMAT_VERSION,
@@ -101,12 +109,12 @@ impl Recording {
         one(dir, "about.json", &about)?;
         one(dir, "schedule.json", &self.schedule)?;
         one(dir, "final_states.json", &self.final_states)?;
-        lines(dir, "operations.jsonl", &self.operations)?;
-        lines(dir, "watches.jsonl", &self.watches)?;
-        lines(dir, "windows.jsonl", &self.windows)?;
-        lines(dir, "links.jsonl", &self.links)?;
-        lines(dir, "lives.jsonl", &self.lives)?;
-        lines(dir, "samples.jsonl", &self.samples)
+        lines(dir, "operations.jsonl", &self.operations, gzip)?;
+        lines(dir, "watches.jsonl", &self.watches, gzip)?;
+        lines(dir, "windows.jsonl", &self.windows, gzip)?;
+        lines(dir, "links.jsonl", &self.links, gzip)?;
+        lines(dir, "lives.jsonl", &self.lives, gzip)?;
+        lines(dir, "samples.jsonl", &self.samples, gzip)
     }
 
     /// # Errors
@@ -151,19 +159,27 @@ fn one<T: Serialize>(dir: &Path, name: &str, value: &T) -> Result<()> {
         .with_context(|| format!("write {name}"))
 }
 
-fn lines<T: Serialize>(dir: &Path, name: &str, values: &[T]) -> Result<()> {
-    let mut file = create(dir, name)?;
+fn lines<T: Serialize>(dir: &Path, name: &str, values: &[T], gzip: bool) -> Result<()> {
+    let mut bytes = Vec::new();
     for value in values {
-        serde_json::to_writer(&mut file, value).with_context(|| format!("write {name}"))?;
-        file.write_all(b"\n")
-            .with_context(|| format!("write {name}"))?;
+        serde_json::to_writer(&mut bytes, value)?;
+        bytes.push(b'\n');
     }
-    file.flush().with_context(|| format!("write {name}"))
+    let written = if gzip {
+        let mut file = GzEncoder::new(create(dir, &format!("{name}.gz"))?, Compression::fast());
+        file.write_all(&bytes).and_then(|()| file.finish()?.flush())
+    } else {
+        std::fs::write(dir.join(name), bytes)
+    };
+    written.with_context(|| format!("write {name}"))
 }
 
-fn open(dir: &Path, name: &str) -> Result<BufReader<File>> {
+fn open(dir: &Path, name: &str) -> Result<BufReader<Box<dyn Read>>> {
     let path = dir.join(name);
-    let file = File::open(&path).with_context(|| format!("open {}", path.display()))?;
+    let file: Box<dyn Read> = match File::open(dir.join(format!("{name}.gz"))) {
+        Ok(file) if !path.exists() => Box::new(GzDecoder::new(file)),
+        _ => Box::new(File::open(&path).with_context(|| format!("open {}", path.display()))?),
+    };
     Ok(BufReader::new(file))
 }
 

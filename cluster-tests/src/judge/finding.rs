@@ -1,6 +1,12 @@
 //! What a judge says.
 
+use super::cause::Cause;
 use serde::{Deserialize, Serialize};
+use std::fmt;
+use tonic::{Code, Status};
+
+/// How the title of a failed [check](Finding::of_check) begins. The rest repeats its promise.
+pub const DIFFERS: &str = "Differs from etcd";
 
 /// The outcome of one judge over one recording.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -31,7 +37,7 @@ pub enum Verdict {
     /// The run had nothing for this judge: its workload was not asked for, or this cluster does not
     /// tell what it needs.
     NotApplicable,
-    /// It failed in a way that this server is known for ([`super::known_bugs`]). Does not fail the run.
+    /// A remark: another store falls short of something that only the laboratory demands. Does not fail the run.
     Known,
     /// It could not decide within its budget. Fails the run.
     Unknown,
@@ -71,7 +77,68 @@ pub struct Violation {
     pub at: Option<u64>,
 }
 
+impl Violation {
+    pub fn new(title: &str, explanation: impl Into<String>) -> Self {
+        Self {
+            title: title.to_owned(),
+            explanation: explanation.into(),
+            ..Self::default()
+        }
+    }
+}
+
+/// The error of a check that doesn't apply to this store, with the reason.
+#[derive(Debug)]
+pub struct NotAsked(pub String);
+
+impl fmt::Display for NotAsked {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.0)
+    }
+}
+
 impl Finding {
+    /// Of a check that stops at its first error. Of a store's errors, only `Unimplemented` is excused.
+    pub fn of_check(judge: &str, promise: &str, outcome: anyhow::Result<()>) -> Self {
+        let Err(error) = outcome else {
+            return Self::passed(judge, promise, 1, "");
+        };
+        let status = error.downcast_ref::<Status>();
+        if status.is_some_and(|it| it.code() == Code::Unimplemented) {
+            return Self::not_applicable(judge, promise, "the store answers Unimplemented");
+        }
+        if let Some(NotAsked(why)) = error.downcast_ref() {
+            return Self::not_applicable(judge, promise, why);
+        }
+        let why = status.map_or_else(
+            || format!("{error:#}"),
+            |it| format!("it answered {:?}: {}", it.code(), it.message()),
+        );
+        let title = format!("{DIFFERS}: {}", promise.trim_end_matches('.'));
+        let summary = why.clone();
+        Self {
+            summary,
+            ..Self::failed(judge, promise, 1, vec![Violation::new(&title, why)])
+        }
+    }
+
+    pub fn is_broken_promise(&self) -> bool {
+        self.verdict.is_violation() && Cause::of(self) != Cause::Coverage
+    }
+
+    /// What was found, in a phrase.
+    pub fn title(&self) -> &str {
+        match self.violations.first() {
+            Some(first) if !first.title.is_empty() => &first.title,
+            _ if !self.summary.is_empty() => &self.summary,
+            _ => &self.promise,
+        }
+    }
+
+    pub fn explanation(&self) -> &str {
+        self.violations.first().map_or("", |it| &it.explanation)
+    }
+
     pub fn passed(judge: &str, promise: &str, evaluated: u64, summary: impl Into<String>) -> Self {
         Self {
             judge: judge.to_owned(),

@@ -23,15 +23,15 @@
 //! | [`raft`] | one leader a term; terms, order and progress of indices |
 //! | [`coverage`] | a run that proves nothing fails |
 //!
-//! Beneath them: [`known_bugs`] (of old servers), [`case`], [`log`] (the order of all writes, as the run claims it), [`finding`].
+//! Beneath them: [`cause`] (findings by gravity), [`withheld`], [`case`], [`log`] (the order of all writes, as the run claims it), [`finding`].
 
 pub mod append;
 pub mod case;
+pub mod cause;
 pub mod compaction;
 pub mod coverage;
 pub mod durability;
 pub mod finding;
-pub mod known_bugs;
 pub mod lease;
 pub mod linearizable;
 pub mod liveness;
@@ -43,6 +43,7 @@ pub mod serializable;
 pub mod set;
 pub mod users;
 pub mod watch;
+pub mod withheld;
 
 #[cfg(test)]
 pub mod model_store;
@@ -84,6 +85,6 @@ pub fn judge(recording: &Recording) -> Vec<Finding> {
     let case = Case::new(recording);
     let mut findings: Vec<Finding> = JUDGES.iter().flat_map(|judge| judge(&case)).collect();
     findings.push(coverage::judges(recording, &findings));
-    known_bugs::mark(&recording.about.server, &mut findings);
+    withheld::withhold(&recording.about, &mut findings);
     findings
 }

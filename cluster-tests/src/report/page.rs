@@ -1,274 +1,308 @@
-//! The files of a report.
+//! The files of a report. The page has no script, so it can be attached, mailed and archived.
 
-use super::coverage::{Coverage, coverage};
-use super::figures::{Acknowledged, clients_stopped, end_of};
-use super::lanes::{Scene, scenes};
-use super::load::{Load, load};
-use super::strip::{Strip, strip};
-use super::summary::{Summary, summary};
-use super::verdict::{Headline, Overall, headline};
-use super::watch_lanes::{WatchLanes, lanes};
-use crate::history::recording::{About, Recording};
-use crate::judge::finding::{Finding, Verdict};
-use anyhow::{Context, Result};
-use serde::Serialize;
+use super::text::{escaped, in_seconds, told};
+use super::timeline::timeline;
+use super::tree::{mark, paste};
+use super::verdict::Overall;
+use crate::history::recording::Recording;
+use crate::judge::cause::{Cause, grouped};
+use crate::judge::finding::{DIFFERS, Finding, Verdict, Violation};
+use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
 pub const HTML_NAME: &str = "report.html";
 pub const JSON_NAME: &str = "report.json";
-
-const TEMPLATE: &str = include_str!("assets/report.html");
+/// Of `report.json`. Fields may be added without raising it.
+const FORMAT_VERSION: u32 = 1;
 const STYLE: &str = concat!(
     include_str!("../../../src/http/ui/assets/tokens.css"),
-    include_str!("assets/base.css"),
-    include_str!("assets/report.css")
+    include_str!("page.css")
 );
-const SCRIPT: &str = concat!(
-    include_str!("assets/base.js"),
-    include_str!("assets/timeline.js"),
-    include_str!("assets/graph.js"),
-    include_str!("assets/lanes.js"),
-    include_str!("assets/watch.js"),
-    include_str!("assets/tables.js"),
-    include_str!("assets/report.js")
-);
+/// Of one violation.
+const OPERATIONS_MAX: usize = 12;
 
-/// Files of logs and the like that are named one by one.
-const FILES_MAX: usize = 60;
-
-/// Everything that the script draws.
-#[derive(Serialize)]
-struct Drawn<'a> {
-    headline: &'a Headline,
-    about: &'a About,
-    summary: &'a Summary,
-    control: Option<&'a Summary>,
-    same_schedule: bool,
-    judges: Vec<JudgeRow<'a>>,
-    scenes: Vec<Scene>,
-    /// Violations without a picture.
-    scenes_more: usize,
-    strip: Strip,
-    load: Load,
-    watch: WatchLanes,
-    coverage: Coverage,
-    schedule: Vec<String>,
-    files: Vec<Evidence>,
-    /// Of the time axis, in microseconds.
-    end: u64,
-    stopped: u64,
+#[derive(Debug)]
+pub struct Report<'a> {
+    pub overall: Overall,
+    pub sentence: String,
+    /// What was judged, and how to repeat it. Empty values are left out.
+    pub facts: Vec<(&'static str, String)>,
+    pub findings: &'a [Finding],
+    /// What the same judges found in another store.
+    pub control: Option<&'a [Finding]>,
+    /// The recording that the violations point into.
+    pub run: Option<&'a Recording>,
+    /// More fields for `report.json`.
+    pub more: Value,
 }
 
-#[derive(Serialize)]
-struct JudgeRow<'a> {
-    judge: &'a str,
-    promise: &'a str,
-    verdict: Verdict,
-    evaluated: u64,
-    summary: &'a str,
-    margin: Option<&'a str>,
-    violations: usize,
+impl Report<'_> {
+    /// Writes the page, `report.json` and `junit.xml`, and returns the page's path.
+    ///
+    /// # Errors
+    /// The disk's.
+    pub fn write(&self, dir: &Path) -> Result<PathBuf> {
+        std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
+        let mut json = self.more.clone();
+        json["format-version"] = json!(FORMAT_VERSION);
+        json["verdict"] = json!(self.overall);
+        json["sentence"] = json!(self.sentence);
+        json["findings"] = json!(self.findings);
+        json["not-asked"] = self.not_asked().map(|it| json!(it.judge)).collect();
+        let files = [
+            (JSON_NAME, format!("{json:#}\n")),
+            ("junit.xml", self.junit()),
+            (HTML_NAME, self.html()),
+        ];
+        for (name, text) in files {
+            let path = dir.join(name);
+            std::fs::write(&path, text).with_context(|| format!("write {}", path.display()))?;
+        }
+        Ok(dir.join(HTML_NAME))
+    }
+
+    fn not_asked(&self) -> impl Iterator<Item = &Finding> {
+        let promises = self.findings.iter().filter(|it| Cause::of(it).is_promise());
+        promises.filter(|it| it.verdict == Verdict::NotApplicable)
+    }
+
+    pub(super) fn html(&self) -> String {
+        let (word, sentence) = (self.overall.word(), escaped(&self.sentence));
+        let facts = self.facts.iter().filter(|(_, value)| !value.is_empty());
+        let facts: String = facts
+            .map(|(name, value)| format!("<dt>{name}<dd>{}", escaped(value)))
+            .collect();
+        let is_wrong = |it: &&Finding| it.verdict >= Verdict::Known;
+        let causes = grouped(self.findings.iter().filter(is_wrong))
+            .into_iter()
+            .enumerate();
+        let mut causes: String = causes
+            .map(|(at, (cause, findings))| self.cause(cause, &findings, at == 0))
+            .collect();
+        if self.overall == Overall::Failed {
+            causes += "<p><small>If this is not your store, show this page to its makers before you publish it.</small></p>";
+        }
+        let section = |title: &str, body: String| match body.is_empty() {
+            true => body,
+            false => format!("<h2>{title}</h2>\n{body}\n"),
+        };
+        let asked = self
+            .findings
+            .iter()
+            .filter(|it| it.verdict != Verdict::NotApplicable);
+        let sections = [
+            section("What went wrong", causes),
+            section(
+                "The run with faults",
+                self.run
+                    .map(|run| timeline(run, self.findings))
+                    .unwrap_or_default(),
+            ),
+            section("What was asked", self.table(asked)),
+            section("What was not asked", self.table(self.not_asked())),
+            section("To paste", format!("<pre>{}</pre>", escaped(&paste(self)))),
+        ];
+        format!(
+            "<!doctype html>\n<html lang=en>\n<meta charset=utf-8>\n<meta name=viewport content='width=device-width'>\n\
+             <title>{word}: {sentence}</title>\n<style>{STYLE}</style>\n\
+             <p><span class='word {}'>{word}</span></p>\n<h1>{sentence}</h1>\n<dl>{facts}</dl>\n{}</html>\n",
+            word.to_lowercase(),
+            sections.concat()
+        )
+    }
+
+    /// One line, which unfolds.
+    fn cause(&self, cause: Cause, findings: &[&Finding], is_open: bool) -> String {
+        let worst = findings.iter().rev().max_by_key(|it| it.verdict);
+        let Some(worst) = worst else {
+            return String::new();
+        };
+        let source = cause.source().map_or_else(
+            || "etcd does not promise this.".to_owned(),
+            |url| format!("<a href='{url}'>etcd's promise</a>."),
+        );
+        let details = findings.iter().map(|finding| {
+            let margin = finding
+                .margin
+                .as_ref()
+                .map(|it| format!(", {it}"))
+                .unwrap_or_default();
+            let control = match self.of_control(finding) {
+                Some(Verdict::Passed) => "; the control passed",
+                Some(Verdict::Failed | Verdict::Known) => "; the control failed too",
+                _ => "",
+            };
+            let shown = finding
+                .violations
+                .iter()
+                .take(2)
+                .map(|it| self.violation(it));
+            let shown = shown.reduce(|all, it| all + &it);
+            format!(
+                "<p><b>{}</b> <small>{}{}{control}</small></p>{}",
+                escaped(&finding.promise),
+                escaped(&finding.judge),
+                escaped(&margin),
+                shown.unwrap_or_else(|| format!("<p>{}</p>", escaped(&finding.summary)))
+            )
+        });
+        format!(
+            "<details{}><summary><b class={}>{} {}:</b> {}</summary>{}<p><small>{source}</small></p></details>\n",
+            if is_open { " open" } else { "" },
+            class(worst.verdict),
+            mark(worst.verdict),
+            cause.name(),
+            escaped(worst.title().lines().next().unwrap_or_default()),
+            details.collect::<String>()
+        )
+    }
+
+    /// With the fewest operations that contradict each other.
+    fn violation(&self, violation: &Violation) -> String {
+        let rows = violation
+            .operations
+            .iter()
+            .take(OPERATIONS_MAX)
+            .filter_map(|number| {
+                let operation = self.run?.operations.get(*number)?;
+                let cells = [
+                    format!(
+                        "{} to {}",
+                        in_seconds(operation.invoked),
+                        in_seconds(operation.completed)
+                    ),
+                    format!("{} at n{}", operation.client, operation.node),
+                    super::text::shortened(&operation.call.to_string()),
+                    told(operation),
+                ];
+                let class = if violation.offender == Some(*number) {
+                    " class=offender"
+                } else {
+                    ""
+                };
+                Some(format!(
+                    "<tr{class}>{}",
+                    cells.map(|it| format!("<td>{}", escaped(&it))).concat()
+                ))
+            });
+        let table = rows.reduce(|all, row| all + &row);
+        let table = table.map(|rows| {
+            format!("<table><tr><th>time<th>client<th>request<th>response{rows}</table>")
+        });
+        let text = [
+            &violation.title,
+            &violation.explanation,
+            &violation.contradicts,
+        ];
+        let text: Vec<String> = text
+            .into_iter()
+            .filter(|it| !it.is_empty() && !it.starts_with(DIFFERS))
+            .map(|it| escaped(it))
+            .collect();
+        format!("<p>{}</p>{}", text.join("\n"), table.unwrap_or_default())
+    }
+
+    fn of_control(&self, finding: &Finding) -> Option<Verdict> {
+        Some(
+            self.control?
+                .iter()
+                .find(|it| it.judge == finding.judge)?
+                .verdict,
+        )
+    }
+
+    /// A folded table for each cause.
+    fn table<'b>(&self, findings: impl Iterator<Item = &'b Finding>) -> String {
+        let cell = |verdict| format!("<td class={}>{}", class(verdict), mark(verdict));
+        let heading = if self.control.is_some() {
+            "<tr><th>store<th>control<th><th>"
+        } else {
+            ""
+        };
+        let groups = grouped(findings).into_iter().map(|(cause, findings)| {
+            let rows = findings.iter().map(|it| {
+                let control = self
+                    .control
+                    .map(|_| cell(self.of_control(it).unwrap_or(Verdict::NotApplicable)));
+                let lines = it.summary.lines().take(2).map(escaped);
+                let summary = lines.collect::<Vec<_>>().join("<br>");
+                format!(
+                    "<tr>{}{}<td>{}<td><small>{summary}</small>\n",
+                    cell(it.verdict),
+                    control.unwrap_or_default(),
+                    escaped(&it.promise)
+                )
+            });
+            let count = match findings
+                .iter()
+                .filter(|it| it.verdict == Verdict::Passed)
+                .count()
+            {
+                _ if findings
+                    .iter()
+                    .all(|it| it.verdict == Verdict::NotApplicable) =>
+                {
+                    findings.len().to_string()
+                }
+                kept => format!("{kept} of {} kept", findings.len()),
+            };
+            format!(
+                "<details><summary>{}: {count}</summary><table>{heading}{}</table></details>\n",
+                cause.name(),
+                rows.collect::<String>()
+            )
+        });
+        groups.collect()
+    }
+
+    pub(super) fn junit(&self) -> String {
+        let count = |verdict| {
+            self.findings
+                .iter()
+                .filter(|it| it.verdict == verdict)
+                .count()
+        };
+        let cases = self.findings.iter().map(|finding| {
+            let (title, why) = (escaped(finding.title()), escaped(finding.explanation()));
+            let outcome = match finding.verdict {
+                Verdict::Passed => String::new(),
+                Verdict::NotApplicable | Verdict::Known => {
+                    format!("<skipped message=\"{title}\"/>")
+                }
+                Verdict::Unknown => format!("<error message=\"{title}\"/>"),
+                Verdict::Failed => format!("<failure message=\"{title}\">{why}</failure>"),
+            };
+            let (class, name) = (escaped(&finding.judge), escaped(&finding.promise));
+            format!("<testcase classname=\"{class}\" name=\"{name}\">{outcome}</testcase>\n")
+        });
+        format!(
+            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"quorate-lab\" tests=\"{}\" failures=\"{}\" errors=\"{}\" skipped=\"{}\">\n{}</testsuite>\n",
+            self.findings.len(),
+            count(Verdict::Failed),
+            count(Verdict::Unknown),
+            count(Verdict::NotApplicable) + count(Verdict::Known),
+            cases.collect::<String>()
+        )
+    }
 }
 
-/// A file that lies beside the report.
-#[derive(Debug, PartialEq, Eq, Serialize)]
-struct Evidence {
-    name: String,
-    bytes: u64,
-    /// What is in it; empty if its name says it.
-    about: &'static str,
+fn class(verdict: Verdict) -> String {
+    format!("{verdict:?}").to_lowercase()
 }
 
-/// What `report.json` holds.
-#[derive(Serialize)]
-#[serde(rename_all = "kebab-case")]
-struct Reported<'a> {
-    verdict: Overall,
-    sentence: &'a str,
-    about: &'a About,
-    summary: &'a Summary,
-    findings: &'a [Finding],
-    coverage: &'a Coverage,
-}
-
-/// Writes `report.html` and `report.json` to `dir`, which exists and may hold the recording; answers
-/// with the path of the former. With `control`, the numbers of another run stand beside this one's.
+/// The findings of the report in `dir`, and its sentence.
 ///
 /// # Errors
-/// The disk's.
-pub fn write(
-    dir: &Path,
-    recording: &Recording,
-    findings: &[Finding],
-    control: Option<&Summary>,
-) -> Result<PathBuf> {
-    let summary = summary(recording);
-    let headline = headline(&summary, findings);
-    let coverage = coverage(recording, &summary);
-    let reported = Reported {
-        verdict: headline.overall,
-        sentence: &headline.sentence,
-        about: &recording.about,
-        summary: &summary,
-        findings,
-        coverage: &coverage,
-    };
-    let json = serde_json::to_vec_pretty(&reported).context("encode the report")?;
-    put(&dir.join(JSON_NAME), &json)?;
-    let path = dir.join(HTML_NAME);
-    let files = evidence(dir);
-    let html = html(
-        recording, findings, control, &summary, &headline, coverage, files,
-    )?;
-    put(&path, html.as_bytes())?;
-    Ok(path)
-}
-
-fn put(path: &Path, bytes: &[u8]) -> Result<()> {
-    std::fs::write(path, bytes).with_context(|| format!("write {}", path.display()))
-}
-
-fn html(
-    recording: &Recording,
-    findings: &[Finding],
-    control: Option<&Summary>,
-    summary: &Summary,
-    headline: &Headline,
-    coverage: Coverage,
-    files: Vec<Evidence>,
-) -> Result<String> {
-    let served = Acknowledged::of(recording).seconds(0, clients_stopped(recording));
-    let (scenes, scenes_more) = scenes(recording, findings);
-    let schedule = recording.schedule.to_string();
-    let drawn = Drawn {
-        headline,
-        about: &recording.about,
-        summary,
-        control,
-        same_schedule: control.is_some_and(|control| control.same_schedule(summary)),
-        judges: findings.iter().map(judge_row).collect(),
-        scenes,
-        scenes_more,
-        strip: strip(recording),
-        load: load(recording, served),
-        watch: lanes(recording, findings),
-        coverage,
-        schedule: schedule.lines().map(str::to_owned).collect(),
-        files,
-        end: end_of(recording),
-        stopped: clients_stopped(recording),
-    };
-    let data = serde_json::to_string(&drawn).context("encode the page's data")?;
-    let title = format!(
-        "{}: {} under faults, seed {}",
-        headline.word, recording.about.cluster, recording.about.seed
-    );
-    Ok(fill(
-        TEMPLATE,
-        &[
-            ("title", &escaped(&title)),
-            ("sentence", &escaped(&headline.sentence)),
-            ("style", STYLE),
-            ("script", SCRIPT),
-            ("data", &in_script(&data)),
-        ],
-    ))
-}
-
-fn judge_row(finding: &Finding) -> JudgeRow<'_> {
-    JudgeRow {
-        judge: &finding.judge,
-        promise: &finding.promise,
-        verdict: finding.verdict,
-        evaluated: finding.evaluated,
-        summary: &finding.summary,
-        margin: finding.margin.as_deref(),
-        violations: finding.violations.len(),
+/// There is none.
+pub fn load(dir: &Path) -> Result<(Vec<Finding>, String)> {
+    #[derive(serde::Deserialize)]
+    struct Saved {
+        findings: Vec<Finding>,
+        sentence: String,
     }
-}
-
-/// A template with its `{{marks}}` replaced, in one pass: what is put in is not looked at again.
-pub(super) fn fill(template: &str, values: &[(&str, &str)]) -> String {
-    let mut filled = String::new();
-    let mut rest = template;
-    while let Some((before, after)) = rest.split_once("{{") {
-        filled.push_str(before);
-        let Some((mark, after)) = after.split_once("}}") else {
-            rest = after;
-            break;
-        };
-        let value = values.iter().find(|(name, _)| *name == mark);
-        filled.push_str(value.map_or("", |(_, value)| value));
-        rest = after;
-    }
-    filled.push_str(rest);
-    filled
-}
-
-/// JSON that a script element may hold: with no `<` in it, nothing in it ends or opens an element.
-pub(super) fn in_script(json: &str) -> String {
-    json.replace('<', "\\u003c")
-}
-
-pub(super) fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
-}
-
-/// What lies in `dir` and in its folders, the recording's own files first.
-fn evidence(dir: &Path) -> Vec<Evidence> {
-    let mut files = Vec::new();
-    let folders: Vec<PathBuf> = files_of(dir, "", &mut files);
-    for folder in folders {
-        let name = folder
-            .file_name()
-            .map(|name| name.to_string_lossy().into_owned());
-        if let Some(name) = name {
-            files_of(&folder, &format!("{name}/"), &mut files);
-        }
-    }
-    files.sort_by_key(|file| (file.about.is_empty(), file.name.clone()));
-    files.truncate(FILES_MAX);
-    files
-}
-
-/// Adds the files of a folder; answers its folders. One that cannot be read has nothing to show.
-fn files_of(dir: &Path, prefix: &str, files: &mut Vec<Evidence>) -> Vec<PathBuf> {
-    let mut folders = Vec::new();
-    let Ok(entries) = std::fs::read_dir(dir) else {
-        return folders;
-    };
-    for entry in entries.flatten() {
-        let Ok(kind) = entry.metadata() else { continue };
-        let name = format!("{prefix}{}", entry.file_name().to_string_lossy());
-        if kind.is_dir() {
-            folders.push(entry.path());
-        } else if name != HTML_NAME {
-            files.push(Evidence {
-                about: described(&name),
-                bytes: kind.len(),
-                name,
-            });
-        }
-    }
-    folders
-}
-
-fn described(name: &str) -> &'static str {
-    match name {
-        "about.json" => "what was run: cluster, versions, seed, command",
-        "schedule.json" => "the faults that were planned; give it back to repeat them",
-        "operations.jsonl" => "every call with its answer and its time",
-        "watches.jsonl" => "every response that a watcher was sent",
-        "windows.jsonl" => "the faults as they happened",
-        "links.jsonl" => "every change of a link between members",
-        "lives.jsonl" => "members started, killed, paused",
-        "samples.jsonl" => "what members said of themselves",
-        "final_states.json" => "every member's whole state at the end",
-        "findings.json" => "what every judge said, with its violations",
-        JSON_NAME => "this report's findings and numbers",
-        _ => "",
-    }
+    let path = dir.join(JSON_NAME);
+    let read = || anyhow::Ok(serde_json::from_slice::<Saved>(&std::fs::read(&path)?)?);
+    let saved = read().with_context(|| format!("read {}", path.display()))?;
+    Ok((saved.findings, saved.sentence))
 }

@@ -1,16 +1,11 @@
-//! The numbers of a run; another run's, to stand beside it.
+//! The numbers of a run.
 
 use super::figures::{
     Acknowledged, Availability, Counts, Latency, SECOND, clients_stopped, latency, leaders,
 };
-use super::page::JSON_NAME;
 use super::recovery::{FaultRow, rows};
 use crate::history::recording::Recording;
-use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
-use std::fs::File;
-use std::io::BufReader;
-use std::path::Path;
 
 /// A run in numbers: small enough to keep for every run there ever was. Times are in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,12 +38,6 @@ pub struct Summary {
     pub faults: Vec<FaultRow>,
 }
 
-/// What `report.json` holds of it.
-#[derive(Deserialize)]
-struct Reported {
-    summary: Summary,
-}
-
 pub fn summary(recording: &Recording) -> Summary {
     let about = &recording.about;
     let acknowledged = Acknowledged::of(recording);
@@ -79,18 +68,6 @@ pub fn summary(recording: &Recording) -> Summary {
 }
 
 impl Summary {
-    /// Of a run whose report is in `dir`.
-    ///
-    /// # Errors
-    /// There is none, or it is something else.
-    pub fn load(dir: &Path) -> Result<Self> {
-        let path = dir.join(JSON_NAME);
-        let file = File::open(&path).with_context(|| format!("open {}", path.display()))?;
-        let reported: Reported = serde_json::from_reader(BufReader::new(file))
-            .with_context(|| format!("read {}", path.display()))?;
-        Ok(reported.summary)
-    }
-
     /// Faults that were done.
     pub fn struck(&self) -> impl Iterator<Item = &FaultRow> {
         self.faults.iter().filter(|fault| fault.skipped.is_none())
@@ -104,15 +81,5 @@ impl Summary {
             .filter(|fault| fault.recovers)
             .max_by_key(|fault| fault.recovered.unwrap_or(u64::MAX));
         slowest.map(|fault| (fault, fault.recovered))
-    }
-
-    /// Whether both ran the same faults in the same order on as many nodes: only then do their numbers
-    /// say something of each other, fault by fault.
-    pub fn same_schedule(&self, other: &Self) -> bool {
-        let names = |summary: &Self| -> Vec<(usize, String)> {
-            let faults = summary.faults.iter();
-            faults.map(|f| (f.step, f.nemesis.clone())).collect()
-        };
-        self.seed == other.seed && self.nodes == other.nodes && names(self) == names(other)
     }
 }

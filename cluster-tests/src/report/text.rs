@@ -47,11 +47,29 @@ pub fn counted(number: u64, one: &str, many: &str) -> String {
     format!("{} {noun}", grouped(number))
 }
 
-/// Without more than its beginning.
+/// Only its beginning, and without control characters.
 pub fn shortened(text: &str) -> String {
-    match text.char_indices().nth(TEXT_CHARS_MAX) {
-        Some((end, _)) => format!("{}…", &text[..end]),
-        None => text.to_owned(),
+    let start: String = text.chars().take(TEXT_CHARS_MAX).map(printable).collect();
+    start
+        + if text.chars().nth(TEXT_CHARS_MAX).is_some() {
+            "…"
+        } else {
+            ""
+        }
+}
+
+/// For HTML and XML, also inside double quotes.
+pub fn escaped(text: &str) -> String {
+    let text: String = text.chars().map(printable).collect();
+    let text = text.replace('&', "&amp;").replace('"', "&quot;");
+    text.replace('<', "&lt;").replace('>', "&gt;")
+}
+
+fn printable(c: char) -> char {
+    if c.is_control() && !matches!(c, '\n' | '\t') {
+        '�'
+    } else {
+        c
     }
 }
 

@@ -1,10 +1,10 @@
 //! The sentence, and the lines for a terminal.
 
 use super::coverage::coverage;
-use super::figures::Counts;
 use super::summary::{Summary, summary};
 use super::text::{counted, grouped, in_seconds, roughly};
 use crate::history::recording::Recording;
+use crate::judge::cause::broken;
 use crate::judge::finding::{Finding, Verdict};
 use serde::{Deserialize, Serialize};
 
@@ -23,140 +23,79 @@ pub enum Overall {
     Troubled,
 }
 
-/// Judges that reject runs in which too little happened: `coverage-load` and its kind.
-fn is_coverage(finding: &Finding) -> bool {
-    finding.judge.starts_with("coverage")
+impl Overall {
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Passed => "Passed",
+            Self::Failed => "Failed",
+            Self::Undecided => "Undecided",
+            Self::Vacuous => "Proves too little",
+            Self::Troubled => "Trouble",
+        }
+    }
 }
 
-pub fn overall(summary: &Summary, findings: &[Finding]) -> Overall {
-    let failed = || findings.iter().filter(|f| f.verdict == Verdict::Failed);
-    if failed().any(|finding| !is_coverage(finding)) {
+pub fn overall(findings: &[Finding], is_troubled: bool) -> Overall {
+    let any = |verdict| findings.iter().any(|it| it.verdict == verdict);
+    if findings.iter().any(Finding::is_broken_promise) {
         Overall::Failed
-    } else if findings.iter().any(|f| f.verdict == Verdict::Unknown) {
+    } else if any(Verdict::Unknown) {
         Overall::Undecided
-    } else if !summary.trouble.is_empty() || summary.interrupted {
+    } else if is_troubled {
         Overall::Troubled
-    } else if failed().next().is_some() || !findings.iter().any(|f| f.verdict == Verdict::Passed) {
+    } else if any(Verdict::Failed) || !any(Verdict::Passed) {
         Overall::Vacuous
     } else {
         Overall::Passed
     }
 }
 
-/// The verdict in a word or two, and in a sentence that a non-expert understands.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Headline {
-    pub overall: Overall,
-    /// "Passed"
-    pub word: &'static str,
-    pub sentence: String,
-    /// The sentence in two: what a headline holds, and what follows it; the latter may be empty.
-    pub first: String,
-    pub rest: String,
-}
-
-#[expect(clippy::too_many_lines, reason = "one arm for each outcome")]
-pub fn headline(summary: &Summary, findings: &[Finding]) -> Headline {
-    let overall = overall(summary, findings);
-    let word = match overall {
-        Overall::Passed => "Passed",
-        Overall::Failed => "Failed",
-        Overall::Undecided => "Undecided",
-        Overall::Vacuous => "Proves too little",
-        Overall::Troubled if summary.trouble.is_empty() => "Interrupted",
-        Overall::Troubled => "Trouble",
-    };
-    let Counts { ok, .. } = summary.counts;
-    let struck = summary.struck().count() as u64;
-    let length = roughly(summary.asked_for);
-    let scene = if struck == 0 {
-        format!("In {length} without faults")
-    } else {
-        format!("During {} in {length}", counted(struck, "fault", "faults"))
-    };
-    let were_given = if ok == 1 { "was given" } else { "were given" };
-    let answers = format!("{} {were_given}", counted(ok, "answer", "answers"));
-    let failed: Vec<&Finding> = findings
-        .iter()
-        .filter(|finding| finding.verdict == Verdict::Failed)
-        .collect();
-    let mut first = String::new();
-    let mut rest = match overall {
+/// The verdict on a run, and the sentence that explains it.
+pub fn sentence(summary: &Summary, findings: &[Finding]) -> (Overall, String) {
+    let overall = overall(findings, !summary.trouble.is_empty() || summary.interrupted);
+    let scene = format!(
+        "During {} in {}, clients got {}",
+        counted(summary.struck().count() as u64, "fault", "faults"),
+        roughly(summary.asked_for),
+        counted(summary.counts.ok, "response", "responses")
+    );
+    let doubt = findings.iter().find(|it| it.verdict.fails_run());
+    let doubt = doubt.map_or("no promise was tested", Finding::title);
+    let but = match overall {
         Overall::Passed => {
-            let known = findings.iter().any(|f| f.verdict == Verdict::Known);
-            let wrong = if known {
-                "nothing was wrong but what this server is known for"
-            } else {
-                "none was wrong"
-            };
-            format!("{scene}, {answers} and {wrong}{}.", recovery(summary))
+            return (
+                overall,
+                format!("{scene} and none was wrong{}.", recovery(summary)),
+            );
         }
         Overall::Failed => {
-            let broken: Vec<&&Finding> = failed.iter().filter(|f| !is_coverage(f)).collect();
+            let broken: Vec<&Finding> = broken(findings).into_iter().flat_map(|it| it.1).collect();
             let judged = findings
                 .iter()
-                .filter(|f| f.verdict != Verdict::NotApplicable);
-            let worst = broken.first().map_or("", |finding| title(finding));
-            first = format!("{}.", worst.trim_end_matches('.'));
-            format!(
-                "{scene}, {answers}, and {} of {} promises did not hold.",
-                broken.len(),
-                judged.count()
-            )
-        }
-        Overall::Undecided => {
-            let open = findings
-                .iter()
-                .filter(|f| f.verdict == Verdict::Unknown)
-                .count();
-            format!(
-                "{scene}, {answers} and nothing wrong was seen, but {} could not decide.",
-                counted(open as u64, "judge", "judges")
-            )
-        }
-        Overall::Troubled => {
-            let trouble = summary
-                .trouble
+                .filter(|it| it.verdict != Verdict::NotApplicable);
+            let gravest = broken
                 .first()
-                .map(|trouble| trouble.trim_end_matches('.'));
-            let but = trouble.map_or(String::new(), |trouble| {
-                format!(", but the run itself went wrong: {trouble}")
-            });
-            format!("{scene}, {answers} and nothing wrong was seen{but}.")
+                .map_or("", |it| it.title().trim_end_matches('.'));
+            let count = format!("{} of {}", broken.len(), judged.count());
+            return (
+                overall,
+                format!("{gravest}. {scene}, and {count} promises were broken."),
+            );
         }
-        Overall::Vacuous => {
-            let why = failed
-                .first()
-                .map_or("no promise was tested", |finding| title(finding));
-            format!(
-                "{scene}, {answers} and none was wrong, but the run proves too little: {}.",
-                why.trim_end_matches('.')
-            )
-        }
+        Overall::Undecided => format!("a judge could not decide: {doubt}"),
+        Overall::Vacuous => format!("the run proves too little: {doubt}"),
+        Overall::Troubled => match summary.trouble.first() {
+            Some(trouble) => format!("the run itself went wrong: {trouble}"),
+            None => "the run was interrupted".to_owned(),
+        },
     };
-    if summary.interrupted {
-        rest.push_str(" The run was interrupted, and judged as far as it went.");
-    }
-    let sentence = format!("{first} {rest}").trim_start().to_owned();
-    if first.is_empty() {
-        first = std::mem::take(&mut rest);
-    }
-    Headline {
+    (
         overall,
-        word,
-        sentence,
-        first,
-        rest,
-    }
-}
-
-/// What a finding found, in a phrase.
-fn title(finding: &Finding) -> &str {
-    match finding.violations.first() {
-        Some(first) if !first.title.is_empty() => &first.title,
-        _ if !finding.summary.is_empty() => &finding.summary,
-        _ => &finding.promise,
-    }
+        format!(
+            "{scene} and none was wrong, but {}.",
+            but.trim_end_matches('.')
+        ),
+    )
 }
 
 /// "; after every fault the cluster served again within 0.6 s"
@@ -174,14 +113,10 @@ fn recovery(summary: &Summary) -> String {
 /// coverage; the slowest recovery.
 pub fn verdict_lines(recording: &Recording, findings: &[Finding]) -> Vec<String> {
     let summary = summary(recording);
-    let headline = headline(&summary, findings);
-    let mut lines = vec![format!("{}: {}", headline.word, headline.sentence)];
+    let (overall, sentence) = sentence(&summary, findings);
+    let mut lines = vec![format!("{}: {sentence}", overall.word())];
     for finding in findings.iter().filter(|f| f.verdict.fails_run()) {
-        let explanation = finding
-            .violations
-            .first()
-            .map(|violation| violation.explanation.as_str())
-            .filter(|explanation| !explanation.is_empty());
+        let explanation = Some(finding.explanation()).filter(|it| !it.is_empty());
         let verdict = match finding.verdict {
             Verdict::Unknown => "undecided",
             _ => "failed",
@@ -189,11 +124,8 @@ pub fn verdict_lines(recording: &Recording, findings: &[Finding]) -> Vec<String>
         lines.push(format!(
             "  {verdict}  {}: {}",
             finding.judge,
-            explanation.unwrap_or_else(|| title(finding))
+            explanation.unwrap_or_else(|| finding.title())
         ));
-    }
-    for finding in findings.iter().filter(|f| f.verdict == Verdict::Known) {
-        lines.push(format!("  known    {}: {}", finding.judge, finding.summary));
     }
     for trouble in &recording.about.trouble {
         lines.push(format!("  trouble  {trouble}"));

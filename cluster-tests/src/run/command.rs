@@ -2,7 +2,6 @@
 
 use super::plan::{Kind, Plan, usual_workloads};
 use super::verdict;
-use crate::cluster::namespace;
 use crate::history::recording::Recording;
 use crate::schedule::Schedule;
 use crate::schedule::generate::Brief;
@@ -58,8 +57,8 @@ pub struct Arguments {
     /// A planted bug: runs quorate-canaries.
     #[arg(long)]
     pub canary: Option<String>,
-    /// Cut packets in a network namespace, instead of connections in proxies.
-    #[arg(long)]
+    /// Accepted for older scripts. Links always go through proxies.
+    #[arg(long, hide = true)]
     pub packets: bool,
 }
 
@@ -74,11 +73,11 @@ pub fn duration(text: &str) -> Result<Duration> {
     };
     let number: u64 = number
         .parse()
-        .with_context(|| format!("{text:?} is no duration: 60s, 5m"))?;
+        .with_context(|| format!("{text:?} is not a duration such as 60s or 5m"))?;
     match unit {
         "s" => Ok(Duration::from_secs(number)),
         "m" => Ok(Duration::from_secs(number * 60)),
-        _ => bail!("{text:?} is no duration: 60s, 5m"),
+        _ => bail!("{text:?} is not a duration such as 60s or 5m"),
     }
 }
 
@@ -87,7 +86,6 @@ pub fn duration(text: &str) -> Result<Duration> {
 /// # Errors
 /// The arguments make no run, or the cluster does not come up.
 pub async fn run(arguments: &Arguments) -> Result<bool> {
-    enter(arguments)?;
     let plan = plan(arguments)?;
     let dir = arguments
         .report
@@ -114,7 +112,7 @@ pub(super) fn conclude(
     dir: &Path,
     control: Option<&Path>,
 ) -> Result<bool> {
-    recording.save(dir)?;
+    recording.save(dir, false)?;
     let judged = tokio::task::block_in_place(|| verdict::conclude(recording, dir, control))?;
     verdict::print(recording, &judged);
     let passed = judged.passed(recording);
@@ -142,24 +140,13 @@ fn control_of(plan: &Plan) -> Option<PathBuf> {
     let other = match plan.cluster {
         Kind::Quorate => Kind::Etcd,
         Kind::Etcd => Kind::Quorate,
-        Kind::Endpoints(_) | Kind::Simulation => return None,
+        Kind::Endpoints(_) | Kind::Command(_) | Kind::Simulation => return None,
     };
     let dir = verdict::default_dir(&Plan {
         cluster: other,
         ..plan.clone()
     });
     dir.join("about.json").is_file().then_some(dir)
-}
-
-/// Where the run is to be: packets are filtered in a network namespace of our own.
-///
-/// # Errors
-/// There may be none.
-pub fn enter(arguments: &Arguments) -> Result<()> {
-    if arguments.packets {
-        namespace::enter()?;
-    }
-    Ok(())
 }
 
 /// What the arguments mean.
@@ -204,6 +191,7 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
         cluster: arguments.cluster.clone(),
         nodes,
         workloads,
+        lacks: Vec::new(),
         nemeses: arguments.nemesis.clone(),
         schedule,
         schedule_file: arguments.schedule.clone(),
@@ -211,7 +199,6 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
         rate: arguments.rate,
         patience: arguments.patience,
         seed,
-        packets: arguments.packets,
         upgrade_from: arguments.upgrade_from.clone(),
         canary: arguments.canary.clone(),
         data,
@@ -221,7 +208,7 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
 }
 
 /// Names, with `all` and `none` in full.
-fn nemeses(names: &[String], nodes: usize) -> Result<Vec<String>> {
+pub(crate) fn nemeses(names: &[String], nodes: usize) -> Result<Vec<String>> {
     match names {
         [one] if one == "none" => Ok(Vec::new()),
         [one] if one == "all" => {
@@ -232,7 +219,7 @@ fn nemeses(names: &[String], nodes: usize) -> Result<Vec<String>> {
             for name in names {
                 ensure!(
                     nemesis::names().contains(&name.as_str()),
-                    "there is no nemesis {name:?}: {}",
+                    "there is no fault {name:?}; use {}",
                     nemesis::names().join(", ")
                 );
             }
@@ -242,7 +229,7 @@ fn nemeses(names: &[String], nodes: usize) -> Result<Vec<String>> {
 }
 
 /// The time of day, UTC, as RFC 3339 has it.
-pub(super) fn now() -> String {
+pub(crate) fn now() -> String {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let seconds = since.map_or(0, |since| since.as_secs());
     let (days, rest) = (seconds / 86_400, seconds % 86_400);

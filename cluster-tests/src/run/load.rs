@@ -1,6 +1,7 @@
 //! The clients of a run, from the first watcher to the last event that one is told.
 
 use super::plan::Plan;
+use crate::feature::Feature;
 use crate::history::recorder::Recorder;
 use crate::wait::{Look, until};
 use crate::workload::client::{ClientContext, Members};
@@ -47,6 +48,7 @@ impl Load {
             recorder: Recorder::default(),
             stop: clients_stop,
             seed: plan.seed,
+            lacks: plan.lacks.clone(),
             rights: Arc::default(),
         };
         Ok(Self {
@@ -89,6 +91,9 @@ impl Load {
     /// # Errors
     /// One of them was not.
     pub async fn caught_up(&self, revision: i64, nodes: &[usize]) -> Result<()> {
+        if self.context.lacks.contains(&Feature::Watch) {
+            return Ok(());
+        }
         for &node in nodes {
             let name = observer(node).name;
             until(

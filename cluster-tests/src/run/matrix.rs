@@ -2,11 +2,10 @@
 //!
 //! A cell that was not reached within the budget says so, and does not pass.
 
-use super::command::{Arguments, enter, plan};
+use super::command::{Arguments, plan};
 use super::plan::Plan;
 use super::verdict::{Judged, conclude, erase_data};
 use crate::judge::finding::{Finding, Verdict};
-use crate::report;
 use crate::schedule::generate::generate;
 use crate::schedule::nemesis::{COMBINED, fitting};
 use anyhow::{Context as _, Result};
@@ -121,7 +120,6 @@ pub struct Matrix {
 /// The arguments make no run, or the disk's.
 pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     let begun = Instant::now();
-    enter(arguments)?;
     let base = plan(arguments)?;
     let dir = arguments.report.clone().unwrap_or_else(|| {
         let name = format!("all-{}-{}-{}", base.cluster, base.nodes, base.seed);
@@ -167,8 +165,7 @@ pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     };
     matrix.save(&dir)?;
     println!("\n{}", matrix.text());
-    let page = report::index(&dir, &matrix, &matrix.command())?;
-    println!("matrix: {}", page.display());
+    println!("again:   {}\nreports: {}", matrix.command(), dir.display());
     Ok(matrix.rows.iter().all(|row| row.passed))
 }
 
@@ -188,7 +185,7 @@ async fn one(base: &Plan, name: &str, at: usize, seconds: u64, dir: &Path) -> Re
         Err(error) => return Ok(alike(name, Cell::NotRun, &format!("{error:#}"))),
     };
     let dir = dir.join(name);
-    recording.save(&dir)?;
+    recording.save(&dir, false)?;
     if recording.about.interrupted {
         return Ok(alike(name, Cell::NotRun, INTERRUPTED));
     }
@@ -265,13 +262,13 @@ impl Matrix {
 
     /// For a terminal.
     pub fn text(&self) -> String {
-        let mut text = format!("{:<17}", "");
+        let mut text = format!("{:<22}", "");
         for column in &self.columns {
             write!(text, "{column:<9}").unwrap_or_default();
         }
         text.push('\n');
         for row in &self.rows {
-            write!(text, "{:<17}", row.nemesis).unwrap_or_default();
+            write!(text, "{:<22}", row.nemesis).unwrap_or_default();
             for cell in &row.cells {
                 write!(text, "{:<9}", cell.word()).unwrap_or_default();
             }

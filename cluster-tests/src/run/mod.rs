@@ -84,7 +84,7 @@ pub async fn run_on(
 
     let healed = recorder.notes().windows.iter().map(|w| w.ended).max();
     let stopped = load.stop_clients(&mut trouble).await;
-    progress.say("clients have stopped; members and watchers come together");
+    progress.say("clients have stopped; waiting for members and watchers to catch up");
     let caught_up = async {
         let latest = target.revision().await.context("the last revision")?;
         let nodes: Vec<usize> = members.all().into_iter().map(|(node, _)| node).collect();
@@ -94,7 +94,7 @@ pub async fn run_on(
         trouble.push(format!("{error:#}"));
     }
     load.stop_watchers(&mut trouble).await;
-    let final_states = final_state::look(&target, &mut trouble).await;
+    let final_states = final_state::look(&target, &plan.lacks, &mut trouble).await;
     runner.sampler.stop().await;
     progress.end();
     let duration = recorder.now();
@@ -137,6 +137,7 @@ fn recorded(
             nodes: plan.nodes,
             seed: plan.seed,
             workloads: plan.workloads.iter().map(|w| w.name().to_owned()).collect(),
+            lacks: plan.lacks.clone(),
             nemeses: plan.nemeses.clone(),
             command: plan.command(),
             started: plan.started.clone(),

@@ -95,6 +95,7 @@ fn plan(arguments: &Arguments) -> Plan {
         cluster: Kind::Etcd,
         nodes: NODES * SUCCESSION.len(),
         workloads,
+        lacks: Vec::new(),
         nemeses: Vec::new(),
         schedule: Schedule::default(),
         schedule_file: None,
@@ -102,7 +103,6 @@ fn plan(arguments: &Arguments) -> Plan {
         rate: arguments.rate,
         patience: arguments.patience,
         seed,
-        packets: false,
         upgrade_from: None,
         canary: None,
         data: PathBuf::from("target/partition/data").join(format!("{}-{seed}", std::process::id())),
@@ -139,7 +139,7 @@ async fn moved(plan: &Plan) -> Result<Recording> {
     let watchers: Vec<usize> = (1..=NODES).collect();
     load.caught_up(target.revision().await?, &watchers).await?;
     load.stop_watchers(&mut trouble).await;
-    let mut final_states = final_state::look(&target, &mut trouble).await;
+    let mut final_states = final_state::look(&target, &[], &mut trouble).await;
     for member in &mut final_states {
         member.node += before;
     }

@@ -1,6 +1,8 @@
 //! What to run.
 
 use crate::cluster::endpoints::Endpoints;
+use crate::cluster::store::Store;
+use crate::feature::Feature;
 use crate::schedule::Schedule;
 use crate::workload::Workload;
 use anyhow::{Result, bail};
@@ -14,6 +16,8 @@ pub enum Kind {
     Quorate,
     Etcd,
     Endpoints(Endpoints),
+    /// Any store, started by its command line.
+    Command(Store),
     /// Quorate inside this process, in simulated time.
     Simulation,
 }
@@ -36,6 +40,7 @@ impl fmt::Display for Kind {
         match self {
             Self::Quorate => formatter.write_str("quorate"),
             Self::Etcd => formatter.write_str("etcd"),
+            Self::Command(store) => formatter.write_str(&store.name()),
             Self::Simulation => formatter.write_str("simulation"),
             Self::Endpoints(endpoints) => {
                 let urls = endpoints.client_urls().join(",").replace("http://", "");
@@ -51,6 +56,8 @@ pub struct Plan {
     pub cluster: Kind,
     pub nodes: usize,
     pub workloads: Vec<Workload>,
+    /// Features that the store is not asked for.
+    pub lacks: Vec<Feature>,
     /// What the schedule was made of, for the report and the command.
     pub nemeses: Vec<String>,
     pub schedule: Schedule,
@@ -62,8 +69,6 @@ pub struct Plan {
     /// Election timeouts in the unit of what is bounded in time: more than one where others use the machine.
     pub patience: u64,
     pub seed: u64,
-    /// Packets are cut in a network namespace, instead of connections in proxies.
-    pub packets: bool,
     /// An older program that the members are until they are started again.
     pub upgrade_from: Option<PathBuf>,
     /// A planted bug.
@@ -91,11 +96,10 @@ pub fn usual_workloads(cluster: &Kind, is_upgraded: bool) -> &'static [Workload]
 impl Plan {
     /// What carries bytes between members.
     pub fn carrier(&self) -> &'static str {
-        match (&self.cluster, self.packets) {
-            (Kind::Endpoints(_), _) => "none",
-            (Kind::Simulation, _) => "simulation",
-            (_, true) => "packets",
-            (_, false) => "proxies",
+        match self.cluster {
+            Kind::Endpoints(_) => "none",
+            Kind::Simulation => "simulation",
+            Kind::Quorate | Kind::Etcd | Kind::Command(_) => "proxies",
         }
     }
 
@@ -133,9 +137,6 @@ impl Plan {
         }
         if let Some(canary) = &self.canary {
             add("--canary", canary.clone());
-        }
-        if self.packets {
-            words.push("--packets".to_owned());
         }
         words.join(" ")
     }

@@ -45,6 +45,15 @@ impl Progress for Silent {
     }
 }
 
+/// Replaces the terminal's last line. Output to a file gets nothing.
+pub fn status_line(text: &str) {
+    if std::io::stdout().is_terminal() {
+        print!("{ERASE_LINE}{text}");
+        // A terminal that is gone is no error.
+        std::io::stdout().flush().unwrap_or_default();
+    }
+}
+
 /// Standard output.
 #[derive(Debug)]
 pub struct Terminal {
@@ -76,11 +85,7 @@ impl Progress for Terminal {
         if let Some(task) = self.task.take() {
             task.abort();
         }
-        if self.live {
-            print!("{ERASE_LINE}");
-            // A terminal that is gone is no error.
-            std::io::stdout().flush().unwrap_or_default();
-        }
+        status_line("");
     }
 
     fn interruption(&self) -> Pin<Box<dyn Future<Output = ()>>> {

@@ -1,15 +1,17 @@
 //! The cluster of a run: one that the run controls, or the endpoints of one that it does not.
 
 use super::plan::{Kind, Plan};
-use crate::cluster::carrier::Wiring;
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::endpoints::{self, Endpoints};
-use crate::cluster::local::{Cluster, ELECTION_TIMEOUT, PATIENCE, Spec};
+use crate::cluster::local::{Cluster, ELECTION_TIMEOUT, PATIENCE};
 use crate::cluster::program::Program;
+use crate::cluster::proxies::Wiring;
+use crate::cluster::store::Store;
 use crate::door::Door;
 use crate::observe::Observer;
 use crate::schedule::effect::World;
 use crate::schedule::fault::Fault;
+use crate::supervisor::Supervisor;
 use crate::wait::until_ok;
 use crate::workload::Workload;
 use crate::workload::users::CHEAP_PASSWORDS;
@@ -40,31 +42,27 @@ impl TargetCluster {
     /// # Errors
     /// It does not.
     pub async fn open(plan: &Plan) -> Result<Self> {
-        let program = match &plan.cluster {
+        let store = match &plan.cluster {
             Kind::Endpoints(endpoints) => {
                 endpoints.wait_serving(PATIENCE).await?;
                 return Ok(Self::Theirs(endpoints.clone()));
             }
-            Kind::Quorate => Program::Quorate,
-            Kind::Etcd => Program::Etcd,
+            Kind::Quorate => Store::from(Program::Quorate),
+            Kind::Etcd => Store::from(Program::Etcd),
+            Kind::Command(store) => store.clone(),
             Kind::Simulation => bail!("a simulation is not opened: it opens the laboratory"),
         };
-        if plan.data.exists() {
-            std::fs::remove_dir_all(&plan.data).context("erase what an earlier run left")?;
-        }
-        let wiring = if plan.packets {
-            Wiring::Packets
-        } else {
-            Wiring::Proxies
-        };
-        let mut spec = Spec::new(program, plan.nodes, wiring.layout()?, plan.data.clone());
-        spec.wiring = wiring;
+        let mut spec = store.spec(plan.nodes, &plan.data)?;
+        spec.wiring = Wiring::Proxies;
         spec.seed = plan.seed;
-        spec.journals =
-            program == Program::Quorate && plan.schedule.faults().any(Fault::cuts_power);
-        spec.flags = vec!["--snapshot-count".to_owned(), SNAPSHOT_COUNT.to_owned()];
-        if plan.workloads.contains(&Workload::Users) {
-            spec.flags.push(CHEAP_PASSWORDS.to_owned());
+        spec.supervised =
+            plan.schedule.faults().any(Fault::needs_supervisor) && Supervisor::is_possible();
+        // Another store would exit at a flag that it doesn't know.
+        if store.program != Program::Other {
+            spec.flags = vec!["--snapshot-count".to_owned(), SNAPSHOT_COUNT.to_owned()];
+            if plan.workloads.contains(&Workload::Users) {
+                spec.flags.push(CHEAP_PASSWORDS.to_owned());
+            }
         }
         spec.upgrade_from.clone_from(&plan.upgrade_from);
         if let Some(canary) = &plan.canary {
@@ -74,7 +72,9 @@ impl TargetCluster {
         let mut cluster = Cluster::start(spec).await?;
         let all: Vec<usize> = cluster.nodes().collect();
         cluster.wait_serving(&all, PATIENCE).await?;
-        cluster.wait_leader(&all, PATIENCE).await?;
+        if store.program != Program::Other {
+            cluster.wait_leader(&all, PATIENCE).await?;
+        }
         Ok(Self::of(Box::new(cluster)))
     }
 

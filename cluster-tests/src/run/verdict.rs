@@ -4,7 +4,9 @@ use super::plan::Plan;
 use crate::history::recording::Recording;
 use crate::judge::finding::Finding;
 use crate::judge::judge;
-use crate::report::{self, Summary};
+use crate::report::coverage::coverage;
+use crate::report::verdict::sentence;
+use crate::report::{self, Report, page, summary};
 use anyhow::{Context as _, Result};
 use std::path::{Path, PathBuf};
 
@@ -31,8 +33,31 @@ pub fn conclude(recording: &Recording, dir: &Path, control: Option<&Path>) -> Re
     let findings = judge(recording);
     let text = serde_json::to_string_pretty(&findings).context("findings")?;
     std::fs::write(dir.join("findings.json"), text).context("write findings.json")?;
-    let control = control.map(Summary::load).transpose()?;
-    let report = report::write(dir, recording, &findings, control.as_ref())?;
+    let control = control.map(page::load).transpose()?;
+    let (about, summary) = (&recording.about, summary(recording));
+    let (overall, sentence) = sentence(&summary, &findings);
+    let report = Report {
+        overall,
+        sentence,
+        facts: vec![
+            (
+                "Program",
+                format!("{}; {} members", about.server, about.nodes),
+            ),
+            ("Planted bug", about.canary.clone()),
+            ("Trouble", about.trouble.join("\n")),
+            (
+                "Control",
+                control.as_ref().map(|it| it.1.clone()).unwrap_or_default(),
+            ),
+            ("Repeat", about.command.clone()),
+        ],
+        findings: &findings,
+        control: control.as_ref().map(|it| it.0.as_slice()),
+        run: Some(recording),
+        more: serde_json::json!({"about": about, "coverage": coverage(recording, &summary), "summary": summary}),
+    };
+    let report = report.write(dir)?;
     Ok(Judged { findings, report })
 }
 

@@ -87,7 +87,7 @@ pub enum Midway {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Trouble {
-    /// Every sync takes so many milliseconds.
+    /// Every sync takes so many milliseconds. With real processes, so does every write.
     Slow { ms: u64 },
     /// Reads fail.
     ReadError,
@@ -102,11 +102,12 @@ pub enum Trouble {
 }
 
 impl Fault {
-    /// Whether a member loses power, and with it what was not synced.
-    pub fn cuts_power(&self) -> bool {
+    /// Whether it concerns a member's disk, so that a real process needs a [supervisor](crate::supervisor) for it.
+    pub fn needs_supervisor(&self) -> bool {
         matches!(
             self,
             Self::PowerCut { .. }
+                | Self::Disk { .. }
                 | Self::CatchUp {
                     strikes: Midway::PowerOfReceiver,
                     ..
@@ -260,20 +261,20 @@ impl fmt::Display for Shape {
         formatter.write_str(match self {
             Self::Minority => "a minority is cut off",
             Self::Majority => "the leader is cut off with a minority",
-            Self::IsolateLeader => "the leader is cut off from everybody",
-            Self::IsolateFollower => "a follower is cut off from everybody",
-            Self::Ring => "each hears its neighbours only, who make a majority with it",
-            Self::Bridge => "two halves share one node",
-            Self::QuorumLoss => "only one follower hears everybody, the others hear only it",
-            Self::Constrained => "only one node that lags hears everybody",
-            Self::Chained => "the leader and one follower do not hear each other",
-            Self::Dangling => "the leader hears one follower only",
-            Self::LeaderDeaf => "the leader hears nobody, all hear it",
-            Self::LeaderMute => "nobody hears the leader, it hears all",
-            Self::LeaderHalfDeaf => "the leader hears too few answers",
-            Self::Rest => "only a random majority hears each other",
-            Self::FollowerDeaf => "a follower hears nobody, all hear it",
-            Self::FollowerMute => "nobody hears a follower, it hears all",
+            Self::IsolateLeader => "the leader is cut off",
+            Self::IsolateFollower => "a follower is cut off",
+            Self::Ring => "each member reaches only its neighbors",
+            Self::Bridge => "two halves are connected by one member",
+            Self::QuorumLoss => "all members reach only one follower",
+            Self::Constrained => "all members reach only one that lags",
+            Self::Chained => "the leader and one follower cannot reach each other",
+            Self::Dangling => "the leader reaches only one follower",
+            Self::LeaderDeaf => "the leader can send, but not receive",
+            Self::LeaderMute => "the leader can receive, but not send",
+            Self::LeaderHalfDeaf => "the leader receives only from a minority",
+            Self::Rest => "only a random majority stays connected",
+            Self::FollowerDeaf => "a follower can send, but not receive",
+            Self::FollowerMute => "a follower can receive, but not send",
             Self::Exactly(text) => return write!(formatter, "cut {text}"),
         })
     }
@@ -285,9 +286,9 @@ impl fmt::Display for Who {
             Self::Leader => formatter.write_str("the leader"),
             Self::Follower => formatter.write_str("a follower"),
             Self::One => formatter.write_str("one member"),
-            Self::Majority => formatter.write_str("a majority, the leader among it,"),
-            Self::All => formatter.write_str("everybody"),
-            Self::Rest => formatter.write_str("everybody but a random majority"),
+            Self::Majority => formatter.write_str("a majority that includes the leader"),
+            Self::All => formatter.write_str("every member"),
+            Self::Rest => formatter.write_str("a random minority"),
             Self::Node(node) => write!(formatter, "n{node}"),
         }
     }
@@ -328,10 +329,10 @@ impl fmt::Display for Fault {
                 write!(formatter, "{who} is killed every {every_ms} ms")
             }
             Self::PowerCut { who } => {
-                write!(formatter, "{who} loses power, and what was not synced")
+                write!(formatter, "{who} loses power")
             }
-            Self::Pause { who } => write!(formatter, "{who} stands still"),
-            Self::RollingRestart => formatter.write_str("one after another is restarted"),
+            Self::Pause { who } => write!(formatter, "{who} is paused"),
+            Self::RollingRestart => formatter.write_str("members restart one at a time"),
             Self::CatchUp {
                 away_ms, strikes, ..
             } => write!(
@@ -339,7 +340,7 @@ impl fmt::Display for Fault {
                 "a follower is away for {away_ms} ms at a time, and while it is sent a snapshot {strikes}"
             ),
             Self::Throttle { who, percent } => {
-                write!(formatter, "{who} has {percent}% of a processor")
+                write!(formatter, "{who} has {percent}% of a core")
             }
             Self::Members { change } => formatter.write_str(match change {
                 Change::GrowAndShrink => "a member joins, votes and leaves",
@@ -347,7 +348,7 @@ impl fmt::Display for Fault {
                 Change::RemoveLeader => "the leader is removed and replaced",
             }),
             Self::Transfer { every_ms } => {
-                write!(formatter, "leadership is handed on every {every_ms} ms")
+                write!(formatter, "leadership is transferred every {every_ms} ms")
             }
             Self::SlowConsumers { watchers } => {
                 write!(formatter, "{watchers} watchers do not read")

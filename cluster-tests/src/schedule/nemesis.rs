@@ -291,16 +291,14 @@ pub const CATALOGUE: &[Nemesis] = &[
         }),
         8000..14_000,
     )),
-    // From here on: what lies between a process and its disk, its clock or its messages is the
-    // simulation's alone.
-    simulated(nemesis("disk-slow", SERVES, |random| Fault::Disk {
+    nemesis("disk-slow", SERVES, |random| Fault::Disk {
         who: Who::One,
         trouble: Trouble::Slow {
             ms: random.random_range(10..200),
         },
-    })),
+    }),
     // It hands over once, and who wakes up after ten seconds takes nothing back.
-    simulated(few_elections(
+    few_elections(
         at_leader(lasting(
             nemesis("disk-hang", SERVES, |_| Fault::Disk {
                 who: Who::Leader,
@@ -309,23 +307,23 @@ pub const CATALOGUE: &[Nemesis] = &[
             10_000..12_000,
         )),
         2,
-    )),
+    ),
     simulated(nemesis("disk-read-error", SERVES, |_| Fault::Disk {
         who: Who::One,
         trouble: Trouble::ReadError,
     })),
-    simulated(nemesis("disk-write-error", SERVES, |_| Fault::Disk {
+    nemesis("disk-write-error", SERVES, |_| Fault::Disk {
         who: Who::One,
         trouble: Trouble::WriteError,
-    })),
-    simulated(nemesis("disk-sync-error", SERVES, |_| Fault::Disk {
+    }),
+    nemesis("disk-sync-error", SERVES, |_| Fault::Disk {
         who: Who::One,
         trouble: Trouble::SyncError,
-    })),
-    simulated(nemesis("disk-full", MAY_STAND_STILL, |_| Fault::Disk {
+    }),
+    nemesis("disk-full", MAY_STAND_STILL, |_| Fault::Disk {
         who: Who::One,
         trouble: Trouble::Full,
-    })),
+    }),
     simulated(nemesis("damage-log", SERVES, |random| {
         damage(Store::Log, random)
     })),
@@ -422,8 +420,8 @@ mod tests {
 
     #[test]
     fn real_processes_have_most_faults_and_a_simulation_has_them_all() {
-        assert_eq!(fitting(5, false).count(), 44);
-        assert_eq!(fitting(3, false).count(), 43);
+        assert_eq!(fitting(5, false).count(), 49);
+        assert_eq!(fitting(3, false).count(), 48);
         let alone: Vec<&str> = fitting(1, true).map(|nemesis| nemesis.name).collect();
         assert_eq!(alone, ["kill-all", "power-cut"]);
         assert_eq!(fitting(5, true).count(), CATALOGUE.len());

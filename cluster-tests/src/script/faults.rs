@@ -4,7 +4,6 @@ use super::line::Line;
 use super::story::Story;
 use crate::cluster::link_state::{Cut, LinkState, LinkStates};
 use crate::cluster::local::{Cluster, PATIENCE};
-use crate::cluster::power_cut::cut_power_of;
 use crate::cluster::program;
 use crate::cluster::topology::Topology;
 use crate::schedule::effect::effect;
@@ -17,7 +16,7 @@ use serde_json::Value;
 impl Story {
     /// `cut "leader | f1 f2"`, `cut shape=bridge`; [how=drop|reset|new-only]. What is cut stays so, unless
     /// this is `instead` of it.
-    pub(super) async fn cut(&mut self, line: &mut Line) -> Result<String> {
+    pub(super) fn cut(&mut self, line: &mut Line) -> Result<String> {
         let how = match line.take("how").as_deref() {
             None | Some("drop") => Cut::Drop,
             Some("reset") => Cut::Reset,
@@ -34,13 +33,13 @@ impl Story {
         let before = if line.flag("instead") {
             LinkStates::clear()
         } else {
-            self.cluster()?.carrier().links().clone()
+            self.cluster()?.links().clone()
         };
         line.finish()?;
         ensure!(!topology.is_healed(), "this cuts nothing");
         let cluster = self.cluster()?;
         let links = before.and(&LinkStates::cut(topology.cuts(), how));
-        cluster.set_links(&links).await?;
+        cluster.set_links(&links)?;
         Ok(self.directory.names.cuts(&topology))
     }
 
@@ -63,15 +62,15 @@ impl Story {
         }))
     }
 
-    pub(super) async fn heal(&mut self, line: &mut Line) -> Result<String> {
+    pub(super) fn heal(&mut self, line: &mut Line) -> Result<String> {
         line.finish()?;
-        self.cluster()?.set_links(&LinkStates::clear()).await?;
+        self.cluster()?.set_links(&LinkStates::clear())?;
         Ok("every link is open".to_owned())
     }
 
     /// `links [NAMES] delay= jitter= (ms) loss= (per mille) rate= (bytes/s) largest= (bytes)`: the links
     /// from and to these members, in addition to what is.
-    pub(super) async fn links(&mut self, line: &mut Line) -> Result<String> {
+    pub(super) fn links(&mut self, line: &mut Line) -> Result<String> {
         let quality = LinkState {
             cut: None,
             delay_ms: line.number("delay")?.unwrap_or(0),
@@ -85,7 +84,7 @@ impl Story {
         let struck = self.nodes(line)?;
         line.finish()?;
         let cluster = self.cluster()?;
-        let mut links = cluster.carrier().links().clone();
+        let mut links = cluster.links().clone();
         let all: Vec<usize> = cluster.nodes().collect();
         for from in &all {
             for to in all.iter().filter(|to| *to != from) {
@@ -94,7 +93,7 @@ impl Story {
                 }
             }
         }
-        cluster.set_links(&links).await?;
+        cluster.set_links(&links)?;
         let who = self.directory.names.list(&struck);
         Ok(format!("links of {who}: {}", in_words(&quality)))
     }
@@ -109,11 +108,9 @@ impl Story {
         let cluster = self.cluster()?;
         let alone = Topology::isolated(node, cluster.node_count());
         for _ in 0..times {
-            cluster
-                .set_links(&LinkStates::cut(alone.cuts(), Cut::Drop))
-                .await?;
+            cluster.set_links(&LinkStates::cut(alone.cuts(), Cut::Drop))?;
             has_leader(cluster, node, false).await?;
-            cluster.set_links(&LinkStates::clear()).await?;
+            cluster.set_links(&LinkStates::clear())?;
             has_leader(cluster, node, true).await?;
         }
         Ok(format!(
@@ -162,7 +159,7 @@ impl Story {
             }
         }
         if verb == "power-cut" {
-            cut_power_of(cluster, &nodes, &mut random)?;
+            cluster.cut_power(&nodes, &mut random)?;
         }
         self.random = random;
         let what = match verb.as_str() {

@@ -5,9 +5,10 @@ use super::load::Load;
 use super::names::Names;
 use super::question::{self, Directory, Question, Said};
 use super::watches::Watch;
-use crate::cluster::carrier::Wiring;
+use crate::cluster::layout::Layout;
 use crate::cluster::local::{Cluster, ELECTION_TIMEOUT, PATIENCE, Spec};
 use crate::cluster::program::Program;
+use crate::cluster::proxies::Wiring;
 use crate::door::Door;
 use crate::wait::{Look, until};
 use anyhow::{Context as _, Result, bail, ensure};
@@ -68,9 +69,9 @@ impl Story {
         let verb = line.verb.clone();
         match verb.as_str() {
             "start" => Box::pin(self.start(line)).await,
-            "cut" => self.cut(line).await,
-            "heal" => self.heal(line).await,
-            "links" => self.links(line).await,
+            "cut" => self.cut(line),
+            "heal" => self.heal(line),
+            "links" => self.links(line),
             "flap" => Box::pin(self.flap(line)).await,
             "kill" | "boot" | "restart" | "pause" | "resume" | "power-cut" | "lose-disk"
             | "retire" => self.strike(line),
@@ -167,15 +168,10 @@ impl Story {
         ensure!(self.cluster.is_none(), "the cluster runs already");
         let nodes = line.number("nodes")?.unwrap_or(3);
         ensure!((1..=7).contains(&nodes), "clusters have 1 to 7 members");
-        let mut spec = Spec::new(
-            Program::Quorate,
-            nodes,
-            Wiring::Proxies.layout()?,
-            self.dir.clone(),
-        );
+        let mut spec = Spec::new(Program::Quorate, nodes, Layout::claim()?, self.dir.clone());
         spec.wiring = Wiring::Proxies;
         spec.seed = SEED;
-        spec.journals = line.flag("journals");
+        spec.supervised = line.flag("journals");
         if let Some(count) = line.number::<u64>("snapshot-count")? {
             spec.flags
                 .extend(["--snapshot-count".to_owned(), count.to_string()]);

@@ -1,8 +1,8 @@
 //! gRPC channels over a simulated network.
 
+use crate::dial;
 use anyhow::Result;
 use hyper_util::rt::TokioIo;
-use local_cluster::dial;
 use quorate::env::Network;
 use std::io;
 use std::sync::Arc;

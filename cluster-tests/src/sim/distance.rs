@@ -5,9 +5,9 @@
 use super::channels;
 use super::simulated_cluster::SimulatedCluster;
 use super::world::{Setup, World};
+use crate::cluster::members::{ClusterMembers, wait_serving};
 use crate::observe::PATIENCE;
 use anyhow::{Result, ensure};
-use local_cluster::members::{ClusterMembers, wait_serving};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;

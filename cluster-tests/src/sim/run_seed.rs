@@ -3,13 +3,13 @@
 use super::channels;
 use super::world::{Setup, World};
 use crate::cluster::controlled::ControlledCluster;
+use crate::cluster::members::wait_serving;
 use crate::history::recording::Recording;
 use crate::run::plan::Plan;
 use crate::run::progress::Silent;
 use crate::run::run_on;
 use crate::run::target_cluster::TargetCluster;
 use anyhow::{Context as _, Result, bail};
-use local_cluster::members::wait_serving;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;

@@ -44,6 +44,7 @@ pub async fn tell(plan: &Plan) -> Result<String> {
     let urls = cluster.nodes().map(|node| (node, cluster.client_url(node)));
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let context = ClientContext {
+        lacks: Vec::new(),
         members: Members::new(urls),
         recorder: Recorder::default(),
         stop: stopped,

@@ -1,11 +1,12 @@
 //! A client: one operation outstanding, at its own pace, written down with its outcome.
 
 use super::wire::perform;
+use crate::caller::Caller;
 use crate::door::Door;
+use crate::feature::Feature;
 use crate::history::call::{Answer, Call, Found, Range, Txn};
 use crate::history::operation::{Header, Operation, Outcome};
 use crate::history::recorder::Recorder;
-use local_cluster::caller::Caller;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -94,6 +95,7 @@ pub struct ClientContext {
     /// True: finish what you are at and end.
     pub stop: watch::Receiver<bool>,
     pub seed: u64,
+    pub lacks: Vec<Feature>,
     /// Whoever holds it may change users and roles.
     pub rights: Arc<tokio::sync::Mutex<()>>,
 }
@@ -302,6 +304,8 @@ impl Client {
 
 /// How the note of a call begins that reached no member.
 pub const UNREACHED: &str = "not reached: ";
+/// Quorate's refusal while it starts.
+const NOT_SERVING: &str = "quorate: this member does not serve yet";
 
 /// What an error tells. Only what says that nothing was done is a refusal.
 pub fn failure(status: &Status) -> Outcome {
@@ -320,7 +324,7 @@ pub fn failure(status: &Status) -> Outcome {
             Outcome::Refused(words)
         }
         // Clients repeat even a write after this refusal, so the judges hold the member to it.
-        _ if never_sent(status) || status.message().starts_with(quorate::client::NOT_SERVING) => {
+        _ if never_sent(status) || status.message().starts_with(NOT_SERVING) => {
             Outcome::Refused(format!("{UNREACHED}{words}"))
         }
         _ => Outcome::Unknown(words),
@@ -343,6 +347,12 @@ fn never_sent(status: &Status) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    #[cfg(feature = "product")]
+    fn the_refusal_of_a_starting_member_is_quorates() {
+        assert_eq!(NOT_SERVING, quorate::client::NOT_SERVING);
+    }
 
     #[test]
     fn whoever_moves_twice_has_the_newest_member_in_the_place_of_the_first() {

@@ -22,6 +22,7 @@ pub mod watch;
 pub mod watcher;
 pub mod wire;
 
+use crate::feature::Feature;
 use client::{Client, ClientContext};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
@@ -102,6 +103,26 @@ impl Workload {
         }
     }
 
+    pub fn needs(self) -> &'static [Feature] {
+        use Feature::{
+            Compaction, Delete, Filters, GuardedWrites, History, Leases, Put, Ranges, Transactions,
+            Users, Versions, Watch,
+        };
+        match self {
+            Self::Register => &[Put, Delete, Transactions],
+            Self::Set => &[Put, Ranges],
+            Self::Bank => &[Transactions, Ranges, History, Versions],
+            Self::Append => &[Transactions],
+            Self::Watch => &[Put, Delete, Transactions, Watch, Filters],
+            Self::Lease => &[Put, Leases],
+            Self::Lock => &[Put, Leases, Transactions, Versions],
+            Self::Compaction => &[Put, Delete, Ranges, History, Compaction, Watch],
+            Self::Serializable => &[Transactions, Ranges],
+            Self::Kubernetes => &[GuardedWrites, Ranges, History, Watch],
+            Self::Users => &[Put, Ranges, Users],
+        }
+    }
+
     /// How many clients work at once.
     fn clients(self) -> usize {
         match self {
@@ -151,13 +172,18 @@ pub fn start(workloads: &[Workload], rate: u32, context: &ClientContext) -> Join
     for workload in workloads {
         workload.start(context, pace, &mut tasks);
     }
-    tasks.spawn(probe::work(context.clone()));
+    if !context.lacks.contains(&Feature::Put) {
+        tasks.spawn(probe::work(context.clone()));
+    }
     tasks
 }
 
 /// Starts the watchers of the workloads and the observers. They end when the run is over.
 pub fn watch(workloads: &[Workload], context: &ClientContext) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
+    if context.lacks.contains(&Feature::Watch) {
+        return tasks;
+    }
     let members = context.members.all().into_iter();
     let observers = members.map(|(node, _)| observer(node));
     let theirs = workloads

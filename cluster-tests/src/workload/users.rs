@@ -9,12 +9,12 @@
 //! `users/user7/`, and he has them if he is there, has the role of his name, and the role has the keys.
 
 use super::client::{Client, DEADLINE, Members};
+use crate::caller;
 use crate::door::Door;
 use crate::history::call::{Answer, Call, Change, Range, Right, Txn};
 use crate::history::operation::Outcome;
 use crate::wait::until_ok;
 use anyhow::{Context as _, Result};
-use local_cluster::caller;
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
@@ -48,7 +48,7 @@ const CHANGES_MAX: usize = 40;
 const TURNS_PER_LOGIN: u32 = 16;
 /// and of so many while its token is refused.
 const TURNS_PER_LOGIN_REFUSED: u32 = 4;
-/// An etcd that was started anew, or was fed by snapshot, knows only those tokens that were given since.
+/// A store need not keep tokens valid for long, so root logs in again.
 const TOKEN_AGE_MAX: Duration = Duration::from_millis(500);
 const PATIENCE: Duration = Duration::from_secs(20);
 

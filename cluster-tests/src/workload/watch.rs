@@ -1,5 +1,5 @@
 //! Writers, and on every member watchers of several kinds: with previous pairs and fragments, with
-//! filters, and one that begins anew every second.
+//! filters, one that waits for a revision far ahead, and one that reconnects every second.
 
 use super::client::{Client, ClientContext};
 use super::watcher::{self, Watch};
@@ -78,6 +78,16 @@ pub fn watches(context: &ClientContext) -> Vec<Watch> {
             "puts",
             WatchRequest {
                 no_delete: true,
+                ..all.clone()
+            },
+            None,
+        );
+        // It must never get an event, even after its member has installed a snapshot.
+        let start_revision = 1 << 40;
+        add(
+            "future",
+            WatchRequest {
+                start_revision,
                 ..all.clone()
             },
             None,

@@ -4,6 +4,7 @@
 use super::client::ClientContext;
 use super::wire::pair;
 use crate::door::Door;
+use crate::feature::Feature;
 use crate::history::call::Range;
 use crate::history::watch::{Event, Kind, Tidings, Told, WatchRequest, WatchStream};
 use anyhow::{Context as _, Result};
@@ -169,6 +170,9 @@ async fn one_stream(
                 }
                 if heard.elapsed() > SILENCE_MAX {
                     return Ok("silent");
+                }
+                if context.lacks.contains(&Feature::Progress) {
+                    continue;
                 }
                 let question = RequestUnion::ProgressRequest(WatchProgressRequest {});
                 // A question that is still on its way need not be asked again.

@@ -146,7 +146,7 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
     summary.asked_seconds = run.seconds;
     let report = match &run.report {
         Some(dir) if !(run.only_failed && summary.passed) => {
-            recording.save(dir)?;
+            recording.save(dir, false)?;
             Some(verdict::conclude(recording, dir, None)?.report)
         }
         _ => None,

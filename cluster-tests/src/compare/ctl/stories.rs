@@ -203,7 +203,7 @@ async fn lost_lease(
 }
 
 fn under(prefix: &'static str) -> RangeRequest {
-    let end = quorate::client::prefix_end(prefix.as_bytes());
+    let end = crate::compare::requests::prefix_end(prefix.as_bytes());
     with(range(prefix, ""), |range| range.range_end = end)
 }
 

@@ -10,7 +10,7 @@ use super::generate_watch::Watches;
 use crate::compare::call::Call;
 use crate::compare::exceptions::AMBIGUOUS_VALUE_BYTES;
 use crate::compare::lockstep::{Outcome, Stores};
-use crate::compare::requests::{Operation as _, get, just, put, with};
+use crate::compare::requests::{Operation as _, get, just, prefix_end, put, with};
 use crate::compare::step::Step;
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
@@ -169,7 +169,7 @@ impl Generator {
         match self.below(100) {
             0..50 => Bytes::new(),
             50..60 => Bytes::from_static(b"\0"),
-            60..70 => quorate::client::prefix_end(key),
+            60..70 => prefix_end(key),
             // May well be before the key.
             _ => self.key(),
         }

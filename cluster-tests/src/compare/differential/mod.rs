@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`generate`], `generate_services`, `generate_watch`, `budget` | make steps from a seed |
 //! | [`shrink`], [`revisions`] | the shortest list of steps that still differs |
+//! | [`stranger`] | the same for any store |
 //! | [`users`] | a run of its own: calls of several users |
 //!
 //! Not compared, because there is no etcd to compare with: RangeStream (3.7), Downgrade (3.5). Observe and Snapshot, the
@@ -16,6 +17,8 @@ mod generate_services;
 mod generate_watch;
 pub mod revisions;
 pub mod shrink;
+pub mod stranger;
+#[cfg(feature = "product")]
 mod takeover;
 pub mod users;
 
@@ -150,6 +153,7 @@ async fn generated(plan: &Plan, dir: &Path, done: &mut Vec<Done>) -> Result<()> 
         }
     }
     coverage.heard += lockstep.finish().await?;
+    #[cfg(feature = "product")]
     if plan.subject == Program::Quorate {
         Box::pin(takeover::check(&lockstep, dir)).await?;
     }

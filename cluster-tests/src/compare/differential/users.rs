@@ -6,6 +6,7 @@
 //! member that is asked, so that it has applied everything.
 
 use super::{Counts, Plan};
+use crate::caller::Caller;
 use crate::cluster::program::Program;
 use crate::compare::call::{Answer, Call};
 use crate::compare::members::{CALM, Members, Target, nodes};
@@ -14,7 +15,6 @@ use crate::compare::{differ, difference, erase};
 use crate::workload::users::CHEAP_PASSWORDS;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
-use local_cluster::caller::Caller;
 use quorate_proto::authpb::{Permission, UserAddOptions};
 use quorate_proto::etcdserverpb::{
     AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
@@ -86,8 +86,9 @@ pub async fn run(plan: &Plan) -> Result<()> {
     let dir = plan.dir.join("users");
     erase(&dir)?;
     let flags = [CALM, &[CHEAP_PASSWORDS]].concat();
-    let start = async |program, part: &str| {
-        let members = Members::start(program, nodes(program), dir.join(part), &flags);
+    let start = async |program: Program, part: &str| {
+        let store = program.into();
+        let members = Members::start(&store, nodes(program), dir.join(part), &flags);
         anyhow::Ok(Side {
             members: Box::pin(members).await?,
             callers: BTreeMap::new(),

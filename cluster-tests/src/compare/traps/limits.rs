@@ -1,14 +1,17 @@
 //! Traps of what is refused, counted, hashed or saved.
 
 use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::program::Program;
 use crate::compare::requests::{
     Operation as _, all, delete, get, just, put, refused, revision, with,
 };
+use crate::compare::sha256;
+use crate::judge::finding::NotAsked;
 use anyhow::{Context as _, Result, ensure};
 use quorate_proto::etcdserverpb::{MemberListRequest, MemberRemoveRequest, SnapshotRequest};
 use tonic::Code;
 
-pub(super) async fn what_crashes_etcd_is_refused_before_it_is_proposed(
+pub(super) async fn what_cannot_be_applied_is_refused_and_changes_nothing(
     cluster: &mut Cluster,
 ) -> Result<()> {
     let mut door = cluster.door(2, PATIENCE)?;
@@ -22,7 +25,7 @@ pub(super) async fn what_crashes_etcd_is_refused_before_it_is_proposed(
         let inside = just([put("a", "x").op(), unknown.op()]);
         refused(door.kv.txn(inside).await, Code::InvalidArgument, words)?;
     }
-    // etcd panics when it applies this: the key is gone by then (`exceptions`).
+    // The key is gone by the time of the put.
     door.put("z", "x").await?;
     let keep = with(put("z", ""), |put| put.ignore_value = true);
     let gone = just([put("a", "x").op(), delete("z", "\0").op(), keep.op()]);
@@ -46,9 +49,7 @@ pub(super) async fn the_last_member_cannot_be_removed(cluster: &mut Cluster) -> 
     refused(answer, Code::Unknown, words)
 }
 
-pub(super) async fn a_backup_ends_with_its_checksum_and_the_version_is_new_enough(
-    cluster: &mut Cluster,
-) -> Result<()> {
+pub(super) async fn a_backup_ends_with_its_checksum(cluster: &mut Cluster) -> Result<()> {
     for node in cluster.nodes() {
         let mut door = cluster.door(node, PATIENCE)?;
         door.put("a", "x").await?;
@@ -60,27 +61,29 @@ pub(super) async fn a_backup_ends_with_its_checksum_and_the_version_is_new_enoug
             left = part.remaining_bytes;
         }
         ensure!(left == 0, "{left} bytes are left at the end");
-        ensure!(bytes.len() % 512 == 32, "{} bytes", bytes.len());
+        ensure!(
+            bytes.len() % 512 == 32,
+            "the snapshot has {} bytes, not a multiple of 512 plus 32",
+            bytes.len()
+        );
         let (content, trailer) = bytes.split_at(bytes.len() - 32);
         let trailer: String = trailer.iter().map(|byte| format!("{byte:02x}")).collect();
-        ensure!(sha256(content)?.starts_with(&trailer), "another checksum");
+        let file = tempfile::NamedTempFile::new()?;
+        std::fs::write(&file, content)?;
+        ensure!(
+            sha256(file.path())? == trailer,
+            "the last 32 bytes are not the SHA-256 of the rest"
+        );
         // kube-apiserver asks for progress only from here on.
         let version = door.status().await?.version;
         let numbers: Vec<u32> = version.split('.').flat_map(str::parse).collect();
         let is_new = numbers.len() == 3 && numbers >= vec![3, 5, 13];
-        ensure!(is_new, "version {version}");
+        ensure!(
+            is_new || cluster.program() == Program::Other,
+            "version {version}"
+        );
     }
     Ok(())
-}
-
-/// As coreutils have it: one more check that does not share our code.
-fn sha256(content: &[u8]) -> Result<String> {
-    let file = tempfile::NamedTempFile::new().context("a temporary file")?;
-    std::fs::write(file.path(), content)?;
-    let output = std::process::Command::new("sha256sum")
-        .arg(file.path())
-        .output();
-    String::from_utf8(output.context("sha256sum")?.stdout).context("sha256sum's words")
 }
 
 pub(super) async fn a_transaction_that_only_reads_is_no_write_and_a_nested_one_is(
@@ -88,6 +91,10 @@ pub(super) async fn a_transaction_that_only_reads_is_no_write_and_a_nested_one_i
 ) -> Result<()> {
     let mut door = cluster.door(1, PATIENCE)?;
     door.put("a", "x").await?;
+    ensure!(
+        door.status().await?.raft_index > 0,
+        NotAsked("it reports no Raft index".to_owned())
+    );
     // A new cluster has entries of its own to write, but not for ever.
     let mut tries = 0;
     loop {

@@ -69,7 +69,7 @@ pub(super) async fn a_new_leader_extends_leases(cluster: &mut Cluster) -> Result
 pub(super) async fn a_waiter_whose_session_ended_does_not_get_the_lock(
     cluster: &mut Cluster,
 ) -> Result<()> {
-    let mut door = cluster.door(3, PATIENCE)?;
+    let mut door = cluster.door(cluster.node_count(), PATIENCE)?;
     door.lease.lease_grant(grant(1801, 600)).await?;
     door.lease.lease_grant(grant(1802, 600)).await?;
     let lock = |lease| LockRequest {

@@ -1,10 +1,10 @@
 //! Traps of who may do what.
 
+use crate::caller::Caller;
 use crate::cluster::local::{Cluster, PATIENCE};
 use crate::compare::requests::{Operation as _, get, just, put, refused, value_is, with};
 use crate::door::Door;
 use anyhow::{Result, ensure};
-use local_cluster::caller::Caller;
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::compare::CompareResult;
@@ -93,7 +93,7 @@ pub(super) async fn permissions_hold_at_apply_in_both_branches(
         ensure!(foreign.is_none(), "a foreign key was written");
     }
     // The same token, and a right less.
-    let mut ann = as_user(&cluster.door(2, PATIENCE)?, "ann").await?;
+    let mut ann = as_user(&cluster.door(cluster.node_count(), PATIENCE)?, "ann").await?;
     let request = AuthRoleRevokePermissionRequest {
         role: "ann".to_owned(),
         key: "a".into(),

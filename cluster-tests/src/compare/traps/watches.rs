@@ -6,7 +6,8 @@ use crate::compare::requests::Operation as _;
 use crate::compare::requests::{compact, delete, grant, just, leased, put, revision, watch, with};
 use anyhow::{Context as _, Result, bail, ensure};
 use prost::Message as _;
-use quorate_proto::etcdserverpb::WatchResponse;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{WatchCancelRequest, WatchResponse};
 use quorate_proto::mvccpb::event::EventType;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -20,6 +21,92 @@ const ASK_AGAIN: Duration = Duration::from_millis(100);
 fn revisions(message: &WatchResponse) -> Vec<i64> {
     let pairs = message.events.iter().filter_map(|event| event.kv.as_ref());
     pairs.map(|pair| pair.mod_revision).collect()
+}
+
+pub(super) async fn created_comes_first_and_ids_are_the_clients_or_the_servers(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let mut door = cluster.door(1, PATIENCE)?;
+    let old = door.put("a", "old").await?;
+    // It has an event to send at once, but confirms the watch first.
+    let mut listener = Listener::open(&door, watch("a", "", old)).await?;
+    listener.next_event().await?;
+    let now = door.put("b", "x").await?;
+    door.kv.compact(compact(now)).await?;
+    let create = |end, start, watch_id| {
+        RequestUnion::CreateRequest(with(watch("a", end, start), |it| it.watch_id = watch_id))
+    };
+    let cancel = |watch_id| RequestUnion::CancelRequest(WatchCancelRequest { watch_id });
+    let cases: [(&str, _, &[_]); 7] = [
+        (
+            "an ID that the client chose",
+            create("", 0, 1),
+            &[(1, true, false)],
+        ),
+        ("the lowest free ID", create("", 0, 0), &[(2, true, false)]),
+        ("an ID in use", create("", 0, 1), &[(-1, true, true)]),
+        ("a backward range", create("Z", 0, 0), &[(-1, true, true)]),
+        ("canceling an unknown ID", cancel(99), &[]),
+        ("canceling a watcher", cancel(1), &[(1, false, true)]),
+        (
+            "a compacted revision",
+            create("", old, 0),
+            &[(3, true, false), (3, false, true)],
+        ),
+    ];
+    for (what, request, responses) in cases {
+        listener.send(request).await?;
+        for expected in responses {
+            let message = listener.next().await?;
+            let found = (message.watch_id, message.created, message.canceled);
+            ensure!(
+                found == *expected,
+                "{what}: (ID, created, canceled) is {found:?} instead of {expected:?}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// While a stream is clogged, a compaction passes one of its watchers. That one must be canceled, or get every event.
+pub(super) async fn a_slow_watcher_is_canceled_rather_than_skipping_events(
+    cluster: &mut Cluster,
+) -> Result<()> {
+    let mut door = cluster.door(1, PATIENCE)?;
+    let missed = door.put("slow", "old").await?;
+    let mut listener = Listener::open(&cluster.door(1, PATIENCE)?, watch("flood", "", 0)).await?;
+    // More than HTTP/2's window and a server's queue hold.
+    for _ in 0..300 {
+        door.put("flood", vec![b'x'; 48 << 10]).await?;
+    }
+    let now = door.put("slow", "new").await?;
+    door.kv.compact(compact(now)).await?;
+    listener
+        .send(RequestUnion::CreateRequest(watch("slow", "", missed)))
+        .await?;
+    // The client is slow: it writes on for a while before it reads.
+    let mut ticks = tokio::time::interval(ASK_AGAIN);
+    for _ in 0..5 {
+        ticks.tick().await;
+        door.put("other", "x").await?;
+    }
+    loop {
+        let Some(message) = listener.next_within(ASK_AGAIN).await? else {
+            door.put("slow", "newest").await?;
+            continue;
+        };
+        let first = message.events.first().and_then(|event| event.kv.as_ref());
+        match first
+            .filter(|pair| pair.key == "slow")
+            .map(|pair| pair.mod_revision)
+        {
+            Some(first) if first != missed => {
+                bail!("a watch from revision {missed} was not canceled, and began at {first}")
+            }
+            None if !message.canceled => {}
+            _ => return Ok(()),
+        }
+    }
 }
 
 pub(super) async fn a_revision_is_one_message_and_fragments_are_contiguous(
@@ -71,13 +158,16 @@ pub(super) async fn a_revision_is_one_message_and_fragments_are_contiguous(
 }
 
 pub(super) async fn progress_is_never_ahead_of_an_event(cluster: &mut Cluster) -> Result<()> {
-    let mut door = cluster.door(3, PATIENCE)?;
+    let mut door = cluster.door(cluster.node_count(), PATIENCE)?;
     let start = revision(&mut door).await? + 1;
     let mut listener = Listener::open(&door, watch("a", "", start)).await?;
     // The watcher waits for a revision that is not there: what is known says nothing of it.
     listener.ask_progress().await?;
     let early = listener.next_within(Duration::from_millis(500)).await?;
-    ensure!(early.is_none(), "progress before the start: {early:?}");
+    ensure!(
+        early.is_none(),
+        "a watch from a future revision got a progress notification: {early:?}"
+    );
     // Whenever progress is told, all before it has been told.
     let mut heard = 0;
     for now in start..start + 50 {
@@ -117,21 +207,21 @@ pub(super) async fn a_deletion_at_the_compacted_revision_is_still_told(
     door.kv.delete_range(delete("a", "")).await?;
     let deleted = revision(&mut door).await?;
     door.put("b", "x").await?;
-    door.kv.compact(compact(deleted)).await?;
+    door.kv
+        .compact(with(compact(deleted), |it| it.physical = true))
+        .await?;
     for node in cluster.nodes() {
         let mut door = cluster.door(node, PATIENCE)?;
         // So that this member has compacted too.
         revision(&mut door).await?;
         let first = Listener::open(&door, watch("\0", "\0", deleted))
             .await?
-            .next()
+            .next_event()
             .await?;
-        let is_deletion = first
-            .events
-            .first()
-            .is_some_and(|event| event.r#type() == EventType::Delete);
-        let told = revisions(&first).first() == Some(&deleted);
-        ensure!(is_deletion && told, "member {node}: {first:?}");
+        ensure!(
+            first == (EventType::Delete, deleted),
+            "a watch from the deletion at revision {deleted} began with {first:?}"
+        );
     }
     Ok(())
 }
@@ -139,7 +229,7 @@ pub(super) async fn a_deletion_at_the_compacted_revision_is_still_told(
 pub(super) async fn the_keys_of_an_expired_lease_go_in_one_revision_in_order(
     cluster: &mut Cluster,
 ) -> Result<()> {
-    let mut door = cluster.door(2, PATIENCE)?;
+    let mut door = cluster.door(cluster.node_count(), PATIENCE)?;
     door.lease.lease_grant(grant(1701, 2)).await?;
     for key in ["c", "a", "b"] {
         door.kv.put(leased(key, 1701)).await?;

@@ -8,6 +8,7 @@
 
 use super::finding::{Finding, Violation};
 use super::liveness::{acknowledged, longest_silence};
+use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::history::timeline::Window;
 use crate::schedule::fault::Fault;
@@ -24,12 +25,9 @@ const WORKLOAD_ANSWERS: usize = 10;
 /// A leader that was struck for so many election timeouts has a successor.
 const REPLACED_AFTER: u64 = 8;
 
+#[expect(clippy::needless_pass_by_value, reason = "callers format it for this")]
 fn vacuous(title: String, explanation: &str) -> Violation {
-    Violation {
-        title,
-        explanation: explanation.to_owned(),
-        ..Violation::default()
-    }
+    Violation::new(&title, explanation)
 }
 
 fn happened(recording: &Recording) -> impl Iterator<Item = &Window> {
@@ -64,7 +62,7 @@ fn deposing(recording: &Recording) -> Vec<&Window> {
 
 pub fn faults(recording: &Recording) -> Finding {
     const JUDGE: &str = "coverage-faults";
-    const PROMISE: &str = "The faults really struck";
+    const PROMISE: &str = "The faults took effect.";
     if recording.schedule.steps.is_empty() {
         return Finding::not_applicable(JUDGE, PROMISE, "no faults were asked for");
     }
@@ -104,13 +102,14 @@ pub fn faults(recording: &Recording) -> Finding {
         .filter(|sample| sample.role == "leader")
         .map(|sample| sample.term)
         .collect();
-    if !deposed.is_empty() && terms.len() < 2 {
+    // A store without Raft has no terms, and a single member no successor.
+    if !deposed.is_empty() && terms.len() < 2 && !terms.contains(&0) && recording.about.nodes > 1 {
         violations.push(vacuous(
             format!(
                 "a leader was struck {} times and never replaced",
                 deposed.len()
             ),
-            "members said who led, and it was one all the time: the faults did not bite",
+            "the same member led throughout, so the faults had no effect",
         ));
     }
     let aimed = asked
@@ -141,7 +140,7 @@ pub fn faults(recording: &Recording) -> Finding {
 
 pub fn load(recording: &Recording) -> Finding {
     const JUDGE: &str = "coverage-load";
-    const PROMISE: &str = "Clients were at work all the time";
+    const PROMISE: &str = "Clients were busy throughout.";
     let mut violations = Vec::new();
     let writes = acknowledged(recording);
     let answered_in = |from: u64, to: u64| {
@@ -186,7 +185,7 @@ pub fn load(recording: &Recording) -> Finding {
         .workloads
         .iter()
         .map(String::as_str)
-        .chain([PROBE])
+        .chain((!recording.about.lacks.contains(&Feature::Put)).then_some(PROBE))
     {
         let answers = by_workload.get(workload).copied().unwrap_or(0);
         if answers < WORKLOAD_ANSWERS {
@@ -231,7 +230,7 @@ const SPEAKERS: &[(&str, &str)] = &[
 /// A workload that ran and whose judge had nothing to judge has shown nothing.
 pub fn judges(recording: &Recording, findings: &[Finding]) -> Finding {
     const JUDGE: &str = "coverage-judges";
-    const PROMISE: &str = "Every workload gave its judge something to judge";
+    const PROMISE: &str = "Every workload gave its judge something to check.";
     if recording.about.interrupted {
         return Finding::not_applicable(JUDGE, PROMISE, "the run was interrupted");
     }

@@ -27,6 +27,7 @@ pub mod shrink;
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
+use crate::feature::Feature;
 use crate::history::call::{Act, Call};
 use crate::history::operation::{Operation, Outcome};
 use register::{ABSENT, Step, Values};
@@ -51,7 +52,12 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
 }
 
 fn find(case: &Case<'_>, key_budget: u64, mut budget: u64) -> Finding {
-    let registers = registers(&case.recording.operations);
+    let ignores_previous = case
+        .recording
+        .about
+        .lacks
+        .contains(&Feature::PreviousValues);
+    let registers = registers(&case.recording.operations, ignores_previous);
     let evaluated = registers.values().map(|one| one.steps.len() as u64).sum();
     if evaluated == 0 {
         return Finding::not_applicable(NAME, PROMISE, "no key was used as a register");
@@ -99,7 +105,7 @@ pub struct Register<'a> {
 }
 
 /// By key. Steps are in the order of invocation.
-fn registers(operations: &[Operation]) -> BTreeMap<&str, Register<'_>> {
+fn registers(operations: &[Operation], ignores_previous: bool) -> BTreeMap<&str, Register<'_>> {
     let mut registers: BTreeMap<&str, Register<'_>> = BTreeMap::new();
     let mut unfit = Unfit::default();
     let mut by_time: Vec<(usize, &Operation)> = operations.iter().enumerate().collect();
@@ -113,6 +119,7 @@ fn registers(operations: &[Operation]) -> BTreeMap<&str, Register<'_>> {
             .filter(|_| !leases)
             .and_then(|key| {
                 let register = registers.entry(key).or_default();
+                register.values.ignores_previous = ignores_previous;
                 let step = register::step(operation, &mut register.values)?;
                 register.steps.push(step);
                 register

@@ -16,6 +16,8 @@ pub const ABSENT: State = 0;
 /// Values by number.
 #[derive(Debug, Default)]
 pub struct Values<'a> {
+    /// The store doesn't say reliably what a write replaced.
+    pub ignores_previous: bool,
     numbers: FxHashMap<&'a str, State>,
     names: Vec<&'a str>,
 }
@@ -247,11 +249,14 @@ fn micros<'a>(acts: &'a [Act], done: Option<&'a [Done]>, values: &mut Values<'a>
     let first = |found: &'a Found| found.kvs.first();
     let mut micros = Vec::with_capacity(acts.len());
     for (at, act) in acts.iter().enumerate() {
-        let saw = done.and_then(|done| done.get(at)).map(|done| match done {
-            Done::Put { previous } => values.pair(previous.as_ref()),
-            Done::Get(found) => values.pair(first(found)),
-            Done::Deleted { previous } => values.pair(previous.first()),
-        });
+        let saw = done
+            .and_then(|done| done.get(at))
+            .and_then(|done| match done {
+                Done::Get(found) => Some(values.pair(first(found))),
+                _ if values.ignores_previous => None,
+                Done::Put { previous } => Some(values.pair(previous.as_ref())),
+                Done::Deleted { previous } => Some(values.pair(previous.first())),
+            });
         let writes = match act {
             Act::Put { value, .. } => Some(values.intern(value)),
             Act::Get(_) => None,

@@ -31,6 +31,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+pub const ENDED_BY_ITSELF: &str = "has ended by itself";
 const TICK: Duration = Duration::from_millis(20);
 /// A fault that is aimed at the leader waits so long for one.
 const LEADER_PATIENCE: Duration = Duration::from_secs(3);
@@ -355,7 +356,7 @@ impl ScheduleRunner {
         for (node, why) in self.applier.take_ended() {
             match self.damaged.remove(&node) {
                 Some((number, nemesis)) => self.replace(node, number, nemesis, &why),
-                None => self.complain(format!("n{node} has ended by itself; {why}")),
+                None => self.complain(format!("n{node} {ENDED_BY_ITSELF}; {why}")),
             }
         }
         made?;

@@ -1,6 +1,7 @@
 use super::*;
 use crate::cluster::controlled::{BoxFuture, ControlledCluster, LocalBoxFuture, Transition};
 use crate::cluster::link_state::LinkStates;
+use crate::cluster::members::ClusterMembers;
 use crate::history::recorder::Recorder;
 use crate::history::timeline::Life;
 use crate::observe::Observer;
@@ -8,7 +9,6 @@ use crate::run::progress::Silent;
 use crate::schedule::effect::Skew;
 use crate::schedule::fault::{Harm, Shape, Store, Trouble, Who};
 use crate::workload::client::Members;
-use local_cluster::members::ClusterMembers;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use tokio::time::timeout;
@@ -149,6 +149,7 @@ async fn runner(dolls: &Dolls) -> ScheduleRunner {
     let target = Arc::new(TargetCluster::of(Box::new(dolls.clone())));
     let recorder = Recorder::default();
     let context = ClientContext {
+        lacks: Vec::new(),
         members: Members::new(target.client_urls().await),
         recorder: recorder.clone(),
         stop: watch::channel(false).1,

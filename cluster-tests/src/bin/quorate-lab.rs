@@ -1,0 +1,65 @@
+//! `quorate-lab`: the part of the laboratory that ships, without Quorate's own code.
+#![allow(clippy::print_stdout, reason = "it talks to a terminal")]
+
+use anyhow::anyhow;
+use clap::Parser;
+use cluster_tests::trial::command::{self, Exit, Failure};
+use cluster_tests::{list, quiet_on_a_closed_pipe};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// Tells whether a store that speaks etcd v3 keeps its promises.
+///
+/// Start with: quorate-lab judge -- ./my-store --data {data} --listen {client}
+#[derive(Parser)]
+#[command(name = "quorate-lab", version)]
+enum Command {
+    /// Start a store, test it for a few minutes, and write a report
+    ///
+    /// It asks what the store can do, checks the traps of etcd's API, kills the store at each of its writes, syncs and renames,
+    /// and runs clients during kills, power cuts and partitions. Every test starts new members on loopback addresses, with empty
+    /// data directories. It needs no root, and uploads nothing.
+    Judge(Box<command::Arguments>),
+    /// Judge the recording of a run with faults again
+    Check {
+        /// A faults-SEED directory of a report
+        dir: PathBuf,
+    },
+    /// List the features, faults, workloads and judges
+    List,
+}
+
+fn main() -> ExitCode {
+    quiet_on_a_closed_pipe();
+    let outcome = match Command::parse() {
+        Command::Judge(arguments) => judge(&arguments),
+        Command::Check { dir } => command::check(&dir),
+        Command::List => {
+            print!("{}", list::text(None).unwrap_or_default());
+            Ok(Exit::Kept)
+        }
+    };
+    let exit = outcome.unwrap_or_else(|(exit, error)| {
+        eprintln!("quorate-lab: {error:#}");
+        exit
+    });
+    ExitCode::from(exit as u8)
+}
+
+fn judge(arguments: &command::Arguments) -> Result<Exit, Failure> {
+    let failed = |error: std::io::Error| (Exit::Inconclusive, error.into());
+    let runtime = tokio::runtime::Runtime::new().map_err(failed)?;
+    runtime.block_on(async {
+        let mut terminated = signal(SignalKind::terminate()).map_err(failed)?;
+        let mut hung_up = signal(SignalKind::hangup()).map_err(failed)?;
+        // Dropping the trial kills its members, and whatever they have started.
+        tokio::select! {
+            outcome = Box::pin(command::run(arguments)) => return outcome,
+            _ = tokio::signal::ctrl_c() => {}
+            _ = terminated.recv() => {}
+            _ = hung_up.recv() => {}
+        }
+        Err((Exit::Inconclusive, anyhow!("interrupted")))
+    })
+}

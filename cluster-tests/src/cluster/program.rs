@@ -1,0 +1,181 @@
+//! Which server a member runs, and its command line.
+
+use super::layout::{Layout, NODES_MAX};
+use super::proxies::Wiring;
+use anyhow::{Context, Result, bail};
+use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+/// The servers that the laboratory drives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Program {
+    Quorate,
+    /// The reference: the release that `cluster-tests/go.mod` names.
+    Etcd,
+    /// Any store, by its [command line](super::store).
+    #[value(skip)]
+    Other,
+}
+
+impl fmt::Display for Program {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::Quorate => "quorate",
+            Self::Etcd => "etcd",
+            Self::Other => "the store",
+        })
+    }
+}
+
+impl Program {
+    /// The binary: what `QUORATE_BIN` or `ETCD_BIN` names; else `quorate` beside this program, as
+    /// cargo puts it, or `etcd` on the path.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn binary(self) -> Result<PathBuf> {
+        let named = |variable| std::env::var_os(variable).map(PathBuf::from);
+        match self {
+            Self::Quorate => {
+                let here = std::env::current_exe().context("where this program is")?;
+                // Tests run one directory further down.
+                let beside = here.ancestors().skip(1).take(2);
+                let mut beside = beside.map(|dir| dir.join("quorate"));
+                let found = named("QUORATE_BIN").or_else(|| beside.find(|path| path.is_file()));
+                found.with_context(|| format!("there is no quorate next to {}", here.display()))
+            }
+            Self::Etcd => named("ETCD_BIN")
+                .or_else(|| which("etcd"))
+                .context("there is no etcd on the PATH; scripts/test builds it"),
+            Self::Other => bail!("a store's program is part of its command line"),
+        }
+    }
+
+    /// What etcd needs to have Quorate's timers, which the bounds of faults are made for.
+    pub fn timers(self) -> &'static [&'static str] {
+        match self {
+            Self::Quorate | Self::Other => &[],
+            Self::Etcd => &[
+                "--heartbeat-interval=50",
+                "--election-timeout=300",
+                "--pre-vote",
+            ],
+        }
+    }
+
+    /// Where a member that listens for peers at `peer_url` can be inspected, if it can.
+    pub fn inspected_at(self, peer_url: &str) -> Option<&str> {
+        (self == Self::Quorate).then_some(peer_url)
+    }
+
+    /// By which URL others know `node` as a peer. etcd's members dial what is advertised, so it is
+    /// the proxy's; Quorate's are told to dial proxies in its place.
+    pub fn peer_url(self, layout: Layout, node: usize, wiring: Wiring) -> String {
+        match (self, wiring) {
+            (Self::Etcd | Self::Other, Wiring::Proxies) => {
+                format!("http://{}", layout.advertised_address(node))
+            }
+            _ => layout.peer_url(node),
+        }
+    }
+
+    /// `n1=http://…,n2=http://…`
+    pub fn initial_cluster(self, plan: &MemberPlan<'_>) -> String {
+        let url = |node| self.peer_url(plan.layout, node, plan.wiring);
+        let members = plan.others.iter();
+        let members = members.map(|&node| format!("{}={}", name(node), url(node)));
+        members.collect::<Vec<_>>().join(",")
+    }
+
+    /// Everything after the binary.
+    pub fn arguments(self, plan: &MemberPlan<'_>) -> Vec<String> {
+        let MemberPlan {
+            layout,
+            node,
+            data_dir,
+            state,
+            token,
+            wiring,
+            makes_certificate,
+            ..
+        } = *plan;
+        let mut clients = layout.client_url(node);
+        if makes_certificate {
+            // Both on one port.
+            clients = format!("{clients},https://{}", layout.client_address(node));
+        }
+        let mut arguments = Vec::new();
+        if self == Self::Quorate {
+            arguments.push("serve".to_owned());
+        }
+        let flags = [
+            ("--name", name(node)),
+            ("--data-dir", data_dir.display().to_string()),
+            ("--listen-client-urls", clients),
+            ("--advertise-client-urls", layout.client_url(node)),
+            ("--listen-peer-urls", layout.peer_url(node)),
+            (
+                "--initial-advertise-peer-urls",
+                self.peer_url(layout, node, wiring),
+            ),
+            ("--initial-cluster", self.initial_cluster(plan)),
+            ("--initial-cluster-state", state.to_owned()),
+            ("--initial-cluster-token", token.to_owned()),
+        ];
+        arguments.extend(
+            flags
+                .into_iter()
+                .flat_map(|(flag, value)| [flag.to_owned(), value]),
+        );
+        if wiring == Wiring::Proxies && self == Self::Quorate {
+            // Of members that are still to join too: the flag is for life.
+            let dials: Vec<String> = (1..=usize::from(NODES_MAX))
+                .filter(|to| *to != node)
+                .map(|to| {
+                    let (known, dialled) = (layout.peer_url(to), layout.link_address(node, to));
+                    format!("{known}={dialled}")
+                })
+                .collect();
+            arguments.extend(["--peer-dial".to_owned(), dials.join(",")]);
+        }
+        arguments
+    }
+}
+
+/// What a member's command line is made of.
+#[derive(Clone, Copy, Debug)]
+pub struct MemberPlan<'a> {
+    pub layout: Layout,
+    pub node: usize,
+    /// The members of its `--initial-cluster`, itself among them.
+    pub others: &'a [usize],
+    pub data_dir: &'a Path,
+    /// `new` or `existing`.
+    pub state: &'a str,
+    pub token: &'a str,
+    pub wiring: Wiring,
+    /// With [`AUTO_TLS`] among its flags: clients may speak TLS too.
+    pub makes_certificate: bool,
+}
+
+/// The file that a shell would execute for this command.
+pub fn which(command: &str) -> Option<PathBuf> {
+    let is_executable = |path: &PathBuf| {
+        let file = path.metadata();
+        file.is_ok_and(|file| file.is_file() && file.mode() & 0o111 != 0)
+    };
+    if command.contains('/') {
+        return Some(command.into()).filter(is_executable);
+    }
+    let path = std::env::var_os("PATH")?;
+    let mut candidates = std::env::split_paths(&path).map(|dir| dir.join(command));
+    candidates.find(is_executable)
+}
+
+pub const AUTO_TLS: &str = "--auto-tls";
+
+/// A member's name: n1, n2, …
+pub fn name(node: usize) -> String {
+    format!("n{node}")
+}

@@ -1,0 +1,199 @@
+//! Compares a store's responses with those of a real etcd, which are recorded in `answers.txt`. So a stranger needs no etcd.
+
+use crate::compare::call::{Answer, Call};
+use crate::compare::members::Members;
+use crate::compare::requests::all;
+use crate::compare::unimplemented;
+use crate::feature::Feature;
+use crate::judge::finding::NotAsked;
+use crate::report::text::shortened;
+use crate::trial::Subject;
+use anyhow::{Result, bail, ensure};
+use std::path::PathBuf;
+
+/// A paragraph for each trap: its name, then a line for each request. `scripts/faults traps --record` writes it.
+const ANSWERS: &str = include_str!("answers.txt");
+/// Longer lines end in a hash.
+const LINE_BYTES_MAX: usize = 900;
+const DEFAULTS: [&str; 6] = [
+    ": 0,", ": false,", ": b\"\",", ": \"\",", ": [],", ": None,",
+];
+
+/// A new store that is asked one trap's requests.
+pub(super) struct Transcript {
+    members: Members,
+    nodes: usize,
+    /// The member that the last write went to.
+    asked: usize,
+    /// Revisions are counted from that of the new store.
+    first: i64,
+    revision: i64,
+    /// Endings of the names of fields that are not compared.
+    ignored: Vec<&'static str>,
+    has_own_keys: bool,
+    /// None while recording.
+    expected: Option<Vec<&'static str>>,
+    pub(super) heard: Vec<String>,
+}
+
+impl Transcript {
+    pub(super) async fn start(subject: &Subject, dir: PathBuf, trap: Option<&str>) -> Result<Self> {
+        let (store, nodes) = (&subject.store, subject.members);
+        let members = Box::pin(Members::start(store, nodes, dir, store.program.timers())).await?;
+        let (first, _) = members.target(1)?.door.get("trap").await?;
+        let own_keys = members.target(1)?.door.kv.range(all()).await;
+        let has_own_keys = own_keys.is_ok_and(|it| !it.get_ref().kvs.is_empty());
+        let recorded = |name| {
+            ANSWERS
+                .split("\n\n")
+                .find(|it| it.lines().next() == Some(name))
+        };
+        Ok(Self {
+            members,
+            nodes,
+            asked: 0,
+            first,
+            revision: first,
+            // A missing version is reported once, as a feature.
+            ignored: Vec::from_iter((!subject.has(Feature::Versions)).then_some(" version")),
+            has_own_keys,
+            expected: trap.map(|name| recorded(name).unwrap_or_default().lines().skip(1).collect()),
+            heard: Vec::new(),
+        })
+    }
+
+    pub(super) fn revision(&self) -> i64 {
+        self.revision
+    }
+
+    /// For a trap about leases, because trap 5 already checks that they create no revisions.
+    pub(super) fn ignore_revisions(&mut self) {
+        self.ignored.push("revision");
+    }
+
+    /// Writes go to each member in turn, and everything else to all of them.
+    pub(super) async fn tell(&mut self, call: impl Into<Call>) -> Result<()> {
+        let call = call.into();
+        let reads_all =
+            matches!(&call, Call::Range(range) if range.key == "\0" && range.range_end == "\0");
+        ensure!(
+            !(reads_all && self.has_own_keys),
+            NotAsked("a new store has keys of its own".to_owned())
+        );
+        let mut nodes = 1..=self.nodes;
+        if call.is_logged() {
+            self.asked = self.asked % self.nodes + 1;
+            nodes = self.asked..=self.asked;
+        }
+        let mut line = String::new();
+        for node in nodes {
+            if call.is_local() {
+                self.members.bring_up_to_date(node).await?;
+            }
+            let answer = Box::pin(call.clone().send(&mut self.members.target(node)?)).await?;
+            unimplemented(&answer)?;
+            self.members.note(node, &call, &answer);
+            self.revision = self.revision.max(answer.revision().unwrap_or(0));
+            line = written(answer, self.first - 1);
+            self.compare(&call, &line)?;
+        }
+        self.heard.push(line);
+        Ok(())
+    }
+
+    fn compare(&self, call: &Call, heard: &str) -> Result<()> {
+        let Some(expected) = &self.expected else {
+            return Ok(());
+        };
+        let expected = expected
+            .get(self.heard.len())
+            .unwrap_or(&"nothing is recorded");
+        let is_compared = |field: &&str| {
+            !self
+                .ignored
+                .iter()
+                .any(|it| field.contains(&format!("{it}: ")))
+        };
+        let fields = |line| -> Vec<&str> {
+            str::split_inclusive(line, ',')
+                .filter(is_compared)
+                .collect()
+        };
+        let (expected, heard) = (fields(expected), fields(heard));
+        if expected == heard {
+            return Ok(());
+        }
+        // Long responses are shown from just before the difference.
+        let same = expected
+            .iter()
+            .zip(&heard)
+            .take_while(|(a, b)| a == b)
+            .count();
+        let from = same.saturating_sub(4);
+        let excerpt = |fields: &[&str]| {
+            let to = fields.len().min(from + 10);
+            let dots = |is_cut| if is_cut { "…" } else { "" };
+            format!(
+                "{}{}{}",
+                dots(from > 0),
+                fields[from..to].concat(),
+                dots(to < fields.len())
+            )
+        };
+        let request = one_line(&format!("{call:#?}"), 0);
+        bail!(
+            "request {}: {}\netcd:  {}\nstore: {}",
+            self.heard.len() + 1,
+            shortened(&request),
+            excerpt(&expected),
+            excerpt(&heard)
+        )
+    }
+}
+
+/// One line, without default values and without what depends on a cluster's identity, version or flags.
+fn written(mut answer: Answer, revisions_before: i64) -> String {
+    match &mut answer {
+        Answer::Status(status) => return format!("Status {:?}", status.errors),
+        Answer::MemberList(list) => list.members.clear(),
+        _ => {}
+    }
+    one_line(&format!("{answer:#?}"), revisions_before)
+}
+
+fn one_line(text: &str, revisions_before: i64) -> String {
+    let lines = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !DEFAULTS.iter().any(|it| line.ends_with(it)));
+    let fields = lines.filter_map(|line| {
+        let number = line
+            .split_once(": ")
+            .and_then(|(name, value)| Some((name, value.strip_suffix(',')?.parse::<i64>().ok()?)));
+        match number {
+            Some(("cluster_id" | "member_id" | "raft_term", _)) => None,
+            Some((name, at @ 1..)) if name.ends_with("revision") => {
+                Some(format!("{name}: {},", at - revisions_before))
+            }
+            // The shortest lease depends on the election timeout.
+            Some(("ttl", 1..=10)) => Some("ttl: short,".to_owned()),
+            _ => Some(line.to_owned()),
+        }
+    });
+    let line = fields.collect::<Vec<_>>().join(" ");
+    let line = line
+        .replace("header: Some( ResponseHeader { ", "{ ")
+        .replace("( ", "(")
+        .replace(", )", ")")
+        .replace("}),", "},");
+    match line.len() > LINE_BYTES_MAX && !line.contains(" version:") {
+        true => {
+            let hash = xxhash_rust::xxh3::xxh3_64(line.as_bytes());
+            format!(
+                "{}… {hash:x}",
+                &line[..line.floor_char_boundary(LINE_BYTES_MAX / 4)]
+            )
+        }
+        false => line,
+    }
+}

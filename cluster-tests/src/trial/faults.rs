@@ -1,0 +1,207 @@
+//! Clients work while the store is killed, paused and partitioned. The judges are those of Quorate's own runs.
+
+use super::Subject;
+use crate::feature::Feature;
+use crate::history::recording::Recording;
+use crate::judge::cause::Cause;
+use crate::judge::finding::{Finding, Verdict, Violation};
+use crate::judge::judge;
+use crate::run::command::{duration, nemeses, now};
+use crate::run::plan::{Kind, Plan};
+use crate::run::schedule_runner::ENDED_BY_ITSELF;
+use crate::schedule::Schedule;
+use crate::schedule::generate::Brief;
+use crate::workload::Workload;
+use anyhow::Result;
+use std::path::Path;
+use std::time::Duration;
+
+const OF_ONE: &[&str] = &["kill-all", "power-cut"];
+const OF_SEVERAL: &[&str] = &[
+    "isolate-leader",
+    "kill-leader",
+    "pause-leader",
+    "bridge",
+    "power-cut",
+];
+/// Bounds in time are counted in election timeouts of 1.5 s, which suits etcd's defaults.
+const PATIENCE: u64 = 5;
+
+/// What is asked for.
+#[derive(Clone, Debug, clap::Args)]
+#[group(id = "faults")]
+pub struct Arguments {
+    /// How long a run with faults lasts
+    #[arg(long, default_value = "60s", value_parser = duration)]
+    pub time: Duration,
+    /// How many such runs, each with the next seed
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
+    pub repeat: u64,
+    /// Which faults (see `quorate-lab list`) [default: kills, power cuts, and with several members, pauses and partitions]
+    #[arg(long, value_delimiter = ',', value_name = "FAULTS")]
+    pub nemesis: Vec<String>,
+    /// How long each fault lasts [default: 3 to 8 seconds]
+    #[arg(long, value_parser = duration, value_name = "TIME")]
+    pub fault_time: Option<Duration>,
+    /// Which workloads (see `quorate-lab list`) [default: all that the store can serve, except users]
+    #[arg(
+        long,
+        value_enum,
+        value_delimiter = ',',
+        hide_possible_values = true,
+        value_name = "WORKLOADS"
+    )]
+    pub workload: Vec<Workload>,
+    /// Operations per second
+    #[arg(long, default_value_t = 400)]
+    pub rate: u32,
+}
+
+impl Arguments {
+    /// # Errors
+    /// A fault is unknown, or needs more members.
+    pub fn schedule(&self, members: usize, seed: u64) -> Result<Schedule> {
+        let usual = if members < 3 { OF_ONE } else { OF_SEVERAL };
+        let names = match self.nemesis[..] {
+            [] => usual.iter().map(|name| (*name).to_owned()).collect(),
+            _ => nemeses(&self.nemesis, members)?,
+        };
+        let mut brief = Brief::new(seed, members, self.time.as_secs() * 1000, &names);
+        if let Some(ms) = self.fault_time.map(|time| time.as_secs() * 1000) {
+            brief.pace.fault_ms = ms..ms + 1;
+        }
+        brief.schedule()
+    }
+}
+
+/// Makes the runs, and saves their recordings in `report`. Returns the findings, and the recording that they point into.
+///
+/// # Errors
+/// A recording cannot be saved.
+pub async fn run(
+    subject: &Subject,
+    arguments: &Arguments,
+    report: &Path,
+) -> Result<(Vec<Finding>, Option<Recording>)> {
+    let asked = if arguments.workload.is_empty() {
+        Workload::OPEN
+    } else {
+        &arguments.workload
+    };
+    let possible =
+        |workload: &&Workload| Feature::excuse(workload.needs(), &subject.lacks).is_none();
+    let workloads: Vec<Workload> = asked.iter().filter(possible).copied().collect();
+    let mut runs = Vec::new();
+    for seed in (0..arguments.repeat).map(|number| subject.seed.wrapping_add(number)) {
+        let schedule = arguments.schedule(subject.members, seed)?;
+        let name = format!("faults-{seed}");
+        let plan = Plan {
+            cluster: Kind::Command(subject.store.clone()),
+            nodes: subject.members,
+            workloads: workloads.clone(),
+            lacks: subject.lacks.clone(),
+            nemeses: schedule.names(),
+            schedule,
+            schedule_file: None,
+            seconds: arguments.time.as_secs(),
+            rate: arguments.rate,
+            patience: PATIENCE,
+            seed,
+            upgrade_from: None,
+            canary: None,
+            data: subject.dir.join(&name),
+            started: now(),
+            again: Some(super::command::again(subject.seed)),
+        };
+        let recording = match Box::pin(crate::run::run(&plan)).await {
+            Ok(recording) => recording,
+            Err(error) => {
+                let (mut findings, recording) = merge(runs);
+                findings.push(completed(&[format!("{error:#}")]));
+                return Ok((findings, recording));
+            }
+        };
+        recording.save(&report.join(name), true)?;
+        runs.push((
+            tokio::task::block_in_place(|| findings(&recording)),
+            recording,
+        ));
+    }
+    Ok(merge(runs))
+}
+
+/// What the judges say, and what went wrong with the run itself.
+pub fn findings(recording: &Recording) -> Vec<Finding> {
+    let mut findings = judge(recording);
+    let trouble = recording.about.trouble.iter().cloned();
+    let (exits, others): (Vec<_>, Vec<_>) = trouble.partition(|it| it.contains(ENDED_BY_ITSELF));
+    let exits = exits
+        .into_iter()
+        .map(|it| Violation::new("A member exits by itself", it));
+    findings.push(Finding::of(
+        "stays-up",
+        "No member exits by itself.",
+        1,
+        "",
+        exits.collect(),
+    ));
+    findings.push(completed(&others));
+    // How close a judge came to failing says nothing once it has.
+    for finding in findings.iter_mut().filter(|it| it.verdict.fails_run()) {
+        finding.margin = None;
+    }
+    // The laboratory's own demands are shown, but don't decide the verdict.
+    for finding in findings
+        .iter_mut()
+        .filter(|it| Cause::of(it) == Cause::Remark)
+    {
+        if finding.verdict.fails_run() {
+            finding.verdict = Verdict::Known;
+        }
+    }
+    findings
+}
+
+fn completed(trouble: &[String]) -> Finding {
+    let (name, promise) = ("coverage-run", "The run was completed.");
+    match trouble {
+        [] => Finding::passed(name, promise, 1, ""),
+        _ => Finding::unknown(name, promise, 1, trouble.join("; ")),
+    }
+}
+
+/// The worst finding of each judge. The recording is that of the first run with a broken promise.
+fn merge(mut runs: Vec<(Vec<Finding>, Recording)>) -> (Vec<Finding>, Option<Recording>) {
+    let count = runs.len();
+    if count == 0 {
+        return (Vec::new(), None);
+    }
+    let is_broken = |findings: &[Finding]| findings.iter().any(Finding::is_broken_promise);
+    let (mut merged, recording) =
+        runs.remove(runs.iter().position(|it| is_broken(&it.0)).unwrap_or(0));
+    for finding in &mut merged {
+        let others = runs.iter().flat_map(|(findings, _)| findings);
+        let others: Vec<&Finding> = others.filter(|it| it.judge == finding.judge).collect();
+        let failed = others
+            .iter()
+            .copied()
+            .chain([&*finding])
+            .filter(|it| it.verdict.is_violation())
+            .count();
+        if let Some(worse) = others
+            .iter()
+            .filter(|it| it.verdict.fails_run() && it.verdict > finding.verdict)
+            .max_by_key(|it| it.verdict)
+        {
+            *finding = (*worse).clone();
+            // Their operations are in another recording.
+            for violation in &mut finding.violations {
+                *violation = Violation::new(&violation.title, violation.explanation.clone());
+            }
+        }
+        if count > 1 && failed > 0 {
+            finding.margin = Some(format!("in {failed} of {count} runs"));
+        }
+    }
+    (merged, Some(recording))
+}
