@@ -3,6 +3,7 @@
 # pages and completions to PREFIX. It starts nothing and changes nothing else.
 #
 #   sh install.sh                           to /usr/local as root, otherwise to ~/.local
+#   sh install.sh quorate-lab               the judge of other stores, instead of Quorate
 #   PREFIX=/opt/quorate sh install.sh       to another directory
 #   FROM=/media/quorate sh install.sh       from your own directory or URL
 #   NAMES="etcd etcdctl" sh install.sh      also under these names: etcd, etcdctl, etcdutl
@@ -11,6 +12,7 @@ set -eu
 VERSION='@VERSION@'
 FROM="${FROM:-@DOWNLOADS@/v$VERSION}"
 NAMES="${NAMES:-}"
+program="${1:-quorate}"
 if [ "$(id -u)" = 0 ]; then
     PREFIX="${PREFIX:-/usr/local}"
 else
@@ -42,6 +44,11 @@ case "$(uname -m)" in
     armv[678]*) fail "this is a 32-bit system; Quorate needs a 64-bit one, such as Raspberry Pi OS (64-bit)" ;;
     *) fail "no binary is available for $(uname -m); build from source" ;;
 esac
+case "$program" in
+    quorate) next='start a member' command=serve ;;
+    quorate-lab) next='judge a store' command='judge --help' NAMES= ;;
+    *) fail "$program is not quorate or quorate-lab" ;;
+esac
 for name in $NAMES; do
     case "$name" in
         etcd | etcdctl | etcdutl) ;;
@@ -49,7 +56,7 @@ for name in $NAMES; do
     esac
 done
 
-archive="quorate-v$VERSION-linux-$machine"
+archive="$program-v$VERSION-linux-$machine"
 work="$(mktemp -d)"
 trap 'rm -rf "$work"' EXIT
 fetch SHA256SUMS
@@ -62,15 +69,15 @@ tar -xzf "$work/$archive.tar.gz" -C "$work"
 
 mkdir -p "$PREFIX/bin" "$PREFIX/share"
 # Copy next to the old binary, then rename, so that a running member keeps the file it was started from.
-cp "$work/$archive/quorate" "$PREFIX/bin/.quorate.new"
-mv -f "$PREFIX/bin/.quorate.new" "$PREFIX/bin/quorate"
+cp "$work/$archive/$program" "$PREFIX/bin/.$program.new"
+mv -f "$PREFIX/bin/.$program.new" "$PREFIX/bin/$program"
 for name in $NAMES; do
     ln -sf quorate "$PREFIX/bin/$name"
 done
-cp -R "$work/$archive/share/." "$PREFIX/share/"
+[ ! -d "$work/$archive/share" ] || cp -R "$work/$archive/share/." "$PREFIX/share/"
 
-echo "installed $PREFIX/bin/quorate"
+echo "installed $PREFIX/bin/$program"
 case ":$PATH:" in
-    *":$PREFIX/bin:"*) echo "start a member:  quorate serve" ;;
-    *) echo "start a member:  $PREFIX/bin/quorate serve     ($PREFIX/bin is not on your PATH)" ;;
+    *":$PREFIX/bin:"*) echo "$next:  $program $command" ;;
+    *) echo "$next:  $PREFIX/bin/$program $command     ($PREFIX/bin is not on your PATH)" ;;
 esac

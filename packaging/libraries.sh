@@ -1,10 +1,10 @@
 # Sourced by scripts/release: the libraries inside the program, their licences, and the list of them (SBOM).
 # shellcheck shell=bash
 
-# A line for each crate that is compiled in: name, version, licence, with tabs between.
+# crates CARGO_OPTION...: a line for each crate that is compiled in: name, version, licence, with tabs between.
 crates() {
-    cargo tree --locked --package quorate --edges normal --target "$(rust_target)" --prefix none --no-dedupe \
-        --format $'{p}\t{l}' | sed -E 's/^([^ ]+) v([^ \t]+)[^\t]*/\1\t\2/' | LC_ALL=C sort -u | grep -vE '^quorate(-proto)?'$'\t'
+    cargo tree --locked "$@" --edges normal --target "$(rust_target)" --prefix none --no-dedupe \
+        --format $'{p}\t{l}' | sed -E 's/^([^ ]+) v([^ \t]+)[^\t]*/\1\t\2/' | LC_ALL=C sort -u | grep -vE '^(quorate(-proto|-rig)?|cluster-tests)'$'\t'
 }
 
 # The texts of all licences, each once, with the names of those that it is for.
@@ -17,7 +17,7 @@ notices() {
             printf '%s %s\n' "$name" "$version" >> "$work/${sum%% *}.names"
             cp "$file" "$work/${sum%% *}.text"
         done
-    done < <(crates)
+    done < <(crates "$@")
     printf 'Quorate contains these libraries. Their licences:\n'
     for file in "$work"/*.text; do
         printf '\n%s\n%s\n\n' "$(printf '=%.0s' {1..80})" "$(LC_ALL=C sort -u "${file%.text}.names")"
@@ -46,7 +46,7 @@ system_libraries() {
 # CycloneDX 1.5, for all architectures of the release. The purl is what scanners look up.
 make_bill() {
     for ARCH in "${ARCHES[@]}"; do
-        crates | sed 's/^/cargo\t/'
+        crates --workspace | sed 's/^/cargo\t/'
         system_libraries | sed 's/^/generic\t/'
     done | LC_ALL=C sort -u \
         | jq --raw-input --null-input --arg version "$VERSION" --arg time "$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)" '

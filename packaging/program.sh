@@ -13,6 +13,7 @@ strip_program() {
     "$(tool strip)" --strip-all --remove-section=.comment -o "$2" "$1"
     chmod 755 "$2"
     if ! is_static "$2"; then
+        [ -n "$PROGRAM" ] || die "$1 is not static"
         say "$1 needs shared libraries: what is made of it starts on machines like this one only"
         return
     fi

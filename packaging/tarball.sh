@@ -32,9 +32,20 @@ stage() {
     describe "$folder/quorate" "$folder/share"
     cp README.md CHANGELOG.md LICENSE "$folder/"
     cp packaging/debian/quorate.service "$folder/systemd/"
-    notices > "$folder/LICENSES-OF-LIBRARIES"
+    notices --package quorate > "$folder/LICENSES-OF-LIBRARIES"
     # Whoever packs may have another umask.
     chmod -R u=rwX,go=rX "$folder"
+}
+
+make_lab() {
+    local name="quorate-lab-v$VERSION-linux-$MACHINE"
+    build_lab_release
+    mkdir -p "$STAGE/$name"
+    strip_program "$SHIPPED_LAB" "$STAGE/$name/quorate-lab"
+    cp docs/judge.md LICENSE "$STAGE/$name/"
+    notices --package cluster-tests --no-default-features > "$STAGE/$name/LICENSES-OF-LIBRARIES"
+    chmod -R u=rwX,go=rX "$STAGE/$name"
+    archive "$STAGE" "$name" "$DIST/$name.tar.gz"
 }
 
 make_tarball() { archive "$STAGE" "$NAME" "$DIST/$NAME.tar.gz"; }

@@ -108,9 +108,12 @@ smoke_install() (
     "$(command -v busybox)" --install -s "$SMOKE_DIR/busybox"
     env PATH="$SMOKE_DIR/busybox" PREFIX="$SMOKE_DIR/alpine" sh "$FROM/install.sh"
     diff -r "$prefix" "$SMOKE_DIR/alpine"
+    sh "$FROM/install.sh" quorate-lab
+    says 'kept all' "$prefix/bin/quorate-lab" judge --only features --report "$SMOKE_DIR/judged" -- "$prefix/bin/etcd"
+    ! grep -qa 'rocksdb::' "$prefix/bin/quorate-lab" || expect "RocksDB in quorate-lab" no yes
     # An archive that is not the one of the release installs nothing.
     cp -r "$SMOKE_DIR/dist" "$SMOKE_DIR/changed"
-    printf x >> "$(ls "$SMOKE_DIR"/changed/quorate-*.tar.gz)"
+    printf x >> "$(ls "$SMOKE_DIR"/changed/quorate-v*.tar.gz)"
     if FROM="$SMOKE_DIR/changed" PREFIX="$SMOKE_DIR/nothing" sh "$FROM/install.sh" 2> /dev/null; then
         printf 'a changed archive was installed\n'
         exit 1

@@ -25,6 +25,7 @@ part lints "clippy and the links of the documentation, with and without the plan
 part_lints() {
     cargo clippy --locked --workspace --all-targets --features quorate/canaries -- -D warnings
     cargo clippy --locked --workspace --bin quorate -- -D warnings
+    cargo clippy --locked --workspace --bin quorate-lab --no-default-features -- -D warnings
     # The essays of modules point at private items: what is documented is the whole house.
     RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
         cargo doc --locked --workspace --no-deps --document-private-items
@@ -41,7 +42,7 @@ test_programs() {
     sed -nE 's/^ *Executable .*\((.*)\)$/\1/p' "$log" | while read -r program; do
         case "$program" in
             */cluster_tests-*) printf 'cluster-tests ' ;;
-            */local_cluster-*) printf 'cluster-tests/local ' ;;
+            */quorate_rig-*) printf 'rig ' ;;
             *) printf '. ' ;;
         esac
         realpath "$program"
@@ -63,6 +64,7 @@ part_tests() {
 part optimised "the program that ships and the simulation compile with all optimisations"
 part_optimised() {
     build_release
+    build_lab_release
     build_simulation
 }
 
@@ -134,11 +136,10 @@ part_faults() { "$LAB" faults; }
 part ctl "our client beside etcdctl 3.4: the same command lines, the same output"
 part_ctl() { needs_etcd; needs_old_etcdctl; ETCDCTL_BIN="$OLD_ETCDCTL" "$LAB" ctl; }
 
-part traps "the thirty traps of the API"
+part traps "the traps of the API, on Quorate and on etcd"
 part_traps() {
     needs_etcd
-    # On etcd too: that shows that they are its traps.
-    if [ -n "$LONG" ]; then "$LAB" traps; else "$LAB" traps --program quorate; fi
+    "$LAB" traps
 }
 
 part ui "the page at /ui: types, lint, and its stories in a real browser"
@@ -259,6 +260,17 @@ part_shipped() {
     build_release
     shipped_lacks_bugs "$SHIPPED"
     QUORATE_BIN="$SHIPPED" "$LOCAL" demo
+}
+
+part judge "quorate-lab: its exit statuses, a store that doesn't sync, and Quorate killed at each system call"
+part_judge() {
+    needs_etcd
+    need jq
+    build_release
+    build_lab_release
+    judge_refusals
+    judge_finds_lost_writes
+    judge_quorate
 }
 
 part names "the program that ships on Debian 13: no name service modules, /etc/hosts, DNS, IPv6"

@@ -132,7 +132,7 @@ setup_released() {
     mv "$RELEASED.part" "$RELEASED"
 }
 
-# nft, for those runs that filter packets. Unpacked with its libraries, which it is started with.
+# nft, for the tests that filter packets. Unpacked with its libraries, which it is started with.
 setup_nft() {
     PATH="$PATH:/usr/sbin:/sbin" command -v nft > /dev/null && return
     command -v apt-get > /dev/null || die "no apt-get here; needed: nftables"
@@ -178,24 +178,37 @@ build_simulation() {
         --bin quorate-sim --bin cluster-tests --config profile.release.package.quorate.opt-level=1
 }
 
-# What ships: one static file, with glibc and libstdc++ inside. It is at $SHIPPED afterward.
+# The programs that ship are static, with glibc and libstdc++ inside. They are at $SHIPPED and $SHIPPED_LAB afterward.
 build_release() {
+    build_static --bin quorate
+    SHIPPED="$TARGET/$(rust_target)/release/quorate"
+}
+build_lab_release() {
+    build_static --bin quorate-lab --no-default-features
+    SHIPPED_LAB="$TARGET/$(rust_target)/release/quorate-lab"
+}
+
+build_static() {
     setup_compilers
     setup_cross
     local OPTIMIZATION=O2
     compile_rocksdb
-    local library="$TARGET/static" home="${CARGO_HOME:-$HOME/.cargo}"
+    local name archives= library="$TARGET/static" home="${CARGO_HOME:-$HOME/.cargo}"
     ! is_cross || library+="-$ARCH"
     # librocksdb-sys asks for the shared libstdc++, so the linker's first directory offers only the static one.
     mkdir -p "$library"
     ln -sfn "$(rocksdb_library)/librocksdb.a" "$library/librocksdb.a"
-    ln -sfn "$("$(cxx)" -print-file-name=libstdc++.a)" "$library/libstdc++.a"
+    # It is a linker script, because GNU ld has already passed the C libraries when it gets here.
+    rm -f "$library/libstdc++.a"
+    for name in stdc++ m c gcc gcc_eh; do
+        archives+=" \"$("$(cxx)" -print-file-name="lib$name.a")\""
+    done
+    printf 'GROUP(%s )\n' "$archives" > "$library/libstdc++.a"
     # Without --target, the flags would also apply to procedural macros, which cannot be static. Paths and dates of the build
     # must not show in the program. A panic ends the process anyway (src/program.rs), so the unwinding code is left out.
     SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
         RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
-        cargo build --release --locked --workspace --bin quorate --target "$(rust_target)"
-    SHIPPED="$TARGET/$(rust_target)/release/quorate"
+        cargo build --release --locked --workspace --target "$(rust_target)" "$@"
 }
 
 # jemalloc works with pages up to the size that it is compiled for. arm64 kernels use 4, 16 or 64 KiB.

@@ -1,0 +1,40 @@
+# Sourced by scripts/test after smoke.sh: quorate-lab, used as a stranger would use it.
+# shellcheck shell=bash
+
+# judged STATUS ARGUMENT...: the trial ends with this exit status. Its output is in $SMOKE_DIR/output.
+judged() {
+    local status=0
+    rm -rf "$SMOKE_DIR/report"
+    mkdir -p "$SMOKE_DIR"
+    "$SHIPPED_LAB" judge --report "$SMOKE_DIR/report" "${@:2}" > "$SMOKE_DIR/output" 2>&1 || status=$?
+    cat "$SMOKE_DIR/output"
+    expect "the exit status of judge ${*:2}" "$1" "$status"
+}
+reported() { jq -e "$1" "$SMOKE_DIR/report/report.json" > /dev/null; }
+
+judge_refusals() {
+    judged 2 -- etcd --data-dir '{dta}'
+    judged 2 --only trap-99 -- etcd
+    judged 2 --nemesis bridge -- ./store '{client}'
+    judged 4 -- ./no-such-store
+    judged 4 -- sh -c 'echo no such flag; exit 1' '{client}'
+    says 'no such flag' cat "$SMOKE_DIR/output"
+    judged 4 --only features -- "$TARGET/debug/quorate" serve --data-dir "$SMOKE_DIR/shared" --listen-peer-urls '{peer-url}' \
+        --listen-client-urls '{client-url}' --advertise-client-urls '{client-url}'
+    says 'has the keys of the one before' cat "$SMOKE_DIR/output"
+    rm -rf "$SMOKE_DIR/shared"
+}
+
+# An etcd that is told not to sync must be caught.
+judge_finds_lost_writes() {
+    judged 1 --only crash-writes,faults --members 1 --nemesis power-cut --time 15s --workload set -- etcd --unsafe-no-fsync
+    reported '.findings[] | select(.judge == "durability" or .judge == "stays-up") | select(.verdict == "failed")'
+    says 'broke' sh -c '"$@"; [ $? = 1 ]' - "$SHIPPED_LAB" check "$SMOKE_DIR"/report/faults-*
+}
+
+# Quorate is started by a script that doesn't `exec`, so kills and cuts have to reach the script's child.
+judge_quorate() {
+    local store=(sh -c '"$0" serve --snapshot-count 50 "$@"; exit' "$SHIPPED")
+    judged 0 --require leases,users --time 30s ${LONG:+--thorough --behind 1500 --control etcd} -- "${store[@]}"
+    reported '[.findings[] | select(.judge | startswith("crash-")) | select(.verdict == "passed")] | length >= 6'
+}
