@@ -1,7 +1,7 @@
 //! What a member does with more than it can do: refuses it at once, or forgets it in time.
 
 use crate::common::http::get;
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, ELECTION, eventually};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::watch_request::RequestUnion;
 use quorate::proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
@@ -13,8 +13,15 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
 /// Three members of which only this one runs, and knows that it leads nobody.
-async fn alone() -> (Cluster, usize) {
-    let mut cluster = Cluster::started(3);
+async fn alone(election_timeout: Duration) -> (Cluster, usize) {
+    let mut cluster = Cluster::new(3);
+    for number in 0..3 {
+        let config = Config {
+            election_timeout,
+            ..cluster.config(number)
+        };
+        cluster.start_with(number, config);
+    }
     cluster.put(0, "before", "1").await;
     let left = cluster.leader().await;
     for number in (0..3).filter(|number| *number != left) {
@@ -50,7 +57,7 @@ async fn put_within(cluster: &Cluster, number: usize, timeout: &str) -> String {
 
 #[tokio::test]
 async fn what_is_too_late_is_not_proposed() {
-    let (mut cluster, left) = alone().await;
+    let (mut cluster, left) = alone(ELECTION).await;
     let answer = put_within(&cluster, left, "300m").await;
     assert!(answer.starts_with("HTTP/1.1 504"), "{answer}");
     assert!(
@@ -79,7 +86,8 @@ async fn a_full_queue_is_said_at_once_and_shows() {
     // 64 MiB may wait, and a batch or two have left the queue.
     const PUTS: usize = 80;
     const REFUSED: usize = 8;
-    let (mut cluster, left) = alone().await;
+    // After two election timeouts the member refuses everything for lack of a quorum. The puts must arrive before that.
+    let (mut cluster, left) = alone(Duration::from_secs(4)).await;
     let kv = cluster.kv(left);
     let mut puts = JoinSet::new();
     for number in 0..PUTS {
