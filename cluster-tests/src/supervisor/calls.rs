@@ -104,6 +104,8 @@ impl Call {
                 let bytes = memory(call, call.arguments[position], 4096)?;
                 let path = OsStr::from_bytes(bytes.split(|byte| *byte == 0).next()?);
                 let path = fs::read_link(handle).unwrap_or_default().join(path);
+                // Resolves `..` and links. The file itself may not exist yet.
+                let path = path.parent()?.canonicalize().ok()?.join(path.file_name()?);
                 (path.clone(), path)
             }
         };

@@ -65,7 +65,7 @@ fn a_right_history_passes() {
     for finding in judge(&Case::new(&recording)) {
         assert_eq!(finding.verdict, Verdict::Passed, "{finding:#?}");
         assert!(finding.evaluated > 500, "{finding:?}");
-        assert!(!finding.summary.contains("unknown"), "{finding:?}");
+        assert!(!finding.summary.contains("could not"), "{finding:?}");
     }
 }
 
