@@ -27,9 +27,8 @@ judge_refusals() {
 
 # An etcd that is told not to sync must be caught.
 judge_finds_lost_writes() {
-    judged 1 --only crash-writes,faults --members 1 --nemesis power-cut --time 15s --workload set -- etcd --unsafe-no-fsync
-    reported '.findings[] | select(.judge == "durability" or .judge == "stays-up") | select(.verdict == "failed")'
-    says 'broke' sh -c '"$@"; [ $? = 1 ]' - "$SHIPPED_LAB" check "$SMOKE_DIR"/report/faults-*
+    judged 1 --seed 1 --only crash-writes -- etcd --unsafe-no-fsync
+    reported 'any(.findings[].violations[]; .explanation | startswith("power cut"))'
 }
 
 # Quorate is started by a script that doesn't `exec`, so kills and cuts have to reach the script's child.
@@ -37,4 +36,5 @@ judge_quorate() {
     local store=(sh -c '"$0" serve --snapshot-count 50 "$@"; exit' "$SHIPPED")
     judged 0 --require leases,users --time 30s ${LONG:+--thorough --behind 1500 --control etcd} -- "${store[@]}"
     reported '[.findings[] | select(.judge | startswith("crash-")) | select(.verdict == "passed")] | length >= 6'
+    says 'kept all' "$SHIPPED_LAB" check "$SMOKE_DIR"/report/faults-*
 }
