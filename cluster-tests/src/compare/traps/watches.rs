@@ -90,16 +90,16 @@ pub(super) async fn a_slow_watcher_is_canceled_rather_than_skipping_events(
         ticks.tick().await;
         door.put("other", "x").await?;
     }
+    let mut id = None;
     loop {
         let Some(message) = listener.next_within(ASK_AGAIN).await? else {
             door.put("slow", "newest").await?;
             continue;
         };
-        let first = message.events.first().and_then(|event| event.kv.as_ref());
-        match first
-            .filter(|pair| pair.key == "slow")
-            .map(|pair| pair.mod_revision)
-        {
+        // Not every store lets the client choose the ID.
+        id = id.or(message.created.then_some(message.watch_id));
+        match revisions(&message).first().copied() {
+            _ if id != Some(message.watch_id) => {}
             Some(first) if first != missed => {
                 bail!("a watch from revision {missed} was not canceled, and began at {first}")
             }
