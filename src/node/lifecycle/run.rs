@@ -381,6 +381,11 @@ impl Member {
         if let Beginning::Found(founding) = &self.beginning {
             let founded = consensus.found(founding.members.clone()).await;
             founded.context("cannot bootstrap the cluster")?;
+            // The entry has only been queued. An empty append is done once everything before it is on disk.
+            let (done, durable) = oneshot::channel();
+            let done = Box::new(move |result| drop(done.send(result)));
+            self.log.append(Vec::new(), done)?;
+            durable.await?.context("cannot write the first entry")?;
         }
         data_dir
             .mark_bootstrapped()
