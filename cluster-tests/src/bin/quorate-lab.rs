@@ -49,6 +49,8 @@ fn main() -> ExitCode {
 
 fn judge(arguments: &command::Arguments) -> Result<Exit, Failure> {
     let failed = |error: std::io::Error| (Exit::Inconclusive, error.into());
+    // What a store's script leaves behind becomes our child, so that we can reap it at once.
+    nix::sys::prctl::set_child_subreaper(true).unwrap_or_default();
     let runtime = tokio::runtime::Runtime::new().map_err(failed)?;
     runtime.block_on(async {
         let mut terminated = signal(SignalKind::terminate()).map_err(failed)?;

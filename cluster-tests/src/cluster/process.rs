@@ -8,6 +8,7 @@ use super::throttle::Throttle;
 use crate::wait::{Look, until};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{SIGKILL, killpg};
+use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
 use quorate_rig::identity::Signal;
 pub use quorate_rig::process::Process;
@@ -60,7 +61,7 @@ pub fn kill(process: &mut Process) {
     end_group(group);
 }
 
-/// Gives up after a second, because nobody may be reaping orphans in a container.
+/// Gives up after a second, in case an orphan belongs to an init that is slow to reap it.
 fn end_group(group: Option<u32>) {
     let Some(group) = group.and_then(|id| i32::try_from(id).ok()) else {
         return;
@@ -68,6 +69,7 @@ fn end_group(group: Option<u32>) {
     let begun = std::time::Instant::now();
     while killpg(Pid::from_raw(group), SIGKILL).is_ok() && begun.elapsed() < Duration::from_secs(1)
     {
+        waitpid(Pid::from_raw(-group), Some(WaitPidFlag::WNOHANG)).ok();
         std::thread::sleep(Duration::from_millis(2));
     }
 }
