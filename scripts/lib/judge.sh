@@ -33,8 +33,9 @@ judge_finds_lost_writes() {
 
 # Quorate is started by a script that doesn't `exec`, so kills and cuts have to reach the script's child.
 judge_quorate() {
-    local store=(sh -c '"$0" serve --snapshot-count 50 "$@"; exit' "$SHIPPED")
-    judged 0 --require leases,users --time 30s ${LONG:+--thorough --behind 1500 --control etcd} -- "${store[@]}"
-    reported '[.findings[] | select(.judge | startswith("crash-")) | select(.verdict == "passed")] | length >= 6'
+    local store=(sh -c '"$0" serve "$@"; exit' "$SHIPPED")
+    judged 0 --require leases,users --time 30s ${LONG:+--thorough --control etcd} -- "${store[@]}"
+    reported '[.findings[] | select(.judge | startswith("crash-")) | select(.verdict == "passed")] | length >= 5'
     says 'kept all' "$SHIPPED_LAB" check "$SMOKE_DIR"/report/faults-*
+    [ -z "$LONG" ] || judged 0 --only crash-snapshot --behind 1500 -- "$SHIPPED" serve --snapshot-count 50
 }
