@@ -70,7 +70,7 @@ pub enum Canary {
     /// written once happens twice.
     UnknownProposalRetried,
     /// Rights are judged by the member that takes a command and not again where it is applied. Seen when a
-    /// member that has not heard of a change yet takes a command of whoever lost his right by it.
+    /// member that has not applied a revocation yet accepts commands from the user who lost that permission.
     RightsAtDoorOnly,
     /// A token outlives its user and the password that it was given for, and names whoever has the name next.
     /// Seen when a user is deleted and made again while somebody still has the token.

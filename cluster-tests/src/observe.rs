@@ -156,7 +156,7 @@ async fn from_inspect(
 
 async fn from_status(door: &mut Door, with_hash: bool) -> Result<Observation> {
     let status = match door.status().await {
-        // A store without a status has no roles. Whoever answers a read counts as its leader.
+        // A store without Status reports no roles, so any member that answers a read is treated as the leader.
         Err(refusal) if refusal.code() == tonic::Code::Unimplemented => {
             let (revision, _) = door.get("/health").await?;
             let role = "leader".to_owned();

@@ -75,7 +75,7 @@ pub struct Supervisor(Arc<Mutex<State>>);
 #[derive(Debug, Default)]
 struct State {
     trouble: Option<Trouble>,
-    /// Only while somebody has asked for them.
+    /// Recorded only after [`Supervisor::begin`].
     steps: Option<Vec<Step>>,
     failpoint: Option<Failpoint>,
     is_hit: bool,

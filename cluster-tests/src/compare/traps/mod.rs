@@ -1,4 +1,4 @@
-//! The traps of etcd's API: responses that surprise, and that clients depend on all the same.
+//! The traps of etcd's API: surprising behavior that clients nevertheless depend on.
 //!
 //! Each trap gets a new cluster. Some are only a list of requests ([`compared`]), whose responses must be those that a real etcd
 //! gave ([`transcript`]). The others are stories with their own checks.
