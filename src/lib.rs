@@ -6,7 +6,7 @@
 //! | floor | modules | what lives there |
 //! |---|---|---|
 //! | 0 | [`types`] [`proto`] [`config`] [`telemetry`] [`mod@env`] [`sha256`] [`canary`] | words, wire messages, flags, logs, the outside world as values, a checksum, planted bugs |
-//! | 1 | [`storage`] [`rights`] [`tls`] [`bbolt`] | RocksDB: bytes, atomically; who may do what; connections that are secret and know their other end; the format of etcd's files |
+//! | 1 | [`storage`] [`rights`] [`tls`] [`bbolt`] [`kubernetes`] | RocksDB: bytes, atomically; who may do what; connections that are secret and know their other end; the format of etcd's files; the objects that Kubernetes stores |
 //! | 2 | [`mvcc`] [`lease`] | revisions, views, history, compaction; when leases end |
 //! | 3 | [`state_machine`] [`watch`] [`backup`] | what a committed command means; who hears of it; the state as one file |
 //! | 4 | [`raft`] | openraft, the log, the network between members |
@@ -27,6 +27,7 @@ pub mod telemetry;
 pub mod types;
 
 pub mod bbolt;
+pub mod kubernetes;
 pub mod rights;
 pub mod storage;
 pub mod tls;

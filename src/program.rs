@@ -18,6 +18,7 @@ Usage:
   quorate serve [flags]                start a member (see: quorate serve --help)
   quorate get|put|del|txn|compaction   read and write
   quorate history|diff|revert          inspect and undo past changes
+  quorate past get|diff|changes|restore   the same for Kubernetes objects, in any etcd or snapshot
   quorate watch                        stream events, or run a command for each
   quorate lease grant|revoke|timetolive|list|keep-alive
   quorate lock|elect                   hold a lock or leadership, optionally while a command runs
@@ -37,6 +38,7 @@ Usage:
   quorate completion bash|zsh|fish     print a shell completion script
 
 When invoked as `etcd`, `etcdctl` or `etcdutl`, it accepts that program's command line.
+When invoked as `kubectl-past`, it is the plugin `kubectl past`.
 ";
 
 /// The whole process: its command line and environment in, its exit code out.
@@ -59,6 +61,8 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
         ("etcd", _) => serve(arguments),
         ("entrypoint.sh", Some(_)) => pass_on(&arguments),
         ("etcdutl", _) => ctl::run_etcdutl(&arguments, &Env::real()),
+        ("kubectl-past", _) => ctl::run_past("kubectl past", &arguments, &Env::real()),
+        (_, Some("past")) => ctl::run_past("quorate past", &arguments[1..], &Env::real()),
         (_, Some("data")) => ctl::run_data(&arguments[1..], &Env::real()),
         _ if let Some(words) = ctl::about_files(&arguments) => ctl::run_data(&words, &Env::real()),
         ("etcdctl", _) => ctl::run(&arguments, &Env::real()),
@@ -84,8 +88,10 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
 /// Becomes what the words behind the entry point of a container name.
 fn pass_on(words: &[OsString]) -> ExitCode {
     let program = name(&words[0]);
-    if matches!(program, "etcd" | "etcdctl" | "etcdutl" | "quorate")
-        || Script::by_name(program).is_some()
+    if matches!(
+        program,
+        "etcd" | "etcdctl" | "etcdutl" | "kubectl-past" | "quorate"
+    ) || Script::by_name(program).is_some()
     {
         return start(program, words[1..].to_vec());
     }

@@ -76,7 +76,8 @@ impl<'f> Database<'f> {
                 }
                 // A small one is a page within the value.
                 let inline = value.get(BUCKET_BYTES..).unwrap_or_default();
-                let page = Page::new(rows.page(), inline.to_vec())?;
+                let offset = rows.value_offset() + BUCKET_BYTES as u64;
+                let page = Page::new(rows.page(), offset, inline.to_vec())?;
                 return Ok(Some(Rows::new(self, page)));
             }
         }
@@ -109,7 +110,7 @@ impl<'f> Database<'f> {
             let rest = bytes.get_mut(first..).unwrap_or_default();
             self.file.read_exact_at(rest, (id + 1) * page_bytes)?;
         }
-        Page::new(id, bytes)
+        Page::new(id, id * page_bytes, bytes)
     }
 }
 
@@ -147,17 +148,20 @@ fn newest_meta(file: &dyn DiskFile, bytes: u64) -> Result<Meta, Error> {
 /// A leaf or a branch.
 struct Page {
     id: u64,
+    /// Where it begins in the file.
+    offset: u64,
     is_leaf: bool,
     elements: usize,
     bytes: Vec<u8>,
 }
 
 impl Page {
-    fn new(id: u64, bytes: Vec<u8>) -> Result<Self, Error> {
+    fn new(id: u64, offset: u64, bytes: Vec<u8>) -> Result<Self, Error> {
         let damaged = |what| Error::Damaged { page: id, what };
         let header = Header::read(&bytes).ok_or_else(|| damaged("truncated page"))?;
         Ok(Self {
             id,
+            offset,
             is_leaf: match header.kind {
                 Some(Kind::Leaf) => true,
                 Some(Kind::Branch) => false,
@@ -280,6 +284,12 @@ impl<'d> Rows<'d> {
         let leaf = self.path.last();
         let value = leaf.and_then(|(page, _)| page.bytes.get(self.value.clone()));
         value.unwrap_or_default()
+    }
+
+    /// Where the value begins in the file.
+    pub fn value_offset(&self) -> u64 {
+        let page = self.path.last().map_or(0, |(page, _)| page.offset);
+        page + self.value.start as u64
     }
 
     fn is_bucket(&self) -> bool {

@@ -40,11 +40,11 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// Go's `Duration.String` below an hour: `1.909156ms`, `1.0009262s`, `1m30s`.
+/// Go's `Duration.String`: `1.909156ms`, `1.0009262s`, `1m30s`, `2h0m0.5s`.
 pub(crate) fn duration_text(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     let fraction = |unit: u128, digits: usize| {
-        let (whole, part) = (nanos / unit, nanos % unit);
+        let (whole, part) = (nanos % 60_000_000_000 / unit, nanos % unit);
         let part = format!("{part:0digits$}");
         let part = part.trim_end_matches('0');
         if part.is_empty() {
@@ -60,14 +60,11 @@ pub(crate) fn duration_text(duration: Duration) -> String {
         1_000_000..1_000_000_000 => format!("{}ms", fraction(1_000_000, 6)),
         1_000_000_000..60_000_000_000 => format!("{}s", fraction(1_000_000_000, 9)),
         _ => {
-            let minutes = nanos / 60_000_000_000;
-            let rest = Duration::from_nanos(u64::try_from(nanos % 60_000_000_000).unwrap_or(0));
-            let seconds = if rest.is_zero() {
-                "0s".to_owned()
-            } else {
-                duration_text(rest)
-            };
-            format!("{minutes}m{seconds}")
+            let (minutes, seconds) = (duration.as_secs() / 60, fraction(1_000_000_000, 9));
+            match minutes / 60 {
+                0 => format!("{minutes}m{seconds}s"),
+                hours => format!("{hours}h{}m{seconds}s", minutes % 60),
+            }
         }
     }
 }
@@ -96,5 +93,6 @@ mod tests {
         assert_eq!(text(850), "850ns");
         assert_eq!(text(1_500), "1.5µs");
         assert_eq!(text(90_000_000_000), "1m30s");
+        assert_eq!(text(7_200_500_000_000), "2h0m0.5s");
     }
 }

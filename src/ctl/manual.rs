@@ -1,8 +1,8 @@
 //! `completion` and `manual`: what shells and readers are told of the commands, in the commands' own words.
 
-use super::data;
 use super::options::Options;
 use super::outcome::Failure;
+use super::{data, kubectl};
 use crate::config::{self, QUORATE_VERSION};
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
@@ -12,6 +12,7 @@ use clap_mangen::Man;
 fn everything() -> Command {
     Options::command()
         .mut_subcommand("serve", |_| config::serve_command())
+        .mut_subcommand("past", |_| kubectl::described())
         .mut_subcommand("snapshot", data::described)
 }
 

@@ -12,6 +12,7 @@
 //! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
 //! | [`data`] | work on files, like etcdutl |
+//! | [`kubectl`] | `kubectl past` |
 //! | [`manual`] | shell completions and man pages |
 //! | the rest | one group of commands each |
 
@@ -24,6 +25,7 @@ mod endpoint;
 mod exec;
 mod go;
 mod hold;
+mod kubectl;
 mod kv;
 mod lease;
 mod lock;
@@ -44,4 +46,5 @@ mod users;
 mod watch;
 
 pub use data::{about_files, run_data, run_etcdutl};
+pub use kubectl::run as run_past;
 pub use run::run;

@@ -1,6 +1,6 @@
 //! Dispatch: parse, connect, call, print, exit with etcdctl's code.
 
-use super::options::{self, Command, EndpointCommand, Options, with_environment};
+use super::options::{self, Command, EndpointCommand, Global, Options, with_environment};
 use super::outcome::{Done, Failure, write_err};
 use super::session::Session;
 use super::session::dial_log::DialLog;
@@ -23,6 +23,18 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
         Ok(options) => options,
         Err(error) => return usage::report(&error),
     };
+    let Options { global, command } = options;
+    let work = async |session: &Session| execute(session, command).await;
+    in_session(env, global, ends_in_separator, work)
+}
+
+/// Runs `work` with clients as the flags describe them, prints its outcome, and explains a failure to connect.
+pub(super) fn in_session(
+    env: &Env,
+    global: Global,
+    ends_in_separator: bool,
+    work: impl AsyncFnOnce(&Session) -> Result<Done, Failure>,
+) -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -31,14 +43,13 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
         Err(error) => return Done::failed(Failure::error(error.to_string())).finish(),
     };
     let dial_log = DialLog::default();
-    let Options { global, command } = options;
     let has_certificate = global.cert.is_some();
     let opening = Session::open(env, global, dial_log.clone(), ends_in_separator);
     let session = match runtime.block_on(opening) {
         Ok(session) => session,
         Err(failure) => return Done::failed(failure).finish(),
     };
-    let outcome = runtime.block_on(execute(&session, command));
+    let outcome = runtime.block_on(work(&session));
     let done = outcome.unwrap_or_else(Done::failed);
     let explained = done.failure.as_ref().map(|failure| {
         let hint = session.hint(failure, &done.stderr);
@@ -81,6 +92,7 @@ async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {
         Command::Adopt(options) => Box::pin(adopt::run(session, &options)).await,
         Command::Check { command } => check::run(session, &command).await,
         Command::Serve(_) | Command::Data(_) => Err(elsewhere("`serve` and `data`")),
+        Command::Past(_) => Err(elsewhere("`past`")),
         Command::Completion { shell } => Ok(Done::text(manual::completion(shell, &own_name()))),
         Command::Manual { page } => manual::page(page.as_deref()).map(Done::text),
         Command::Version => Ok(Done::text(format!(

@@ -7,6 +7,7 @@
 
 use std::io;
 use std::os::fd::BorrowedFd;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 /// Free bytes below which a disk of so many counts as full: an eighth, and no more than 256 MiB. What must fit into them:
@@ -84,6 +85,13 @@ pub trait DiskFile: Send + Sync {
     }
     fn set_len(&self, len: u64) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;
+}
+
+/// A directory under `TMPDIR` that only this user can read. It is removed when the value is dropped.
+pub fn private_temporary_dir() -> io::Result<tempfile::TempDir> {
+    let private = std::fs::Permissions::from_mode(0o700);
+    let mut builder = tempfile::Builder::new();
+    builder.prefix("quorate-").permissions(private).tempdir()
 }
 
 /// Reads a whole small file; `None` if it does not exist.

@@ -3,11 +3,13 @@
 use super::Start;
 use super::staging::Staging;
 pub use super::staging::{Filled, Made};
-use crate::backup::etcd::{self, EtcdError, HashKv, Imported};
+use crate::backup::etcd::{self, EtcdError, Export, HashKv, Imported};
 use crate::backup::read::{self, Sink};
 use crate::backup::{Report, Summary};
 use crate::config::Config;
-use crate::env::{Disk, DiskFile, Env};
+use crate::env::{Disk, DiskFile, Env, disk};
+use crate::mvcc::HeldView;
+use crate::mvcc::hash::hash_kv::Abandoned;
 use crate::node::data_dir::{RESTORING, sync_parent};
 use crate::node::{Founding, InitialCluster};
 use crate::state_machine::{StateOptions, Writer};
@@ -184,6 +186,29 @@ impl Sink for Files<'_> {
             None => Ok(()),
         }
     }
+}
+
+/// Opens a backup in etcd's format. One in Quorate's format is converted first, in a temporary directory. Blocking.
+pub fn open_as_etcd(backup: &Path, disk: &Arc<dyn Disk>) -> anyhow::Result<Box<dyn DiskFile>> {
+    if !read::is_ours(disk.as_ref(), backup)? {
+        return Ok(disk.open_to_read(backup)?);
+    }
+    let dir = disk::private_temporary_dir()?;
+    let state = dir.path().join("state");
+    disk.create_dir_all(&state)?;
+    fill(disk.as_ref(), backup, true, &state, &mut |_| Ok(()))?;
+    let writer = Writer::open(&state, &StateOptions::default())?;
+    let view = HeldView::of(writer.store().clone())?;
+    let (sorting, never) = (dir.path().join("sorting"), Abandoned::default());
+    let export = Export::begin(view, disk.clone(), &sorting, &never)?;
+    let mut export = export.context("the conversion was interrupted")?;
+    // The file stays readable after its directory is removed.
+    let (file, mut written) = (disk.create(&dir.path().join("etcd"))?, 0);
+    while let Some(piece) = export.next_piece()? {
+        file.write_all_at(&piece.bytes, written)?;
+        written += piece.bytes.len() as u64;
+    }
+    Ok(file)
 }
 
 /// `HashKV` of a backup in etcd's format, at a revision; 0: the latest. Blocking.

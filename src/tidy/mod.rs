@@ -19,6 +19,7 @@ const FLOORS: &[(&str, u32)] = &[
     ("storage", 1),
     ("tls", 1),
     ("bbolt", 1),
+    ("kubernetes", 1),
     ("rights", 1),
     ("mvcc", 2),
     ("lease", 2),

@@ -79,6 +79,14 @@ pub fn open(file: &dyn DiskFile) -> Result<Database<'_>, EtcdError> {
     Ok(Database::open(file, content(file.len()?).0)?)
 }
 
+/// Checks a snapshot's SHA-256. The database of a stopped member has none.
+pub fn check_sum_if_present(file: &dyn DiskFile, database: &Database<'_>) -> Result<(), EtcdError> {
+    if content(file.len()?).1 {
+        sum(file, database, true)?;
+    }
+    Ok(())
+}
+
 /// How many bytes of a file are not its checksum, and whether it has one.
 fn content(bytes: u64) -> (u64, bool) {
     let trailer = TRAILER_BYTES as u64;

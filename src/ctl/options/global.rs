@@ -93,6 +93,10 @@ impl Global {
         self.command_timeout.unwrap_or(COMMAND_TIMEOUT)
     }
 
+    pub(in crate::ctl) fn has_default_endpoint(&self) -> bool {
+        self.endpoints == [ENDPOINT]
+    }
+
     /// One sentence about an endpoint that cannot be dialled at all.
     pub(in crate::ctl) fn refusal(&self) -> Option<String> {
         self.endpoints.iter().find_map(|endpoint| {

@@ -12,6 +12,7 @@ mod global;
 mod kv;
 mod lease;
 mod maintenance;
+pub(super) mod moment;
 mod past;
 #[cfg(test)]
 mod tests;
@@ -24,7 +25,8 @@ pub(super) use kv::{Compaction, Del, Get, Operation, Put, Txn};
 pub(super) use lease::{Elect, LeaseCommand, Lock, Watch, WatchLine};
 pub(super) use maintenance::{AlarmCommand, CheckCommand, Defrag, SnapshotCommand, SnapshotFormat};
 
-pub(super) use past::{Diff, History, Moment, PastRange, Revert};
+pub(super) use moment::Moment;
+pub(super) use past::{Diff, History, PastRange, Revert};
 
 use super::go;
 use clap::{ArgAction, Args, CommandFactory, Parser, Subcommand};
@@ -139,6 +141,9 @@ pub(super) enum Command {
     /// Starts a member
     #[command(hide = true, disable_help_flag = true)]
     Serve(Elsewhere),
+    /// Shows and restores earlier versions of Kubernetes objects
+    #[command(disable_help_flag = true)]
+    Past(Elsewhere),
     /// Works on files, without a running cluster
     #[command(hide = true, disable_help_flag = true)]
     Data(Elsewhere),

@@ -1,11 +1,8 @@
 //! `history`, `diff`, `revert`.
 
-use crate::ctl::go;
-use crate::types::Revision;
-use chrono::DateTime;
+use super::Moment;
 use clap::Args;
 use std::ffi::OsString;
-use std::str::FromStr;
 
 #[derive(Args, Debug)]
 pub(in crate::ctl) struct PastRange {
@@ -23,7 +20,7 @@ pub(in crate::ctl) struct History {
     /// Maximum number of changes to show, newest first
     #[arg(long, default_value_t = 20)]
     pub(in crate::ctl) limit: usize,
-    /// Show only changes after this revision or time, such as 10m (ago) or 2006-01-02T15:04:05Z
+    /// Show only changes after this revision or time, such as 10m (ago), 14:05 or 2006-01-02T15:04:05Z
     #[arg(long, value_name = "REVISION|TIME", default_value = "0")]
     pub(in crate::ctl) from: Moment,
     /// Show only changes up to this revision or time (0 means now)
@@ -38,7 +35,7 @@ pub(in crate::ctl) struct History {
 pub(in crate::ctl) struct Diff {
     #[command(flatten)]
     pub(in crate::ctl) range: PastRange,
-    /// The older revision, or a time such as 10m (ago) or 2006-01-02T15:04:05Z
+    /// The older revision, or a time such as 10m (ago), 14:05 or 2006-01-02T15:04:05Z
     #[arg(long, value_name = "REVISION|TIME")]
     pub(in crate::ctl) from: Moment,
     /// The newer revision or time (0 means now)
@@ -50,7 +47,7 @@ pub(in crate::ctl) struct Diff {
 pub(in crate::ctl) struct Revert {
     #[command(flatten)]
     pub(in crate::ctl) range: PastRange,
-    /// The revision to go back to, or a time such as 10m (ago) or 2006-01-02T15:04:05Z
+    /// The revision to go back to, or a time such as 10m (ago), 14:05 or 2006-01-02T15:04:05Z
     #[arg(long, value_name = "REVISION|TIME")]
     pub(in crate::ctl) to: Moment,
     /// Restore only deleted keys, and leave changed and new keys as they are
@@ -59,32 +56,4 @@ pub(in crate::ctl) struct Revert {
     /// Don't ask for confirmation
     #[arg(long, short = 'y')]
     pub(in crate::ctl) yes: bool,
-}
-
-/// A revision or a time, as given on the command line.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::ctl) enum Moment {
-    Revision(Revision),
-    /// Milliseconds before now.
-    Ago(u64),
-    /// Milliseconds since 1970.
-    At(u64),
-}
-
-impl FromStr for Moment {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        if let Ok(revision) = text.parse() {
-            return Ok(Self::Revision(revision));
-        }
-        if let Ok(ago) = go::parse_duration(text) {
-            let ms = u64::try_from(ago.as_millis()).unwrap_or(u64::MAX);
-            return Ok(Self::Ago(ms));
-        }
-        let time = DateTime::parse_from_rfc3339(text).ok();
-        let ms = time.and_then(|time| u64::try_from(time.timestamp_millis()).ok());
-        let wrong = "expected a revision, or a time such as 10m, 2h30m or 2006-01-02T15:04:05Z";
-        ms.map(Self::At).ok_or_else(|| wrong.to_owned())
-    }
 }

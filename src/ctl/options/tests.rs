@@ -117,20 +117,3 @@ fn a_file_that_is_named_by_nothing_is_told_from_none() {
     let files = [global.cert, global.cacert, global.key];
     assert_eq!(files, [Some(String::new()), Some("ca.pem".into()), None]);
 }
-
-#[test]
-fn a_moment_is_a_revision_or_a_time() {
-    let read = |text: &str| text.parse::<Moment>();
-    assert_eq!(read("4711"), Ok(Moment::Revision(4711)));
-    assert_eq!(read("10m"), Ok(Moment::Ago(600_000)));
-    assert_eq!(read("1970-01-01T01:00:01+01:00"), Ok(Moment::At(1000)));
-    for text in [
-        "",
-        "yesterday",
-        "-5m",
-        "2026-13-01T00:00:00Z",
-        "1960-01-01T00:00:00Z",
-    ] {
-        assert!(read(text).is_err(), "{text}");
-    }
-}

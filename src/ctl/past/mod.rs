@@ -10,7 +10,7 @@ mod difference;
 mod history;
 mod revert;
 mod times;
-mod watched;
+pub(super) mod watched;
 
 pub(super) use difference::diff;
 pub(super) use history::history;
@@ -38,7 +38,7 @@ impl PastRange {
 }
 
 /// Whether a cluster does not know the question: it is an etcd, or a Quorate of an older version.
-fn is_foreign(error: &ClientError) -> bool {
+pub(super) fn is_foreign(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if status.code() == Code::Unimplemented)
 }
 

@@ -43,8 +43,7 @@ impl Times {
     pub(super) fn at(&self, moment: &Moment) -> Result<Revision, Failure> {
         let time = match *moment {
             Moment::Revision(revision) => return Ok(revision),
-            Moment::Ago(ago) => self.now.saturating_sub(ago),
-            Moment::At(time) => time,
+            Moment::Time(time) => time.unix_ms(self.now),
         };
         if time > self.now {
             let text = format!("{} is in the future", time_text(time));
@@ -122,6 +121,7 @@ fn not_known(error: ClientError) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::ctl::options::moment::Time;
 
     fn times(notes: &[(Revision, u64)], now: u64) -> Times {
         let note = |&(revision, unix_ms): &(Revision, u64)| Note { revision, unix_ms };
@@ -139,21 +139,21 @@ mod tests {
         );
         let at = |moment| times.at(&moment).map_err(|failure| failure.text);
         assert_eq!(at(Moment::Revision(3)), Ok(3));
-        assert_eq!(at(Moment::At(10_999)), Ok(5));
-        assert_eq!(at(Moment::Ago(50_000)), Ok(9));
-        assert_eq!(at(Moment::Ago(0)), Ok(20));
+        assert_eq!(at(Moment::Time(Time::At(10_999))), Ok(5));
+        assert_eq!(at(Moment::Time(Time::Ago(50_000))), Ok(9));
+        assert_eq!(at(Moment::Time(Time::Ago(0))), Ok(20));
         assert!(
-            at(Moment::At(9_999))
+            at(Moment::Time(Time::At(9_999)))
                 .unwrap_err()
                 .contains("its records start at 1970-01-01T00:00:10")
         );
         assert!(
-            at(Moment::At(70_000))
+            at(Moment::Time(Time::At(70_000)))
                 .unwrap_err()
                 .contains("has no record for")
         );
         assert!(
-            at(Moment::At(91_000))
+            at(Moment::Time(Time::At(91_000)))
                 .unwrap_err()
                 .contains("in the future")
         );

@@ -2,12 +2,14 @@
 
 use crate::client::{Client, Watch};
 use crate::ctl::outcome::Failure;
-use crate::proto::etcdserverpb::{RangeRequest, WatchCreateRequest, WatchResponse};
+use crate::proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
 use crate::proto::mvccpb::Event;
 use crate::proto::mvccpb::event::EventType;
 use crate::proto::quorate::{Change, ChangesRequest, ChangesResponse};
 use crate::types::Revision;
+use bytes::Bytes;
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -17,7 +19,10 @@ const SILENCE: Duration = Duration::from_millis(200);
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The oldest revision that is left, for a read that failed because of a compaction.
-pub(super) async fn oldest_revision(client: &Client, read: &RangeRequest) -> Option<Revision> {
+pub(in crate::ctl) async fn oldest_revision(
+    client: &Client,
+    read: &RangeRequest,
+) -> Option<Revision> {
     let request = WatchCreateRequest {
         key: read.key.clone(),
         start_revision: read.revision,
@@ -51,30 +56,11 @@ pub(super) async fn changes(
         most: usize::try_from(request.limit).unwrap_or(usize::MAX),
         deletes_only: request.deletes_only,
         has_more: false,
-        last,
     };
-    let mut compact_revision = 0;
-    let mut watch = begin(client, request, from + 1);
-    let mut is_told = from >= last;
-    while !is_told {
-        let answer = match timeout(SILENCE, watch.next()).await {
-            Ok(Some(answer)) => answer?,
-            Ok(None) => {
-                return Err(Failure::error(
-                    "cannot read the history: the server closed the watch",
-                ));
-            }
-            Err(_) => {
-                watch.request_progress();
-                continue;
-            }
-        };
-        if answer.compact_revision > 0 {
-            compact_revision = answer.compact_revision;
-            watch = begin(client, request, compact_revision);
-        } else {
-            is_told = found.take(answer);
-        }
+    let range = (request.key.clone(), request.range_end.clone());
+    let (mut start, mut compact_revision) = (from + 1, 0);
+    while let Some(oldest) = replay(client, &range, start..=last, |it| found.take(it)).await? {
+        (start, compact_revision) = (oldest, oldest);
     }
     let oldest = found.changes.back().map_or(0, |change| change.revision);
     Ok(ChangesResponse {
@@ -85,15 +71,41 @@ pub(super) async fn changes(
     })
 }
 
-fn begin<'c>(client: &'c Client, request: &ChangesRequest, start: Revision) -> Watch<'c> {
+/// Visits the events of a range at some revisions, oldest first. If a compaction stops it, returns the oldest revision left.
+pub(in crate::ctl) async fn replay(
+    client: &Client,
+    (key, range_end): &(Bytes, Bytes),
+    revisions: RangeInclusive<Revision>,
+    mut visit: impl FnMut(Event),
+) -> Result<Option<Revision>, Failure> {
     let request = WatchCreateRequest {
-        key: request.key.clone(),
-        range_end: request.range_end.clone(),
-        start_revision: start,
+        key: key.clone(),
+        range_end: range_end.clone(),
+        start_revision: *revisions.start(),
         fragment: true,
         ..WatchCreateRequest::default()
     };
-    Watch::new(client, request)
+    let (mut watch, mut reached) = (Watch::new(client, request), revisions.start() - 1);
+    while reached < *revisions.end() {
+        let Ok(answer) = timeout(SILENCE, watch.next()).await else {
+            watch.request_progress();
+            continue;
+        };
+        let closed = || Failure::error("cannot read the history: the server closed the watch");
+        let answer = answer.ok_or_else(closed)??;
+        if answer.compact_revision > 0 {
+            return Ok(Some(answer.compact_revision));
+        }
+        // With events, the header says how far the cluster is, not the watcher. The last event tells that.
+        reached = answer.header.map_or(0, |header| header.revision);
+        for event in answer.events {
+            reached = event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
+            if revisions.contains(&reached) {
+                visit(event);
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// The last changes that were told, newest first.
@@ -103,24 +115,16 @@ struct Newest {
     deletes_only: bool,
     /// Whether there are older ones than these.
     has_more: bool,
-    last: Revision,
 }
 
 impl Newest {
-    /// Whether that was all.
-    fn take(&mut self, answer: WatchResponse) -> bool {
-        // Of an answer with events it says how far the cluster is, not the watcher: the last event tells that.
-        let mut told = answer.header.map_or(0, |header| header.revision);
-        for event in answer.events {
-            let change = change(event);
-            told = change.revision;
-            if change.revision <= self.last && (change.deleted || !self.deletes_only) {
-                self.changes.push_front(change);
-                self.has_more |= self.changes.len() > self.most;
-                self.changes.truncate(self.most);
-            }
+    fn take(&mut self, event: Event) {
+        let change = change(event);
+        if change.deleted || !self.deletes_only {
+            self.changes.push_front(change);
+            self.has_more |= self.changes.len() > self.most;
+            self.changes.truncate(self.most);
         }
-        told >= self.last
     }
 }
 
@@ -135,55 +139,5 @@ fn change(event: Event) -> Change {
         version: pair.version,
         lease: pair.lease,
         ..Change::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::proto::etcdserverpb::ResponseHeader;
-    use crate::proto::mvccpb::KeyValue;
-
-    fn answer(revision: Revision, changed: &[Revision]) -> WatchResponse {
-        let event = |&mod_revision: &Revision| Event {
-            kv: Some(KeyValue {
-                mod_revision,
-                ..KeyValue::default()
-            }),
-            ..Event::default()
-        };
-        WatchResponse {
-            header: Some(ResponseHeader {
-                revision,
-                ..ResponseHeader::default()
-            }),
-            events: changed.iter().map(event).collect(),
-            ..WatchResponse::default()
-        }
-    }
-
-    #[test]
-    fn the_newest_changes_are_kept_up_to_the_one_that_was_asked_for() {
-        let mut newest = Newest {
-            changes: VecDeque::new(),
-            most: 3,
-            deletes_only: false,
-            has_more: false,
-            last: 9,
-        };
-        assert!(!newest.take(answer(20, &[2, 3, 3, 5])));
-        assert!(!newest.take(answer(8, &[])));
-        assert!(newest.take(answer(20, &[8, 12])));
-        let revisions: Vec<_> = newest
-            .changes
-            .iter()
-            .map(|change| change.revision)
-            .collect();
-        assert_eq!(
-            (revisions.as_slice(), newest.has_more),
-            (&[8, 5, 3][..], true)
-        );
-        // Nothing changed lately: the watcher says how far it is.
-        assert!(newest.take(answer(9, &[])));
     }
 }

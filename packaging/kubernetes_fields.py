@@ -1,0 +1,146 @@
+"""Derives src/kubernetes/fields.txt and its fixtures from Kubernetes' published Go modules.
+
+For a new release of Kubernetes, add it to RELEASES and run `python3 packaging/kubernetes_fields.py`. It needs Go.
+
+The .proto files give each field's number and type. The tags in the Go source say how it appears in JSON.
+"""
+
+import io
+import json
+import re
+import subprocess
+import tarfile
+from collections.abc import Iterator
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+# Newest first. Old releases stay, because an object keeps its fields until it is written again.
+RELEASES = ["0.37.2", "0.36.6", "0.35.4", "0.34.3", "0.33.4", "0.32.9", "0.31.14", "0.30.14"]
+MODULES = ["api", "apimachinery", "apiextensions-apiserver", "kube-aggregator"]
+# These have a JSON form of their own, which src/kubernetes/protobuf.rs knows.
+SPECIAL = {"Time", "MicroTime", "Duration", "Quantity", "IntOrString", "RawExtension", "FieldsV1", "JSON"}
+SCALARS = {"string", "bytes", "bool", "int32", "int64", "double"}
+
+HEADER = """\
+# The fields of Kubernetes' objects. Written by packaging/kubernetes_fields.py, from k8s.io v{} to v{}.
+# A message is `API_VERSION NAME`. A field is `NUMBER JSON_NAME TYPE FLAGS`; see src/kubernetes/schema.rs.
+"""
+
+
+@dataclass(frozen=True)
+class Field:
+    name: str
+    # "[]" for a list, "{}" for a map.
+    shape: str
+    type: str
+    omits_zero: bool
+    is_null_if_absent: bool
+    keys: tuple[str, ...]
+
+
+Message = dict[int, Field]
+
+
+def download(module: str, release: str) -> Path:
+    command = ["go", "mod", "download", "-json", f"k8s.io/{module}@v{release}"]
+    return Path(json.loads(subprocess.run(command, cwd="/", check=True, stdout=subprocess.PIPE).stdout)["Dir"])
+
+
+def go_structs(package: Path) -> dict[str, dict[int, tuple[str, str]]]:
+    """The Go type and the tags of each struct's fields, by their protobuf numbers."""
+    source = "\n".join(file.read_text() for file in sorted(package.glob("*.go")) if not file.name.endswith("_test.go"))
+    structs = {}
+    for name, body in re.findall(r"^type (\w+) struct \{\n(.*?)^\}", source, re.M | re.S):
+        fields = re.findall(r'^\t(?:\w+\s+)?([^\s/]+)\s+`(.*protobuf:"\w*,(\d+).*)`', body, re.M)
+        structs[name] = {int(number): (go_type, tags) for go_type, tags, number in fields}
+    return structs
+
+
+def api_version(package: Path) -> str | None:
+    register = package / "register.go"
+    group = re.search(r'GroupName\s+= "(.*)"', register.read_text()) if register.exists() else None
+    return f"{group[1]}/{package.name}".lstrip("/") if group else None
+
+
+def field(proto_name: str, label: str, proto_type: str, comments: str, go: tuple[str, str]) -> Field:
+    go_type, tags = go
+    tag = dict(re.findall(r'(\w+):"([^"]*)"', tags))
+    name, *options = tag.get("json", proto_name).split(",")
+    shape = "{}" if label.startswith("map") else "[]" if label == "repeated" else ""
+    is_nullable = go_type.startswith("*") or bool(shape) or proto_type == "bytes"
+    is_plain_scalar = proto_type in SCALARS and not shape and not go_type.startswith("*")
+    keys = [*filter(None, [tag.get("patchMergeKey")]), *re.findall(r"\+listMapKey=(\w+)", comments)]
+    return Field(
+        name=name or "-",
+        shape=shape,
+        type=proto_type,
+        omits_zero="omitzero" in options or (is_plain_scalar and "omitempty" in options),
+        is_null_if_absent=is_nullable and bool(name) and "json" in tag and "omitempty" not in options,
+        keys=tuple(dict.fromkeys(keys)) if shape == "[]" else (),
+    )
+
+
+def messages(release: str) -> Iterator[tuple[str, Message]]:
+    """Every message of a release, under the name `API_VERSION NAME`."""
+    packages = {}
+    for module in MODULES:
+        for proto in sorted(download(module, release).rglob("generated.proto")):
+            name = re.search(r"^package (.*);", proto.read_text(), re.M)
+            version = api_version(proto.parent)
+            if name and version and not {"examples", "testapigroup"} & set(proto.parts):
+                packages[name[1]] = (version, proto)
+    for own, (version, proto) in packages.items():
+        structs = go_structs(proto.parent)
+        for name, body in re.findall(r"^message (\w+) \{\n(.*?)^\}", proto.read_text(), re.M | re.S):
+            fields = {}
+            pattern = r"((?:  //.*\n)*)  (optional|repeated|map<\w+,) ([\w.]+)>? (\w+) = (\d+)"
+            for comments, label, written, proto_name, number in re.findall(pattern, body):
+                package, _, short = written.lstrip(".").rpartition(".")
+                full = short if short in SCALARS | SPECIAL else f"{packages.get(package or own, ['?'])[0]} {short}"
+                # A Go slice with a name of its own is a message with one list, and that has no tags.
+                untagged = 'json:""' if name not in structs and proto_name == "items" else ""
+                go = structs.get(name, {}).get(int(number), ("", untagged))
+                fields[int(number)] = field(proto_name, label, full, comments, go)
+            is_list = name.endswith("List") and 1 in fields and fields[1].type.endswith(" ListMeta")
+            if not is_list and name not in SPECIAL:
+                yield f"{version} {name}", fields
+
+
+def merged() -> dict[str, Message]:
+    """All releases in one table. If a number changed its meaning, the newest release wins."""
+    table: dict[str, Message] = {}
+    for release in RELEASES:
+        for name, fields in messages(release):
+            known = table.setdefault(name, fields)
+            # A field that only some releases have must not appear in objects of the others.
+            for number in known.keys() ^ fields.keys():
+                known[number] = replace((fields | known)[number], is_null_if_absent=False)
+    return table
+
+
+def lines(table: dict[str, Message]) -> Iterator[str]:
+    for name, fields in sorted(table.items()):
+        version = name.split()[0]
+        yield name
+        for number, one in sorted(fields.items()):
+            written = one.type.removeprefix(version + " ").replace("meta.k8s.io/v1 ", "meta ").replace(" ", ".")
+            flags = ["omit"] * one.omits_zero + ["null"] * one.is_null_if_absent + [f"key={key}" for key in one.keys]
+            yield " ".join(["", str(number), one.name, one.shape + written, *flags])
+
+
+def pack_fixtures(archive: Path) -> None:
+    """Each release's own test data: every kind with all fields set, as protobuf and as YAML."""
+    with tarfile.open(archive, "w:xz", format=tarfile.GNU_FORMAT, preset=9) as tar:
+        for release in RELEASES:
+            files = [file for module in MODULES for file in download(module, release).glob("**/testdata/HEAD/*")]
+            for file in sorted(file for file in files if file.suffix in {".pb", ".yaml"}):
+                entry = tarfile.TarInfo(f"1.{release.split('.')[1]}/{file.name}")
+                entry.size = file.stat().st_size
+                tar.addfile(entry, io.BytesIO(file.read_bytes()))
+
+
+if __name__ == "__main__":
+    text = HEADER.format(RELEASES[-1], RELEASES[0]) + "".join(line + "\n" for line in lines(merged()))
+    (ROOT / "src/kubernetes/fields.txt").write_text(text)
+    pack_fixtures(ROOT / "tests/data/kubernetes/fixtures.tar.xz")

@@ -1,0 +1,59 @@
+//! A place that has every revision of a span.
+
+use super::file::SnapshotFile;
+use super::live::Live;
+use crate::ctl::outcome::Failure;
+use crate::kubernetes::{Location, Selection};
+use crate::types::Revision;
+use bytes::Bytes;
+
+/// What one revision did to an object.
+#[derive(Clone)]
+pub(super) struct Version {
+    pub(super) revision: Revision,
+    /// `None` if it removed the object.
+    pub(super) value: Option<Bytes>,
+}
+
+/// An object's versions are in the order of their revisions.
+pub(super) type Versions = Vec<(Location, Version)>;
+
+pub(super) struct Source<'s> {
+    /// For people.
+    pub(super) name: String,
+    pub(super) oldest: Revision,
+    pub(super) newest: Revision,
+    pub(super) store: Store<'s>,
+}
+
+pub(super) enum Store<'s> {
+    Live(Live<'s>),
+    File(SnapshotFile),
+}
+
+impl Source<'_> {
+    /// The selected objects that existed at a revision.
+    pub(super) async fn state(
+        &self,
+        selection: &Selection,
+        at: Revision,
+    ) -> Result<Versions, Failure> {
+        match &self.store {
+            Store::Live(live) => live.state(selection, at).await,
+            Store::File(file) => file.state(selection, at),
+        }
+    }
+
+    pub(super) async fn changes(
+        &self,
+        selection: &Selection,
+        after: Revision,
+        until: Revision,
+    ) -> Result<Versions, Failure> {
+        match &self.store {
+            _ if after == until => Ok(Vec::new()),
+            Store::Live(live) => live.changes(selection, after, until).await,
+            Store::File(file) => file.changes(selection, after, until),
+        }
+    }
+}
