@@ -79,6 +79,14 @@ pub enum Canary {
     /// (etcd issues 13883 and 14571, where its cache of rights did not follow). Seen when a follower is cut off
     /// until the log that it lacks is purged.
     SnapshotWithoutRights,
+    /// The leader archives entries that are in its log but not committed. Seen when it is cut off while clients write,
+    /// and the archive is restored afterward.
+    ArchiveUncommitted,
+    /// A new leader continues the archive one entry too late. Seen when the leader changes.
+    ArchiveSkipsAtTakeover,
+    /// A restored cluster writes into the line that it was restored from, although its log begins again. Seen when
+    /// that archive is restored a second time.
+    ArchiveLineReused,
 }
 
 /// Deletions that [`Canary::CompactionLosesDelete`] loses: those of so many revisions.
@@ -143,6 +151,9 @@ mod choice {
         ("rights-at-door-only", Canary::RightsAtDoorOnly),
         ("token-outlives-user", Canary::TokenOutlivesUser),
         ("snapshot-without-rights", Canary::SnapshotWithoutRights),
+        ("archive-uncommitted", Canary::ArchiveUncommitted),
+        ("archive-skips-at-takeover", Canary::ArchiveSkipsAtTakeover),
+        ("archive-line-reused", Canary::ArchiveLineReused),
     ];
 
     static PLANTED: OnceLock<(&str, Canary)> = OnceLock::new();

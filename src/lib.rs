@@ -8,7 +8,7 @@
 //! | 0 | [`types`] [`proto`] [`config`] [`telemetry`] [`mod@env`] [`sha256`] [`canary`] | words, wire messages, flags, logs, the outside world as values, a checksum, planted bugs |
 //! | 1 | [`storage`] [`rights`] [`tls`] [`bbolt`] [`kubernetes`] | RocksDB: bytes, atomically; who may do what; connections that are secret and know their other end; the format of etcd's files; the objects that Kubernetes stores |
 //! | 2 | [`mvcc`] [`lease`] | revisions, views, history, compaction; when leases end |
-//! | 3 | [`state_machine`] [`watch`] [`backup`] | what a committed command means; who hears of it; the state as one file |
+//! | 3 | [`state_machine`] [`watch`] [`backup`] [`archive`] | what a committed command means; who hears of it; the state as one file; the log in a bucket |
 //! | 4 | [`raft`] | openraft, the log, the network between members |
 //! | 5 | [`node`] | tasks, time, leadership, limits |
 //! | 6 | [`api`] [`client`] | the gRPC doors; the client |
@@ -35,6 +35,7 @@ pub mod tls;
 pub mod lease;
 pub mod mvcc;
 
+pub mod archive;
 pub mod backup;
 pub mod state_machine;
 pub mod watch;

@@ -33,6 +33,7 @@ Usage:
   quorate snapshot save                save a backup
   quorate snapshot restore|status      restore or verify a Quorate or etcd backup, offline
   quorate snapshot hashkv              hash the keys in a backup, like endpoint hashkv
+  quorate archive list|verify          show or test what `serve --archive` wrote to a bucket
   quorate adopt --from ENDPOINTS       follow another cluster until its clients move over
   quorate check perf                   measure the cluster's performance
   quorate completion bash|zsh|fish     print a shell completion script
@@ -63,6 +64,7 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
         ("etcdutl", _) => ctl::run_etcdutl(&arguments, &Env::real()),
         ("kubectl-past", _) => ctl::run_past("kubectl past", &arguments, &Env::real()),
         (_, Some("past")) => ctl::run_past("quorate past", &arguments[1..], &Env::real()),
+        (_, Some("archive")) => ctl::run_archive(&arguments[1..], &Env::real()),
         (_, Some("data")) => ctl::run_data(&arguments[1..], &Env::real()),
         _ if let Some(words) = ctl::about_files(&arguments) => ctl::run_data(&words, &Env::real()),
         ("etcdctl", _) => ctl::run(&arguments, &Env::real()),

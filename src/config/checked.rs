@@ -1,6 +1,7 @@
 //! From words to a [`Config`], or to one sentence that says what is wrong.
 
 use super::addresses::{Addresses, parse_peer_dial};
+use super::archive;
 use super::auth_token;
 use super::browsers;
 use super::corruption;
@@ -94,6 +95,7 @@ pub(super) fn config(given: &mut Given) -> Result<Config, ConfigError> {
         quota_bytes: quota(given)?,
         auto_compaction: auto_compaction(given)?,
         undo_retention: undo_retention(given)?,
+        archive: archive::settings(given)?,
         strict_reconfig_check: given.is_on("strict-reconfig-check", true),
         max_learners: size(given, "max-learners", LEARNERS)?,
         max_request_bytes: request_bytes(given)?,

@@ -10,7 +10,7 @@
 //! | [`given`] | all of that, as text by flag |
 //! | [`checked`] [`error`] | from text to a [`Config`], or to one clear sentence |
 //! | [`addresses`] | the same for the URLs and the initial cluster |
-//! | [`auth_token`] [`browsers`] [`corruption`] [`discovery`] [`logging`] [`tls`] | the same for their flags |
+//! | [`archive`] [`auth_token`] [`browsers`] [`corruption`] [`discovery`] [`logging`] [`tls`] | the same for their flags |
 //! | [`described`] | the flags as man pages and completions want them |
 //! | [`urls`] [`go_duration`] | what etcd accepts for a URL, and Go for a duration |
 //!
@@ -18,6 +18,7 @@
 //! are not written alike must be compared.
 
 mod addresses;
+mod archive;
 mod auth_token;
 mod browsers;
 mod checked;
@@ -36,6 +37,7 @@ mod tls;
 mod urls;
 
 pub use crate::env::log_file::LogRotation;
+pub use archive::{Archive, ArchiveSettings, BucketKind, BucketUrl};
 pub use auth_token::{AuthToken, SignedTokens};
 pub use browsers::UiMode;
 pub(crate) use described::serve_command;
@@ -126,6 +128,7 @@ pub struct Config {
     /// How long it is kept for undo what clients can no longer read, by the word of this member when it leads. `None`: it was
     /// not told.
     pub undo_retention: Option<Duration>,
+    pub archive: Archive,
     /// Whether changes of the membership that would cost the quorum are refused.
     pub strict_reconfig_check: bool,
     pub max_learners: usize,

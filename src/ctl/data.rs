@@ -9,6 +9,7 @@
 //! The flags of `restore` are those that the member will be started with, and are checked in the
 //! same way.
 
+use super::archive::RestoreFlags;
 use super::options::{Global, parse};
 use super::outcome::{Done, Failure};
 use super::print::{Format, counted, draw_table};
@@ -16,7 +17,9 @@ use super::usage;
 use crate::backup::Report;
 use crate::backup::Summary;
 use crate::backup::etcd::{HashKv, Imported};
-use crate::config::{self, Config, ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION, Start};
+use crate::config::{
+    self, BucketUrl, Config, ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION, Start,
+};
 use crate::env::Env;
 use crate::node::data_dir::is_etcds;
 use crate::start::from_etcd::Folder;
@@ -72,8 +75,8 @@ enum EtcdutlCommand {
 /// Creates the data directory for a member of a new cluster from a backup.
 #[derive(Args)]
 struct RestoreOptions {
-    /// A Quorate or etcd backup written by `snapshot save`, or the data directory of a stopped
-    /// etcd.
+    /// A Quorate or etcd backup written by `snapshot save`, the data directory of a stopped etcd, or an archive such as
+    /// s3://BUCKET/PREFIX.
     file: PathBuf,
     /// Name of this member.
     #[arg(long, default_value = "default")]
@@ -106,6 +109,8 @@ struct RestoreOptions {
     /// Continue even if etcd's data directory has v2 API keys. They are not restored.
     #[arg(long)]
     leave_v2_keys: bool,
+    #[command(flatten)]
+    archive: RestoreFlags,
 }
 
 /// Verifies a backup and summarizes its contents.
@@ -256,13 +261,27 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
             "--mark-compacted required if --bump-revision > 0, disallowed otherwise",
         ));
     }
+    let url = options.file.to_str().filter(|file| file.contains("://"));
+    let url: Option<BucketUrl> = url
+        .map(str::parse)
+        .transpose()
+        .map_err(Failure::bad_arguments)?;
+    if url.is_none() && options.archive.is_any_set() {
+        return Err(Failure::bad_arguments(
+            "--at, --entry and --line need an archive, such as s3://BUCKET/PREFIX or file:///DIRECTORY",
+        ));
+    }
     let config = member(&options)?;
     let mut progress = Progress::new();
     let mut report = |thousandths| {
         progress.show(thousandths);
         Ok(())
     };
-    let restored = if is_folder {
+    let restored = if let Some(url) = url {
+        options
+            .archive
+            .restore(&url, &config, options.bump_revision, env)
+    } else if is_folder {
         restore_folder(&options, &config, env, &mut report)
     } else {
         let plan = Restore {

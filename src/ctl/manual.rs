@@ -2,7 +2,7 @@
 
 use super::options::Options;
 use super::outcome::Failure;
-use super::{data, kubectl};
+use super::{archive, data, kubectl};
 use crate::config::{self, QUORATE_VERSION};
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
@@ -12,7 +12,7 @@ use clap_mangen::Man;
 fn everything() -> Command {
     Options::command()
         .mut_subcommand("serve", |_| config::serve_command())
-        .mut_subcommand("past", |_| kubectl::described())
+        .subcommands([kubectl::described(), archive::described()])
         .mut_subcommand("snapshot", data::described)
 }
 

@@ -12,12 +12,14 @@
 //! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
 //! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
 //! | [`data`] | work on files, like etcdutl |
+//! | [`archive`] [`verify`] | the archive in a bucket |
 //! | [`kubectl`] | `kubectl past` |
 //! | [`manual`] | shell completions and man pages |
 //! | the rest | one group of commands each |
 
 mod adopt;
 mod alarm;
+mod archive;
 mod check;
 mod data;
 mod elect;
@@ -43,8 +45,10 @@ mod snapshot;
 mod txn;
 mod usage;
 mod users;
+mod verify;
 mod watch;
 
+pub use archive::run as run_archive;
 pub use data::{about_files, run_data, run_etcdutl};
 pub use kubectl::run as run_past;
 pub use run::run;

@@ -35,10 +35,7 @@ pub(super) fn in_session(
     ends_in_separator: bool,
     work: impl AsyncFnOnce(&Session) -> Result<Done, Failure>,
 ) -> ExitCode {
-    let runtime = match tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-    {
+    let runtime = match runtime() {
         Ok(runtime) => runtime,
         Err(error) => return Done::failed(Failure::error(error.to_string())).finish(),
     };
@@ -59,6 +56,12 @@ pub(super) fn in_session(
     let code = done.finish();
     write_err(&explained.unwrap_or_default());
     code
+}
+
+pub(super) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
 }
 
 async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {
@@ -92,7 +95,6 @@ async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {
         Command::Adopt(options) => Box::pin(adopt::run(session, &options)).await,
         Command::Check { command } => check::run(session, &command).await,
         Command::Serve(_) | Command::Data(_) => Err(elsewhere("`serve` and `data`")),
-        Command::Past(_) => Err(elsewhere("`past`")),
         Command::Completion { shell } => Ok(Done::text(manual::completion(shell, &own_name()))),
         Command::Manual { page } => manual::page(page.as_deref()).map(Done::text),
         Command::Version => Ok(Done::text(format!(

@@ -65,6 +65,8 @@ pub struct Env {
     pub clock: Arc<dyn Clock>,
     pub randomness: Arc<dyn Randomness>,
     pub threads: Arc<dyn Threads>,
+    /// Replaces the bucket that `--archive` names.
+    pub bucket: Option<Arc<dyn object_store::ObjectStore>>,
 }
 
 impl Env {
@@ -76,6 +78,7 @@ impl Env {
             clock: Arc::new(clock::SystemClock),
             randomness: Arc::new(clock::SystemRandomness),
             threads: Arc::new(threads::RealThreads),
+            bucket: None,
         }
     }
 }

@@ -39,6 +39,7 @@ pub mod store;
 pub mod write;
 
 pub use cluster::alarms::{Alarm, AlarmKind, Alarms};
+pub use cluster::archived::{Archived, Line, Point};
 pub use cluster::downgrade::DowngradeTarget;
 pub use cluster::feature_level::{self, FeatureLevel};
 pub use cluster::members::{MemberAttributes, Members};

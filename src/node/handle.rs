@@ -1,5 +1,6 @@
 //! [`Node`]: holds the parts of a running member, and starts them.
 
+use super::archive_monitor::ArchiveMonitor;
 use super::availability::AvailabilityWatch;
 use super::barrier::Barrier;
 use super::inspection::Inspector;
@@ -13,7 +14,7 @@ use super::rights::Authenticator;
 use super::times::Times;
 use super::upkeep::Compactor;
 use super::watch::{Watches, distribute};
-use crate::config::Config;
+use crate::config::{Archive, Config};
 use crate::env::Env;
 use crate::raft::PeerMeters;
 use std::io;
@@ -38,6 +39,7 @@ pub struct Node {
     pub backups: Backups,
     pub inspector: Arc<Inspector>,
     pub times: Times,
+    pub archive: ArchiveMonitor,
     streams_over: watch::Sender<bool>,
 }
 
@@ -108,6 +110,7 @@ impl Node {
             backups: Backups::new(&hashes, running.snapshots.clone()),
             compactor: running.compactor.clone(),
             times: Times::default(),
+            archive: ArchiveMonitor::new(replica.clone(), matches!(config.archive, Archive::To(_))),
             streams_over: watch::Sender::new(false),
             replica,
             availability,

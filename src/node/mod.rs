@@ -18,11 +18,11 @@
 //! | [`rights`] | authentication: tokens, passwords, certificates |
 //! | [`watch`](mod@watch) | streams of watchers |
 //! | [`membership`] | membership changes and leadership transfer |
-//! | [`times`] [`inspection`] | when each revision was the newest; what the status page shows |
+//! | [`times`] [`archive_monitor`] [`inspection`] | when each revision was the newest; what the archive lacks; what the status page shows |
 //! | [`upkeep`] | routine work on Raft's side: snapshots, purging the log, freeing space |
 //! | [`lifecycle`] | the data directory, the first start, joining; consensus from start to close |
 //! | [`handle`] | [`Node`] |
-//! | [`queues`] [`background`] | how full its queues are; tasks that use it as a client does |
+//! | [`queues`] [`archive`] [`background`] | how full its queues are; the log in a bucket; tasks that use it as a client does |
 //!
 //! **Three ways to the leader.** Reads and questions about leases may be asked twice, so they share
 //! one form ([`rounds`]): all that wait go as one round, and again to the next leader if there is no
@@ -31,6 +31,8 @@
 //! goes alone, and may itself move leadership ([`membership`]). All of them wait for the next leader in
 //! the same way ([`rounds::next_leader`]).
 
+mod archive;
+mod archive_monitor;
 mod availability;
 mod background;
 mod barrier;
@@ -52,6 +54,7 @@ mod times;
 mod upkeep;
 mod watch;
 
+pub use archive_monitor::{ArchiveMonitor, ArchiveStatus};
 pub use availability::{Availability, AvailabilityWatch};
 pub use background::BackgroundTasks;
 pub use error::NodeError;
@@ -74,6 +77,6 @@ pub use read::{
 };
 pub use replica::{Identity, NodeStatus, Replica};
 pub use rights::{Authenticator, Credentials, check_tokens};
-pub use times::{Note, Times};
+pub use times::{Note, Times, write_times};
 pub use upkeep::Compactor;
 pub use watch::{WatchStream, Watches};

@@ -39,7 +39,7 @@ mod snapshot;
 mod type_config;
 mod wire;
 
-pub use apply::applier::{Applier, SharedStore, Workers};
+pub use apply::applier::{Applier, SharedStore, Workers, state_entries};
 pub use apply::state_dir::StateDir;
 pub use consensus::facade::{AppliedBatch, Consensus, Parts, ProposeFailure, Proposed, Timers};
 pub use consensus::leader_watch::{LeaderHint, LeaderWatch};

@@ -5,7 +5,8 @@ use super::front::Front;
 use super::ports::Ports;
 use super::raft_side::RaftSide;
 use super::report::Vitals;
-use crate::config::Config;
+use crate::archive::Bucket;
+use crate::config::{Archive, Config};
 use crate::env::{Env, Listener};
 use crate::node::{self, Beginning};
 use crate::start::{Start, decide};
@@ -33,6 +34,9 @@ pub(super) async fn member(
 ) -> anyhow::Result<()> {
     // Bad settings and ports in use are reported before any data is touched.
     node::check_tokens(&config, &env)?;
+    if let Archive::To(archive) = &config.archive {
+        Bucket::open(&archive.url, archive.uses_machine_role, &env)?;
+    }
     let Ports {
         clients,
         mut peers,

@@ -4,7 +4,7 @@ use super::Start;
 use super::staging::Staging;
 pub use super::staging::{Filled, Made};
 use crate::backup::etcd::{self, EtcdError, Export, HashKv, Imported};
-use crate::backup::read::{self, Sink};
+use crate::backup::read::{self, BackupError, Sink};
 use crate::backup::{Report, Summary};
 use crate::config::Config;
 use crate::env::{Disk, DiskFile, Env, disk};
@@ -127,22 +127,10 @@ fn fill(
     report: Report<'_>,
 ) -> anyhow::Result<Filled<Option<Imported>>> {
     let mut read = || {
-        let is_ours = read::is_ours(disk, backup)?;
-        let file = disk.open_to_read(backup)?;
-        if is_ours {
-            let mut files = Files {
-                disk,
-                dir: state.to_owned(),
-                open: None,
-                done: 0,
-                total: file.len()?,
-                report,
-            };
-            return anyhow::Ok((
-                None,
-                read::read(disk, backup, check_hash, &mut files)?.sha256,
-            ));
+        if read::is_ours(disk, backup)? {
+            return anyhow::Ok((None, unpack(disk, backup, check_hash, state, report)?));
         }
+        let file = disk.open_to_read(backup)?;
         let mut writer = Writer::open(state, &StateOptions::filling())?;
         let (imported, sha256) = etcd::import(file.as_ref(), check_hash, &mut writer, report)?;
         Ok((Some(imported), sha256))
@@ -153,6 +141,25 @@ fn fill(
         is_checked: what.is_some(),
         what,
     })
+}
+
+/// Copies the files of a backup in Quorate's format into a state directory, and returns the backup's SHA-256.
+pub(super) fn unpack(
+    disk: &dyn Disk,
+    backup: &Path,
+    check_hash: bool,
+    state: &Path,
+    report: Report<'_>,
+) -> Result<[u8; 32], BackupError> {
+    let mut files = Files {
+        disk,
+        dir: state.to_owned(),
+        open: None,
+        done: 0,
+        total: disk.open_to_read(backup)?.len()?,
+        report,
+    };
+    Ok(read::read(disk, backup, check_hash, &mut files)?.sha256)
 }
 
 /// Writes a backup's files into a directory, durably but for their names.

@@ -44,6 +44,7 @@ fn touches_data(command: &Command) -> bool {
         | Command::Alarm(_)
         | Command::Downgrade { .. }
         | Command::RaiseLevel { .. }
+        | Command::Archived { .. }
         // It has an alarm of its own.
         | Command::Fill(_)
         | Command::ChangeRights(_)
@@ -69,6 +70,7 @@ pub fn cost(command: &Command) -> u64 {
         | Command::Alarm(_)
         | Command::Downgrade { .. }
         | Command::RaiseLevel { .. }
+        | Command::Archived { .. }
         // Whoever is locked out of a full cluster could not make room.
         | Command::ChangeRights(_)
         | Command::IssueToken { .. }

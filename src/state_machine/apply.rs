@@ -10,7 +10,7 @@ use crate::mvcc::{
     self, KeyCensus, PendingEvent, RequestError, Store, StoreOptions, WriteTxn, Writer,
 };
 use crate::rights::Rights;
-use crate::types::{KeyValue, NodeId, Position, RangeEnd};
+use crate::types::{KeyValue, NodeId, Position, RangeEnd, Revision};
 use bytes::Bytes;
 use std::path::Path;
 use std::sync::Arc;
@@ -77,6 +77,34 @@ impl StateMachine {
         let replies = self.apply_for(entries, |_| true, |_| {})?;
         self.maintain()?;
         Ok(replies)
+    }
+
+    /// As [`Self::apply`], for a replay in which nobody waits for replies.
+    pub fn apply_unanswered(&mut self, entries: &[Entry]) -> Result<(), Error> {
+        self.apply_for(entries, |_| false, |_| {})?;
+        self.maintain()
+    }
+
+    /// Applies entries up to the first command that would go beyond `revision`, even within an entry. Returns whether there was
+    /// one. The log cannot continue after that, so this is only for a restore.
+    pub fn apply_until(&mut self, entries: &[Entry], revision: Revision) -> Result<bool, Error> {
+        for entry in entries {
+            let mut commands = commands(entry)?;
+            // Only trying a command shows whether it writes. Dropping the transaction undoes it.
+            let mut trial = self.writer.begin();
+            let replies = apply_entry(&mut trial, entry, commands.clone(), false)?;
+            let Some(beyond) = replies.iter().position(|reply| reply.revision > revision) else {
+                trial.commit()?;
+                continue;
+            };
+            drop(trial);
+            commands.truncate(beyond);
+            let mut txn = self.writer.begin();
+            apply_entry(&mut txn, entry, commands, false)?;
+            txn.commit()?;
+            return Ok(true);
+        }
+        Ok(false)
     }
 
     /// Whether [`Self::maintain`] has work.
@@ -256,6 +284,10 @@ fn carry_out(
         Command::Downgrade { target } => {
             txn.set_downgrade(target);
             Outcome::DowngradeNoted
+        }
+        Command::Archived { term, archived } => {
+            txn.set_archived(term, archived);
+            Outcome::Published
         }
         Command::RaiseLevel { level } => {
             txn.raise_level(level)?;

@@ -6,7 +6,7 @@ use crate::types::{KeyRange, LeaseId, NodeId, RangeQuery, Revision};
 use bytes::Bytes;
 
 pub use crate::mvcc::{
-    Alarm, AlarmKind, DowngradeTarget, FeatureLevel, Fence, MemberAttributes, TokenId,
+    Alarm, AlarmKind, Archived, DowngradeTarget, FeatureLevel, Fence, MemberAttributes, TokenId,
 };
 use crate::rights::Rights;
 pub use crate::rights::{Caller, Change};
@@ -58,6 +58,11 @@ pub enum Command {
     KeepPast {
         since: Revision,
         retention_ms: u64,
+    },
+    /// The leader of `term` says how far the log is archived. `None` ends the archive.
+    Archived {
+        term: u64,
+        archived: Option<Archived>,
     },
     /// A step of another cluster's history.
     Fill(Fill),

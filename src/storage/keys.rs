@@ -60,6 +60,8 @@ pub const REMOVED_PREFIX: &[u8] = b"removed/";
 
 /// `meta`: the version that the cluster is to be taken down to, while it is.
 pub const DOWNGRADE: &[u8] = b"downgrade";
+/// `meta`: how far the log is archived, if it is.
+pub const ARCHIVED: &[u8] = b"archived";
 /// `meta`: an alarm that is on, under `alarm/` + its kind (one byte) + its member's id; no value.
 pub const ALARM_PREFIX: &[u8] = b"alarm/";
 

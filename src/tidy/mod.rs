@@ -26,6 +26,7 @@ const FLOORS: &[(&str, u32)] = &[
     ("state_machine", 3),
     ("watch", 3),
     ("backup", 3),
+    ("archive", 3),
     ("raft", 4),
     ("node", 5),
     ("api", 6),

@@ -89,5 +89,6 @@ pub fn member(
             log: Worker::paused(pause.clone()),
             pause,
         }),
+        bucket: None,
     }
 }

@@ -141,9 +141,6 @@ pub(super) enum Command {
     /// Starts a member
     #[command(hide = true, disable_help_flag = true)]
     Serve(Elsewhere),
-    /// Shows and restores earlier versions of Kubernetes objects
-    #[command(disable_help_flag = true)]
-    Past(Elsewhere),
     /// Works on files, without a running cluster
     #[command(hide = true, disable_help_flag = true)]
     Data(Elsewhere),

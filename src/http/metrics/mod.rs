@@ -7,12 +7,14 @@
 //! |---|---|
 //! | [`server`] | leadership, proposals, reads, health, versions |
 //! | [`storage`] | the log's syncs, the store's commits, keys and revisions |
+//! | [`archive`] | how far the archive is behind, and its last proof |
 //! | [`leases`] | leases granted, revoked, renewed, expired |
 //! | [`watching`] | watchers and their events |
 //! | [`network`] | peers: bytes, round trips, failures |
 //! | [`calls`] | gRPC, as go-grpc-prometheus has it |
 //! | [`process`] | what the process uses |
 
+mod archive;
 mod calls;
 mod leases;
 mod network;
@@ -38,6 +40,7 @@ pub(super) fn page(
     server::write(&mut page, &health.node);
     server::write_health(&mut page, health, checks);
     storage::write(&mut page, &health.node);
+    archive::write(&mut page, &health.node);
     leases::write(&mut page, &health.node);
     watching::write(&mut page, &health.node);
     network::write(&mut page, &health.node, service.meters());

@@ -50,5 +50,8 @@ pub const KEPT_PAST: FeatureLevel = 6;
 /// A range delete can use 2 GiB of memory. Older members would refuse a delete that the others apply.
 pub const LARGER_DELETES: FeatureLevel = 7;
 
+/// The leader can announce how far the log is archived (`Command::Archived`).
+pub const ARCHIVE: FeatureLevel = 8;
+
 /// The highest level that this program knows.
-pub const KNOWN: FeatureLevel = LARGER_DELETES;
+pub const KNOWN: FeatureLevel = ARCHIVE;

@@ -1,6 +1,7 @@
 //! Makes a backup's state the founding state of a new cluster: the data stays, and with it users and roles; members,
-//! alarms, tokens and a downgrade of the old cluster go.
+//! alarms, tokens, the archive and a downgrade of the old cluster go.
 
+use crate::canary::{Canary, planted};
 use crate::mvcc::Error;
 use crate::mvcc::Head;
 use crate::mvcc::Writer;
@@ -18,6 +19,8 @@ const OF_THE_CLUSTER: &[&[u8]] = &[
     keys::REMOVED_PREFIX,
     keys::ALARM_PREFIX,
     keys::DOWNGRADE,
+    // The new cluster's log begins again, so it needs a line of its own.
+    keys::ARCHIVED,
     // Nobody who held one asked this cluster.
     keys::TOKENS,
     keys::TOKEN_PREFIX,
@@ -57,7 +60,8 @@ pub fn reset_cluster(
     let view = engine.latest();
     let mut rows = view.cursor(Family::Meta, Bounds::default(), Scan::Short)?;
     while let Some(key) = rows.key() {
-        if OF_THE_CLUSTER.iter().any(|prefix| key.starts_with(prefix)) {
+        let stays = planted(Canary::ArchiveLineReused) && key == keys::ARCHIVED;
+        if OF_THE_CLUSTER.iter().any(|prefix| key.starts_with(prefix)) && !stays {
             batch.delete(Family::Meta, key);
         }
         rows.advance()?;

@@ -73,6 +73,10 @@ fn walk(view: &ReadView<'_>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Result<boo
         emit(b'd', &[version.as_bytes()]);
     }
 
+    if let Some(archived) = &view.published().archived {
+        emit(b'A', &[&archived.row()]);
+    }
+
     let (rows, source) = (view.rows(), view.source());
     rights::rows::each(rows, &mut |key, row| {
         emit(b'r', &[key, row]);

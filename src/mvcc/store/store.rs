@@ -8,8 +8,8 @@ use crate::mvcc::hash::digest::{Mark, Marks};
 use crate::mvcc::hash::state_hash::state_hash;
 use crate::mvcc::rights::{rows, tokens};
 use crate::mvcc::{
-    Alarms, DowngradeTarget, Error, FeatureLevel, Head, KeptPast, LeaseFeed, Members, ReadView,
-    StoreMeters, Token, TokenId, TokenRounds,
+    Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, KeptPast, LeaseFeed, Members,
+    ReadView, StoreMeters, Token, TokenId, TokenRounds,
 };
 use crate::rights::Rights;
 use crate::storage::varint::{Input, Malformed, put_u64};
@@ -117,6 +117,7 @@ pub struct Published {
     pub floor: Arc<Floor>,
     pub alarms: Alarms,
     pub downgrade: DowngradeTarget,
+    pub archived: Option<Archived>,
     pub members: Arc<Members>,
     pub rights: Arc<Rights>,
     pub tokens: TokenRounds,
@@ -331,6 +332,14 @@ impl Store {
 
     pub fn downgrade_target(&self) -> DowngradeTarget {
         self.published.load().downgrade.clone()
+    }
+
+    pub fn archived(&self) -> Option<Archived> {
+        self.published.load().archived
+    }
+
+    pub fn head(&self) -> Head {
+        self.published.load().head.clone()
     }
 
     pub(in crate::mvcc) fn published(&self) -> Arc<Published> {

@@ -7,7 +7,7 @@ use crate::mvcc::leases::pending::PendingLeases;
 use crate::mvcc::read::history::is_led_to;
 use crate::mvcc::store::row::{Stored, put_current, put_event, put_history};
 use crate::mvcc::store::{Membership, membership_row};
-use crate::mvcc::{DowngradeTarget, Head, Members, TokenRounds};
+use crate::mvcc::{Archived, DowngradeTarget, Head, Members, TokenRounds};
 use crate::rights::Rights;
 use crate::storage::{Batch, Engine, Family, keys};
 use std::collections::BTreeMap;
@@ -21,6 +21,7 @@ pub(super) struct Changes {
     pub(super) leases: PendingLeases,
     pub(super) alarms: Alarms,
     pub(super) downgrade: DowngradeTarget,
+    pub(super) archived: Option<Archived>,
     /// If it changed.
     pub(super) members: Option<Members>,
     pub(super) marks: Vec<PendingMark>,

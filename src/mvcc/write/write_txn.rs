@@ -19,7 +19,7 @@ use crate::mvcc::read::range::{check_revision_in_txn, range};
 use crate::mvcc::read::state_cursor::{self, At, Source, StateCursor, Value};
 use crate::mvcc::store::row::{Change, Event, Meta, Stored, read_current, read_event};
 use crate::mvcc::{
-    Alarm, AlarmKind, Alarms, DowngradeTarget, Error, FeatureLevel, Head, KeptPast,
+    Alarm, AlarmKind, Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, KeptPast,
     MemberAttributes, Members, Refusal, RequestError, StoreMeters, feature_level,
 };
 use crate::storage::{Bounds, Family, Scan, View, keys};
@@ -85,6 +85,7 @@ impl<'w> WriteTxn<'w> {
             leases: PendingLeases::default(),
             alarms: writer.latest.alarms.clone(),
             downgrade: writer.latest.downgrade.clone(),
+            archived: writer.latest.archived,
             members: None,
             marks: Vec::new(),
             rights: writer.latest.rights.clone(),
@@ -834,6 +835,19 @@ impl WriteTxn<'_> {
             self.add_to_digest(LEVEL, &level.to_be_bytes());
         }
         Ok(())
+    }
+
+    /// Ignores a leader that was deposed after `term`. Not added to the digest, by which members tell whether anything else
+    /// has changed.
+    pub fn set_archived(&mut self, term: u64, archived: Option<Archived>) {
+        if self
+            .changes
+            .head
+            .applied
+            .is_some_and(|entry| entry.term == term)
+        {
+            self.changes.archived = archived;
+        }
     }
 
     pub fn set_downgrade(&mut self, target: DowngradeTarget) {

@@ -7,7 +7,7 @@ use super::overlay::PendingEvent;
 use super::prefetch;
 use super::write_txn::WriteTxn;
 use crate::canary::{Canary, planted};
-use crate::mvcc::cluster::downgrade;
+use crate::mvcc::cluster::{archived, downgrade};
 use crate::mvcc::count::index::CountIndex;
 use crate::mvcc::hash::digest::Mark;
 use crate::mvcc::rights;
@@ -127,6 +127,11 @@ impl Writer {
         let mut batch = changes.encode(&self.store.engine, bytes);
         changes.alarms.put_changes(&self.latest.alarms, &mut batch);
         downgrade::put_change(&self.latest.downgrade, &changes.downgrade, &mut batch);
+        archived::put_change(
+            self.latest.archived.as_ref(),
+            changes.archived.as_ref(),
+            &mut batch,
+        );
         let marks = changes.marks.iter().map(|mark| &mark.head);
         let marks: Vec<Mark> = marks.chain([&changes.head]).filter_map(Mark::of).collect();
         let (mut created, mut deleted) = (Vec::new(), Vec::new());
@@ -153,6 +158,7 @@ impl Writer {
         self.latest.head = changes.head;
         self.latest.alarms = changes.alarms;
         self.latest.downgrade = changes.downgrade;
+        self.latest.archived = changes.archived;
         let others = is_raised || !Arc::ptr_eq(&self.latest.rights, &changes.rights);
         self.latest.rights = changes.rights;
         self.latest.tokens = changes.tokens;
@@ -208,6 +214,7 @@ fn read_latest(engine: &Engine) -> Result<(Published, Option<Membership>), Error
         floor: Arc::new(Floor::of(&head)),
         alarms: Alarms::read(&view)?,
         downgrade: downgrade::read(&view)?,
+        archived: archived::read(&view)?,
         members: Arc::new(Members::read(&view)?),
         rights: Arc::new(rights::rows::read(&view)?),
         tokens: rights::tokens::read_rounds(&view)?,

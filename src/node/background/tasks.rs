@@ -5,19 +5,20 @@ use super::{auto_compaction, corrupt_check, undo_retention};
 use crate::config::Config;
 use crate::env::Env;
 use crate::node::Node;
+use crate::node::archive::ArchiveTask;
 use crate::node::times::TimeKeeper;
-use std::io;
 use std::sync::Arc;
 
 pub struct BackgroundTasks {
     node: Arc<Node>,
     disk_space: DiskWatch,
     times: TimeKeeper,
+    archive: ArchiveTask,
     config: Config,
 }
 
 impl BackgroundTasks {
-    pub fn new(node: Arc<Node>, config: &Config, env: &Env) -> io::Result<Self> {
+    pub fn new(node: Arc<Node>, config: &Config, env: &Env) -> anyhow::Result<Self> {
         let disk_space = DiskWatch {
             disk: env.disk.clone(),
             data_dir: config.data_dir.clone(),
@@ -30,6 +31,7 @@ impl BackgroundTasks {
             worker: disk_space.worker.clone(),
         };
         Ok(Self {
+            archive: ArchiveTask::new(node.clone(), config, env)?,
             node,
             disk_space,
             times,
@@ -43,6 +45,7 @@ impl BackgroundTasks {
         let time_limit = config.request_timeout();
         tokio::join!(
             self.disk_space.run(node),
+            self.archive.run(),
             self.times.run(&node.times, &node.availability),
             auto_compaction::run(node, config.auto_compaction, time_limit),
             undo_retention::run(node, config.undo_retention, time_limit),

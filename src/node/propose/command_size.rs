@@ -16,6 +16,7 @@ pub(super) fn command_bytes(command: &Command) -> usize {
             Command::Txn(txn) => of_txn(txn),
             Command::Compact { .. }
             | Command::KeepPast { .. }
+            | Command::Archived { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
             | Command::Alarm(_)
@@ -41,6 +42,7 @@ pub(super) fn is_urgent(command: &Command) -> bool {
         | Command::LeaseRevoke { .. }
         | Command::LeaseCheckpoint { .. }
         | Command::KeepPast { .. }
+        | Command::Archived { .. }
         | Command::AgeTokens { .. } => true,
         Command::Put(_)
         | Command::DeleteRange(_)

@@ -6,7 +6,7 @@ use crate::backup::write::{BackupWriter, Piece};
 use crate::backup::{FileEntry, Manifest};
 use crate::env::Worker;
 use crate::mvcc::hash::hash_kv::Waiting;
-use crate::mvcc::{HeldView, feature_level};
+use crate::mvcc::{Head, HeldView, feature_level};
 use crate::node::NodeError;
 use crate::node::availability::AvailabilityWatch;
 use crate::node::replica::Replica;
@@ -70,7 +70,8 @@ pub struct Backup {
     source: Option<Source>,
     worker: Worker,
     pace: RateLimit,
-    _under_way: OwnedSemaphorePermit,
+    /// Only a client's backup has one.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 pub struct Backups {
@@ -110,17 +111,23 @@ impl Backups {
         let (source, worker) = if is_etcds {
             (self.etcds().await?, self.hasher.clone())
         } else {
-            self.own().await?
+            let (writer, copy) = self.own().await?;
+            log_start(copy.head.revision, writer.remaining());
+            let worker = copy.worker().clone();
+            (Source::Own(Box::new((writer, copy))), worker)
         };
-        Ok(Backup {
-            source: Some(source),
-            worker,
-            pace: RateLimit::new(BYTES_PER_SECOND, Instant::now()),
-            _under_way: under_way,
-        })
+        Ok(Backup::new(source, worker, Some(under_way)))
     }
 
-    async fn own(&self) -> Result<(Source, Worker), BackupFailure> {
+    /// A base for the archive, and the state that it has. Clients' backups cannot crowd it out.
+    pub(in crate::node) async fn for_archive(&self) -> Result<(Backup, Head), BackupFailure> {
+        let (writer, copy) = self.own().await?;
+        let (worker, head) = (copy.worker().clone(), copy.head.clone());
+        let source = Source::Own(Box::new((writer, copy)));
+        Ok((Backup::new(source, worker, None), head))
+    }
+
+    async fn own(&self) -> Result<(BackupWriter, StateCopy), BackupFailure> {
         let store = self.replica.consensus.store().clone();
         let copy = self.snapshots.copy(store).await?;
         let files = copy.files().iter().map(|file| FileEntry {
@@ -135,10 +142,7 @@ impl Backups {
             files.collect(),
         );
         let writer = BackupWriter::new(copy.disk().clone(), copy.data_dir(), &manifest, &copy.sums);
-        let writer = writer?;
-        log_start(manifest.revision, writer.remaining());
-        let worker = copy.worker().clone();
-        Ok((Source::Own(Box::new((writer, copy))), worker))
+        Ok((writer?, copy))
     }
 
     /// Runs on the hashing thread, because an export also reads the whole state.
@@ -167,6 +171,15 @@ fn log_start(revision: Revision, bytes: u64) {
 }
 
 impl Backup {
+    fn new(source: Source, worker: Worker, permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self {
+            source: Some(source),
+            worker,
+            pace: RateLimit::new(BYTES_PER_SECOND, Instant::now()),
+            permit,
+        }
+    }
+
     /// The next piece; `None` at the end, and after an error or a call that was dropped.
     pub async fn next_piece(&mut self) -> io::Result<Option<Piece>> {
         let Some(mut source) = self.source.take() else {
@@ -178,7 +191,9 @@ impl Backup {
         };
         let (source, piece) = self.worker.run(read).await?;
         let Some(piece) = piece? else {
-            tracing::info!("sent database snapshot to client");
+            if self.permit.is_some() {
+                tracing::info!("sent database snapshot to client");
+            }
             return Ok(None);
         };
         self.source = Some(source);

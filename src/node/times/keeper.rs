@@ -1,7 +1,7 @@
 //! Notes the time once a second, and keeps the notes over restarts.
 
 use super::notes::{Note, Notes};
-use crate::env::disk::read_file;
+use crate::env::disk::{read_file, write_file_durably};
 use crate::env::{Disk, Worker};
 use crate::node::availability::AvailabilityWatch;
 use crate::types::Revision;
@@ -76,6 +76,17 @@ impl TimeKeeper {
             sleep(INTERVAL).await;
         }
     }
+}
+
+/// Gives a restored member the times of its revisions.
+pub fn write_times(
+    disk: &dyn Disk,
+    file: &Path,
+    all: impl Iterator<Item = Note>,
+) -> io::Result<()> {
+    let mut notes = Notes::default();
+    all.for_each(|note| notes.add(note));
+    write_file_durably(disk, file, &notes.encoded())
 }
 
 fn read(disk: &dyn Disk, file: &Path) -> io::Result<Notes> {

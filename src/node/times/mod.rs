@@ -10,5 +10,5 @@ mod keeper;
 mod notes;
 
 pub(super) use keeper::TimeKeeper;
-pub use keeper::Times;
+pub use keeper::{Times, write_times};
 pub use notes::Note;

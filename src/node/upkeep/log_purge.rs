@@ -84,11 +84,15 @@ impl LogPurge {
     fn target(&self, consensus: &Consensus, sends: &SnapshotTransfers, status: &Status) -> u64 {
         let log = consensus.log();
         let entries_max = CATCH_UP_ENTRIES_MAX.min(self.snapshot_entries / 2);
+        // Any member may have to continue the archive, unless its log no longer reaches back that far.
+        let archived = consensus.store().load().archived().map(|it| it.sent);
+        let archived =
+            archived.filter(|sent| *sent >= self.asked.max(status.purged.map_or(0, |at| at.index)));
         Purge {
             snapshot: status.snapshot.map_or(0, |at| at.index),
             last: status.last_log_index.unwrap_or(0),
             keep: log.tail_entries(entries_max, self.limits.catch_up),
-            needed_after: sends.needed_after(),
+            needed_after: sends.needed_after().into_iter().chain(archived).min(),
             is_full: log.stats().bytes_kept >= self.limits.in_all,
         }
         .target()
@@ -154,7 +158,7 @@ struct Purge {
     last: u64,
     /// Entries at the end that a short absence may need.
     keep: u64,
-    /// A follower that is getting a snapshot now needs what comes after this.
+    /// The archive, or a follower that is getting a snapshot, needs what comes after this.
     needed_after: Option<u64>,
     /// The log takes as much as it may.
     is_full: bool,

@@ -11,13 +11,13 @@ use super::state_dir::StateDir;
 use crate::canary::{Canary, planted};
 use crate::env::Worker;
 use crate::mvcc::Store;
-use crate::raft::log::LogState;
+use crate::raft::log::{LogEntry, LogState};
 use crate::raft::snapshot::dir::SnapshotDir;
 use crate::raft::snapshot::snapshots::{Snapshot, Snapshots};
 use crate::raft::type_config::{
     Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id_of, position_of,
 };
-use crate::raft::wire::{encode_membership, stored_membership};
+use crate::raft::wire::{decode_payload, encode_membership, stored_membership};
 use crate::state_machine::codec::is_puts_only;
 use crate::state_machine::{Entry as StateEntry, EntryBody, StateMachine};
 use crate::telemetry::metrics::Counter;
@@ -151,13 +151,6 @@ impl Applier {
         self.installs.clone()
     }
 
-    /// The members in the last applied membership.
-    fn members(&self) -> io::Result<BTreeSet<NodeId>> {
-        let machine = self.machine.lock();
-        let stored = stored_membership(machine.membership().as_ref())?;
-        Ok(ids(stored.membership()))
-    }
-
     async fn step(
         &self,
         entries: Vec<StateEntry>,
@@ -262,6 +255,28 @@ fn state_entry(
     Ok(StateEntry { position, body })
 }
 
+/// Converts entries of a log, such as an archive's, that follow what `machine` has applied.
+pub fn state_entries(
+    machine: &StateMachine,
+    entries: impl Iterator<Item = LogEntry>,
+) -> io::Result<Vec<StateEntry>> {
+    let mut members = None;
+    let convert = |entry: LogEntry| {
+        let entry = Entry {
+            log_id: log_id_of(entry.position),
+            payload: decode_payload(entry.payload)?,
+        };
+        state_entry(entry, &mut members, || members_in(machine))
+    };
+    entries.map(convert).collect()
+}
+
+/// The members in the last applied membership.
+fn members_in(machine: &StateMachine) -> io::Result<BTreeSet<NodeId>> {
+    let stored = stored_membership(machine.membership().as_ref())?;
+    Ok(ids(stored.membership()))
+}
+
 fn ids(membership: &Membership) -> BTreeSet<NodeId> {
     membership.nodes().map(|(node, _)| *node).collect()
 }
@@ -284,7 +299,7 @@ impl RaftStateMachine<TypeConfig> for Applier {
         let mut members = None;
         while let Some(next) = entries.next().await {
             let (entry, responder) = next?;
-            let entry = state_entry(entry, &mut members, || self.members())?;
+            let entry = state_entry(entry, &mut members, || members_in(&self.machine.lock()))?;
             bytes += size(&entry);
             step.push(entry);
             responders.push(responder);

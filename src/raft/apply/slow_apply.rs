@@ -60,6 +60,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Downgrade { .. } => "downgrade_info_set",
         Command::RaiseLevel { .. } => "cluster_version_set",
         Command::KeepPast { .. } => "keep_past",
+        Command::Archived { .. } => "archived",
         Command::Fill(_) => "fill",
         Command::ChangeRights(_) => "auth",
         Command::IssueToken { .. } => "authenticate",

@@ -4,7 +4,7 @@ use super::rights::{put_change, put_rights, read_change, read_rights};
 use super::words::{Reader, put_alarm, put_flag, put_key_range, put_list, put_query};
 use super::{CodecError, LEVELS_MAX};
 use crate::state_machine::command::{
-    AlarmChange, Command, Compare, CompareTarget, DeleteRange, Fence, Fill, LeaseMark,
+    AlarmChange, Archived, Command, Compare, CompareTarget, DeleteRange, Fence, Fill, LeaseMark,
     MemberAttributes, Operation, Put, Relation, TokenId, Txn,
 };
 use crate::storage::varint::{put_bytes, put_i64, put_u64};
@@ -32,6 +32,7 @@ const ISSUE_TOKEN: u8 = 15;
 const AGE_TOKENS: u8 = 16;
 const FILL: u8 = 17;
 const KEEP_PAST: u8 = 18;
+const ARCHIVED: u8 = 19;
 
 /// Whether the first release cannot read a command.
 pub(super) fn needs_level(command: &Command) -> bool {
@@ -39,6 +40,7 @@ pub(super) fn needs_level(command: &Command) -> bool {
         command,
         Command::RaiseLevel { .. }
             | Command::KeepPast { .. }
+            | Command::Archived { .. }
             | Command::Fill(_)
             | Command::ChangeRights(_)
             | Command::IssueToken { .. }
@@ -110,6 +112,14 @@ pub(super) fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(KEEP_PAST);
             put_i64(out, *since);
             put_u64(out, *retention_ms);
+        }
+        Command::Archived { term, archived } => {
+            out.put_u8(ARCHIVED);
+            put_u64(out, *term);
+            put_flag(out, archived.is_some());
+            if let Some(archived) = archived {
+                archived.put(out);
+            }
         }
         Command::Fill(step) => {
             out.put_u8(FILL);
@@ -211,6 +221,13 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
         KEEP_PAST => Command::KeepPast {
             since: reader.input.i64()?,
             retention_ms: reader.input.u64()?,
+        },
+        ARCHIVED => Command::Archived {
+            term: reader.input.u64()?,
+            archived: match reader.flag()? {
+                true => Some(Archived::read(&mut reader.input)?),
+                false => None,
+            },
         },
         FILL => Command::Fill(Fill {
             compacted: reader.input.i64()?,

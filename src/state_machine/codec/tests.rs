@@ -219,6 +219,22 @@ fn command() -> impl Strategy<Value = Command> {
             target: version.map(Into::into)
         }),
         any::<u32>().prop_map(|level| Command::RaiseLevel { level }),
+        any::<(bool, [u64; 5], i64, Option<u64>)>().prop_map(
+            |(is_on, numbers, revision, restorable)| {
+                let [term, started_ms, random, index, unix_ms] = numbers;
+                let archived = is_on.then_some(crate::mvcc::Archived {
+                    line: crate::mvcc::Line { started_ms, random },
+                    chapter: crate::mvcc::Point {
+                        index,
+                        revision,
+                        unix_ms,
+                    },
+                    sent: term / 2,
+                    restorable,
+                });
+                Command::Archived { term, archived }
+            }
+        ),
         any::<(i64, u64)>().prop_map(|(since, retention_ms)| Command::KeepPast {
             since,
             retention_ms

@@ -1,0 +1,324 @@
+use super::bucket::explained;
+use super::choice::{Goal, Span, line_for};
+use super::coverage::stretches;
+use super::object::{self, LogObject, ObjectError};
+use super::transport::Transport;
+use super::{Bucket, CHAPTER_MS_MAX, Line, LogName, Point, names, stores};
+use crate::config::BucketUrl;
+use crate::env::network::BoxFuture;
+use crate::env::{Env, Listener, Network, Stream};
+use crate::mvcc::feature_level;
+use parking_lot::Mutex;
+use proptest::prelude::*;
+use std::collections::BTreeSet;
+use std::io;
+use std::sync::Arc;
+
+/// One revision and one second for each entry.
+fn point(index: u64) -> Point {
+    Point {
+        index,
+        revision: index.cast_signed(),
+        unix_ms: index * 1000,
+    }
+}
+
+fn span(from: u64, to: u64) -> Span {
+    let line = Line {
+        started_ms: from * 1000,
+        random: to,
+    };
+    Span {
+        line,
+        from: point(from),
+        to: point(to),
+    }
+}
+
+fn object() -> LogObject {
+    LogObject {
+        line: 7,
+        first: 3,
+        entries: vec![object::Entry {
+            term: 2,
+            payload: "payload".into(),
+        }],
+        notes: vec![point(3).into()],
+        ..LogObject::default()
+    }
+}
+
+/// Replaces the checksum after a change.
+fn sealed(mut bytes: Vec<u8>) -> Vec<u8> {
+    bytes.truncate(bytes.len() - 4);
+    bytes.extend(crc_fast::crc32_iscsi(&bytes).to_le_bytes());
+    bytes
+}
+
+/// Records every address, and connects to none.
+#[derive(Default)]
+struct Closed(Mutex<Vec<String>>);
+
+impl Network for Closed {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        self.0.lock().push(address.to_owned());
+        Box::pin(async { Err(io::ErrorKind::ConnectionRefused.into()) })
+    }
+
+    fn listen<'a>(&'a self, _: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+}
+
+/// The error of a first request, and the addresses that it dialled on a network that leads nowhere.
+async fn attempt(url: &str, variables: &[(&str, &str)]) -> (String, Vec<String>) {
+    let network = Arc::new(Closed::default());
+    let env = Env {
+        network: network.clone(),
+        ..Env::real()
+    };
+    let variables = variables.iter().map(|it| (it.0.into(), it.1.into()));
+    let error = match Bucket::open_with(&url.parse().unwrap(), false, variables, &env) {
+        Ok(bucket) => bucket.probe(1).await.unwrap_err().to_string(),
+        Err(error) => format!("{error:#}"),
+    };
+    (error, network.0.lock().clone())
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_credentials_nothing_is_dialled() {
+    for url in ["s3://b/p", "gs://b/p", "az://b/p"] {
+        let (error, dialled) = attempt(url, &[]).await;
+        assert!(error.contains("no credentials: set "), "{error}");
+        assert!(dialled.is_empty(), "{dialled:?}");
+    }
+    // Half a setting makes object_store fall back to the machine's role.
+    let azure = [
+        ("AZURE_STORAGE_ACCOUNT_NAME", "a"),
+        ("AZURE_CLIENT_SECRET", "s"),
+    ];
+    for (url, half) in [
+        ("s3://b/p", &[("AWS_WEB_IDENTITY_TOKEN_FILE", "/t")][..]),
+        ("az://b/p", &azure),
+    ] {
+        let (error, dialled) = attempt(url, half).await;
+        assert!(error.contains("without --archive-machine-role"), "{error}");
+        assert!(dialled.is_empty(), "{dialled:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_cloud_is_dialled_at_its_own_address_and_mistakes_are_named() {
+    let keys = [
+        ("AWS_ACCESS_KEY_ID", "\"k\"\r"),
+        ("AWS_SECRET_ACCESS_KEY", "s"),
+    ];
+    let s3 = |name, value| [&keys[..], &[(name, value)]].concat();
+    let azure = vec![
+        ("AZURE_STORAGE_ACCOUNT_NAME", "a"),
+        ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5"),
+    ];
+    let account =
+        r#"{"private_key":"","private_key_id":"","client_email":"","disable_oauth":true}"#;
+    let google = vec![("GOOGLE_SERVICE_ACCOUNT_KEY", account)];
+    for (url, variables, address) in [
+        (
+            "s3://b",
+            s3("AWS_REGION", "eu-west-1"),
+            "s3.eu-west-1.amazonaws.com:443",
+        ),
+        (
+            "s3://b",
+            s3("AWS_ENDPOINT_URL_S3", "https://store:9000"),
+            "store:9000",
+        ),
+        ("az://b", azure, "a.blob.core.windows.net:443"),
+        ("gs://b", google, "storage.googleapis.com:443"),
+    ] {
+        let (error, dialled) = attempt(url, &variables).await;
+        assert_eq!(
+            dialled.first().map(String::as_str),
+            Some(address),
+            "{error}"
+        );
+    }
+    for (name, value, why) in [
+        ("AWS_ENDPOINT_URL_S3", "http://store", "AWS_ALLOW_HTTP=true"),
+        ("AWS_ENDPOINT_URL_S3", "store:9000", "must be a URL"),
+        ("AWS_SESSION_TOKEN", "a\nb", "contains a line break"),
+        ("AWS_REGION", "eu west", "AWS_REGION"),
+    ] {
+        let (error, dialled) = attempt("s3://b", &s3(name, value)).await;
+        assert!(error.contains(why) && dialled.is_empty(), "{error}");
+    }
+}
+
+#[test]
+fn metadata_addresses_need_a_setting() {
+    let is_allowed = |host: &str, uses_machine_role, uses_container_role| {
+        let transport = Transport {
+            network: Arc::new(Closed::default()),
+            uses_machine_role,
+            uses_container_role,
+        };
+        transport
+            .address(&format!("http://{host}/").parse().unwrap())
+            .is_ok()
+    };
+    for host in [
+        "169.254.169.254",
+        "[::ffff:169.254.169.254]",
+        "[fd00:ec2::254]",
+        "Metadata.google.internal.",
+    ] {
+        assert!(
+            !is_allowed(host, false, true) && is_allowed(host, true, false),
+            "{host}"
+        );
+    }
+    assert!(
+        !is_allowed("169.254.170.23", false, false) && is_allowed("169.254.170.23", false, true)
+    );
+}
+
+#[test]
+fn a_credentials_file_is_read_as_people_save_it() {
+    let file = "\u{feff}[other]\r\naws_access_key_id=no\r\n\r\n [ prod ] \r\n# a = b\r\nAWS_Access_Key_Id = \"k\"\r\n\
+                aws_secret_access_key=s=\r\n[last]\r\naws_session_token=no";
+    let keys = Vec::from_iter(stores::keys_in(file, "prod"));
+    let expected = [("AWS_ACCESS_KEY_ID", "k"), ("AWS_SECRET_ACCESS_KEY", "s=")];
+    assert_eq!(keys, expected.map(|it| (it.0.to_owned(), it.1.to_owned())));
+    assert_eq!(stores::keys_in(file, "other").len(), 1);
+}
+
+#[test]
+fn urls_are_checked() {
+    for (typed, meant) in [
+        ("S3://b//a/b/", "s3://b/a/b"),
+        ("gs://b", "gs://b/"),
+        ("file:///a b", "file:///a b"),
+    ] {
+        assert_eq!(typed.parse::<BucketUrl>().unwrap().to_string(), meant);
+    }
+    for wrong in [
+        "/mnt/a",
+        "file://mnt/a",
+        "s3:///p",
+        "https://b/p",
+        "s3://k:s@b",
+        "s3://b/../p",
+        "s3://b/p?x",
+    ] {
+        assert!(wrong.parse::<BucketUrl>().is_err(), "{wrong}");
+    }
+}
+
+#[test]
+fn a_skewed_clock_is_called_that() {
+    let xml = "403: <?xml?>\n<Error><Code>RequestTimeTooSkewed</Code><Message>Too\nlarge.</Message></Error>";
+    assert_eq!(
+        explained(xml),
+        "this machine's clock is wrong: RequestTimeTooSkewed: Too large."
+    );
+}
+
+#[test]
+fn an_object_of_a_newer_program_is_refused_as_that() {
+    let packed = object().pack().unwrap().to_vec();
+    assert_eq!(LogObject::unpack(&packed), Ok(object()));
+    let raised = |byte: usize| {
+        let mut bytes = packed.clone();
+        bytes[byte] += 1;
+        sealed(bytes)
+    };
+    let level = feature_level::KNOWN + 1;
+    let leveled = LogObject { level, ..object() }.pack().unwrap().to_vec();
+    for newer in [raised(8), raised(9), leveled] {
+        assert!(matches!(
+            LogObject::unpack(&newer),
+            Err(ObjectError::Newer(_))
+        ));
+    }
+}
+
+#[test]
+fn the_line_is_chosen_unless_two_clusters_have_the_moment() {
+    let time = |seconds: u64| Goal::Time(seconds * 1000);
+    let (old, new) = (span(10, 20), span(30, 40));
+    for (goal, line) in [
+        (Goal::Newest, new),
+        (time(15), old),
+        (time(99), new),
+        (Goal::Revision(20), old),
+    ] {
+        assert_eq!(line_for(goal, &[old, new]), Ok(line.line), "{goal}");
+    }
+    for goal in [time(5), time(25), Goal::Revision(41)] {
+        assert!(
+            line_for(goal, &[old, new])
+                .unwrap_err()
+                .contains("doesn't have"),
+            "{goal}"
+        );
+    }
+    let (busy, idle) = (span(10, 99), span(20, 50));
+    for goal in [time(30), time(60), Goal::Newest] {
+        assert!(
+            line_for(goal, &[busy, idle])
+                .unwrap_err()
+                .contains("--line"),
+            "{goal}"
+        );
+    }
+    // Even an idle cluster writes a base every day.
+    let much_later = span(10, 3 * CHAPTER_MS_MAX / 1000);
+    assert_eq!(
+        line_for(Goal::Newest, &[much_later, idle]),
+        Ok(much_later.line)
+    );
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: prop::test_runner::RngSeed::Fixed(1),
+        ..ProptestConfig::default()
+    })]
+
+    #[test]
+    fn stretches_have_exactly_the_entries_that_follow_a_base_without_a_hole(
+        bases in prop::collection::btree_set(0..60_u64, 0..4),
+        objects in prop::collection::vec((1..60_u64, 0..8_u64), 0..20),
+    ) {
+        let present: BTreeSet<_> = objects.iter().flat_map(|&(first, more)| first..=first + more).collect();
+        let reachable = bases.iter().flat_map(|&base| {
+            (base..).take_while(|index| *index == base || present.contains(index)).collect::<Vec<_>>()
+        });
+        let name = |&(first, more): &(u64, u64)| LogName { first, end: point(first + more), chapter: point(0) };
+        let found = stretches(&Vec::from_iter(bases.iter().copied().map(point)), objects.iter().map(name).collect());
+        let covered: Vec<_> = found.iter().flat_map(|it| it.from.index..=it.to.index).collect();
+        prop_assert_eq!(covered, Vec::from_iter(BTreeSet::from_iter(reachable)));
+    }
+
+    #[test]
+    fn names_come_back_and_sort_like_the_log(numbers in any::<[u32; 4]>(), random in any::<u64>(), junk in "[-0-9rTZ.]{0,50}") {
+        let [first, more, other, started] = numbers.map(u64::from);
+        let line = Line { started_ms: started, random };
+        let [one, other] = [more, other].map(|more| LogName { first, end: point(first + more), chapter: point(first) });
+        let path = one.path(line);
+        let parts: Vec<_> = path.split('/').collect();
+        prop_assert_eq!(parts[0].parse(), Ok(line));
+        prop_assert_eq!(LogName::parse(names::parse_chapter(parts[1]).unwrap(), parts[2]), Some(one));
+        prop_assert_eq!(path.cmp(&other.path(line)), one.cmp(&other));
+        prop_assert!(LogName::parse(point(0), &junk).is_none_or(|name| name.first <= name.end.index));
+    }
+
+    #[test]
+    fn damage_is_noticed_and_never_panics(place in any::<prop::sample::Index>(), flip in 1..=255_u8) {
+        let mut bytes = object().pack().unwrap().to_vec();
+        let cut = place.index(bytes.len());
+        prop_assert!(LogObject::unpack(&bytes[..cut]).is_err());
+        bytes[cut] ^= flip;
+        prop_assert!(matches!(LogObject::unpack(&bytes), Err(ObjectError::Damaged(_))));
+        LogObject::unpack(&sealed(bytes)).ok();
+    }
+}

@@ -1,0 +1,120 @@
+//! The flags of the archive.
+
+use super::error::ConfigError;
+use super::given::Given;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const INTERVALS: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(10)..=Duration::from_secs(3600);
+const KEEP: Duration = Duration::from_secs(720 * 3600);
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Archive {
+    /// No flag: this member uploads nothing, but reports the lag if the cluster has an archive.
+    #[default]
+    Unset,
+    /// `--archive none`: when this member leads, it ends the archive.
+    Ended,
+    To(ArchiveSettings),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ArchiveSettings {
+    pub url: BucketUrl,
+    /// Whether credentials can come from the cloud's instance metadata service.
+    pub uses_machine_role: bool,
+    pub interval: Duration,
+    /// `None`: nothing is ever deleted.
+    pub keep: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BucketKind {
+    S3,
+    Google,
+    Azure,
+    Directory,
+}
+
+const SCHEMES: [(&str, BucketKind); 4] = [
+    ("s3", BucketKind::S3),
+    ("gs", BucketKind::Google),
+    ("az", BucketKind::Azure),
+    ("file", BucketKind::Directory),
+];
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BucketUrl {
+    pub kind: BucketKind,
+    /// Empty for a directory.
+    pub bucket: String,
+    /// Without slashes at its ends.
+    pub prefix: String,
+}
+
+impl FromStr for BucketUrl {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let expected = "expected s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY";
+        let (scheme, rest) = text.trim().split_once("://").ok_or(expected)?;
+        let known = SCHEMES.iter().find(|it| it.0.eq_ignore_ascii_case(scheme));
+        let kind = known.ok_or(expected)?.1;
+        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let is_name = |it: char| it.is_ascii_alphanumeric() || "-._".contains(it);
+        if bucket.is_empty() != (kind == BucketKind::Directory) || !bucket.chars().all(is_name) {
+            return Err(expected);
+        }
+        let parts: Vec<_> = prefix.split('/').filter(|part| !part.is_empty()).collect();
+        if prefix.contains(|it: char| it.is_control() || "?#".contains(it))
+            || parts.iter().any(|part| matches!(*part, "." | ".."))
+        {
+            return Err("the path cannot contain '?', '#', '.' or '..'");
+        }
+        Ok(Self {
+            kind,
+            bucket: bucket.to_owned(),
+            prefix: parts.join("/"),
+        })
+    }
+}
+
+impl fmt::Display for BucketUrl {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let scheme = SCHEMES.iter().find(|it| it.1 == self.kind);
+        let scheme = scheme.map_or("", |it| it.0);
+        write!(out, "{scheme}://{}/{}", self.bucket, self.prefix)
+    }
+}
+
+pub(super) fn settings(given: &Given) -> Result<Archive, ConfigError> {
+    let invalid = |flag, why: &str| ConfigError::invalid(flag, given.text_or(flag, ""), why);
+    let url = match given.text_or("archive", "") {
+        "" => return Ok(Archive::Unset),
+        "none" => return Ok(Archive::Ended),
+        // The error doesn't repeat the URL, because people put keys into it.
+        url if url.contains('@') => {
+            return Err(ConfigError::new(
+                "--archive cannot contain credentials: set them in the environment",
+            ));
+        }
+        url => url.parse().map_err(|why| invalid("archive", why))?,
+    };
+    let interval = given.duration("archive-interval")?.unwrap_or(INTERVAL);
+    if !INTERVALS.contains(&interval) {
+        return Err(invalid("archive-interval", "expected 10ms to 1h"));
+    }
+    let keep = given.duration("archive-keep")?.unwrap_or(KEEP);
+    if !keep.is_zero() && keep < interval * 10 {
+        return Err(invalid("archive-keep", "shorter than ten intervals"));
+    }
+    Ok(Archive::To(ArchiveSettings {
+        url,
+        uses_machine_role: given.is_on("archive-machine-role", false),
+        interval,
+        keep: Some(keep).filter(|keep| !keep.is_zero()),
+    }))
+}

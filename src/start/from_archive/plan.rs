@@ -1,0 +1,79 @@
+//! Which objects a restore needs, and where it stops.
+
+use super::RestoreError;
+use crate::archive::{Bucket, CLOCK_SLACK_MS, Goal, Line, LogName, Point};
+use anyhow::anyhow;
+
+pub(super) struct Plan {
+    pub(super) line: Line,
+    pub(super) goal: Goal,
+    pub(super) base: Point,
+    /// In the order of their first entries. They can overlap, and go beyond the goal.
+    pub(super) objects: Vec<LogName>,
+    /// The chapters after the base's.
+    pub(super) later: Vec<Point>,
+}
+
+/// How many chapters begin no later than the goal.
+pub(super) fn chapters_before(goal: Goal, chapters: &[Point]) -> Result<usize, RestoreError> {
+    check_clock(goal, chapters.iter().copied())?;
+    Ok(chapters
+        .iter()
+        .take_while(|it| !goal.is_before(**it))
+        .count())
+}
+
+impl Plan {
+    /// `chapters` begin with that of the base.
+    pub(super) async fn make(
+        bucket: &Bucket,
+        line: Line,
+        goal: Goal,
+        chapters: &[Point],
+    ) -> Result<Self, RestoreError> {
+        let base = chapters[0];
+        let mut objects = Vec::new();
+        // The first chapter beyond the goal can begin with entries from before it.
+        for &chapter in chapters.iter().take(chapters_before(goal, chapters)? + 1) {
+            objects.extend(bucket.logs(line, chapter, base.index + 1).await?);
+        }
+        objects.sort_unstable();
+        check_clock(
+            goal,
+            [base].into_iter().chain(objects.iter().map(|it| it.end)),
+        )?;
+        objects.sort_by_key(|object| object.first);
+        Ok(Self {
+            line,
+            goal,
+            base,
+            objects,
+            later: chapters[1..].to_vec(),
+        })
+    }
+}
+
+/// A clock that was set back makes a time occur twice. `points` are in the order of the log.
+fn check_clock(goal: Goal, points: impl Iterator<Item = Point>) -> Result<(), RestoreError> {
+    let Goal::Time(time) = goal else {
+        return Ok(());
+    };
+    let (mut first, mut latest) = (None, 0);
+    for point in points {
+        if point.unix_ms <= time && latest <= time {
+            first = Some(point.revision);
+        }
+        if let Some(first) = first.filter(|_| {
+            point.unix_ms <= time && point.unix_ms + CLOCK_SLACK_MS < latest && time < latest
+        }) {
+            return Err(anyhow!(
+                "a clock was set back, so {goal} occurs twice: around revision {first} and around revision {}. Pass a \
+                 revision to --at",
+                point.revision
+            )
+            .into());
+        }
+        latest = latest.max(point.unix_ms);
+    }
+    Ok(())
+}
