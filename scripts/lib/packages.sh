@@ -152,7 +152,7 @@ smoke_debian() (
     chmod 755 "$root"
     printf '#!/bin/sh\nexit 101\n' > "$root/usr/sbin/policy-rc.d"
     chmod +x "$root/usr/sbin/policy-rc.d"
-    (cd "$root/tmp" && apt-get -q download etcd-server)
+    (cd "$root/tmp" && apt_download etcd-server)
     cp "$SMOKE_DIR"/dist/*.deb "$root/tmp/"
     in_debian sh -c 'dpkg --install /tmp/etcd-server_*.deb'
     printf 'ETCD_MAX_TXN_OPS=200\n' >> "$root/etc/default/etcd"

@@ -17,6 +17,10 @@ as_root_apt() {
     fi
 }
 
+# Downloads packages into the current directory. apt's own user can't write there, so without the option apt falls back to root
+# with a warning that looks like a failure. The option has no effect for other users.
+apt_download() { apt-get -q -o APT::Sandbox::User=root download "$@"; }
+
 APT_UPDATED=
 apt_update_once() {
     [ -n "$APT_UPDATED" ] && return
@@ -92,9 +96,9 @@ unpack_debian() {
     fi
     mkdir -p "$2"
     say "unpacking Debian's $1 into $2"
-    (cd "$2" && apt-get -q download "$1" >&2) || {
+    (cd "$2" && apt_download "$1" >&2) || {
         apt_update_once
-        (cd "$2" && apt-get -q download "$1" >&2)
+        (cd "$2" && apt_download "$1" >&2)
     }
     dpkg -x "$2/$1"_*.deb "$2"
     hash -r
@@ -139,9 +143,9 @@ setup_nft() {
     local packages=(nftables libnftables1 libnftnl11 libmnl0 libjansson4 libedit2 libxtables12 libbsd0 libmd0)
     mkdir -p "$TOOLS/usr/bin"
     say "unpacking Debian's nftables into $TOOLS"
-    (cd "$TOOLS" && apt-get -q download "${packages[@]}" >&2) || {
+    (cd "$TOOLS" && apt_download "${packages[@]}" >&2) || {
         apt_update_once
-        (cd "$TOOLS" && apt-get -q download "${packages[@]}" >&2)
+        (cd "$TOOLS" && apt_download "${packages[@]}" >&2)
     }
     local package
     for package in "${packages[@]}"; do
