@@ -39,6 +39,7 @@ fn a_renewed_lease_has_its_whole_time_again() {
     );
     assert_eq!(clock.take_ended(at(110), 9), []);
     assert_eq!(ids(&clock.take_ended(at(111), 9)), [2]);
+    assert_eq!(clock.renew(2, at(111)), Renewal::Ending, "ends at 111");
     assert_eq!(clock.renew(2, at(112)), Renewal::Ending);
     assert_eq!(clock.left(2, at(112)), None);
     assert_eq!(clock.renew(3, at(112)), Renewal::Unknown);
