@@ -1,4 +1,4 @@
-# Sourced by scripts/test: the parts of the suite, each a line that says what it shows and a function.
+# Sourced by scripts/test: the parts of the suite. Each has a one-line description and a function.
 # shellcheck shell=bash
 
 # The exit status of a part that this machine cannot run, as automake has it.
@@ -12,16 +12,16 @@ skip() { printf 'skipped: %s\n' "$*"; exit "$SKIPPED"; }
 needs_etcd() { [ -x "$ETCD/etcd" ] || skip "no $(basename "$ETCD") here to compare with: it is built with Go"; }
 needs_old_etcdctl() { [ -x "$OLD_ETCDCTL" ] || skip "no etcdctl of Debian's here"; }
 
-part format "sources are formatted"
+part format "checks formatting with rustfmt"
 part_format() { cargo fmt --all --check; }
 
-part build "the server, the laboratory and all tests compile"
+part build "compiles the server, the laboratory and all tests"
 part_build() {
     build
     cargo test --locked --workspace --features quorate/canaries --no-run
 }
 
-part lints "clippy and the links of the documentation, with and without the planted bugs"
+part lints "runs clippy, with and without the planted bugs, and checks rustdoc's links"
 part_lints() {
     cargo clippy --locked --workspace --all-targets --features quorate/canaries -- -D warnings
     cargo clippy --locked --workspace --bin quorate -- -D warnings
@@ -49,7 +49,7 @@ test_programs() {
     done
 }
 
-part tests "unit tests, and those of members in one process (as cargo test)"
+part tests "runs the unit and integration tests, like cargo test"
 part_tests() {
     local directory program outcome=0
     while read -r directory program; do
@@ -61,14 +61,14 @@ part_tests() {
     return "$outcome"
 }
 
-part optimised "the program that ships and the simulation compile with all optimisations"
+part optimised "compiles the release binaries and the simulator"
 part_optimised() {
     build_release
     build_lab_release
     build_simulation
 }
 
-part simulation "whole clusters in simulated time: the same seed, the same bytes; then a sweep of seeds"
+part simulation "runs clusters in simulated time with many seeds, and checks that a seed reproduces its run"
 part_simulation() {
     local seed budget=60s
     [ -z "$LONG" ] || budget=60m
@@ -86,20 +86,20 @@ part_simulation() {
     "$OPTIMIZED_LAB" sim --seeds 100.. --budget "$budget"
 }
 
-part bugs "every bug that can be planted is caught in the simulation"
+part bugs "checks that the simulation catches every planted bug"
 part_bugs() {
     build_simulation
     "$OPTIMIZED_LAB" canaries --sim
 }
 
-part stories "partitions as transcripts: cluster-tests/scripts"
+part stories "replays the partition scenarios in cluster-tests/scripts"
 part_stories() { "$LAB" script cluster-tests/scripts/*.script; }
 
 # Other work shares the machine with these runs: an answer may take so many times as long. The simulation, whose time is its
 # own, holds the bounds themselves.
 BUSY=(--patience 5)
 
-part partition "real members under load: a leader cut off, killed and paused, all without power; judged"
+part partition "checks a cluster under load through partitions, kills, pauses and power cuts"
 part_partition() {
     if [ -z "$LONG" ]; then
         "$LAB" run "${BUSY[@]}" --time 45s --nemesis isolate-leader,kill-leader,pause-leader,power-cut \
@@ -110,7 +110,7 @@ part_partition() {
     fi
 }
 
-part control "the judges are content with a real etcd, or they are no judges"
+part control "runs the fault checks on a real etcd, to rule out false alarms"
 part_control() {
     needs_etcd
     "$LAB" run "${BUSY[@]}" --cluster etcd --time 45s --nemesis kill-one,kill-leader,kill-all \
@@ -118,55 +118,55 @@ part_control() {
     "$LAB" faults --program etcd
 }
 
-part demo "the tour of scripts/demo"
+part demo "runs scripts/demo"
 part_demo() { "$LOCAL" demo; }
 
-part cluster "every command of scripts/cluster"
+part cluster "runs every command of scripts/cluster"
 part_cluster() { smoke_cluster; }
 
-part etcdctl "the stock etcdctl on etcd and on Quorate"
+part etcdctl "runs etcd's own etcdctl against etcd and Quorate"
 part_etcdctl() { needs_etcd; smoke_etcdctl; }
 
-part old-etcdctl "Debian's etcdctl 3.4 on Quorate"
+part old-etcdctl "runs Debian's etcdctl 3.4 against Quorate"
 part_old-etcdctl() { needs_old_etcdctl; smoke_old_etcdctl; }
 
-part faults "hostile input, idle watchers, masses of leases, an undo under watchers, fsync before every answer"
+part faults "tests malformed input, idle watchers, many leases, undo with watchers, and fsync before every reply"
 part_faults() { "$LAB" faults; }
 
-part ctl "our client beside etcdctl 3.4: the same command lines, the same output"
+part ctl "compares the output of Quorate's client with etcdctl 3.4"
 part_ctl() { needs_etcd; needs_old_etcdctl; ETCDCTL_BIN="$OLD_ETCDCTL" "$LAB" ctl; }
 
-part traps "the traps of the API, on Quorate and on etcd"
+part traps "tests the API's edge cases on Quorate and etcd"
 part_traps() {
     needs_etcd
     "$LAB" traps
 }
 
-part ui "the page at /ui: types, lint, and its stories in a real browser"
+part ui "type-checks and lints the web page, and tests it in a browser"
 part_ui() {
     (setup_ui) || skip "no Node 20 or no browser here"
     ui_checks
     ui_stories
 }
 
-part sick-member "one member of three is sick, and no request of etcdctl, quorate, Go's client or jetcd fails"
+part sick-member "checks that etcdctl, quorate, the Go client and jetcd see no errors while one member is unhealthy"
 part_sick-member() { needs_etcd; sick_member; }
 
-part python "the client etcd3 for Python"
+part python "tests Quorate with the Python client etcd3"
 part_python() {
     setup_python
     [ -z "$LONG" ] || python_client etcd
     python_client quorate
 }
 
-part crate "the tests and examples of the crate etcd-client"
+part crate "runs the tests and examples of the etcd-client crate against Quorate"
 part_crate() {
     build_peer
     [ -z "$LONG" ] || peer_tests etcd
     peer_tests quorate
 }
 
-part kubernetes "Kubernetes' tests of its storage; its API server on three members while one is killed"
+part kubernetes "runs Kubernetes' storage tests, then its API server while a member is killed"
 part_kubernetes() {
     setup_kubernetes
     if [ -z "$LONG" ]; then
@@ -179,7 +179,7 @@ part_kubernetes() {
     fi
 }
 
-part etcd-tests "etcd's own end-to-end tests, with Quorate in the place of its server"
+part etcd-tests "runs etcd's own end-to-end tests against Quorate"
 part_etcd-tests() {
     needs_etcd
     setup_etcd_tests
@@ -191,10 +191,10 @@ part_etcd-tests() {
     fi
 }
 
-part gateway "JSON over HTTP beside etcd's"
+part gateway "compares the JSON gateway with etcd's"
 part_gateway() { needs_etcd; "$LAB" gateway; }
 
-part differential "random requests to etcd and Quorate, and calls of several users, every answer compared"
+part differential "sends the same random requests to etcd and Quorate, also as several users, and compares every response"
 part_differential() {
     needs_etcd
     local requests=20000
@@ -204,7 +204,7 @@ part_differential() {
     "$LAB" differential --areas users --requests "$((requests / 40))" --dir "$(memory_dir)"
 }
 
-part migration "from an etcd to Quorate and back by snapshots, and away from an etcd 3.4 that runs: the same revisions and HashKV"
+part migration "migrates from etcd and back with snapshots, and live from etcd 3.4; compares revisions and HashKV"
 part_migration() {
     needs_etcd
     smoke_migration
@@ -213,7 +213,7 @@ part_migration() {
     smoke_old_etcd_left
 }
 
-part adoption "clients move from an etcd to Quorate and back while members of both are killed; judged"
+part adoption "moves clients from etcd to Quorate and back while members are killed, and checks their history"
 part_adoption() {
     needs_etcd
     # A program without optimisations follows hardly as quickly as its clients write.
@@ -221,7 +221,7 @@ part_adoption() {
     QUORATE_BIN="$SHIPPED" "$LAB" move "${BUSY[@]}" --report target/partition/adoption
 }
 
-part upgrade "members of a released version are upgraded one after the other, under load"
+part upgrade "runs a rolling upgrade from earlier builds under load"
 part_upgrade() {
     local commit
     for commit in d5ad30e 3b66a21; do
@@ -255,14 +255,14 @@ shipped_lacks_bugs() (
     done
 )
 
-part shipped "the program that ships: built with all optimisations, without planted bugs, and it serves"
+part shipped "checks that the release binary has no planted bugs, and runs the demo with it"
 part_shipped() {
     build_release
     shipped_lacks_bugs "$SHIPPED"
     QUORATE_BIN="$SHIPPED" "$LOCAL" demo
 }
 
-part judge "quorate-lab: its exit statuses, a store that doesn't sync, and Quorate killed at each system call"
+part judge "tests quorate-lab: its exit codes, a store that doesn't sync, and Quorate killed at each system call"
 part_judge() {
     needs_etcd
     need jq
@@ -273,7 +273,7 @@ part_judge() {
     judge_quorate
 }
 
-part names "the program that ships on Debian 13: no name service modules, /etc/hosts, DNS, IPv6"
+part names "tests the release binary's name resolution on Debian 13: /etc/hosts, DNS and IPv6"
 part_names() {
     [ "$(id -u)" = 0 ] || skip "a chroot needs root"
     unshare --mount --net --pid --fork true || skip "namespaces are not available"
@@ -282,7 +282,7 @@ part_names() {
     smoke_names "$SHIPPED"
 }
 
-part packages "what scripts/release makes: the same bytes twice, signed, installed, started, removed"
+part packages "checks that a release packs reproducibly, is signed, and can be installed, started and removed"
 part_packages() {
     smoke_release
     smoke_check
@@ -296,7 +296,7 @@ part_packages() {
     smoke_cosign
 }
 
-part arm64 "the release for arm64, under emulation; runs only by name or with --long"
+part arm64 "tests the arm64 release under emulation; runs only by name or with --long"
 part_arm64() {
     [ "$(uname -m)" = x86_64 ] || skip "this machine runs the other parts on arm64 itself"
     arm64_release
@@ -304,7 +304,7 @@ part_arm64() {
     arm64_mixed_cluster
 }
 
-part chart "the chart for Helm: linted, rendered, checked by schemas; its pods as processes, scaled and upgraded under load"
+part chart "lints and validates the Helm chart, then scales and upgrades its pods (as processes) under load"
 part_chart() {
     setup_chart_tools
     check_packaging_python
