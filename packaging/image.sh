@@ -23,6 +23,7 @@ fill_root() {
         ln -s quorate "$root/usr/local/bin/$name"
         ln -s ../../../../usr/local/bin/quorate "$root/opt/bitnami/etcd/bin/$name"
     done
+    ln -s quorate "$root/usr/local/bin/kubectl-past"
     for name in entrypoint run healthcheck snapshot preupgrade; do
         ln -s ../../../../usr/local/bin/quorate "$root/opt/bitnami/scripts/etcd/$name.sh"
     done

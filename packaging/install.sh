@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs Quorate @VERSION@: downloads the archive for this machine, verifies its SHA-256, and copies the binary, man
-# pages and completions to PREFIX. It starts nothing and changes nothing else.
+# pages and completions to PREFIX. It adds the link kubectl-past, for `kubectl past`. It starts nothing and changes
+# nothing else.
 #
 #   sh install.sh                           to /usr/local as root, otherwise to ~/.local
 #   sh install.sh quorate-lab               the judge of other stores, instead of Quorate
@@ -74,6 +75,14 @@ mv -f "$PREFIX/bin/.$program.new" "$PREFIX/bin/$program"
 for name in $NAMES; do
     ln -sf quorate "$PREFIX/bin/$name"
 done
+if [ "$program" = quorate ]; then
+    plugin="$PREFIX/bin/kubectl-past"
+    if [ ! -e "$plugin" ] && [ ! -L "$plugin" ]; then
+        ln -s quorate "$plugin"
+    elif [ "$(readlink -f "$plugin")" != "$(readlink -f "$PREFIX/bin/quorate")" ]; then
+        echo "install.sh: kept $plugin, which is a different file; use \`quorate past\` instead of \`kubectl past\`" >&2
+    fi
+fi
 [ ! -d "$work/$archive/share" ] || cp -R "$work/$archive/share/." "$PREFIX/share/"
 
 echo "installed $PREFIX/bin/$program"

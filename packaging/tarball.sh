@@ -26,7 +26,7 @@ stage() {
     local folder="$STAGE/$NAME" name
     mkdir -p "$folder/systemd"
     strip_program "$1" "$folder/quorate"
-    for name in etcd etcdctl etcdutl; do
+    for name in etcd etcdctl etcdutl kubectl-past; do
         ln -s quorate "$folder/$name"
     done
     describe "$folder/quorate" "$folder/share"

@@ -102,6 +102,12 @@ smoke_install() (
     printf 'from the archive to the first put and back: %d s\n' $((SECONDS - begun))
     says 'from.*key' gzip -dc "$prefix/share/man/man1/quorate-get.1.gz"
     says from-key cat "$prefix/share/bash-completion/completions/quorate"
+    says 'kubectl past' "$prefix/bin/kubectl-past" --help
+    # Another program named kubectl-past is kept.
+    mkdir -p "$SMOKE_DIR/taken/bin"
+    printf 'other\n' > "$SMOKE_DIR/taken/bin/kubectl-past"
+    PREFIX="$SMOKE_DIR/taken" sh "$FROM/install.sh"
+    expect "the other kubectl-past" other "$(cat "$SMOKE_DIR/taken/bin/kubectl-past")"
     # Alpine has only BusyBox's tools.
     need busybox
     mkdir "$SMOKE_DIR/busybox"
@@ -162,6 +168,7 @@ smoke_debian() (
     begun=$SECONDS
     in_debian sh -c 'dpkg --install /tmp/quorate_*.deb'
     expect "who owns /usr/bin/etcd" "etcd-server: /usr/bin/etcd" "$(in_debian dpkg --search /usr/bin/etcd)"
+    says 'kubectl past' in_debian kubectl-past --help
     in_debian install -d -m 700 -o quorate -g quorate /var/lib/quorate
     url="http://$QUORATE_CLUSTER_IP:27379"
     SMOKE_CTL="$SMOKE_DIR/prefix/bin/etcdctl"
@@ -204,7 +211,8 @@ smoke_image() (
     layer="$(blob "$manifest" '.layers[0].digest')"
     expect "the layer" "$(jq -r '.rootfs.diff_ids[0]' "$config")" "sha256:$(gzip -dc "$layer" | sha256sum | cut -d ' ' -f 1)"
     tar -C ../rootfs -xzf "$layer"
-    for name in usr/local/bin/{etcd,etcdctl,etcdutl} opt/bitnami/etcd/bin/etcd opt/bitnami/scripts/etcd/{run,healthcheck}.sh; do
+    for name in usr/local/bin/{etcd,etcdctl,etcdutl,kubectl-past} opt/bitnami/etcd/bin/etcd \
+        opt/bitnami/scripts/etcd/{run,healthcheck}.sh; do
         expect "where $name leads" "$image/rootfs/usr/local/bin/quorate" "$(realpath "../rootfs/$name")"
     done
     cp "$config" ../image.json
