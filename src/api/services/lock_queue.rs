@@ -12,10 +12,11 @@
 
 use crate::api::calls::Call;
 use crate::api::calls::rpc::Rule;
+use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::convert::queue_range;
 use crate::api::messages::status;
 use crate::api::services::kv;
-use crate::node::Node;
+use crate::node::{Node, NodeError};
 use crate::state_machine::command::{
     Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn,
 };
@@ -105,12 +106,16 @@ pub(in crate::api) async fn carry_out(
     call: &Call,
     command: Command,
 ) -> Result<(Revision, Outcome), Status> {
-    let deadline = call.next_deadline();
-    let proposed = call
-        .node()
-        .writes
-        .propose(&call.caller, command, deadline.at)
-        .await;
+    propose(call.node(), &call.caller, command, call.next_deadline()).await
+}
+
+async fn propose(
+    node: &Node,
+    caller: &Caller,
+    command: Command,
+    deadline: Deadline,
+) -> Result<(Revision, Outcome), Status> {
+    let proposed = node.writes.propose(caller, command, deadline.at).await;
     let reply = proposed.map_err(|error| passed_on(&status::failed(error, deadline)))?;
     match reply.result {
         Ok(outcome) => Ok((reply.revision, outcome)),
@@ -119,7 +124,11 @@ pub(in crate::api) async fn carry_out(
 }
 
 async fn transact(call: &Call, txn: Txn) -> Result<(Revision, TxnOutcome), Status> {
-    match carry_out(call, Command::Txn(txn)).await? {
+    of_txn(carry_out(call, Command::Txn(txn)).await?)
+}
+
+fn of_txn(done: (Revision, Outcome)) -> Result<(Revision, TxnOutcome), Status> {
+    match done {
         (revision, Outcome::Txn(outcome)) => Ok((revision, outcome)),
         (_, other) => Err(kv::wrong_outcome(&other)),
     }
@@ -203,12 +212,28 @@ impl QueuedKey {
         lease: LeaseId,
         value: Bytes,
     ) -> Result<Self, Status> {
+        let (node, caller) = (call.node().clone(), call.caller.clone());
+        // In a task of its own, so that a client that leaves during the put still has its key deleted.
+        let put = Self::put_for(node, caller, call.next_deadline(), name, lease, value);
+        let stopped = |_| passed_on(&status::failed(NodeError::Stopped, call.deadline));
+        tokio::spawn(put).await.map_err(stopped)?
+    }
+
+    async fn put_for(
+        node: Arc<Node>,
+        caller: Caller,
+        deadline: Deadline,
+        name: Bytes,
+        lease: LeaseId,
+        value: Bytes,
+    ) -> Result<Self, Status> {
         let key = key(&name, lease);
         let mine = Operation::Range(RangeQuery::latest(KeyRange::single(key.clone())));
         let owner = Operation::Range(first(&name));
         let mut txn = if_created_at(&key, 0, vec![put(&key, value, lease), owner.clone()]);
         txn.failure = vec![mine, owner];
-        let (queued_at, outcome) = transact(call, txn).await?;
+        let (queued_at, outcome) =
+            of_txn(propose(&node, &caller, Command::Txn(txn), deadline).await?)?;
         let mut pairs = outcome
             .responses
             .into_iter()
@@ -224,8 +249,8 @@ impl QueuedKey {
             .as_ref()
             .map_or(queued_at, |found| found.create_revision);
         Ok(Self {
-            node: call.node().clone(),
-            caller: call.caller.clone(),
+            node,
+            caller,
             name,
             key,
             create_revision,
