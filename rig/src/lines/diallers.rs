@@ -11,6 +11,15 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::path::{Path, PathBuf};
 use tokio::net::TcpStream;
 
+/// Who is at the other end of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Dialler {
+    Member(usize),
+    /// It has already sent everything and closed its socket, so no process holds that any more.
+    Finished,
+    Stranger,
+}
+
 /// The members that may dial.
 #[derive(Debug, Default)]
 pub struct Diallers {
@@ -24,12 +33,11 @@ impl Diallers {
         members.insert(node, identity);
     }
 
-    /// The member at the other end of `accepted`. `None` if that is not a member, or has exited.
-    pub(super) async fn who(&self, accepted: &TcpStream) -> Option<usize> {
+    pub(super) async fn who(&self, accepted: &TcpStream) -> Dialler {
         let (Ok(SocketAddr::V4(here)), Ok(SocketAddr::V4(there))) =
             (accepted.local_addr(), accepted.peer_addr())
         else {
-            return None;
+            return Dialler::Stranger;
         };
         let members: Vec<(usize, u32)> = {
             let members = self.members.lock();
@@ -37,13 +45,21 @@ impl Diallers {
             running.collect()
         };
         let search = tokio::task::spawn_blocking(move || {
-            let table = std::fs::read_to_string("/proc/self/net/tcp").ok()?;
-            let inode = inode(&table, there, here)?;
-            let socket = format!("socket:[{inode}]");
-            let holder = members.into_iter().find(|(_, pid)| holds(*pid, &socket));
-            holder.map(|(node, _)| node)
+            let socket = || {
+                let table = std::fs::read_to_string("/proc/self/net/tcp").ok()?;
+                let inode = inode(&table, there, here).filter(|inode| *inode != 0)?;
+                Some(format!("socket:[{inode}]"))
+            };
+            let holder =
+                socket().and_then(|it| members.into_iter().find(|(_, pid)| holds(*pid, &it)));
+            match holder {
+                Some((node, _)) => Dialler::Member(node),
+                // It can close during the search, so look again.
+                None if socket().is_none() => Dialler::Finished,
+                None => Dialler::Stranger,
+            }
         });
-        search.await.ok()?
+        search.await.unwrap_or(Dialler::Stranger)
     }
 }
 
@@ -92,10 +108,11 @@ mod tests {
         let (accepted, _) = listener.accept().await.unwrap();
         let diallers = Diallers::default();
         diallers.admit(1, Identity::default());
-        assert_eq!(diallers.who(&accepted).await, None, "no member dialled");
+        assert_eq!(diallers.who(&accepted).await, Dialler::Stranger);
         diallers.admit(2, Identity::of(std::process::id()));
-        assert_eq!(diallers.who(&accepted).await, Some(2));
+        assert_eq!(diallers.who(&accepted).await, Dialler::Member(2));
         drop(dialled);
+        assert_eq!(diallers.who(&accepted).await, Dialler::Finished);
     }
 
     #[test]

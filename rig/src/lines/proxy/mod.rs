@@ -16,7 +16,7 @@
 //! - Delays, loss and narrow links hold bytes back, in order ([`super::wire`]). The handshake takes no
 //!   time: the proxy accepts at once.
 
-use super::diallers::Diallers;
+use super::diallers::{Dialler, Diallers};
 use super::link_state::Cut;
 use super::network_conditions::{NetworkConditions, View};
 use super::pump::pump;
@@ -103,14 +103,14 @@ async fn accept(
                 if let Ok((dialler, _)) = accepted {
                     let (origin, target, conditions) = (origin.clone(), target.clone(), Arc::clone(&conditions));
                     connections.spawn(async move {
-                        match origin.of(&dialler).await {
-                            Some(from) => {
-                                let view = conditions.view(from, target.node);
-                                connection(dialler, &target.address, view).await;
-                            }
-                            // Gone already, or no member.
-                            None => reset(&dialler),
-                        }
+                        let from = match origin.of(&dialler).await {
+                            Dialler::Member(node) => node,
+                            // A network delivers what was sent before a close, such as a small snapshot. Without faults,
+                            // it doesn't matter who sent it.
+                            Dialler::Finished if conditions.links().is_clear() => target.node,
+                            Dialler::Finished | Dialler::Stranger => return reset(&dialler),
+                        };
+                        connection(dialler, &target.address, conditions.view(from, target.node)).await;
                     });
                 }
             }
@@ -120,9 +120,9 @@ async fn accept(
 }
 
 impl Origin {
-    async fn of(&self, dialler: &TcpStream) -> Option<usize> {
+    async fn of(&self, dialler: &TcpStream) -> Dialler {
         match self {
-            Self::Node(node) => Some(*node),
+            Self::Node(node) => Dialler::Member(*node),
             Self::Any(diallers) => diallers.who(dialler).await,
         }
     }
