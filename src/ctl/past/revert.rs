@@ -62,7 +62,9 @@ pub(in crate::ctl) async fn revert(session: &Session, options: &Revert) -> Resul
     if !options.yes {
         write_out(b"Continue? [y/N] ")?;
         if !matches!(read_word()?.as_str(), "y" | "Y" | "yes") {
-            return Err(Failure::interrupted("canceled, nothing was changed"));
+            return Err(Failure::interrupted(
+                "canceled, nothing was changed (--yes skips the question)",
+            ));
         }
     }
     let mut reverting = Reverting {
