@@ -88,6 +88,19 @@ setup_etcd() {
     hash -r
 }
 
+# A real S3 server, for the tests and the benchmark of the archive.
+VERSITYGW="$QUORATE_CACHE/versitygw-1.8.0"
+PATH="$VERSITYGW:$PATH"
+setup_versitygw() {
+    [ ! -x "$VERSITYGW/versitygw" ] || return 0
+    if ! command -v go > /dev/null; then
+        say "there is no Go to build versitygw with, so the archive is not tested against S3"
+        return 1
+    fi
+    say "building versitygw into $VERSITYGW"
+    CGO_ENABLED=0 GOBIN="$VERSITYGW" go install "github.com/versity/versitygw/cmd/versitygw@v${VERSITYGW##*-}"
+}
+
 # unpack_debian PACKAGE FOLDER: one of Debian's packages, not installed.
 unpack_debian() {
     if ! command -v apt-get > /dev/null; then

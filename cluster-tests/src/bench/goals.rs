@@ -155,4 +155,5 @@ pub const GOALS: &[Goal] = &[
     goal(21, "get, TLS and a user to plain", ANY, AtMost(1.15)),
     goal(22, "1000 pages, p99 ratio", ANY, AtMost(1.10)),
     goal(23, "sampling, a member each second", ANY, AtMost(10_000.0)),
+    goal(24, "a healthy bucket, servers ratio", ANY, AtMost(1.05)),
 ];

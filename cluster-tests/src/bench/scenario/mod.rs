@@ -1,5 +1,6 @@
 //! What is measured, one kind of load a file. The numbers are the rows of docs/performance.md.
 
+mod archive;
 mod cores;
 mod failover;
 mod growth;
@@ -11,6 +12,7 @@ mod million;
 mod overload;
 mod pages;
 mod secured;
+mod steady;
 mod upkeep;
 mod watch;
 
@@ -53,6 +55,8 @@ pub enum Scenario {
     Secured,
     /// What a thousand open pages add to a put (22, 23).
     Pages,
+    /// What a healthy, a slow and a dead bucket add to a put (24).
+    Archive,
 }
 
 impl fmt::Display for Scenario {
@@ -63,7 +67,7 @@ impl fmt::Display for Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Load,
         Self::Latency,
         Self::Million,
@@ -77,6 +81,7 @@ impl Scenario {
         Self::Cores,
         Self::Secured,
         Self::Pages,
+        Self::Archive,
     ];
     /// What three minutes allow.
     pub const QUICK: [Self; 4] = [Self::Load, Self::Watch, Self::Lease, Self::Failover];
@@ -89,7 +94,7 @@ impl Scenario {
     pub fn applies_to(self, system: System) -> bool {
         match system {
             System::Quorate => true,
-            System::Etcd => !matches!(self, Self::Join | Self::Cores | Self::Pages),
+            System::Etcd => !matches!(self, Self::Join | Self::Cores | Self::Pages | Self::Archive),
             // It answers calls, and stores nothing.
             System::Empty => self == Self::Load,
         }
@@ -114,6 +119,7 @@ impl Scenario {
             Self::Cores => cores::measure(setup).await,
             Self::Secured => secured::measure(setup).await,
             Self::Pages => pages::measure(setup).await,
+            Self::Archive => archive::measure(setup).await,
         }
     }
 }

@@ -3,9 +3,9 @@
 //! Puts at a fixed rate, and as many pages as a member allows, all at the leader. What is compared takes turns within one
 //! cluster, so that a machine that slows down slows down both.
 
+use super::steady::{KEYS, Load};
 use crate::bench::figures::{Figures, Unit};
-use crate::bench::load::{Call, Keys, KvCaller, Outcome, approximate};
-use crate::bench::open::{Arrivals, open_loop};
+use crate::bench::load::approximate;
 use crate::bench::setup::{Running, Setup};
 use crate::cluster::local::PATIENCE;
 use crate::wait::{Look, until};
@@ -17,11 +17,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-const KEYS: Keys = Keys::new(10_000);
-/// A third of what such a cluster carries on two processors.
-const RATE: f64 = 4_000.0;
-const CALLERS: usize = 1_024;
-const CONNECTED_AS: usize = 64;
 const PAGES: usize = 1_000;
 const MEMBERS: usize = 3;
 
@@ -60,10 +55,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         ("--ui=off", &blind),
     ];
     for (name, load) in loads {
-        let p99 = load.seen.quantile_ms(0.99);
-        figures.add(format!("put with {name}, p99"), Unit::Millis, p99);
-        let cost = load.servers_us / load.seen.count();
-        figures.add(format!("put with {name}, servers"), Unit::Micros, cost);
+        load.report(name, &mut figures);
     }
     let ratio = watched.seen.quantile_ms(0.99) / unwatched.seen.quantile_ms(0.99);
     figures.add("1000 pages, p99 ratio", Unit::Ratio, ratio);
@@ -71,41 +63,6 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let sampling = of_a_member(&unwatched) - of_a_member(&blind);
     figures.add("sampling, a member each second", Unit::Micros, sampling);
     Ok(figures)
-}
-
-/// Puts at the fixed rate, and what they cost.
-struct Load {
-    seen: Outcome,
-    servers_us: f64,
-    seconds: f64,
-}
-
-impl Load {
-    fn new() -> Result<Self> {
-        Ok(Self {
-            seen: Outcome::new()?,
-            servers_us: 0.0,
-            seconds: 0.0,
-        })
-    }
-
-    async fn put(&mut self, setup: &Setup, servers: &mut Running) -> Result<()> {
-        let nodes = servers.leader_first();
-        let connections = servers.connections(&nodes, CONNECTED_AS).await?;
-        let arrivals = |duration| Arrivals {
-            per_second: RATE,
-            duration,
-        };
-        let callers = || KvCaller::many(&connections, Call::Put, KEYS, CALLERS);
-        open_loop(callers(), arrivals(Setup::WARM_UP)).await?;
-        let before = servers.spent()?;
-        let seen = open_loop(callers(), arrivals(setup.duration)).await?;
-        self.servers_us += servers.spent()?.servers_us(before, 1.0);
-        ensure!(seen.unasked == 0, "{} puts were not asked", seen.unasked);
-        let outcome = seen.outcome.flawless()?;
-        self.seconds += outcome.wall.as_secs_f64();
-        self.seen.add(&outcome)
-    }
 }
 
 /// Pages at the leader, which read all that they are sent.
