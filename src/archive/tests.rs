@@ -2,17 +2,26 @@ use super::bucket::explained;
 use super::choice::{Goal, Span, line_for};
 use super::coverage::stretches;
 use super::object::{self, LogObject, ObjectError};
+use super::retention::delete_old;
 use super::transport::Transport;
 use super::{Bucket, CHAPTER_MS_MAX, Line, LogName, Point, names, stores};
 use crate::config::BucketUrl;
 use crate::env::network::BoxFuture;
 use crate::env::{Env, Listener, Network, Stream};
 use crate::mvcc::feature_level;
+use futures_util::stream::BoxStream;
+use object_store::memory::InMemory;
+use object_store::path::Path;
+use object_store::{
+    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result as Stored,
+};
 use parking_lot::Mutex;
 use proptest::prelude::*;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 /// One revision and one second for each entry.
 fn point(index: u64) -> Point {
@@ -151,6 +160,92 @@ async fn each_cloud_is_dialled_at_its_own_address_and_mistakes_are_named() {
         let (error, dialled) = attempt("s3://b", &s3(name, value)).await;
         assert!(error.contains(why) && dialled.is_empty(), "{error}");
     }
+}
+
+/// A store that reports every deletion as done, and keeps the object.
+#[derive(Debug)]
+struct Hoarder(Arc<InMemory>);
+
+impl std::fmt::Display for Hoarder {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+#[async_trait::async_trait]
+impl ObjectStore for Hoarder {
+    async fn put_opts(&self, at: &Path, bytes: PutPayload, how: PutOptions) -> Stored<PutResult> {
+        self.0.put_opts(at, bytes, how).await
+    }
+    async fn put_multipart_opts(
+        &self,
+        at: &Path,
+        how: PutMultipartOptions,
+    ) -> Stored<Box<dyn MultipartUpload>> {
+        self.0.put_multipart_opts(at, how).await
+    }
+    async fn get_opts(&self, at: &Path, how: GetOptions) -> Stored<GetResult> {
+        self.0.get_opts(at, how).await
+    }
+    fn delete_stream(
+        &self,
+        paths: BoxStream<'static, Stored<Path>>,
+    ) -> BoxStream<'static, Stored<Path>> {
+        paths
+    }
+    fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Stored<ObjectMeta>> {
+        self.0.list(prefix)
+    }
+    async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Stored<ListResult> {
+        self.0.list_with_delimiter(prefix).await
+    }
+    async fn copy_opts(&self, from: &Path, to: &Path, how: CopyOptions) -> Stored<()> {
+        self.0.copy_opts(from, to, how).await
+    }
+}
+
+#[tokio::test]
+async fn retention_keeps_the_base_that_covers_its_start_and_counts_leftovers() {
+    let memory = Arc::new(InMemory::new());
+    let open = |store: Arc<dyn ObjectStore>| {
+        let env = Env {
+            bucket: Some(store),
+            ..Env::real()
+        };
+        Bucket::open(&"s3://b".parse().unwrap(), false, &env).unwrap()
+    };
+    let (bucket, hoarder) = (open(memory.clone()), open(Arc::new(Hoarder(memory))));
+    let (dead, own) = (span(1, 1).line, span(2, 2).line);
+    let write = async |line, index| {
+        let path = names::base(line, point(index));
+        bucket.put(&path, "base".into()).await.unwrap();
+        bucket.head(&path).await.unwrap().unwrap().modified_ms
+    };
+    let mut old = 0;
+    for (line, index) in [(dead, 1), (own, 1), (own, 2)] {
+        old = write(line, index).await;
+    }
+    let (minute, instant) = (Duration::from_secs(60), Duration::from_millis(1));
+    assert_eq!(
+        delete_old(&hoarder, own, point(3), instant).await.unwrap(),
+        0,
+        "no new base"
+    );
+    while write(own, 3).await < old + 3 {}
+    assert_eq!(
+        delete_old(&hoarder, own, point(3), minute).await.unwrap(),
+        0
+    );
+    assert_eq!(
+        delete_old(&hoarder, own, point(3), instant).await.unwrap(),
+        2
+    );
+    assert_eq!(
+        delete_old(&bucket, own, point(3), instant).await.unwrap(),
+        0
+    );
+    assert_eq!(bucket.lines().await.unwrap(), [own].into());
+    assert_eq!(bucket.chapters(own).await.unwrap(), [point(2), point(3)]);
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod common;
 mod support;
 
 mod access;
+mod archive;
 mod availability;
 mod binary;
 mod dev;

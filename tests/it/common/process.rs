@@ -50,15 +50,15 @@ pub fn old_etcd() -> Option<PathBuf> {
     cached("tools/server/usr/bin/etcd")
 }
 
-fn cached(program: &str) -> Option<PathBuf> {
+pub fn cached(name: &str) -> Option<PathBuf> {
     let cache = std::env::var("QUORATE_CACHE").map(PathBuf::from);
     let home = std::env::var("HOME").map(|home| Path::new(&home).join(".cache/quorate"));
     let home = home.unwrap_or_default();
     let places = [cache.unwrap_or_default(), home.join("ci"), home];
-    let mut programs = places.iter().map(|place| place.join(program));
+    let mut programs = places.iter().map(|place| place.join(name));
     let program = programs.find(|program| program.is_file());
     if program.is_none() {
-        println!("not run: there is no etcd here");
+        println!("not run: there is no {name} here");
     }
     program
 }

@@ -104,7 +104,14 @@ async fn a_feature_level_begins_when_the_last_member_is_upgraded() {
     members.iter().for_each(Server::becomes_ready);
     assert_eq!(members[0].text(&["put", "who", "old"]), "OK\n");
 
-    let keeping = |name| [flags_of(name), vec!["--undo-retention=1h".to_owned()]].concat();
+    let bucket = tempfile::tempdir().unwrap();
+    let archive = format!("--archive=file://{}", bucket.path().display());
+    let has_line = || {
+        let mut entries = bucket.path().read_dir().unwrap();
+        entries.any(|entry| entry.unwrap().path().is_dir())
+    };
+    let newer = ["--undo-retention=1h".to_owned(), archive];
+    let keeping = |name| [&flags_of(name)[..], &newer].concat();
     for number in 0..2 {
         let flags = keeping(names[number]);
         members[number].give_way_to(serve(new), &words(&flags));
@@ -131,6 +138,11 @@ async fn a_feature_level_begins_when_the_last_member_is_upgraded() {
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(refused.message().contains("feature level"), "{refused}");
 
+    assert!(
+        !has_line(),
+        "the old member cannot read the archive's command"
+    );
+
     let flags_of_third = keeping(names[2]);
     members[2].give_way_to(serve(new), &words(&flags_of_third));
     members[2].becomes_ready();
@@ -139,6 +151,7 @@ async fn a_feature_level_begins_when_the_last_member_is_upgraded() {
     }
 
     add_user(&members[2]).await.unwrap();
+    eventually("the archive to begin", async || has_line().then_some(())).await;
     // And would not have counted what is kept behind a compaction.
     eventually("a past that outlives a compaction", async || {
         let member = &members[0];

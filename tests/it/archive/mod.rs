@@ -1,0 +1,133 @@
+//! The archive, with real processes and a real S3 server. The simulation covers elections and lost answers.
+
+mod disaster;
+mod outages;
+mod restoring;
+mod s3;
+
+use crate::common::eventually;
+use crate::common::process::{BINARY, Server, command};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
+
+const QUICK: &str = "--archive-interval=50ms";
+const BEHIND: &str = "quorate_archive_behind_seconds";
+
+/// An archive in a directory. The S3 server keeps its objects as files too.
+struct Archive {
+    _dir: tempfile::TempDir,
+    files: PathBuf,
+    url: String,
+    variables: Vec<(&'static str, String)>,
+}
+
+impl Archive {
+    fn in_directory() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        Self {
+            files: dir.path().to_owned(),
+            url: format!("file://{}", dir.path().display()),
+            variables: Vec::new(),
+            _dir: dir,
+        }
+    }
+
+    fn program(&self) -> Command {
+        let mut program = command(Path::new(BINARY));
+        program.envs(self.variables.iter().cloned());
+        program
+    }
+
+    fn member(&self) -> Command {
+        let mut member = self.program();
+        member.env("QUORATE_ARCHIVE", &self.url).arg("serve");
+        member
+    }
+
+    fn run(&self, words: &[&str], flags: &[&str]) -> Output {
+        let mut program = self.program();
+        program
+            .args(words)
+            .arg(&self.url)
+            .args(flags)
+            .output()
+            .unwrap()
+    }
+
+    fn list(&self) -> String {
+        succeeded(self.run(&["archive", "list"], &[]))
+    }
+
+    fn verify(&self, flags: &[&str]) -> Output {
+        self.run(&["archive", "verify"], flags)
+    }
+
+    /// Proves that the archive has what a member has now.
+    fn proves(&self, member: &Server) {
+        let proof = succeeded(self.verify(&["--endpoints", &member.place.endpoint]));
+        assert!(proof.ends_with("as in the cluster\n"), "{proof}");
+    }
+
+    /// Restores into a directory that is thrown away.
+    fn try_restore(&self, flags: &[&str]) -> Output {
+        let dir = tempfile::tempdir().unwrap();
+        let data_dir = format!("--data-dir={}", dir.path().display());
+        self.run(&["snapshot", "restore"], &[flags, &[&data_dir]].concat())
+    }
+
+    /// The objects whose names pass a test, in order.
+    fn objects(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
+        let below = |dir: PathBuf| {
+            let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+            entries.map(|entry| entry.path())
+        };
+        let files = below(self.files.clone()).flat_map(below).flat_map(below);
+        let mut files: Vec<_> = files
+            .filter(|it| is_wanted(it.file_name().unwrap().to_str().unwrap()))
+            .collect();
+        files.sort();
+        files
+    }
+
+    fn logs(&self) -> Vec<PathBuf> {
+        self.objects(|name| name.starts_with("000"))
+    }
+}
+
+fn succeeded(output: Output) -> String {
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// The text between two others.
+fn between<'t>(text: &'t str, before: &str, after: &str) -> &'t str {
+    let found = text
+        .split_once(before)
+        .and_then(|it| it.1.split_once(after));
+    found
+        .unwrap_or_else(|| panic!("no {before:?} in {text:?}"))
+        .0
+}
+
+fn metric(member: &Server, name: &str) -> Option<f64> {
+    let page = member.page("/metrics");
+    let mut samples = page.lines().filter_map(|line| line.split_once(' '));
+    samples.find(|it| it.0 == name)?.1.parse().ok()
+}
+
+async fn shows(member: &Server, name: &str, is_right: impl Fn(f64) -> bool) {
+    eventually(name, async || {
+        metric(member, name).filter(|it| is_right(*it))
+    })
+    .await;
+}
+
+/// Waits until everything that was acknowledged can be restored.
+async fn caught_up(member: &Server) {
+    member.text(&["get", "any"]);
+    shows(member, BEHIND, |seconds| seconds == 0.0).await;
+}
+
+fn leads(member: &Server) -> bool {
+    metric(member, "etcd_server_is_leader") == Some(1.0)
+}
