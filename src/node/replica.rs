@@ -137,6 +137,11 @@ impl Replica {
         self.consensus.store().load_full()
     }
 
+    /// When the archive's current line began.
+    pub fn archive_started_ms(&self) -> Option<u64> {
+        self.store().archived().map(|it| it.line.started_ms)
+    }
+
     /// The latest revision, for the headers of responses that read nothing.
     pub fn revision(&self) -> Revision {
         self.consensus.store().load().revision()

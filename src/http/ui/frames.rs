@@ -3,6 +3,7 @@
 //! Each member builds one frame a second (`sampler`). `quorate dev` builds the same frames from outside, up to fifty a second.
 //! Rates and percentiles cover the last second in both cases.
 
+use super::archive::ArchiveState;
 use super::health::{Progress, SlowDisk};
 use crate::node::{Member, Observation};
 use crate::proto::peer::{InspectResponse, Position};
@@ -50,6 +51,8 @@ pub struct Frame {
     /// Only a leader knows.
     pub leases: Option<u64>,
     pub alarms: Vec<Alarm>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveState>,
     /// Who does not hear whom, as `ID>ID`: only who cuts lines knows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cuts: Option<Vec<String>>,

@@ -13,8 +13,10 @@
 //! | [`events`] | what has happened between two frames |
 //! | [`feed`] | `live`: both on their way to pages |
 //! | [`sampler`] | a member's own frames, one a second |
+//! | [`archive`] | the archive's part of those frames |
 
 mod answers;
+mod archive;
 pub mod assets;
 pub mod events;
 pub mod feed;

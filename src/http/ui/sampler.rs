@@ -1,6 +1,7 @@
 //! Makes a member's frames: one a second, whether anybody looks or not, so that a page that is opened at night shows how
 //! it came to this. The other members are asked only while a page is open; otherwise their calls tell enough.
 
+use super::archive::ArchiveState;
 use super::events::EventDetector;
 use super::feed::Feed;
 use super::frames::Frames;
@@ -48,7 +49,8 @@ async fn sample(node: Arc<Node>, feed: &Feed) {
             false => node.inspector.look_at_others(),
         };
         seen.push(node.inspector.look_at_itself());
-        let frame = frames.next(now, &seen);
+        let mut frame = frames.next(now, &seen);
+        frame.archive = ArchiveState::of(&node);
         for event in detector.read(&frame, frames.members()) {
             feed.tell(&event);
         }

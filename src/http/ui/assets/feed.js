@@ -8,10 +8,14 @@
  *   started?: number}} State
  */
 /**
+ * @typedef {{behind: number, configured: boolean, started: number | null, proven: number | null, failed: boolean,
+ *   oldest: number | null, error: string | null}} Archive
+ */
+/**
  * @typedef {{t: number, leader: string, since: number, leaderless: number, term: number, head: number, commit: number, revision: number,
  *   compacted: number, of: State[], reads: number, p50: number | null, p99: number | null, keys: number, size: number,
  *   quota: number, watchers: number, leases: number | null, refused: number, alarms: {id: string, alarm: string}[],
- *   cuts?: string[], acknowledged?: number, lost?: number}} Frame
+ *   archive?: Archive, cuts?: string[], acknowledged?: number, lost?: number}} Frame
  */
 /** @typedef {{t: number, kind: string, text: string, detail: string, mark: string}} Happened */
 /**

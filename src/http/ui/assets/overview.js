@@ -70,8 +70,10 @@ function overview(box) {
   );
   const traffic = charts();
   const [lately, facts] = [activity(), el("dl", { class: "facts" })];
+  const archive = archiveFacts();
   // In `quorate dev` nothing may push the fault buttons around.
   put(box, head, dev ? [stage, cards.box] : [cards.box, stage], el("div", { class: "below" }, traffic.box, lately.box), facts);
+  box.append(archive.box);
 
   /** Four times a second. */
   function slowly() {
@@ -100,6 +102,7 @@ function overview(box) {
     if (!slow) say(text, storm?.progress() || caption(frame, last));
     traffic.draw();
     lately.draw();
+    archive.draw(frame);
     const { hello } = feed;
     put(
       facts,

@@ -12,6 +12,7 @@ pub(super) const SCRIPT: &str = concat!(
     include_str!("feed.js"),
     include_str!("verdict.js"),
     include_str!("space.js"),
+    include_str!("archive.js"),
     include_str!("logs.js"),
     include_str!("charts.js"),
     include_str!("activity.js"),

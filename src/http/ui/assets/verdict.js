@@ -282,7 +282,7 @@ function warnings(frame) {
       tools: canMove ? () => el("div", { class: "tools" }, linkButton("#members", "Open Members")) : undefined,
     });
   }
-  return found;
+  return [...found, ...archiveWarnings(frame).map((one) => ({ ...warning, ...one }))];
 }
 
 /**
