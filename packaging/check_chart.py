@@ -5,6 +5,7 @@ fields are here: what a pod names must exist, and a set must select its own pods
 """
 
 import pathlib
+import re
 import shutil
 import subprocess
 import sys
@@ -147,6 +148,70 @@ def faults_of_policy(objects: list[Object]) -> Iterator[str]:
             yield f"members cannot reach {sorted(missing)}"
 
 
+def faults_of_archive(helm: str, chart: str) -> Iterator[str]:
+    """The proof reaches the bucket the way the members do, and can log in to the cluster."""
+    objects, _ = render(helm, chart, "--values", f"{chart}/ci/archive-values.yaml")
+    templates = {found["kind"]: pod for found, pod in pods(objects)}
+    members, proof = templates["StatefulSet"]["spec"], templates["CronJob"]["spec"]
+    access = {"QUORATE_ARCHIVE": "s3://backups/my", "QUORATE_ARCHIVE_MACHINE_ROLE": "true", "AWS_REGION": "eu-west-1"}
+    for pod, own in (
+        (members, {"QUORATE_ARCHIVE_INTERVAL": "5s", "QUORATE_ARCHIVE_KEEP": "168h"}),
+        (proof, {"TMPDIR": "/scratch", "ETCDCTL_PASSWORD": None}),
+    ):
+        container = pod["containers"][0]
+        variables = {variable["name"]: variable.get("value") for variable in container["env"]}
+        if missing := {**access, **own}.items() - variables.items():
+            yield f"{container['name']} lacks {missing}"
+        if container["envFrom"] != [{"secretRef": {"name": "my-bucket"}}]:
+            yield f"{container['name']} lacks the bucket's keys"
+        if {"name": "bucket-ca", "mountPath": "/bucket-ca"} not in container["volumeMounts"]:
+            yield f"{container['name']} lacks the archive's volume"
+        if pod["serviceAccountName"] != only(objects, "ServiceAccount")["metadata"]["name"]:
+            yield f"{container['name']} lacks the cloud role"
+    flags = [word.split("=")[0] for word in proof["containers"][0]["args"]]
+    if flags != ["--endpoints", "--user", "--cert", "--key", "--cacert"]:
+        yield f"the proof has the flags {flags}"
+    labels = templates["CronJob"]["metadata"]["labels"]
+    if only(objects, "StatefulSet")["spec"]["selector"]["matchLabels"].items() <= labels.items():
+        yield "the proof counts as a member"
+    if labels.get("my-etcd-client") != "true":
+        yield "the proof cannot reach the client port"
+
+
+def faults_of_archive_settings(helm: str, chart: str) -> Iterator[str]:
+    """Each setting opens only what it needs, and the schema rejects what a member would."""
+    closed = "networkPolicy.allowExternalEgress=false,rbac.create=false"
+    for values, expected in {
+        "archive.url=none,archive.machineRole=true": (set(), False),
+        "archive.url=file:///archive,archive.keep=0,persistence.enabled=false": (set(), True),
+        "archive.url=gs://b,archive.proof.enabled=false": ({443}, False),
+        "archive.url=az://b,archive.machineRole=true,archive.proof.compare=false": ({80, 443}, True),
+    }.items():
+        objects, _ = render(helm, chart, "--set", f"{closed},{values}")
+        yield from faults(objects)
+        ports = {port["port"] for rule in only(objects, "NetworkPolicy")["spec"]["egress"] for port in rule["ports"]}
+        actual = (ports & {80, 443}, any(found["kind"] == "CronJob" for found in objects))
+        if actual != expected or "QUORATE_ARCHIVE" not in environment(objects):
+            yield f"{values}: the open ports and the proof are {actual}"
+    for value in ("url=backups", "url=s3://key:secret@backups", "keep=30d", "keep=720", "interval=1"):
+        words = [helm, "template", chart, "--set", f"archive.{value}"]
+        if not subprocess.run(words, capture_output=True, check=False).returncode:
+            yield f"archive.{value} is accepted"
+
+
+def faults_of_alerts(helm: str, chart: str) -> Iterator[str]:
+    """The archive's alerts use all of its metrics, and follow this release's pods and settings."""
+    objects, _ = render(helm, chart, "--values", f"{chart}/ci/archive-values.yaml", "--set", "archive.interval=2m")
+    rules = " ".join(rule["expr"] for rule in only(objects, "PrometheusRule")["spec"]["groups"][1]["rules"])
+    source = pathlib.Path(__file__).parent.parent / "src/http/metrics/archive.rs"
+    pods_of_release = '{namespace="default",pod=~"my-etcd-[0-9]+"}'
+    exported = {name + pods_of_release for name in re.findall(r"quorate_archive_\w+", source.read_text())}
+    if different := exported ^ set(re.findall(r"quorate_\w+(?:{.*?})?", rules)):
+        yield f"the alerts and the metrics differ in {sorted(different)}"
+    if "> 240" not in rules or f"< {168 * 3600}" not in rules:
+        yield "the alerts ignore archive.interval or archive.keep"
+
+
 def part_of_another(helm: str, chart: str) -> set[str]:
     """What a parent chart, such as APISIX's, finds out about its part `etcd`: its name, and its variables."""
     with tempfile.TemporaryDirectory() as folder:
@@ -201,6 +266,9 @@ def main() -> None:
         wrong.append(f"the objects are {names}")
     wrong += faults_of_growth(helm, chart)
     wrong += faults_of_images(helm, chart)
+    wrong += faults_of_archive(helm, chart)
+    wrong += faults_of_archive_settings(helm, chart)
+    wrong += faults_of_alerts(helm, chart)
 
     # Who looks for the members of a parent chart finds them where Bitnami's are.
     listed = "replicaCount=2,auth.rbac.create=false,rbac.create=false"

@@ -206,6 +206,7 @@ automountServiceAccountToken: false
 serviceAccount:
   create: true
   name: ""
+  # For example, a cloud role for the archive's bucket. The archive's proof uses this account too.
   annotations: {}
   automountServiceAccountToken: false
 
@@ -248,6 +249,34 @@ metrics:
     additionalLabels: {}
     # Extra rules, in addition to the chart's own.
     rules: []
+
+# New: copies every write to a bucket, so that you can restore any moment. See docs/backup.md.
+archive:
+  # s3://BUCKET/PREFIX, gs://, az:// or file:///. To turn the archive off again, set "none".
+  url: ""
+  interval: 1s
+  # How far back you can restore, in hours. 0 never deletes anything.
+  keep: 720h
+  # A Secret whose keys become environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # Gets credentials from the cloud's instance metadata service.
+  machineRole: false
+  # For both the members and the proof: AWS_REGION, say, or the shared volume of a file:/// URL.
+  extraEnvVars: []
+  extraVolumes: []
+  extraVolumeMounts: []
+  # A CronJob that restores the archive into a temporary volume and checks the result.
+  proof:
+    enabled: true
+    schedule: "17 3 * * *"
+    # Also compares the result with the running cluster, as root.
+    compare: true
+    # Defaults to the members' resources.
+    resources: {}
+    # The temporary volume. It needs room for the data twice.
+    size: 16Gi
+    podLabels: {}
+    podAnnotations: {}
 
 # Restores a snapshot on members that have no data yet. Turn it off once the cluster is running.
 startFromSnapshot:

@@ -247,3 +247,38 @@ topologyKey: kubernetes.io/hostname
 {{- define "etcd.peerPort" -}}
 {{- default .Values.service.ports.peer .Values.service.peerPort -}}
 {{- end -}}
+
+{{/* "none" is passed on to the members, which then end the archive. */}}
+{{- define "etcd.hasArchive" -}}
+{{- if and .Values.archive.url (ne .Values.archive.url "none") -}}yes{{- end -}}
+{{- end -}}
+
+{{/* The variables that members and the proof need to reach the bucket. */}}
+{{- define "etcd.archiveAccess" -}}
+- name: QUORATE_ARCHIVE
+  value: {{ include "etcd.render" (list .Values.archive.url .) | quote }}
+{{- if .Values.archive.machineRole }}
+- name: QUORATE_ARCHIVE_MACHINE_ROLE
+  value: "true"
+{{- end }}
+{{- with .Values.archive.extraEnvVars }}
+{{ include "etcd.render" (list . $) }}
+{{- end }}
+{{- end -}}
+
+{{/* A duration such as 1h30m, in seconds. */}}
+{{- define "etcd.seconds" -}}
+{{- toDate "2006-01-02T15Z07" "1970-01-01T00Z" | mustDateModify (toString .) | unixEpoch -}}
+{{- end -}}
+
+{{/* The rules in files/archive-rules.yaml, for this release's pods and settings. */}}
+{{- define "etcd.archiveRules" -}}
+{{- $pods := printf `${0}{namespace="%s",pod=~"%s-[0-9]+"}` .Release.Namespace (include "common.names.fullname" .) -}}
+{{- $behind := max 60 (mul 2 (include "etcd.seconds" .Values.archive.interval)) -}}
+{{- $rules := (first (.Files.Get "files/archive-rules.yaml" | fromYaml).groups).rules -}}
+{{- range $rules -}}
+{{- $expr := .expr | replace "2592000" (include "etcd.seconds" $.Values.archive.keep) | replace "> 60" (printf "> %d" $behind) -}}
+{{- $_ := set . "expr" (regexReplaceAll "quorate_archive_[a-z_]+" $expr $pods) -}}
+{{- end -}}
+{{- toYaml $rules -}}
+{{- end -}}

@@ -63,6 +63,11 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations: {summary: "{{ $name }} has used 90% of its storage quota. At 100% it rejects writes."}
+    {{- if include "etcd.hasArchive" $ }}
+    - name: {{ $name }}-archive
+      rules:
+        {{- include "etcd.archiveRules" $ | nindent 8 }}
+    {{- end }}
     {{- with .prometheusRule.rules }}
     - name: {{ $name }}-more
       rules:

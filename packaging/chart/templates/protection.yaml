@@ -89,6 +89,19 @@ spec:
         - port: 8443
         - port: 16443
     {{- end }}
+    {{- if and (include "etcd.hasArchive" $) (not (hasPrefix "file:" $.Values.archive.url)) }}
+    # The bucket, and the cloud's token service.
+    - ports:
+        - port: 443
+    {{- if $.Values.archive.machineRole }}
+    # The instance metadata service.
+    - ports:
+        - port: 80
+      to:
+        - ipBlock:
+            cidr: 169.254.169.254/32
+    {{- end }}
+    {{- end }}
     {{- with .extraEgress }}
     {{- include "etcd.render" (list . $) | nindent 4 }}
     {{- end }}

@@ -5,6 +5,7 @@
 {{- $peer := .Values.auth.peer.secureTransport | ternary "https" "http" }}
 {{- $ports := .Values.containerPorts }}
 {{- $hasKey := and (eq .Values.auth.token.type "jwt") .Values.auth.token.privateKey.existingSecret }}
+{{- $archive := include "etcd.hasArchive" . | empty | ternary dict .Values.archive }}
 {{- $hasOwnCommand := or .Values.command .Values.args }}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -161,6 +162,13 @@ spec:
             - name: QUORATE_AUDIT_LOG
               value: stderr
             {{- end }}
+            {{- if .Values.archive.url }}
+            {{- include "etcd.archiveAccess" . | nindent 12 }}
+            - name: QUORATE_ARCHIVE_INTERVAL
+              value: {{ .Values.archive.interval | quote }}
+            - name: QUORATE_ARCHIVE_KEEP
+              value: {{ .Values.archive.keep | quote }}
+            {{- end }}
             {{- if .Values.takeOverEtcd }}
             - name: QUORATE_TAKE_OVER_ETCD
               value: "true"
@@ -174,13 +182,13 @@ spec:
             {{- with .Values.extraEnvVars }}
             {{- include "etcd.render" (list . $) | nindent 12 }}
             {{- end }}
-          {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret }}
+          {{- if or .Values.extraEnvVarsCM .Values.extraEnvVarsSecret $archive.existingSecret }}
           envFrom:
             {{- with .Values.extraEnvVarsCM }}
             - configMapRef:
                 name: {{ include "etcd.render" (list . $) }}
             {{- end }}
-            {{- with .Values.extraEnvVarsSecret }}
+            {{- range list .Values.extraEnvVarsSecret $archive.existingSecret | compact }}
             - secretRef:
                 name: {{ include "etcd.render" (list . $) }}
             {{- end }}
@@ -233,7 +241,7 @@ spec:
               mountPath: /init-snapshot
               readOnly: true
             {{- end }}
-            {{- with .Values.extraVolumeMounts }}
+            {{- range list .Values.extraVolumeMounts $archive.extraVolumeMounts | compact }}
             {{- include "etcd.render" (list . $) | nindent 12 }}
             {{- end }}
         {{- with .Values.sidecars }}
@@ -271,7 +279,7 @@ spec:
           persistentVolumeClaim:
             claimName: {{ default (include "etcd.snapshotClaim" .) .Values.startFromSnapshot.existingClaim }}
         {{- end }}
-        {{- with .Values.extraVolumes }}
+        {{- range list .Values.extraVolumes $archive.extraVolumes | compact }}
         {{- include "etcd.render" (list . $) | nindent 8 }}
         {{- end }}
   {{- if .Values.persistence.enabled }}

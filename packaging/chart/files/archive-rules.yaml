@@ -1,0 +1,56 @@
+# Prometheus alerts for Quorate's archive (docs/backup.md). Add this file to `rule_files`. It expects one job per cluster, and at
+# least three days of metrics. The Helm chart builds its PrometheusRule from this file.
+groups:
+  - name: quorate-archive
+    rules:
+      # A healthy, busy cluster is up to about 11 s behind. Raise the limit if --archive-interval is longer than 30s.
+      - alert: QuorateArchiveBehind
+        expr: max by (namespace, job) (quorate_archive_behind_seconds) > 60
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The archive of {{ $labels.job }} is {{ $value | humanizeDuration }} behind. Check the leader's log, and that every
+            member has --archive.
+      # A follower retries only every five minutes once it has started, so one failure must not be enough.
+      - alert: QuorateArchiveUnreachable
+        expr: quorate_archive_reachable == 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the archive's bucket. Its log has the error."
+      - alert: QuorateArchiveProofFailed
+        expr: max by (namespace, job) (quorate_archive_proof_failed) == 1
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The archive of {{ $labels.job }} is damaged. Save a snapshot now, then run `quorate archive verify` for details.
+      # The metric is 0 after a restart and on a new line, so this looks back two days. The last clause requires that the archive
+      # existed two days ago.
+      - alert: QuorateArchiveNotProven
+        expr: >-
+          time() - max by (namespace, job) (max_over_time(quorate_archive_proven_timestamp_seconds[2d])) > 2 * 86400
+          and max by (namespace, job) (quorate_archive_proven_timestamp_seconds)
+          and max by (namespace, job) (max_over_time(quorate_archive_proven_timestamp_seconds[1h] offset 2d))
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            No restore from the archive of {{ $labels.job }} has been proven for two days. Check the job that runs
+            `quorate archive verify`.
+      # Fires for a day after old history disappears early, or all of it does. A young archive has lost nothing, so it stays quiet.
+      # Replace 2592000 with your --archive-keep in seconds.
+      - alert: QuorateArchiveHistoryLost
+        expr: >-
+          (
+          time() - max by (namespace, job) (quorate_archive_oldest_timestamp_seconds) < 2592000
+          or max by (namespace, job) (quorate_archive_oldest_timestamp_seconds) == 0
+          )
+          and max by (namespace, job) (quorate_archive_oldest_timestamp_seconds)
+          != (max by (namespace, job) (max_over_time(quorate_archive_oldest_timestamp_seconds[1h] offset 1d)) > 0)
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The archive of {{ $labels.job }} has lost history that it should have kept. Check the bucket's lifecycle rules, and
+            whether another cluster uses the same URL.
