@@ -32,6 +32,9 @@ stage() {
     describe "$folder/quorate" "$folder/share"
     cp README.md CHANGELOG.md LICENSE "$folder/"
     cp packaging/debian/quorate.service "$folder/systemd/"
+    for name in quorate-archive-verify.{service,timer}; do
+        cp "packaging/debian/quorate.$name" "$folder/systemd/$name"
+    done
     notices --package quorate > "$folder/LICENSES-OF-LIBRARIES"
     # Whoever packs may have another umask.
     chmod -R u=rwX,go=rX "$folder"

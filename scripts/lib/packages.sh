@@ -179,7 +179,8 @@ smoke_debian() (
 
     settings="$(cat "$root/etc/default/etcd")"
     in_debian sh -c 'dpkg --install /tmp/quorate-etcd_*.deb' < /dev/null
-    in_debian systemd-analyze --man=no verify /lib/systemd/system/quorate.service /lib/systemd/system/etcd.service
+    in_debian systemd-analyze --man=no verify /lib/systemd/system/{quorate,etcd}.service \
+        /lib/systemd/system/quorate-archive-verify.{service,timer}
     in_debian id etcd
     in_debian sh -c 'dpkg --install /tmp/quorate_*.deb /tmp/quorate-etcd_*.deb'
     in_debian dpkg --purge quorate-etcd quorate
