@@ -25,6 +25,8 @@ const IDLE_ENTRIES_MAX: u64 = 1000;
 const CHAPTER_BYTES_MIN: u64 = 256 << 20;
 /// After a failed base. It doubles up to an hour.
 const BASE_PAUSE: Duration = Duration::from_secs(5);
+/// A leader that is this late for an interval may have been paused.
+const STALL: Duration = Duration::from_secs(1);
 
 pub(super) struct Sender {
     archiver: Arc<Archiver>,
@@ -32,6 +34,8 @@ pub(super) struct Sender {
     /// As last announced. `None` before a new line has begun.
     archived: Option<Archived>,
     announced: Instant,
+    /// When it last looked at what is applied.
+    noted: Instant,
     sent: Point,
     /// The digest of changes at the newest note that was sent.
     changes: Option<u64>,
@@ -84,6 +88,7 @@ impl Sender {
             term,
             archived,
             announced: now,
+            noted: now,
             sent,
             changes: notes
                 .last()
@@ -133,11 +138,27 @@ impl Sender {
                 .last
                 .map_or(0, |last| last.index);
         }
+        let since_note = std::mem::replace(&mut self.noted, Instant::now()).elapsed();
+        if self.sent.index < applied && since_note > self.archiver.settings.interval + STALL {
+            self.check_leadership().await?;
+        }
         while self.sent.index < applied {
             self.send_object(applied).await?;
             self.announce_if_due().await;
         }
         self.announce_if_due().await;
+        Ok(())
+    }
+
+    /// A leader that was paused may have been deposed meanwhile, and its newest note would then give old entries a late time.
+    async fn check_leadership(&self) -> anyhow::Result<()> {
+        let node = &self.archiver.node;
+        // Without a quorum it still sends, because its entries may be the last that the cluster commits.
+        node.reads.barrier(Instant::now() + STALL).await.ok();
+        ensure!(
+            node.replica.consensus.leads(self.term),
+            "the leader has changed"
+        );
         Ok(())
     }
 

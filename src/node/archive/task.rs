@@ -18,6 +18,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// Members read the proofs once in this many intervals: every five minutes by default.
 const SURVEY_INTERVALS: u32 = 300;
 const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(3600);
+const SURVEY_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 pub(in crate::node) struct ArchiveTask {
     node: Arc<Node>,
@@ -134,7 +135,10 @@ impl Archiver {
             tokio::select! {
                 biased;
                 () = deposed => {}
-                sent = Box::pin(send) => if let Err(error) = sent {
+                sent = Box::pin(send) => if let Err(error) = sent
+                    // Losing the leadership says nothing about the bucket.
+                    && replica.consensus.leads(term)
+                {
                     self.failed(&error).await;
                 }
             }
@@ -149,13 +153,19 @@ impl Archiver {
                 .filter(|it| it.restorable.is_some())
                 .map(|it| it.line)
         };
+        let mut has_failed = false;
         loop {
-            let (line, due) = (restorable_line(), Instant::now() + pause);
-            match self.survey().await {
-                // A leader's error ends only when it has sent something.
-                Ok(()) if self.node.replica.is_leader() => {}
+            let (line, mut due) = (restorable_line(), Instant::now() + pause);
+            let surveyed = self.survey().await;
+            let had_failed = std::mem::replace(&mut has_failed, surveyed.is_err());
+            match surveyed {
+                // A leader's error in sending ends only when it has sent something.
+                Ok(()) if self.node.replica.is_leader() && !had_failed => {}
                 Ok(()) => self.succeeded(),
-                Err(error) => self.failed(&error.into()).await,
+                Err(error) => {
+                    self.failed(&error.into()).await;
+                    due = due.min(Instant::now() + SURVEY_RETRY_PAUSE);
+                }
             }
             while Instant::now() < due && restorable_line() == line {
                 sleep(RETRY_PAUSE.min(pause)).await;

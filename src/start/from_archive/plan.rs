@@ -3,12 +3,13 @@
 use super::RestoreError;
 use crate::archive::{Bucket, CLOCK_SLACK_MS, Goal, Line, LogName, Point};
 use anyhow::anyhow;
+use std::cmp::Reverse;
 
 pub(super) struct Plan {
     pub(super) line: Line,
     pub(super) goal: Goal,
     pub(super) base: Point,
-    /// In the order of their first entries. They can overlap, and go beyond the goal.
+    /// In the order of their first entries, the longest first. They can overlap, and go beyond the goal.
     pub(super) objects: Vec<LogName>,
     /// The chapters after the base's.
     pub(super) later: Vec<Point>,
@@ -37,12 +38,11 @@ impl Plan {
         for &chapter in chapters.iter().take(chapters_before(goal, chapters)? + 1) {
             objects.extend(bucket.logs(line, chapter, base.index + 1).await?);
         }
-        objects.sort_unstable();
-        check_clock(
-            goal,
-            [base].into_iter().chain(objects.iter().map(|it| it.end)),
-        )?;
-        objects.sort_by_key(|object| object.first);
+        objects.sort_unstable_by_key(|it| (it.first, Reverse(it.end.index), it.end.unix_ms));
+        // A deposed leader that wakes up gives old entries a late time. Its successor's object covers them, and comes first.
+        let mut ends: Vec<_> = objects.iter().map(|it| it.end).collect();
+        ends.dedup_by(|next, earlier| next.index <= earlier.index);
+        check_clock(goal, [base].into_iter().chain(ends))?;
         Ok(Self {
             line,
             goal,

@@ -90,15 +90,15 @@ impl<'p> Replay<'p> {
                     .push(format!("{}: {error}", name.path(plan.line))),
             }
         }
-        // What follows is known from a damaged object's name, or from a later chapter's.
-        let ends = plan
-            .objects
-            .iter()
-            .map(|it| it.end)
-            .chain(plan.later.first().copied());
-        let known = ends.map(|end| end.index).max().unwrap_or(0);
-        if !self.has_arrived() && known > self.fetched {
-            return Err(self.missing(bucket, known).await);
+        if !self.has_arrived() {
+            // What follows is known from a damaged object's name, or from a later base. A chapter without a base proves
+            // nothing, because the cluster may have been lost before its objects got that far.
+            let base = bucket.first_with_base(plan.line, &plan.later).await?;
+            let ends = plan.objects.iter().map(|it| it.end).chain(base);
+            let known = ends.map(|end| end.index).max().unwrap_or(0);
+            if known > self.fetched {
+                return Err(self.missing(bucket, known).await);
+            }
         }
         let point = self.reached.point;
         match plan.goal {
