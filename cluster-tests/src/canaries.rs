@@ -29,6 +29,8 @@ pub(crate) struct Hunt {
     seconds: u64,
     /// Operations a second.
     rate: u32,
+    /// Only the simulation has a bucket, and a judge for it.
+    needs_archive: bool,
 }
 
 const fn hunt(
@@ -42,6 +44,15 @@ const fn hunt(
         nemeses,
         seconds: 20,
         rate: 400,
+        needs_archive: false,
+    }
+}
+
+const fn archive_hunt(canary: &'static str, nemeses: &'static [&'static str]) -> Hunt {
+    Hunt {
+        rate: 100,
+        needs_archive: true,
+        ..hunt(canary, &[Workload::Register, Workload::Set], nemeses)
     }
 }
 
@@ -147,6 +158,11 @@ pub(crate) const HUNTS: &[Hunt] = &[
             &["isolate-follower"],
         )
     },
+    // A leader that is cut off still appends to its log for a moment.
+    archive_hunt("archive-uncommitted", &["isolate-leader"]),
+    archive_hunt("archive-skips-at-takeover", &["kill-leader"]),
+    // It shows in the cluster that is restored after the run.
+    archive_hunt("archive-line-reused", &["kill-one"]),
 ];
 
 /// What is asked for.
@@ -185,7 +201,8 @@ impl Hunt {
             ("--rate", self.rate.min(SIMULATED_RATE).to_string()),
         ];
         let words = pairs.into_iter().map(|(flag, of)| [flag.to_owned(), of]);
-        words.flatten().collect()
+        let archive = self.needs_archive.then(|| "--archive".to_owned());
+        words.flatten().chain(archive).collect()
     }
 }
 
@@ -237,6 +254,11 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
         arguments.only.is_empty() || arguments.only.iter().any(|name| name == hunt.canary)
     };
     for hunt in HUNTS.iter().filter(wanted) {
+        if hunt.needs_archive {
+            println!("{}: skipped, because it needs --sim", hunt.canary);
+            ensure!(arguments.only.is_empty(), "pass --sim");
+            continue;
+        }
         let row = hunt_down(hunt, arguments).await?;
         println!("{}", row.line());
         rows.push(row);

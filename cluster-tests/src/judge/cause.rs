@@ -26,7 +26,10 @@ const JUDGES: &[(Cause, &[&str])] = &[
         &["liveness", "raft", "lease-late", "lock-unfenced"],
     ),
     (Cause::Coverage, &["coverage"]),
-    (Cause::LostWrite, &["durability", "set", "crash-writes"]),
+    (
+        Cause::LostWrite,
+        &["durability", "set", "crash-writes", "archive"],
+    ),
     (Cause::Divergence, &["same-state"]),
     (Cause::Crash, &["crash", "stays-up"]),
     (

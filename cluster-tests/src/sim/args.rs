@@ -23,6 +23,9 @@ pub struct RunArgs {
     /// Operations a second, all clients together (default: drawn).
     #[arg(long)]
     pub rate: Option<u32>,
+    /// Give the members an archive, and restore from it (default: every fourth seed).
+    #[arg(long)]
+    pub archive: bool,
     /// A schedule that was recorded, here or on real processes, instead of one from the seed.
     #[arg(long, conflicts_with = "nemesis")]
     pub schedule: Option<PathBuf>,
@@ -49,6 +52,7 @@ impl RunArgs {
         if let Some(file) = &self.schedule {
             add("--schedule", file.display().to_string());
         }
+        words.extend(self.archive.then(|| "--archive".to_owned()));
         words
     }
 
@@ -76,6 +80,7 @@ impl RunArgs {
             workloads: self.workload.clone(),
             nemeses: self.nemesis.clone(),
             rate: self.rate,
+            archive: self.archive,
         };
         let (mut plan, setup) = draw(seed, seconds, &wishes, root)?;
         if let Some(schedule) = recorded {
@@ -121,7 +126,7 @@ mod tests {
 
     #[test]
     fn words_say_what_was_asked_for() {
-        let words = "--nodes 5 --workload bank,lock --nemesis bridge,kill-all --rate 70";
+        let words = "--nodes 5 --workload bank,lock --nemesis bridge,kill-all --rate 70 --archive";
         let line = |text: &str| Line::parse_from(format!("x {text}").split(' '));
         assert_eq!(line(words).args.words().join(" "), words);
         let words = "--schedule target/a.json";

@@ -50,6 +50,7 @@ impl Distance {
             election_ms: 0,
             piece_bytes_max: None,
             flags: self.flags.clone(),
+            archive: None,
             root: root.to_owned(),
         };
         let mut world = World::new(setup, tell_time)?;

@@ -2,6 +2,7 @@
 
 use super::disk::Now;
 use super::net::{Fabric, HostNetwork};
+use object_store::ObjectStore;
 use parking_lot::Mutex;
 use quorate::env::network::BoxFuture;
 use quorate::env::threads::{Job, Joiner, Pause};
@@ -65,9 +66,26 @@ impl Threads for Inline {
         Err(io::Error::other(why))
     }
 
-    fn runtime(&self, name: &str, _: BoxFuture<'static, ()>) -> io::Result<()> {
-        let why = format!("a simulated member has one runtime, yet {name} was asked for");
-        Err(io::Error::other(why))
+    fn runtime(&self, name: &str, future: BoxFuture<'static, ()>) -> io::Result<()> {
+        if name != "archive" {
+            let why = format!("a simulated member has one runtime, yet {name} was asked for");
+            return Err(io::Error::other(why));
+        }
+        tokio::spawn(future);
+        Ok(())
+    }
+}
+
+/// For a restore, which runs on no host and uses real files.
+pub(super) fn operator(bucket: Arc<dyn ObjectStore>) -> Env {
+    let pause: Pause = Arc::new(|| Box::pin(std::future::ready(())));
+    Env {
+        threads: Arc::new(Inline {
+            log: Worker::paused(pause.clone()),
+            pause,
+        }),
+        bucket: Some(bucket),
+        ..Env::real()
     }
 }
 

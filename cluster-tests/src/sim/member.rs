@@ -1,5 +1,6 @@
 //! A simulated member: its disk, which stays, and its process, which comes and goes.
 
+use super::archive::SimBucket;
 use super::disk::{Caller, Now, Operation, SimDisk};
 use super::env::{WallClock, member};
 use super::host::Host;
@@ -100,7 +101,7 @@ impl Member {
         self.process.is_some()
     }
 
-    pub(super) fn boot(&mut self, fabric: &Fabric, config: Config) {
+    pub(super) fn boot(&mut self, fabric: &Fabric, config: Config, bucket: Option<SimBucket>) {
         self.boots += 1;
         // Another sequence for each boot: it would else draw the same election timeouts again.
         let seed = self
@@ -108,7 +109,7 @@ impl Member {
             .wrapping_add(self.boots.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let disk = self.disk.clone();
         let pause: Pause = Arc::new(move || pass(disk.clone()));
-        let env = member(
+        let mut env = member(
             fabric,
             self.node,
             seed,
@@ -116,6 +117,7 @@ impl Member {
             Arc::new(self.disk.clone()),
             pause,
         );
+        env.bucket = bucket.map(|bucket| Arc::new(bucket) as _);
         let (stop, stopping) = watch::channel(false);
         let said = Arc::new(Mutex::new(None));
         let saying = said.clone();

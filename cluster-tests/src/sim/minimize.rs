@@ -125,6 +125,7 @@ impl FailingRun<'_> {
             workload: case.workloads.clone(),
             nemesis: Vec::new(),
             rate: self.args.rate,
+            archive: self.args.archive,
             schedule: Some(file.to_owned()),
         };
         Run {

@@ -12,6 +12,7 @@
 //! | `channels` | gRPC over the simulated network |
 //! | [`trace`] | a hash of all that happened |
 //! | [`swarm`] | what a seed means |
+//! | [`archive`] | an unreliable bucket, and the judge that restores from it |
 //! | [`distance`] | a quiet cluster of distant members keeps its leader |
 //! | [`hunt`] | the planted bugs: how many seeds each takes |
 //! | [`run_seed`] [`summary`] [`text`] | one seed; what it came to, as data and in words |
@@ -20,6 +21,7 @@
 //! | [`sweep`] [`ledger`] | many seeds; what all of them came to |
 //! | [`schedule_reducer`] [`minimize`] | the smallest schedule that still fails in the same way: what to try; trying it |
 
+pub mod archive;
 pub mod args;
 mod channels;
 pub mod command;

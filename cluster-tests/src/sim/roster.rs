@@ -3,6 +3,7 @@
 //! The laboratory runs on a host of its own and may not touch another one: it orders, and the driver
 //! does it between two ticks, and says so.
 
+use super::archive::Ending;
 use super::disk::{Damage, Part};
 use crate::cluster::controlled::Transition;
 use crate::schedule::effect::Skew;
@@ -51,6 +52,8 @@ pub(super) struct State {
     pub(super) running: BTreeSet<usize>,
     /// Why a process ended that was not killed.
     pub(super) ended: BTreeMap<usize, String>,
+    /// Set when a cluster with an archive ends.
+    pub(super) ending: Option<Ending>,
 }
 
 impl Roster {

@@ -1,10 +1,11 @@
 //! One seed: a cluster, clients, a schedule; a recording of it all.
 
-use super::channels;
 use super::world::{Setup, World};
+use super::{archive, channels};
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::members::wait_serving;
 use crate::history::recording::Recording;
+use crate::judge::finding::Finding;
 use crate::run::plan::Plan;
 use crate::run::progress::Silent;
 use crate::run::run_on;
@@ -23,6 +24,8 @@ const OVERTIME_MS: u64 = 120_000;
 #[derive(Debug)]
 pub struct Outcome {
     pub recording: Recording,
+    /// If the run had an archive. This judge needs the bucket, which a recording lacks.
+    pub archive: Option<Finding>,
     pub trace: u64,
     pub events: u64,
     /// Simulated microseconds.
@@ -59,10 +62,14 @@ pub fn simulate(plan: &Plan, setup: Setup, tell_time: fn(u64)) -> Result<Outcome
         }
     }
     let recording = result.lock().take();
+    let recording = recording.context("the laboratory left nothing")??;
+    // Taken first, because a restore doesn't wait for all of RocksDB's threads, so its files can differ.
+    let (trace, events) = (world.trace().hash(), world.trace().events());
     Ok(Outcome {
-        recording: recording.context("the laboratory left nothing")??,
-        trace: world.trace().hash(),
-        events: world.trace().events(),
+        archive: archive::judge(&mut world, &recording)?,
+        recording,
+        trace,
+        events,
         simulated_us: world.now(),
     })
 }

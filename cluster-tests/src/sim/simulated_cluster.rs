@@ -1,7 +1,8 @@
 //! The simulated cluster as a run sees it.
 
+use super::archive::{Ending, SimBucket};
 use super::disk::{Damage, Part};
-use super::net::Fabric;
+use super::net::{Fabric, HostNetwork};
 use super::roster::{Order, Roster};
 use super::world::{client_url, node_of, peer_url};
 use crate::cluster::controlled::{BoxFuture, ControlledCluster, LocalBoxFuture, Transition};
@@ -26,6 +27,7 @@ pub struct SimulatedCluster {
     roster: Roster,
     fabric: Fabric,
     election_timeout: Duration,
+    bucket: Option<SimBucket>,
 }
 
 impl fmt::Debug for SimulatedCluster {
@@ -35,11 +37,17 @@ impl fmt::Debug for SimulatedCluster {
 }
 
 impl SimulatedCluster {
-    pub(super) fn new(roster: Roster, fabric: Fabric, election_timeout: Duration) -> Self {
+    pub(super) fn new(
+        roster: Roster,
+        fabric: Fabric,
+        election_timeout: Duration,
+        bucket: Option<SimBucket>,
+    ) -> Self {
         Self {
             roster,
             fabric,
             election_timeout,
+            bucket,
         }
     }
 
@@ -212,6 +220,11 @@ impl ControlledCluster for SimulatedCluster {
 
     fn end(&mut self, limit: Duration) -> LocalBoxFuture<'_, Vec<(usize, anyhow::Error)>> {
         Box::pin(async move {
+            if let Some(bucket) = &self.bucket {
+                let network = HostNetwork::new(&self.fabric, 0);
+                let ending = Ending::wait(bucket, &network, &self.nodes()).await;
+                self.roster.lock().ending = Some(ending);
+            }
             for node in self.nodes() {
                 drop(self.roster.order(Order::Stop(node)));
             }

@@ -11,7 +11,9 @@
 //! | timers | elections after 300 ms, less often 500 or 1000; between cities 1000 |
 //! | sizes | a snapshot every 50 to 500 entries, in every fifth run, and where members are struck amidst snapshots, every 10 to 50, but no more than six a second in all; in every fifth run a connection takes but a hundred to 1460 bytes at a time |
 //! | checks | in every fourth run members compare their states every few seconds |
+//! | archive | every fourth seed (3, 7, 11, ...) has one; half of those keep only a few seconds |
 
+use super::archive::Archiving;
 use super::world::Setup;
 use crate::run::plan::{Kind, Plan};
 use crate::schedule::generate::{Brief, Pace};
@@ -43,6 +45,7 @@ pub struct Wishes {
     pub workloads: Vec<Workload>,
     pub nemeses: Vec<String>,
     pub rate: Option<u32>,
+    pub archive: bool,
 }
 
 /// A run of `seconds` for `seed`. Real files of members lie below `root`.
@@ -64,6 +67,8 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Wishes, root: &Path) -> Result<(Pl
     let nemeses = or(&wishes.nemeses, drawn);
     let rate = wishes.rate.unwrap_or(random.random_range(30..=120));
     let mut setup = setup(seed, nodes, root, &mut random);
+    // Not drawn, so that the seeds that once found a bug, and are rerun for it, stay as they were.
+    setup.archive = (wishes.archive || seed % 4 == 3).then(|| Archiving::draw(seed));
     if workloads.contains(&Workload::Users) {
         setup.flags.push(CHEAP_PASSWORDS.to_owned());
     }
@@ -174,6 +179,7 @@ fn setup(seed: u64, nodes: usize, root: &Path, random: &mut StdRng) -> Setup {
         election_ms,
         piece_bytes_max,
         flags,
+        archive: None,
         root: root.to_owned(),
     }
 }

@@ -28,6 +28,10 @@ pub fn plan(plan: &Plan, setup: &Setup) -> Vec<String> {
             setup.snapshot_count
         ),
     ];
+    lines.extend(setup.archive.map(|archive| {
+        let (flags, failures) = (archive.flags().join(" "), archive.failures_percent);
+        format!("{flags}; the bucket loses {failures}% of requests and responses")
+    }));
     lines.extend(plan.schedule.to_string().lines().map(str::to_owned));
     lines
 }
@@ -41,6 +45,12 @@ pub fn outcome(
 ) -> Vec<String> {
     let mut lines = report::verdict_lines(recording, findings);
     lines.extend(report::coverage_lines(recording));
+    // The report is made from the recording alone, so it lacks this judge.
+    for archive in findings.iter().filter(|it| it.judge == "archive") {
+        lines.push(format!("  archive: {}", archive.summary));
+        let violations = archive.violations.iter();
+        lines.extend(violations.map(|it| format!("    {}: {}", it.title, it.explanation)));
+    }
     lines.push(format!(
         "  trace {} of {} events; {} s in {} s of a processor: {:.1} cluster-seconds a CPU-second",
         summary.trace,

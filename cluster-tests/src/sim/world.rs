@@ -3,6 +3,7 @@
 //! In each tick it delivers what the network owes, gives every host its turn, in an order of the seed's,
 //! and does what the laboratory ordered. The laboratory is host 0; members have their numbers.
 
+use super::archive::{Archiving, Ending, SimBucket};
 use super::config_of;
 use super::disk::Now;
 use super::disk::SimDisk;
@@ -18,11 +19,12 @@ use crate::schedule::effect::Skew;
 use crate::schedule::fault::Trouble;
 use anyhow::{Context as _, Result, bail};
 use quorate::config::Config;
+use quorate::env::Disk;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -43,6 +45,7 @@ pub struct Setup {
     pub piece_bytes_max: Option<usize>,
     /// More of the members' flags.
     pub flags: Vec<String>,
+    pub archive: Option<Archiving>,
     /// Where members' real files lie: a file system in memory.
     pub root: PathBuf,
 }
@@ -59,6 +62,8 @@ pub struct World {
     disks: BTreeMap<usize, Trouble>,
     /// With the moment since when.
     clocks: BTreeMap<usize, (Skew, u64)>,
+    had_true_clocks: bool,
+    bucket: Option<SimBucket>,
     /// Tells this thread's clocks what time it is, in nanoseconds.
     tell_time: fn(u64),
 }
@@ -89,6 +94,20 @@ pub fn node_of(peer_url: &str) -> Result<usize> {
     node.with_context(|| format!("{peer_url} is nobody's in the simulation"))
 }
 
+fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
+    for entry in std::fs::read_dir(from)? {
+        let entry = entry?;
+        let (from, to) = (entry.path(), to.join(entry.file_name()));
+        if from.is_dir() {
+            disk.create_dir_all(&to)?;
+            copy_onto(disk, &from, &to)?;
+        } else {
+            disk.create(&to)?.write_all_at(&std::fs::read(from)?, 0)?;
+        }
+    }
+    Ok(())
+}
+
 impl World {
     /// Members that are to found a cluster, started.
     ///
@@ -102,9 +121,13 @@ impl World {
         if let Some(bytes) = setup.piece_bytes_max {
             fabric.set_piece_bytes_max(bytes);
         }
+        let now = Now::default();
+        let bucket = |archive| SimBucket::new(archive, setup.seed, now.clone(), trace.clone());
         let mut world = Self {
             fabric,
-            now: Now::default(),
+            bucket: setup.archive.map(bucket),
+            had_true_clocks: true,
+            now,
             trace,
             random,
             roster: Roster::default(),
@@ -143,7 +166,50 @@ impl World {
 
     pub fn cluster(&self) -> SimulatedCluster {
         let election_timeout = Duration::from_millis(self.setup.election_ms);
-        SimulatedCluster::new(self.roster.clone(), self.fabric.clone(), election_timeout)
+        SimulatedCluster::new(
+            self.roster.clone(),
+            self.fabric.clone(),
+            election_timeout,
+            self.bucket.clone(),
+        )
+    }
+
+    pub(super) fn setup(&self) -> &Setup {
+        &self.setup
+    }
+
+    pub(super) fn bucket(&self) -> Option<&SimBucket> {
+        self.bucket.as_ref()
+    }
+
+    pub(super) fn take_ending(&self) -> Option<Ending> {
+        self.roster.lock().ending.take()
+    }
+
+    /// Whether no member's clock was ever wrong.
+    pub(super) fn had_true_clocks(&self) -> bool {
+        self.had_true_clocks
+    }
+
+    /// Starts a new cluster of one member, whose data directory `restore` makes. Returns its number.
+    pub(super) fn found_alone(
+        &mut self,
+        restore: impl FnOnce(&Config) -> Result<()>,
+    ) -> Result<usize> {
+        self.roster.lock().enlisted += 1;
+        let node = self.roster.lock().enlisted;
+        self.enlist(node)?;
+        self.member(node)?.introduce("new", vec![node]);
+        let member = &self.members[&node];
+        // A simulated disk has no place for RocksDB's files while they are being restored.
+        let config = Config {
+            data_dir: self.setup.root.join("restored"),
+            ..self.config(node, member)?
+        };
+        restore(&config)?;
+        copy_onto(member.disk(), &config.data_dir, member.disk().root())?;
+        self.start(node)?;
+        Ok(node)
     }
 
     /// What the laboratory does. It is over when that is.
@@ -268,14 +334,15 @@ impl World {
             words.extend((ms > 0).then(|| format!("--{flag}={ms}")));
         }
         words.extend(self.setup.flags.iter().cloned());
+        words.extend(self.setup.archive.iter().flat_map(Archiving::flags));
         config_of(&words)
     }
 
     fn start(&mut self, node: usize) -> Result<()> {
         let member = self.members.get(&node).context("there is no such node")?;
         let config = self.config(node, member)?;
-        let fabric = self.fabric.clone();
-        self.member(node)?.boot(&fabric, config);
+        let (fabric, bucket) = (self.fabric.clone(), self.bucket.clone());
+        self.member(node)?.boot(&fabric, config, bucket);
         let mut state = self.roster.lock();
         state.ended.remove(&node);
         state.running.insert(node);
@@ -319,6 +386,7 @@ impl World {
     }
 
     fn set_clocks(&mut self, clocks: BTreeMap<usize, Skew>) {
+        self.had_true_clocks &= clocks.is_empty();
         let now = self.now();
         let begun = |node: &usize, skew: &Skew| match self.clocks.get(node) {
             Some((known, since)) if known == skew => *since,

@@ -140,7 +140,8 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
     drop(files);
     let outcome = outcome?;
     let recording = &outcome.recording;
-    let findings = judge(recording);
+    let mut findings = judge(recording);
+    findings.extend(outcome.archive);
     let (trace, events) = (outcome.trace, outcome.events);
     let mut summary = Summary::of(recording, &findings, trace, events, outcome.simulated_us);
     summary.asked_seconds = run.seconds;

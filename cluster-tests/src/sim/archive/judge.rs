@@ -1,0 +1,298 @@
+//! Restored moments must equal the log that clients and watchers recorded, which knows nothing of the archive.
+
+use super::restore::Restorer;
+use super::{Ending, SimBucket, successor};
+use crate::history::call::Pair;
+use crate::history::recording::Recording;
+use crate::history::timeline::Sample;
+use crate::judge::case::Case;
+use crate::judge::finding::{Finding, Violation};
+use crate::sim::world::World;
+use crate::workload::Workload;
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use quorate::archive::coverage::Stretch;
+use quorate::archive::{Goal, Line, LogName, Point, names};
+use quorate::start::from_archive::first_hole;
+use rand::rngs::StdRng;
+use rand::seq::IteratorRandom;
+use rand::{Rng, SeedableRng};
+use std::collections::BTreeSet;
+
+const PROMISE: &str = "Every moment restored from the archive is one that the cluster had.";
+/// Of each line.
+const REVISIONS: usize = 2;
+const TIMES: usize = 2;
+const BEFORE_END_MS: u64 = 100;
+/// The recording's clock and the members' differ by a few ticks.
+const TICKS_MS: u64 = 5;
+/// Members note their revision once a second.
+const NOTE_MS: u64 = 1200;
+/// With fewer entries between snapshots, the log can be purged before a new line has been announced.
+const ROOMY_SNAPSHOT_COUNT: u64 = 100;
+
+struct Audit<'a> {
+    case: Case<'a>,
+    bucket: &'a SimBucket,
+    restorer: &'a Restorer,
+    lines: Vec<(Line, Stretch)>,
+    /// When the recording began.
+    started_ms: u64,
+    has_true_clocks: bool,
+    moments: u64,
+    pairs: u64,
+    refusals: u64,
+    /// Restored times that could be checked for being too old.
+    recent: u64,
+}
+
+/// `None` if the run had no archive. The first cluster must have stopped.
+pub(in crate::sim) fn judge(world: &mut World, recording: &Recording) -> Result<Option<Finding>> {
+    let Some(bucket) = world.bucket().cloned() else {
+        return Ok(None);
+    };
+    let Ending { unix_ms, caught_up } = world.take_ending().context("the cluster never ended")?;
+    let restorer = Restorer::new(&bucket, &world.setup().root)?;
+    let mut audit = Audit {
+        case: Case::new(recording),
+        bucket: &bucket,
+        restorer: &restorer,
+        lines: Vec::new(),
+        started_ms: unix_ms - recording.about.duration / 1000,
+        has_true_clocks: world.had_true_clocks(),
+        moments: 0,
+        pairs: 0,
+        refusals: 0,
+        recent: 0,
+    };
+    let mut violations = Vec::new();
+    let mut note = |title: &str, outcome: Result<()>| {
+        let why = outcome.err().map(|error| format!("{error:#}"));
+        violations.extend(why.map(|why| Violation::new(title, why)));
+    };
+    note("The archive doesn't settle", caught_up);
+    note("The archive has a hole", audit.survey());
+    note("The archive lacks the last writes", audit.has_the_end());
+    let snapshot_count = world.setup().snapshot_count;
+    note("The archive lost history", audit.history(snapshot_count));
+    let mut random = StdRng::seed_from_u64(recording.about.seed);
+    let mut by_revision = None;
+    for (line, stretch) in audit.lines.clone() {
+        for goal in audit.goals(stretch, &mut random) {
+            let restored = audit.restore(line, stretch, goal);
+            if restored.is_ok() && matches!(goal, Goal::Revision(_)) {
+                by_revision = Some((line, goal));
+            }
+            let restored = restored.with_context(|| format!("{goal} of line {line}"));
+            note("A restored moment is wrong", restored);
+        }
+    }
+    let summary = audit.summary();
+    // A restored cluster has the same users, and their clients are gone.
+    if let Some(moment) = by_revision.filter(|_| !audit.case.ran(Workload::Users)) {
+        let checked = successor::check(world, &bucket, &restorer, moment, audit.has_true_clocks);
+        note("A restored cluster's archive is wrong", checked);
+    }
+    let finding = Finding::of("archive", PROMISE, audit.moments, summary, violations);
+    Ok(Some(finding))
+}
+
+impl Audit<'_> {
+    fn goals(&self, Stretch { from, to }: Stretch, random: &mut StdRng) -> Vec<Goal> {
+        let revisions = from.revision..=to.revision.max(from.revision);
+        let times = from.unix_ms..=to.unix_ms.max(from.unix_ms);
+        let mut goals = vec![Goal::Newest];
+        goals
+            .extend((0..REVISIONS).map(|_| Goal::Revision(random.random_range(revisions.clone()))));
+        goals.extend((0..TIMES).map(|_| Goal::Time(random.random_range(times.clone()))));
+        // The objects of two leaders overlap where a fault ends.
+        let ends = self
+            .case
+            .windows()
+            .map(|it| self.unix_ms(it.ended) - BEFORE_END_MS);
+        let ends = ends.filter(|time| times.contains(time));
+        goals.extend(
+            ends.choose_multiple(random, TIMES)
+                .into_iter()
+                .map(Goal::Time),
+        );
+        goals
+    }
+
+    /// Finds the lines that can be restored.
+    fn survey(&mut self) -> Result<()> {
+        let (restorer, mut hole) = (self.restorer, None);
+        for line in restorer.wait(restorer.bucket.lines())? {
+            let survey = restorer.wait(restorer.bucket.survey(line))?;
+            let stretch = survey.stretches.first();
+            self.lines.extend(stretch.map(|stretch| (line, *stretch)));
+            hole = hole.or(first_hole(&survey).map(|hole| anyhow!("line {line}: {hole}")));
+        }
+        hole.map_or(Ok(()), Err)
+    }
+
+    fn has_the_end(&self) -> Result<()> {
+        let last = self.case.log.last;
+        let mut lines = self.lines.iter();
+        let newest = match self.has_true_clocks {
+            true => {
+                let chosen = self.restorer.choose(Goal::Newest)?;
+                lines.find(|it| it.0 == chosen)
+            }
+            false => lines.max_by_key(|it| it.1.to),
+        };
+        let end = newest.context("no line has a base")?.1.to;
+        ensure!(
+            end.revision >= last,
+            "it ends at {end}, but the cluster reached revision {last}"
+        );
+        Ok(())
+    }
+
+    /// The time and the line of every base that was ever written.
+    fn bases(&self) -> Vec<(u64, String)> {
+        let mut written = self.bucket.written();
+        let mut seen = BTreeSet::new();
+        written
+            .retain(|(_, path)| path.filename() == Some(names::BASE) && seen.insert(path.clone()));
+        let line = |path: &str| path.split('/').next().unwrap_or_default().to_owned();
+        Vec::from_iter(written.iter().map(|(at, path)| (*at, line(path.as_ref()))))
+    }
+
+    /// A new line needs a reason, and retention must leave what `--archive-keep` promises.
+    fn history(&self, snapshot_count: u64) -> Result<()> {
+        let bases = self.bases();
+        let lines: BTreeSet<_> = bases.iter().map(|it| &it.1).collect();
+        let samples = &self.case.recording.samples;
+        ensure!(
+            lines.len() <= 1
+                || snapshot_count < ROOMY_SNAPSHOT_COUNT
+                || samples.iter().any(|it| it.snapshots_installed > 0),
+            "there are {} lines, although every member had the whole log",
+            lines.len()
+        );
+        if let ([(_, stretch)], Some((first, _)), 1) = (&self.lines[..], bases.first(), lines.len())
+            && self.has_true_clocks
+        {
+            let keep_ms = self.bucket.settings.keep_s.map_or(u64::MAX, |s| s * 1000);
+            let promised = self.bucket.unix_ms().saturating_sub(keep_ms).max(*first);
+            ensure!(
+                stretch.from.unix_ms <= promised,
+                "retention left only the moments from {} on",
+                stretch.from
+            );
+        }
+        Ok(())
+    }
+
+    fn restore(&mut self, line: Line, stretch: Stretch, goal: Goal) -> Result<()> {
+        let last = self.case.log.last;
+        let (reached, pairs) = match self.restorer.read(line, goal, last) {
+            // Only a wrong clock excuses the refusal of a time within a line.
+            Err(error) if !self.has_true_clocks && is_about_clocks(goal, &error) => {
+                self.refusals += 1;
+                return Ok(());
+            }
+            restored => restored?,
+        };
+        ensure!(reached.damage.is_empty(), "{:?}", reached.damage);
+        let point = reached.point;
+        match goal {
+            Goal::Newest => ensure!(point.index == stretch.to.index, "it stops at {point}"),
+            Goal::Revision(wanted) => ensure!(point.revision == wanted, "it stops at {point}"),
+            Goal::Time(time) if self.has_true_clocks => {
+                self.is_not_too_new(time, point)?;
+                self.is_not_too_old(time, point)?;
+                let has_time =
+                    |it: &&(Line, Stretch)| (it.1.from.unix_ms..=it.1.to.unix_ms).contains(&time);
+                if self.lines.iter().filter(has_time).count() == 1 {
+                    let chosen = self.restorer.choose(goal)?;
+                    ensure!(chosen == line, "a restore chooses line {chosen}");
+                }
+            }
+            Goal::Time(_) | Goal::Entry(_) => {}
+        }
+        self.moments += 1;
+        self.compare(point.revision.min(last), &pairs)
+    }
+
+    fn compare(&mut self, revision: i64, pairs: &[Pair]) -> Result<()> {
+        let log = &self.case.log;
+        let known = (0..log.keys.len()).map(|key| log.keys.name(key));
+        let keys: BTreeSet<&str> = known.chain(pairs.iter().map(|it| &*it.key)).collect();
+        for key in keys {
+            let at = pairs.binary_search_by(|pair| pair.key.as_str().cmp(key));
+            match (log.at_name(key, revision), at.ok().map(|at| &pairs[at])) {
+                (Err(_), _) | (Ok(None), None) => {}
+                (Ok(Some(had)), Some(restored)) if had.is(restored) => self.pairs += 1,
+                (Ok(had), restored) => bail!(
+                    "at revision {revision} the cluster had {had:?}, but the restored state has {restored:?}"
+                ),
+            }
+        }
+        Ok(())
+    }
+
+    fn unix_ms(&self, recorded_us: u64) -> u64 {
+        self.started_ms + recorded_us / 1000
+    }
+
+    fn is_not_too_new(&self, time: u64, point: Point) -> Result<()> {
+        for revision in self.case.log.between(0, point.revision) {
+            let write = revision.operation.and_then(|it| self.case.operation(it));
+            ensure!(
+                write.is_none_or(|write| self.unix_ms(write.invoked) <= time + TICKS_MS),
+                "it has revision {}, which a client requested only later",
+                revision.revision
+            );
+        }
+        Ok(())
+    }
+
+    /// Checked only if one member led from before that time until the bucket had it. A successor that was down or cut off
+    /// has no notes of that time.
+    fn is_not_too_old(&mut self, time: u64, point: Point) -> Result<()> {
+        let stored = self.bucket.written().into_iter().find(|(_, path)| {
+            let name = path.filename().and_then(|it| LogName::parse(point, it));
+            name.is_some_and(|name| name.end.unix_ms > time)
+        });
+        let samples = self.case.recording.samples.iter();
+        let leaders = samples.filter(|it| it.role == "leader");
+        let at = |sample: &Sample| self.unix_ms(sample.at);
+        let before = leaders.clone().rfind(|it| at(it) + NOTE_MS <= time);
+        let (Some((stored, _)), Some(before)) = (stored, before) else {
+            return Ok(());
+        };
+        let mut same = leaders.filter(|it| it.term == before.term);
+        // A paused leader takes no notes either.
+        let was_awake = |it: &Sample| (time - (NOTE_MS - 1000) / 2..time).contains(&at(it));
+        if same.any(was_awake) && same.any(|it| at(it) > stored) {
+            ensure!(
+                point.revision >= before.revision,
+                "it stops at {point}, but the leader had revision {} a second before",
+                before.revision
+            );
+            self.recent += 1;
+        }
+        Ok(())
+    }
+
+    fn summary(&self) -> String {
+        format!(
+            "{} moments with {} pairs from {} lines and {} bases; {} times were checked for their age, and {} refused \
+             because of a wrong clock",
+            self.moments,
+            self.pairs,
+            self.lines.len(),
+            self.bases().len(),
+            self.recent,
+            self.refusals
+        )
+    }
+}
+
+/// If a clock was ahead when a line began, the times after its correction are before the first chapter.
+fn is_about_clocks(goal: Goal, error: &anyhow::Error) -> bool {
+    let error = error.to_string();
+    matches!(goal, Goal::Time(_))
+        && (error.contains("occurs twice") || error.contains("has no base before"))
+}

@@ -1,0 +1,94 @@
+//! Once the faults are healed, the archive must catch up and fall silent.
+
+use super::SimBucket;
+use crate::metrics::metric_over;
+use crate::sim::net::HostNetwork;
+use crate::sim::world::client_url;
+use anyhow::{Context as _, Result, ensure};
+use quorate::env::Network;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Longer than the pause after several failed bases.
+const PATIENCE: Duration = Duration::from_secs(90);
+/// Members notice a change within a second.
+pub(super) const NOTICE: Duration = Duration::from_millis(1100);
+const LOOK: Duration = Duration::from_millis(500);
+/// Longer than the pause between two announcements.
+const SILENT_INTERVALS: u64 = 12;
+
+/// How the archive stood when the run was over, but the members still ran.
+#[derive(Debug)]
+pub(in crate::sim) struct Ending {
+    /// When the recording ended.
+    pub(super) unix_ms: u64,
+    pub(super) caught_up: Result<()>,
+}
+
+impl Ending {
+    pub(in crate::sim) async fn wait(
+        bucket: &SimBucket,
+        network: &HostNetwork,
+        nodes: &[usize],
+    ) -> Self {
+        let unix_ms = bucket.unix_ms();
+        bucket.heal_after(0);
+        let caught_up = async {
+            catch_up(network, nodes).await?;
+            // With a short retention, even an idle cluster writes new bases.
+            if bucket.settings.keep_s.is_none() {
+                fall_silent(bucket).await?;
+            }
+            Ok(())
+        };
+        Self {
+            unix_ms,
+            caught_up: caught_up.await,
+        }
+    }
+}
+
+/// A member's lag in seconds.
+pub(super) async fn behind(network: &HostNetwork, node: usize) -> Result<f64> {
+    let url = client_url(node);
+    let address = url.trim_start_matches("http://");
+    let read = async {
+        let stream = network.connect(address).await?;
+        metric_over(stream, address, "quorate_archive_behind_seconds").await
+    };
+    let read = timeout(Duration::from_secs(5), read).await;
+    read.with_context(|| format!("n{node} doesn't serve its metrics"))?
+}
+
+/// Waits until each member has reported no lag.
+pub(super) async fn catch_up(network: &HostNetwork, nodes: &[usize]) -> Result<()> {
+    let deadline = Instant::now() + PATIENCE;
+    sleep(NOTICE).await;
+    for &node in nodes {
+        while let seconds = behind(network, node).await?
+            && seconds > 0.0
+        {
+            ensure!(
+                Instant::now() < deadline,
+                "n{node} still reports a lag of {seconds:.1} s"
+            );
+            sleep(LOOK).await;
+        }
+    }
+    Ok(())
+}
+
+async fn fall_silent(bucket: &SimBucket) -> Result<()> {
+    let deadline = Instant::now() + PATIENCE / 3;
+    let silence_ms = bucket.settings.interval_ms * SILENT_INTERVALS;
+    while let Some((at, path)) = bucket.written().pop()
+        && bucket.unix_ms() < at + silence_ms
+    {
+        ensure!(
+            Instant::now() < deadline,
+            "the idle cluster keeps writing, most recently {path}"
+        );
+        sleep(LOOK).await;
+    }
+    Ok(())
+}
