@@ -56,15 +56,6 @@ impl Difference {
     }
 }
 
-/// Removes what Kubernetes writes by itself. With `keeps_status`, only the record of the managers goes.
-pub fn without_noise(mut object: Object, keeps_status: bool) -> Object {
-    object.remove("/metadata", &["managedFields", "resourceVersion"]);
-    if !keeps_status {
-        super::manifest::remove_generated(&mut object);
-    }
-    object
-}
-
 pub fn between(old: &Object, new: &Object) -> Vec<Difference> {
     let mut walk = Walk::default();
     let message = schema::message(new.text("/apiVersion"), new.text("/kind"));
@@ -189,9 +180,14 @@ fn by_key<'v>(items: &'v [Value], keys: &[&str]) -> Option<BTreeMap<String, &'v 
 }
 
 fn label<'v>(values: impl Iterator<Item = &'v Value>) -> String {
-    let word = |value: &Value| match value {
-        Value::String(text) if text.chars().all(yaml::is_printable) => text.clone(),
-        other => other.to_string(),
+    let word = |value: &Value| {
+        let text = value
+            .as_str()
+            .map_or_else(|| value.to_string(), str::to_owned);
+        match text.chars().all(yaml::is_printable) {
+            true => text,
+            false => yaml::quoted(&text),
+        }
     };
     values.map(word).collect::<Vec<_>>().join("/")
 }

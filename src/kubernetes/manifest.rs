@@ -78,8 +78,17 @@ pub fn is_finished(object: &Object) -> bool {
     }
 }
 
+/// Removes what Kubernetes writes by itself. With `keeps_status`, only the record of the managers goes.
+pub fn without_noise(mut object: Object, keeps_status: bool) -> Object {
+    object.remove("/metadata", &["managedFields", "resourceVersion"]);
+    if !keeps_status {
+        remove_generated(&mut object);
+    }
+    object
+}
+
 /// Removes the status, and the metadata that Kubernetes and kubectl write by themselves.
-pub(super) fn remove_generated(object: &mut Object) {
+fn remove_generated(object: &mut Object) {
     object.remove("", &["status"]);
     let metadata = [
         "uid",
@@ -95,6 +104,7 @@ pub(super) fn remove_generated(object: &mut Object) {
     let annotations = [
         "kubectl.kubernetes.io/last-applied-configuration",
         "deployment.kubernetes.io/revision",
+        "endpoints.kubernetes.io/last-change-trigger-time",
     ];
     remove_annotations(object, &annotations);
 }

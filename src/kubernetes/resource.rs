@@ -1,6 +1,6 @@
 //! The names of resources, as people type them for kubectl, and the folder in which each is stored.
 
-use super::location::{DEFINITIONS, Location};
+use super::location::{DEFINITIONS, Location, NAMESPACES};
 use super::object::Object;
 use super::schema;
 use std::collections::BTreeMap;
@@ -136,6 +136,16 @@ pub fn plural(folder: &str) -> String {
         (None, Some((group, plural))) => format!("{plural}.{group}"),
         (None, None) => folder.to_owned(),
     }
+}
+
+/// Recognizes only the common resources that have no namespace. That is enough for the wording of an error.
+pub fn is_cluster_wide(folder: &str) -> bool {
+    let common = [NAMESPACES, DEFINITIONS, "minions", "persistentvolumes"];
+    common.contains(&folder)
+        || folder.starts_with("clusterrole")
+        || ["classes", "webhookconfigurations"]
+            .iter()
+            .any(|end| folder.ends_with(end))
 }
 
 /// An object as kubectl accepts it: `deploy/web`.

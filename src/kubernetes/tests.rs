@@ -21,6 +21,8 @@ static FIXTURES: LazyLock<Vec<(String, Vec<u8>, String)>> = LazyLock::new(|| {
     let listing = String::from_utf8(listing.unwrap().stdout).unwrap();
     let read = |name: String| std::fs::read(dir.path().join(name)).unwrap();
     let names = listing.lines().filter_map(|it| it.strip_suffix(".pb"));
+    // It wraps another object, and is never stored.
+    let names = names.filter(|name| !name.ends_with(".WatchEvent"));
     let fixture = |name: &str| {
         let yaml = String::from_utf8(read(format!("{name}.yaml"))).unwrap();
         (name.to_owned(), read(format!("{name}.pb")), yaml)
@@ -54,9 +56,8 @@ fn differences(old: &Object, new: &Object) -> Vec<String> {
 
 #[test]
 fn every_fixture_of_kubernetes_gives_its_yaml_byte_for_byte() {
-    let stored = FIXTURES.iter().filter(|it| !it.0.ends_with(".WatchEvent"));
     let (mut compared, mut wrong) = (0, Vec::new());
-    for (name, protobuf, expected) in stored {
+    for (name, protobuf, expected) in FIXTURES.iter() {
         let found = plain(protobuf).map(|object| yaml::write(&object.0));
         let found = found.unwrap_or_else(|why| why.to_string());
         compared += 1;

@@ -8,7 +8,7 @@ use super::timeline::Timeline;
 use crate::kubernetes::difference::{self, Difference, Path, Step};
 use crate::kubernetes::managers::{self, Author};
 use crate::kubernetes::stored::Unreadable;
-use crate::kubernetes::{Location, Object};
+use crate::kubernetes::{Location, Object, manifest};
 use crate::types::Revision;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::Value;
@@ -102,7 +102,7 @@ pub(super) fn compare(old: Option<&Decoded>, new: Option<&Decoded>, options: &Pe
     found
         .extend((new.is_terminating() && !old.is_terminating()).then_some(What::DeletionRequested));
     let hides_secrets = (old.is_secret() || new.is_secret()) && !options.objects.show_secrets;
-    let [old, new] = [old, new].map(|it| difference::without_noise(readable(it), options.full));
+    let [old, new] = [old, new].map(|it| manifest::without_noise(readable(it), options.full));
     found.extend(
         difference::between(&old, &new)
             .into_iter()
@@ -144,7 +144,7 @@ pub(super) fn of(
     let versions = history.versions(location).iter();
     let mut later = versions.filter(|it| it.revision > after).peekable();
     let mut old = later.peek().and_then(|_| history.at(location, after));
-    let mut changes = Vec::new();
+    let mut changes = Vec::<Change>::new();
     for version in later {
         let (revision, new) = (version.revision, history.decode(location, version));
         let is_one_write = timeline.is_continuous(revision);
@@ -159,11 +159,15 @@ pub(super) fn of(
             let (manager, time) = author
                 .map(|Author { manager, unix_ms }| (manager, unix_ms))
                 .unzip();
+            let when = time
+                .flatten()
+                .map_or_else(|| timeline.clock.written(revision), When::About);
+            let when = changes
+                .last()
+                .map_or(when, |last| when.following(last.when));
             changes.push(Change {
                 revision,
-                when: time
-                    .flatten()
-                    .map_or_else(|| timeline.clock.written(revision), When::About),
+                when,
                 what,
                 manager,
             });

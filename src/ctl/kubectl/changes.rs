@@ -1,6 +1,7 @@
 //! `kubectl past changes`: every change in a period, oldest first.
 
 use super::change::{self, Change, What};
+use super::clock::When;
 use super::options::Changes;
 use super::text::{arguments, note, table};
 use super::timeline::Timeline;
@@ -12,9 +13,10 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Changes) -> Result<St
     let period = &options.period;
     let selection = target::select(timeline, &period.objects).await?;
     let (from, to) = timeline.period(period)?;
+    let span = timeline.span_text(from, to);
     let history = timeline.history(&selection, from, to).await?;
     if history.locations().next().is_none() {
-        return Err(target::not_found(&selection));
+        return Err(target::not_found(&selection, &span));
     }
     let mut changes = Vec::new();
     for location in history
@@ -25,8 +27,13 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Changes) -> Result<St
         changes.extend(own.into_iter().map(|change| (location, change)));
     }
     changes.sort_by_key(|(_, change)| change.revision);
+    let mut previous = When::Unknown;
+    for (_, change) in &mut changes {
+        change.when = change.when.following(previous);
+        previous = change.when;
+    }
     if changes.is_empty() {
-        note(&format!("No changes since {}.", timeline.moment_text(from)));
+        note(&format!("No changes {span}."));
         return Ok(String::new());
     }
     if options.count {

@@ -24,6 +24,16 @@ pub(super) enum When {
 }
 
 impl When {
+    /// A lease's time can be a little earlier than the one that a manager recorded for the revision before.
+    pub(super) fn following(self, previous: Self) -> Self {
+        match (self, previous) {
+            (Self::About(own), Self::About(other)) if own.abs_diff(other) <= GAP_MS => {
+                self.max(previous)
+            }
+            _ => self,
+        }
+    }
+
     pub(super) fn unix_ms(self) -> Option<u64> {
         match self {
             Self::Unknown => None,

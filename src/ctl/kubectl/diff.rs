@@ -24,9 +24,10 @@ const LINES_TIME_MAX: Duration = Duration::from_secs(1);
 pub(super) async fn run(timeline: &Timeline<'_>, options: &Period) -> Result<String, Failure> {
     let selection = target::select(timeline, &options.objects).await?;
     let (from, to) = timeline.period(options)?;
+    let span = timeline.span_text(from, to);
     let history = timeline.history(&selection, from, to).await?;
     if history.locations().next().is_none() {
-        return Err(target::not_found(&selection));
+        return Err(target::not_found(&selection, &span));
     }
     let (mut rows, mut details) = (Vec::new(), vec![String::new()]);
     for location in history
@@ -73,12 +74,11 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Period) -> Result<Str
             details.push(String::new());
         }
     }
-    let (from, to) = (timeline.moment_text(from), timeline.moment_text(to));
     if rows.is_empty() {
-        note(&format!("Unchanged from {from} to {to}."));
+        note(&format!("Unchanged {span}."));
         return Ok(String::new());
     }
-    note(&format!("Comparing {from} with {to}."));
+    note(&format!("Differences {span}:"));
     let object = if target::is_single(&selection) {
         ""
     } else {

@@ -1,6 +1,6 @@
 //! A snapshot file. One pass finds where each version is, and values are read only when they are needed.
 
-use super::source::{Source, Store, Version, Versions};
+use super::history::{Version, Versions};
 use crate::backup::etcd::contents::Contents;
 use crate::backup::etcd::row::{self, Record};
 use crate::backup::etcd::{self, EtcdError};
@@ -14,6 +14,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use prost::Message;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::Path;
 
 /// How gzip, zip, xz and zstd files begin. k3s and RKE2 can compress their snapshots.
@@ -31,7 +32,12 @@ struct Row {
 }
 
 impl SnapshotFile {
-    pub(super) fn open(path: &Path, prefix: &str, env: &Env) -> Result<Source<'static>, Failure> {
+    /// Also returns the revisions that the file has.
+    pub(super) fn open(
+        path: &Path,
+        prefix: &str,
+        env: &Env,
+    ) -> Result<(Self, RangeInclusive<Revision>), Failure> {
         let open = || {
             let file = open_as_etcd(path, &env.disk)?;
             let start = file.read_vec_at(4, 0).unwrap_or_default();
@@ -39,17 +45,16 @@ impl SnapshotFile {
                 !COMPRESSED.iter().any(|magic| start.starts_with(magic)),
                 "the file is compressed: unpack it first"
             );
-            Ok(Self::index(path.display().to_string(), file, prefix)?)
+            Ok(Self::index(file, prefix)?)
         };
         let source = open().with_context(|| format!("cannot read {}", path.display()));
         source.map_err(|error| Failure::error(format!("{error:#}")))
     }
 
     fn index(
-        name: String,
         file: Box<dyn DiskFile>,
         prefix: &str,
-    ) -> Result<Source<'static>, EtcdError> {
+    ) -> Result<(Self, RangeInclusive<Revision>), EtcdError> {
         let database = etcd::open(file.as_ref())?;
         etcd::check_sum_if_present(file.as_ref(), &database)?;
         let oldest = Contents::read(&database)?.compacted.max(1);
@@ -66,12 +71,7 @@ impl SnapshotFile {
                 }
             }
         }
-        Ok(Source {
-            name,
-            oldest,
-            newest,
-            store: Store::File(Self { file, rows }),
-        })
+        Ok((Self { file, rows }, oldest..=newest))
     }
 
     pub(super) fn state(&self, selection: &Selection, at: Revision) -> Result<Versions, Failure> {

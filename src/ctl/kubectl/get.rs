@@ -30,7 +30,7 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Get) -> Result<String
     };
     let found: Vec<_> = shown.filter_map(with_revision).collect();
     if found.is_empty() {
-        return Err(target::not_found(&selection));
+        return Err(target::not_found_at(timeline, &selection, at));
     }
     let objects = || objects(&history, &selection, &found, options);
     Ok(match options.output {
@@ -131,6 +131,9 @@ fn objects(
             object.hide_secrets();
         }
         objects.push(object);
+    }
+    if !options.objects.show_secrets && objects.iter().any(Object::is_secret) {
+        note("! The values of Secrets are hidden. Add --show-secrets to print them.");
     }
     Ok(objects)
 }

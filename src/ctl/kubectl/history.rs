@@ -1,11 +1,22 @@
 //! The versions of some objects over a span of revisions.
 
 use super::access::Access;
-use super::source::{Version, Versions};
 use crate::kubernetes::stored::{self, Unreadable};
 use crate::kubernetes::{Location, Object, definition};
 use crate::types::Revision;
+use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
+
+/// What one revision did to an object.
+#[derive(Clone)]
+pub(super) struct Version {
+    pub(super) revision: Revision,
+    /// `None` if it removed the object.
+    pub(super) value: Option<Bytes>,
+}
+
+/// An object's versions are in the order of their revisions.
+pub(super) type Versions = Vec<(Location, Version)>;
 
 pub(super) type Decoded = Result<Object, Unreadable>;
 

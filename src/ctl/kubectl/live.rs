@@ -3,7 +3,7 @@
 //! Every certificate of a Kubernetes etcd can write, so nothing on the server would stop a mistake. Only this file of
 //! `kubectl past` has a client, and it only reads. Tests check both.
 
-use super::source::{Source, Store, Version, Versions};
+use super::history::{Version, Versions};
 use crate::client::{Client, ClientError, prefix_end};
 use crate::ctl::outcome::Failure;
 use crate::ctl::past::{is_foreign, watched};
@@ -15,6 +15,7 @@ use crate::proto::mvccpb::event::EventType;
 use crate::proto::quorate::{ChangesRequest, Note, PastRequest};
 use crate::types::Revision;
 use bytes::Bytes;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 /// The API server lists as many at a time.
@@ -35,7 +36,11 @@ pub(super) struct Live<'s> {
 }
 
 impl<'s> Live<'s> {
-    pub(super) async fn open(session: &'s Session, prefix: &str) -> Result<Source<'s>, Failure> {
+    /// Also returns the revisions that the server has.
+    pub(super) async fn open(
+        session: &'s Session,
+        prefix: &str,
+    ) -> Result<(Self, RangeInclusive<Revision>), Failure> {
         let global = &session.global;
         let timeout = global.command_timeout.unwrap_or(TIMEOUT);
         let client = session.client_with_timeout(&global.endpoints, timeout)?;
@@ -54,17 +59,14 @@ impl<'s> Live<'s> {
             Err(error) if is_foreign(&error) => (oldest_in_etcd(&client, probe).await?, false),
             Err(error) => return Err(error.into()),
         };
-        Ok(Source {
-            name: global.endpoints.join(","),
-            oldest: oldest.max(1),
-            newest: now.header.map_or(0, |header| header.revision).max(oldest),
-            store: Store::Live(Self {
-                client,
-                session,
-                prefix: prefix.to_owned(),
-                is_quorate,
-            }),
-        })
+        let newest = now.header.map_or(0, |header| header.revision).max(oldest);
+        let live = Self {
+            client,
+            session,
+            prefix: prefix.to_owned(),
+            is_quorate,
+        };
+        Ok((live, oldest.max(1)..=newest))
     }
 
     pub(super) fn now(&self) -> u64 {

@@ -10,7 +10,7 @@
 //! | [`clock`] [`history`] [`change`] | when a revision was written; the versions of objects; what happened to one |
 //! | [`get`] [`diff`] [`changes`] [`restore`] | the commands |
 //! | [`patterns`] [`consumers`] | repeated changes; pods that still run with an old ConfigMap or Secret |
-//! | [`volumes`] | what became of a claim's disk |
+//! | [`plan`] [`volumes`] | the report of a restore; what became of a claim's disk |
 //! | [`text`] | values, tables and commands for a terminal |
 
 mod access;
@@ -25,6 +25,7 @@ mod history;
 mod live;
 mod options;
 mod patterns;
+mod plan;
 mod restore;
 mod source;
 mod target;
@@ -34,18 +35,22 @@ mod volumes;
 
 pub(super) use options::described;
 
-use super::outcome::{Done, Failure, write_out};
-use super::run::in_session;
+use super::outcome::{Done, Failure, write_err};
 use super::session::Session;
-use super::usage;
+use super::session::dial_log::DialLog;
+use super::{go, usage};
 use crate::env::Env;
 use options::Command;
 use std::ffi::OsString;
+use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use timeline::Timeline;
 
+const WHERE_TO_RUN: &str = "Hint: this command reads etcd, not the API server. Run it on a control plane node, or pass \
+                            a snapshot with --file. EKS, GKE and AKS give no access to their etcd.\n";
+
 /// `name` is how the user called the command, and `arguments` are the words after that.
-pub fn run(name: &'static str, arguments: &[OsString], env: &Env) -> ExitCode {
+pub fn run(name: &str, arguments: &[OsString], env: &Env) -> ExitCode {
     let (mut global, past) = match options::parse(name, arguments) {
         Ok(options) => options,
         Err(error) => return usage::report(&error),
@@ -54,17 +59,45 @@ pub fn run(name: &'static str, arguments: &[OsString], env: &Env) -> ExitCode {
         Ok(access) => access,
         Err(failure) => return Done::failed(failure).finish(),
     };
-    let work = async |session: &Session| -> Result<Done, Failure> {
-        let timeline = Timeline::open(session, &past.sources, access, name).await?;
-        let output = match &past.command {
+    let (dial_log, has_certificate) = (DialLog::default(), global.cert.is_some());
+    let work = async {
+        let session = Session::open(env, global, dial_log.clone(), false).await?;
+        let name = options::name_with_access(name, arguments);
+        let timeline = Timeline::open(&session, &past.sources, access, name).await?;
+        print(&match &past.command {
             Command::Get(options) => get::run(&timeline, options).await?,
             Command::Diff(options) => diff::run(&timeline, options).await?,
             Command::Changes(options) => changes::run(&timeline, options).await?,
             Command::Restore(options) => restore::run(&timeline, options).await?,
-        };
-        // Half a manifest on a full disk must not look like success.
-        write_out(output.as_bytes())?;
-        Ok(Done::default())
+        })
     };
-    in_session(env, global, false, work)
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    let runtime = runtime.map_err(|error| Failure::error(error.to_string()));
+    let Err(failure) = runtime.and_then(|runtime| runtime.block_on(work)) else {
+        return ExitCode::SUCCESS;
+    };
+    let mut explanation = dial_log.explain(&failure.text, has_certificate);
+    if !explanation.is_empty() && !has_certificate {
+        explanation += WHERE_TO_RUN;
+    }
+    let code = Done::failed(failure).finish();
+    write_err(&explanation);
+    code
+}
+
+/// Half a manifest on a full disk must not look like success.
+fn print(output: &str) -> Result<(), Failure> {
+    let mut stdout = io::stdout();
+    let written = stdout
+        .write_all(output.as_bytes())
+        .and_then(|()| stdout.flush());
+    written.map_err(|error| match error.kind() {
+        ErrorKind::BrokenPipe => Failure::silent(),
+        _ => Failure::error(format!(
+            "cannot write the output: {}",
+            go::system_error(&error)
+        )),
+    })
 }

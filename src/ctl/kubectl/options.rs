@@ -1,6 +1,7 @@
 //! The command line.
 #![allow(rustdoc::broken_intra_doc_links, reason = "these are help texts")]
 
+use super::text::shell_word;
 use crate::ctl::options::{Global, Moment, with_environment};
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
 use std::ffi::OsString;
@@ -30,6 +31,17 @@ const CONNECTION_FLAGS: [&str; 6] = [
     "key",
     "user",
     "command_timeout",
+];
+
+/// `--user` is missing because it can contain a password.
+const ACCESS_FLAGS: [&str; 7] = [
+    "--endpoints",
+    "--cacert",
+    "--cert",
+    "--key",
+    "--etcd-prefix",
+    "--encryption-provider-config",
+    "--host-root",
 ];
 
 #[derive(Args)]
@@ -177,4 +189,19 @@ pub(super) fn parse(name: &str, arguments: &[OsString]) -> Result<(Global, Past)
         Global::from_arg_matches(&matches)?,
         Past::from_arg_matches(&matches)?,
     ))
+}
+
+/// The command's name with the flags that lead to this cluster. A suggested command without them could read another one.
+pub(super) fn name_with_access(name: &str, arguments: &[OsString]) -> String {
+    let mut words = arguments.iter().map(|word| word.to_string_lossy());
+    let mut text = name.to_owned();
+    while let Some(word) = words.next() {
+        let (flag, value) = word.split_once('=').unzip();
+        let flag = flag.unwrap_or(&word);
+        if ACCESS_FLAGS.contains(&flag) {
+            let value = value.map(Into::into).or_else(|| words.next());
+            text += &format!(" {flag} {}", shell_word(&value.unwrap_or_default()));
+        }
+    }
+    text
 }

@@ -1,9 +1,10 @@
 //! `kubectl past restore`: the manifests that bring objects back, after a report of what cannot come back.
 
-use super::get::documents;
+use super::clock::When;
 use super::history::History;
 use super::options::Restore;
-use super::text::{arguments, note, shell_word};
+use super::plan::{Found, Plan};
+use super::text::{arguments, note};
 use super::timeline::Timeline;
 use super::{target, volumes};
 use crate::ctl::outcome::Failure;
@@ -12,34 +13,12 @@ use crate::kubernetes::location::{DEFINITIONS, NAMESPACES};
 use crate::kubernetes::resource::{self, Resource};
 use crate::kubernetes::{Location, Object, Selection, manifest};
 use crate::types::Revision;
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// People often delete a namespace's contents first. Deletions this long before are pointed out.
 const PRELUDE_MS: u64 = 5 * 60 * 1000;
-/// `kubectl apply` copies an object into an annotation, and those are limited to 256 KiB.
-const APPLY_BYTES_MAX: usize = 250 << 10;
 /// This reason for leaving objects out becomes a warning.
 const HIDDEN_SECRETS: &str = "secrets";
-
-/// An object to bring back.
-pub(super) struct Found {
-    pub(super) object: Object,
-    /// The revision that it is taken from.
-    pub(super) revision: Revision,
-    /// Whether it exists at the end of the history, and is not being deleted.
-    pub(super) exists: bool,
-}
-
-#[derive(Default)]
-pub(super) struct Plan {
-    pub(super) objects: BTreeMap<Location, Found>,
-    /// How many objects are left out, by reason.
-    left_out: BTreeMap<&'static str, u64>,
-    pub(super) warnings: BTreeSet<String>,
-    /// What to run before `kubectl apply`.
-    pub(super) commands: Vec<String>,
-}
 
 pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<String, Failure> {
     let selection = target::select(timeline, &options.objects).await?;
@@ -59,6 +38,9 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<St
         .await?;
     plan.leave_out(&roots, options);
     plan.add_prerequisites(timeline, &namespaces).await?;
+    if timeline.is_live {
+        plan.wait_for_deletions(&roots);
+    }
     volumes::rebind(timeline, &mut plan).await?;
     Ok(plan.finish())
 }
@@ -84,9 +66,13 @@ async fn roots(
             .filter(|it| *it < deletion && history.version_at(location, it - 1).is_some());
         let deletion = of_namespace.unwrap_or(deletion);
         if is_named {
-            let time = timeline.clock.text(timeline.clock.written(deletion));
+            let time = match timeline.clock.written(deletion) {
+                When::Unknown => format!("at revision {deletion}"),
+                when @ When::After(_) => timeline.clock.text(when),
+                when => format!("at {}", timeline.clock.text(when)),
+            };
             note(&format!(
-                "{} was deleted: {time}. Kubernetes doesn't record by whom.",
+                "{} was deleted {time}. Kubernetes doesn't record by whom.",
                 resource::short(location)
             ));
         }
@@ -106,11 +92,11 @@ async fn roots(
         }
         Some(_) => note("As of just before each deletion:"),
         None if at.is_some() || history.locations().next().is_none() => {
-            return Err(target::not_found(selection));
+            return Err(target::not_found_at(timeline, selection, at));
         }
         None => {
             return Err(Failure::error(format!(
-                "no deletion of {} began after {}. Choose a version with --at, or pass an older snapshot with --file",
+                "found no deletion of {} since {}. Choose a version with --at, or pass an older snapshot with --file",
                 target::describe(selection),
                 timeline.moment_text(timeline.oldest())
             )));
@@ -120,26 +106,6 @@ async fn roots(
 }
 
 impl Plan {
-    pub(super) fn add(&mut self, history: &History<'_>, location: &Location, revision: Revision) {
-        match history.at(location, revision) {
-            Some(Ok(object)) => {
-                let exists = history.is_intact(location);
-                self.objects.entry(location.clone()).or_insert(Found {
-                    object,
-                    revision,
-                    exists,
-                });
-            }
-            Some(Err(why)) => self.warn(location, &format!("cannot come back: it is {why}.")),
-            None => {}
-        }
-    }
-
-    pub(super) fn warn(&mut self, location: &Location, text: &str) {
-        self.warnings
-            .insert(format!("{} {text}", resource::short(location)));
-    }
-
     /// Adds the roots, and everything that Kubernetes deletes along with them.
     async fn add_contents(
         &mut self,
@@ -293,6 +259,19 @@ impl Plan {
         }
     }
 
+    /// Applying an object that is still terminating succeeds, but doesn't stop its deletion.
+    fn wait_for_deletions(&mut self, roots: &BTreeMap<Location, Revision>) {
+        let is_terminating =
+            |at: &Location| self.objects.get(at).is_some_and(|it| it.is_terminating);
+        let awaited = self.objects.keys().filter(|it| {
+            (it.namespace.is_empty() || roots.contains_key(it))
+                && is_terminating(it)
+                && !is_terminating(&Location::new(NAMESPACES, "", &it.namespace))
+        });
+        let wait = |it| format!("kubectl wait --for=delete {} --timeout=10m", arguments(it));
+        self.commands.extend(awaited.map(wait));
+    }
+
     /// Adds the namespaces and definitions that the objects need, if those are gone too.
     async fn add_prerequisites(
         &mut self,
@@ -316,11 +295,6 @@ impl Plan {
         }
         for (home, revision) in homes.iter().filter(|it| !namespaces.is_intact(it.0)) {
             self.add(namespaces, home, *revision);
-            if timeline.is_live && namespaces.latest(home).is_some() {
-                let name = shell_word(&home.name);
-                self.commands
-                    .push(format!("kubectl wait --for=delete ns/{name} --timeout=10m"));
-            }
         }
         if let Some(&earliest) = types.values().min() {
             let definitions = timeline
@@ -332,74 +306,4 @@ impl Plan {
         }
         Ok(())
     }
-
-    /// Prints the report, and returns the manifests.
-    fn finish(mut self) -> String {
-        let (mut manifests, mut counts) = (Vec::new(), BTreeMap::<_, u64>::new());
-        for (location, Found { object, exists, .. }) in std::mem::take(&mut self.objects) {
-            if object.built_in_kind() == "Service"
-                && object.text("/spec/type") == "LoadBalancer"
-                && !exists
-            {
-                self.warn(
-                    &location,
-                    "gets a new load balancer, usually with a different address.",
-                );
-            }
-            if manifest::is_token(&object) {
-                self.warn(
-                    &location,
-                    "gets a new token. Copies of the old one stop working.",
-                );
-            }
-            let manifest = manifest::of(object);
-            if manifest.has_unknown_fields() {
-                let get = format!("kubectl past get {}", arguments(&location));
-                self.warn(&location, &format!("has fields that this version doesn't know, so kubectl rejects it. See them with `{get} -o yaml`."));
-            }
-            *counts
-                .entry(resource::plural(&location.folder))
-                .or_default() += 1;
-            manifests.push(manifest);
-        }
-        manifests.sort_by_key(manifest::rank);
-        let mut counts = Vec::from_iter(counts);
-        counts.sort_by_key(|(_, count)| Reverse(*count));
-        let counts: Vec<_> = counts
-            .iter()
-            .map(|(name, count)| format!("{name} {count}"))
-            .collect();
-        let total = counted(manifests.len() as u64, "object");
-        note(format!("  {total}: {}", counts.join(", ")).trim_end_matches([':', ' ']));
-        for (reason, count) in &self.left_out {
-            note(&format!("  {count} left out: {reason}"));
-        }
-        for warning in &self.warnings {
-            note(&format!("  ! {warning}"));
-        }
-        if !manifests.is_empty() {
-            self.commands.extend(apply_commands(&manifests));
-            note("Save the output as FILE, then run:");
-            for command in &self.commands {
-                note(&format!("  {command}"));
-            }
-        }
-        documents(&manifests)
-    }
-}
-
-fn apply_commands(manifests: &[Object]) -> Vec<String> {
-    let is_large = |object: &Object| object.0.to_string().len() > APPLY_BYTES_MAX;
-    let apply = match manifests.iter().any(is_large) {
-        true => "kubectl apply --server-side -f FILE",
-        false => "kubectl apply -f FILE",
-    };
-    let has = |kind| manifests.iter().any(|it| it.built_in_kind() == kind);
-    let mut commands = vec![apply.to_owned()];
-    if has("CustomResourceDefinition") && has("") {
-        commands.push(format!(
-            "{apply}    # again, because custom resources fail until their definition is ready"
-        ));
-    }
-    commands
 }

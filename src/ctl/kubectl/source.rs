@@ -1,22 +1,12 @@
 //! A place that has every revision of a span.
 
 use super::file::SnapshotFile;
+use super::history::Versions;
 use super::live::Live;
 use crate::ctl::outcome::Failure;
-use crate::kubernetes::{Location, Selection};
+use crate::kubernetes::Selection;
 use crate::types::Revision;
-use bytes::Bytes;
-
-/// What one revision did to an object.
-#[derive(Clone)]
-pub(super) struct Version {
-    pub(super) revision: Revision,
-    /// `None` if it removed the object.
-    pub(super) value: Option<Bytes>,
-}
-
-/// An object's versions are in the order of their revisions.
-pub(super) type Versions = Vec<(Location, Version)>;
+use std::ops::RangeInclusive;
 
 pub(super) struct Source<'s> {
     /// For people.
@@ -31,7 +21,17 @@ pub(super) enum Store<'s> {
     File(SnapshotFile),
 }
 
-impl Source<'_> {
+impl<'s> Source<'s> {
+    pub(super) fn new(name: String, revisions: RangeInclusive<Revision>, store: Store<'s>) -> Self {
+        let (oldest, newest) = revisions.into_inner();
+        Self {
+            name,
+            oldest,
+            newest,
+            store,
+        }
+    }
+
     /// The selected objects that existed at a revision.
     pub(super) async fn state(
         &self,

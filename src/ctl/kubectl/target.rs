@@ -7,6 +7,7 @@ use crate::ctl::outcome::Failure;
 use crate::kubernetes::location::DEFINITIONS;
 use crate::kubernetes::resource::{self, Resource};
 use crate::kubernetes::{Location, Selection};
+use crate::types::Revision;
 
 pub(super) async fn select(
     timeline: &Timeline<'_>,
@@ -79,17 +80,40 @@ pub(super) fn describe(selection: &Selection) -> String {
         (Some(folder), None) => resource::plural(folder),
         (None, _) => "objects".to_owned(),
     };
-    match &selection.namespace {
+    match namespace_of(selection) {
         Some(namespace) => printable(&format!("{what} in namespace {namespace}")),
         None => printable(&what),
     }
 }
 
-pub(super) fn not_found(selection: &Selection) -> Failure {
-    Failure::error(format!(
-        "found no {}, and none outside of namespaces. Try -A for all namespaces, or --file for an older snapshot",
-        describe(selection)
-    ))
+/// The selected namespace, unless the type is known to have none.
+fn namespace_of(selection: &Selection) -> Option<&String> {
+    let is_cluster_wide = selection
+        .folder
+        .as_deref()
+        .is_some_and(resource::is_cluster_wide);
+    selection.namespace.as_ref().filter(|_| !is_cluster_wide)
+}
+
+/// `when` is the time or span that was searched.
+pub(super) fn not_found(selection: &Selection, when: &str) -> Failure {
+    let advice = match namespace_of(selection) {
+        Some(_) => "Try -A for all namespaces, or pass an older snapshot with --file",
+        None => "For earlier times, pass a snapshot with --file",
+    };
+    Failure::error(format!("found no {} {when}. {advice}", describe(selection)))
+}
+
+pub(super) fn not_found_at(
+    timeline: &Timeline<'_>,
+    selection: &Selection,
+    at: Option<Revision>,
+) -> Failure {
+    let when = match at {
+        Some(at) => format!("at {}", timeline.moment_text(at)),
+        None => format!("since {}", timeline.moment_text(timeline.oldest())),
+    };
+    not_found(selection, &when)
 }
 
 /// An object's name in a table, with its namespace unless the user named one.

@@ -20,8 +20,8 @@ pub(super) struct Timeline<'s> {
     access: Access,
     pub(super) clock: Clock,
     pub(super) is_live: bool,
-    /// The command's name.
-    name: &'static str,
+    /// How a suggested command begins.
+    name: String,
     /// The flags that make another command read the same files.
     flags: String,
 }
@@ -31,22 +31,25 @@ impl<'s> Timeline<'s> {
         session: &'s Session,
         options: &Sources,
         access: Access,
-        name: &'static str,
+        name: String,
     ) -> Result<Self, Failure> {
         let (mut sources, mut flags) = (Vec::new(), String::new());
         for path in &options.files {
-            let file = SnapshotFile::open(path, &access.prefix, &session.env)?;
+            let (file, revisions) = SnapshotFile::open(path, &access.prefix, &session.env)?;
+            let file = Source::new(path.display().to_string(), revisions, Store::File(file));
             flags += &format!(" --file {}", shell_word(&file.name));
             sources.push(file);
         }
         sources.sort_by_key(|source| source.newest);
         if options.is_live() {
-            let mut live = Live::open(session, &access.prefix).await?;
+            let (live, revisions) = Live::open(session, &access.prefix).await?;
+            let name = match access.distribution {
+                Some(distribution) => format!("the etcd of {distribution}"),
+                None => session.global.endpoints.join(","),
+            };
+            let live = Source::new(name, revisions, Store::Live(live));
             if let Some(file) = sources.last().filter(|file| file.newest > live.newest) {
                 return Err(unrelated(file, &live));
-            }
-            if let Some(distribution) = access.distribution {
-                live.name = format!("the etcd of {distribution}");
             }
             flags += if sources.is_empty() { "" } else { " --live" };
             sources.push(live);
@@ -147,6 +150,14 @@ impl<'s> Timeline<'s> {
             When::Unknown => format!("revision {revision}"),
             when => format!("{} (revision {revision})", self.clock.text(when)),
         }
+    }
+
+    pub(super) fn span_text(&self, from: Revision, to: Revision) -> String {
+        format!(
+            "from {} to {}",
+            self.moment_text(from),
+            self.moment_text(to)
+        )
     }
 
     /// Another command of ours on the same files, to suggest to the user.

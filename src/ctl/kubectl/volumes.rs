@@ -4,7 +4,7 @@
 //! until the old claim's UID is removed from it. Any other policy destroys the disk.
 
 use super::history::History;
-use super::restore::Plan;
+use super::plan::Plan;
 use super::text::shell_word;
 use super::timeline::Timeline;
 use crate::ctl::outcome::Failure;
@@ -83,7 +83,8 @@ fn fate(
     let is_bound = exists && volume.text("/status/phase") != "Released";
     match (volumes.is_intact(location), is_retained(&volume)) {
         (true, _) if names.contains(&false) => Fate::Taken,
-        (true, _) if is_live && is_bound => Fate::Bound,
+        // A volume that is in use survives a request to delete it.
+        _ if is_live && is_bound && volumes.latest(location).is_some() => Fate::Bound,
         (true, true) if is_live => Fate::Released,
         (true, false) if is_live => Fate::Doomed,
         (true, false) => Fate::Unknown,
@@ -114,6 +115,8 @@ fn settle(
                     "is about to lose its disk. It may not be too late, so run this now: {now}"
                 ),
             );
+            // Also for readers who skip the warning. It must come before any wait.
+            plan.commands.insert(0, now);
             plan.commands.push(patch(RELEASE));
             None
         }
@@ -126,6 +129,10 @@ fn settle(
                     .set("/spec", "persistentVolumeReclaimPolicy", "Retain");
             }
             if volumes.is_intact(volume) {
+                let text = format!(
+                    "takes its volume {name} back. Add --live to check that no other claim has it now."
+                );
+                plan.warn(claim, &text);
                 plan.commands
                     .push(patch(RELEASE) + "    # if the volume still exists");
             }
