@@ -181,7 +181,10 @@ pub(super) fn parse(name: &str, arguments: &[OsString]) -> Result<(Global, Past)
     let command = connection.mut_args(|flag| {
         let is_etcdctls = flag.get_help_heading() == Some("Connection");
         let is_useful = CONNECTION_FLAGS.contains(&flag.get_id().as_str());
-        flag.hide(is_etcdctls && !is_useful)
+        match flag.get_id() == "command_timeout" {
+            true => flag.help("How long to wait for each response [default: 15s]"),
+            false => flag.hide(is_etcdctls && !is_useful),
+        }
     });
     let words = with_environment(arguments, |name| std::env::var_os(name));
     let matches = command.bin_name(name).try_get_matches_from(words)?;

@@ -2,7 +2,7 @@
 
 use super::get::documents;
 use super::history::History;
-use super::text::note;
+use super::text::{note, shell_word};
 use crate::ctl::print::counted;
 use crate::kubernetes::{Location, Object, manifest, resource};
 use crate::types::Revision;
@@ -125,12 +125,22 @@ fn apply_commands(manifests: &[Object]) -> Vec<String> {
         true => "kubectl apply --server-side -f FILE",
         false => "kubectl apply -f FILE",
     };
-    let has = |kind| manifests.iter().any(|it| it.built_in_kind() == kind);
-    let mut commands = vec![apply.to_owned()];
-    if has("CustomResourceDefinition") && has("") {
-        commands.push(format!(
-            "{apply}    # again, because custom resources fail until their definition is ready"
-        ));
+    let of = |kind| {
+        manifests
+            .iter()
+            .filter(move |it| it.built_in_kind() == kind)
+    };
+    let name = |it: &Object| shell_word(it.text("/metadata/name"));
+    let definitions: Vec<_> = of("CustomResourceDefinition").map(name).collect();
+    if definitions.is_empty() || of("").next().is_none() {
+        return vec![apply.to_owned()];
     }
-    commands
+    vec![
+        format!("{apply}    # errors about custom resources are expected"),
+        format!(
+            "kubectl wait --for=condition=Established --timeout=10m crd {}",
+            definitions.join(" ")
+        ),
+        apply.to_owned(),
+    ]
 }
