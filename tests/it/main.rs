@@ -19,6 +19,7 @@ mod dev;
 mod founding;
 mod http;
 mod keeping;
+mod kubectl_past;
 mod lease;
 mod lock;
 mod maintenance;

@@ -5,6 +5,7 @@ pub mod authority;
 mod cut_network;
 mod hanging_disk;
 pub mod http;
+pub mod kubernetes;
 pub mod name_server;
 pub mod pods;
 pub mod process;
