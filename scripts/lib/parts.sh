@@ -179,6 +179,14 @@ part_kubernetes() {
     fi
 }
 
+part past "kubectl past on a real control plane: a namespace of 2,000 objects is deleted, restored and compared"
+part_past() {
+    needs_etcd
+    setup_control_plane
+    past_story etcd
+    [ -z "$LONG" ] || past_story quorate
+}
+
 part etcd-tests "etcd's own end-to-end tests, with Quorate in the place of its server"
 part_etcd-tests() {
     needs_etcd
@@ -308,6 +316,7 @@ part chart "the chart for Helm: linted, rendered, checked by schemas; its pods a
 part_chart() {
     setup_chart_tools
     check_packaging_python
+    check_past_python
     "$CHART_TOOLS/bin/python" -B packaging/check_chart.py "$CHART_TOOLS/bin/helm" packaging/chart
     play_chart
 }
