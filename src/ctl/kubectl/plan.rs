@@ -24,6 +24,8 @@ pub(super) struct Found {
 
 #[derive(Default)]
 pub(super) struct Plan {
+    /// Whether objects that still exist are left out.
+    pub(super) only_missing: bool,
     pub(super) objects: BTreeMap<Location, Found>,
     /// How many objects are left out, by reason.
     pub(super) left_out: BTreeMap<&'static str, u64>,
@@ -44,6 +46,7 @@ impl Plan {
                     is_terminating: !exists && history.latest(location).is_some(),
                 });
             }
+            Some(Err(_)) if self.only_missing && history.is_intact(location) => {}
             Some(Err(why)) => self.warn(location, &format!("cannot come back: it is {why}.")),
             None => {}
         }

@@ -33,7 +33,10 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<St
         .history_since(&namespaces, timeline.oldest())
         .await?;
     let roots = roots(timeline, &selection, at, &namespaces).await?;
-    let mut plan = Plan::default();
+    let mut plan = Plan {
+        only_missing: options.missing,
+        ..Plan::default()
+    };
     plan.add_contents(timeline, &selection, &roots, at.is_none())
         .await?;
     plan.leave_out(&roots, options);
@@ -88,7 +91,7 @@ async fn roots(
     }
     match roots.values().min().zip(roots.values().max()) {
         Some((first, last)) if first == last => {
-            note(&format!("As of {}:", timeline.moment_text(*first)))
+            note(&format!("As of {}:", timeline.moment_text(*first)));
         }
         Some(_) => note("As of just before each deletion:"),
         None if at.is_some() || history.locations().next().is_none() => {
