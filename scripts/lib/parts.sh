@@ -179,6 +179,14 @@ part_kubernetes() {
     fi
 }
 
+part past "deletes a namespace on a real Kubernetes control plane, and restores it with kubectl past"
+part_past() {
+    needs_etcd
+    setup_control_plane
+    past_story etcd
+    [ -z "$LONG" ] || past_story quorate
+}
+
 part etcd-tests "runs etcd's own end-to-end tests against Quorate"
 part_etcd-tests() {
     needs_etcd
@@ -308,6 +316,7 @@ part chart "lints and validates the Helm chart, then scales and upgrades its pod
 part_chart() {
     setup_chart_tools
     check_packaging_python
+    check_past_python
     "$CHART_TOOLS/bin/python" -B packaging/check_chart.py "$CHART_TOOLS/bin/helm" packaging/chart
     play_chart
 }

@@ -20,6 +20,7 @@ mod dev;
 mod founding;
 mod http;
 mod keeping;
+mod kubectl_past;
 mod lease;
 mod lock;
 mod maintenance;
