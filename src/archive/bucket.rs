@@ -89,7 +89,10 @@ impl Bucket {
             None => {
                 let variables = stores::tidy(variables);
                 let tls = ClientTlsSettings {
-                    trusted_ca_file: variables.get("AWS_CA_BUNDLE").map(Into::into),
+                    trusted_ca_file: variables
+                        .get("AWS_CA_BUNDLE")
+                        .filter(|_| url.kind == BucketKind::S3)
+                        .map(Into::into),
                     ..ClientTlsSettings::default()
                 };
                 let tls = ClientTls::for_http1(tls, env.threads.worker("archive-tls")?);
@@ -245,6 +248,12 @@ pub(super) fn explained(error: &str) -> String {
     let text = match (element("Code"), element("Message").unwrap_or_default()) {
         (Some(code @ "RequestTimeTooSkewed"), message) => {
             format!("this machine's clock is wrong: {code}: {message}")
+        }
+        (Some(code @ ("SignatureDoesNotMatch" | "InvalidAccessKeyId")), message) => {
+            format!("check the access key and its secret: {code}: {message}")
+        }
+        (Some(code @ "NoSuchBucket"), message) => {
+            format!("check the URL and the endpoint: {code}: {message}")
         }
         (Some(code), message) => format!("{code}: {message}"),
         (None, _) => error

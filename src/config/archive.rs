@@ -9,7 +9,8 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVALS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(10)..=Duration::from_secs(3600);
-const KEEP: Duration = Duration::from_secs(720 * 3600);
+const DAY: Duration = Duration::from_secs(24 * 3600);
+const KEEP_DAYS: u32 = 30;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Archive {
@@ -107,7 +108,14 @@ pub(super) fn settings(given: &Given) -> Result<Archive, ConfigError> {
     if !INTERVALS.contains(&interval) {
         return Err(invalid("archive-interval", "expected 10ms to 1h"));
     }
-    let keep = given.duration("archive-keep")?.unwrap_or(KEEP);
+    // Go's durations have no days, but that is how people think of retention.
+    let days = given
+        .get("archive-keep")
+        .and_then(|it| it.strip_suffix('d')?.parse::<u32>().ok());
+    let keep = match days {
+        Some(days) => DAY * days,
+        None => given.duration("archive-keep")?.unwrap_or(DAY * KEEP_DAYS),
+    };
     if !keep.is_zero() && keep < interval * 10 {
         return Err(invalid("archive-keep", "shorter than ten intervals"));
     }

@@ -285,7 +285,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     Flag { form: Duration, default: "0s", help: "how long to retain compacted history for 'quorate revert'; 0 disables", ..own("undo-retention", "QUORATE_UNDO_RETENTION") },
     Flag { help: "copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///; 'none' ends the archive", ..own("archive", "QUORATE_ARCHIVE") },
     Flag { form: Duration, default: "1s", help: "how often the leader sends new writes to the archive", ..own("archive-interval", "QUORATE_ARCHIVE_INTERVAL") },
-    Flag { form: Duration, default: "720h", help: "how far back the archive can restore; 0 never deletes", ..own("archive-keep", "QUORATE_ARCHIVE_KEEP") },
+    Flag { default: "30d", help: "how far back the archive can restore; 0 never deletes", ..own("archive-keep", "QUORATE_ARCHIVE_KEEP") },
     Flag { form: Switch, default: "false", help: "get the bucket's credentials from the cloud's instance metadata service", ..own("archive-machine-role", "QUORATE_ARCHIVE_MACHINE_ROLE") },
     Flag { form: Switch, default: "false", help: "replace the etcd member whose data is in --data-dir, keeping all its data", ..own("take-over-etcd", "QUORATE_TAKE_OVER_ETCD") },
     own("peer-dial", "QUORATE_PEER_DIAL"),

@@ -1,4 +1,8 @@
 //! `quorate archive list` and `verify`, and the part of `snapshot restore` that reads an archive.
+#![allow(
+    rustdoc::broken_intra_doc_links,
+    reason = "some comments are help texts"
+)]
 
 use super::go;
 use super::options::{Global, Moment, parse, with_environment};
@@ -6,9 +10,10 @@ use super::outcome::{Done, Failure};
 use super::print::counted;
 use super::run::{in_session, runtime};
 use super::session::Session;
+use super::signal::Signals;
 use super::usage;
 use super::verify;
-use crate::archive::{Bucket, BucketError, Goal, Line};
+use crate::archive::{Bucket, BucketError, CLOCK_SLACK_MS, Goal, Line};
 use crate::config::{BucketUrl, Config};
 use crate::env::Env;
 use crate::start::from_archive::{self, Reached};
@@ -36,7 +41,7 @@ enum ArchiveCommand {
     List(Source),
     /// Restores the newest moment into a temporary directory, and checks it
     ///
-    /// With --endpoints, it also compares the result with the running cluster. The outcome is saved in the bucket, where members
+    /// Only if you pass --endpoints does it also compare the result with the running cluster. The outcome is saved in the bucket, where members
     /// read it. Exits with 0 if the restore is proven, 1 if it cannot be tried now, and 2 if the archive is damaged.
     Verify(Source),
 }
@@ -55,8 +60,8 @@ pub(super) struct Access {
     /// Use only this line of the archive, as `archive list` names it
     #[arg(long)]
     line: Option<Line>,
-    /// Get the bucket's credentials from the cloud's instance metadata service
-    #[arg(long, env = "QUORATE_ARCHIVE_MACHINE_ROLE")]
+    /// Get the bucket's credentials from the cloud's instance metadata service [env: QUORATE_ARCHIVE_MACHINE_ROLE]
+    #[arg(long)]
     archive_machine_role: bool,
 }
 
@@ -64,7 +69,7 @@ pub(super) struct Access {
 #[derive(Args)]
 #[command(next_help_heading = "Restoring from an archive")]
 pub(super) struct RestoreFlags {
-    /// A revision, or a time such as 14:05:30, 10m (ago) or 2006-01-02T15:04:05Z [default: the newest]
+    /// A revision, or a time such as 14:05:30 (local), 10m (ago) or 2006-01-02T15:04:05Z [default: the newest]
     #[arg(long, value_name = "REVISION|TIME")]
     at: Option<Moment>,
     /// Stop after this log entry; a restore prints it for the other members
@@ -97,7 +102,12 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
         match command {
             ArchiveCommand::List(_) => list(&bucket, line).await.map_err(unreadable),
             ArchiveCommand::Verify(_) => {
-                verify::run(&bucket, line, has_endpoints.then_some(session), env).await
+                // Dropping the proof removes its temporary directory, which has the cluster's secrets.
+                let mut signals = Signals::listen()?;
+                tokio::select! {
+                    done = Box::pin(verify::run(&bucket, line, has_endpoints.then_some(session), env)) => done,
+                    () = signals.next() => Err(Failure::error("interrupted")),
+                }
             }
         }
     };
@@ -109,8 +119,14 @@ fn unreadable(error: BucketError) -> Failure {
 }
 
 impl Access {
+    /// An empty variable is an unset one, as for `serve`.
+    fn uses_machine_role(&self) -> bool {
+        let variable = std::env::var("QUORATE_ARCHIVE_MACHINE_ROLE").unwrap_or_default();
+        self.archive_machine_role || go::parse_bool(&variable) == Ok(true)
+    }
+
     fn open(&self, url: &BucketUrl, env: &Env) -> Result<Bucket, Failure> {
-        Bucket::open(url, self.archive_machine_role, env)
+        Bucket::open(url, self.uses_machine_role(), env)
             .map_err(|error| Failure::error(format!("{error:#}")))
     }
 }
@@ -176,39 +192,81 @@ impl RestoreFlags {
     ) -> anyhow::Result<Made<String>> {
         let goal = match (self.at, self.entry) {
             (Some(Moment::Revision(revision)), _) => Goal::Revision(revision),
-            (Some(Moment::Time(time)), _) => Goal::Time(time.unix_ms(env.clock.unix_ms())),
+            (Some(Moment::Time(time)), _) => {
+                let now = env.clock.unix_ms();
+                let time = time.unix_ms(now);
+                anyhow::ensure!(
+                    time <= now + CLOCK_SLACK_MS,
+                    "{} is in the future",
+                    time_text(time)
+                );
+                Goal::Time(time)
+            }
             (None, Some(index)) => Goal::Entry(index),
             (None, None) => Goal::Newest,
         };
         let runtime = runtime()?;
-        let bucket = Bucket::open(url, self.access.archive_machine_role, env)?;
+        let bucket = Bucket::open(url, self.access.uses_machine_role(), env)?;
         let line = runtime.block_on(from_archive::choose_line(&bucket, self.access.line, goal))?;
         let fill =
             |state: &_| Ok(runtime.block_on(from_archive::fill(&bucket, line, goal, state, env))?);
         let made = make(config, bump, env, fill)?;
-        Ok(made.map(|reached| report(goal, &reached)))
+        let mut text = report(goal, &made.what);
+        if self.access.line.is_none() && goal == Goal::Newest {
+            // The data directory is complete, so a failure here must not fail the restore.
+            text += &runtime
+                .block_on(richer_line(&bucket, &made.what))
+                .unwrap_or_default();
+        }
+        Ok(made.map(|_| text))
     }
+}
+
+/// Members that lost their disks can restart empty, and then the newest line is empty too.
+async fn richer_line(bucket: &Bucket, reached: &Reached) -> anyhow::Result<String> {
+    let lines = bucket.lines().await?;
+    let Some(&earlier) = lines.range(..reached.line).next_back() else {
+        return Ok(String::new());
+    };
+    let span = bucket
+        .span(earlier)
+        .await?
+        .filter(|span| span.to.revision > reached.point.revision);
+    Ok(span.map_or_else(String::new, |span| {
+        format!(
+            "warning: the previous line got further, to {}. If the cluster restarted empty since, restore with --line {earlier}\n",
+            span.to
+        )
+    }))
 }
 
 fn report(goal: Goal, reached: &Reached) -> String {
     let Reached { line, point, .. } = reached;
-    let by = match reached.noted_by.as_str() {
-        "" => String::new(),
-        member => format!(" by {}", member.escape_debug()),
-    };
-    let noted = format!("{}{by}", time_text(point.unix_ms));
     let mut text = match goal {
-        Goal::Newest | Goal::Time(_) => {
-            format!("{goal} is revision {}, noted at {noted}", point.revision)
-        }
-        Goal::Revision(_) | Goal::Entry(_) => format!("the last note up to {goal} is from {noted}"),
+        Goal::Newest | Goal::Time(_) => format!("{goal} is revision {}", point.revision),
+        Goal::Revision(_) | Goal::Entry(_) => format!("this is revision {}", point.revision),
     };
-    if let Some(next) = reached.next {
-        text += &format!(
-            "; revision {} was there at {}",
-            next.revision,
-            time_text(next.unix_ms)
-        );
+    text += &match goal {
+        Goal::Newest | Goal::Time(_) => format!(", as of {}", time_text(point.unix_ms)),
+        Goal::Revision(_) | Goal::Entry(_) => {
+            format!(", as of {} or shortly after", time_text(point.unix_ms))
+        }
+    };
+    if !reached.noted_by.is_empty() {
+        text += &format!(" on {}'s clock", reached.noted_by.escape_debug());
+    }
+    match (reached.next, goal) {
+        (Some(next), _) => {
+            text += &format!(
+                "; by {} the cluster was at revision {}",
+                time_text(next.unix_ms),
+                next.revision
+            )
+        }
+        (None, Goal::Time(time)) if !reached.has_more && time > point.unix_ms => {
+            text += "; the archive has nothing later"
+        }
+        _ => {}
     }
     text += &format!(
         "\nthe state matched the cluster's at {}\n",

@@ -7,7 +7,9 @@ use crate::archive::{Bucket, Goal, Line, names};
 use crate::env::{Env, disk};
 use crate::mvcc::KeyCensus;
 use crate::mvcc::hash::hash_kv::{Abandoned, hash_kv};
-use crate::proto::etcdserverpb::{HashKvRequest, HashKvResponse, RangeRequest, StatusRequest};
+use crate::proto::etcdserverpb::{
+    HashKvRequest, HashKvResponse, RangeRequest, ResponseHeader, StatusRequest,
+};
 use crate::start::from_archive::{self, RestoreError};
 use anyhow::{Context, anyhow};
 use serde_json::json;
@@ -25,6 +27,8 @@ const ASKS_MAX: usize = 3;
 /// What the running cluster had at an entry.
 struct Living {
     applied: u64,
+    /// Its newest revision, read after that entry was applied.
+    header: ResponseHeader,
     hash: HashKvResponse,
 }
 
@@ -41,9 +45,11 @@ pub(super) async fn run(
     let living = match cluster {
         Some(session) => {
             let limit = session.global.command_timeout.unwrap_or(WAIT);
-            let living = ask(session, limit)
-                .await
-                .map_err(|it| Failure { code: 1, ..it })?;
+            let living = ask(session, limit).await.map_err(|failure| Failure {
+                code: 1,
+                text: format!("cannot compare with the cluster: {}", failure.text),
+                ..failure
+            })?;
             wait_for(bucket, line, living.applied, limit)
                 .await
                 .map_err(impossible)?;
@@ -95,7 +101,14 @@ async fn ask(session: &Session, limit: Duration) -> Result<Living, Failure> {
                 ..RangeRequest::default()
             };
             match client.range(oldest).await {
-                Ok(_) => return Ok(Living { applied, hash }),
+                Ok(read) => {
+                    let header = read.header.unwrap_or_default();
+                    return Ok(Living {
+                        applied,
+                        header,
+                        hash,
+                    });
+                }
                 Err(error) => failure = error.into(),
             }
         }
@@ -127,7 +140,10 @@ async fn prove(
     living: Option<&Living>,
     env: &Env,
 ) -> Result<String, RestoreError> {
-    if let Some(hole) = from_archive::first_hole(&bucket.survey(line).await?) {
+    // The leader can delete old chapters during a listing, so a hole must show twice.
+    if from_archive::first_hole(&bucket.survey(line).await?).is_some()
+        && let Some(hole) = from_archive::first_hole(&bucket.survey(line).await?)
+    {
         return Err(RestoreError::Damaged(hole));
     }
     let dir = disk::private_temporary_dir().context("cannot create a directory in TMPDIR")?;
@@ -139,6 +155,16 @@ async fn prove(
         return Err(RestoreError::Damaged(reached.damage.join("; ")));
     }
     let store = machine.store();
+    // The marks matched, so the archive is true to the cluster that wrote it.
+    if let Some(Living { header, hash, .. }) = living
+        && (reached.cluster.is_some_and(|id| id != header.cluster_id)
+            || !(hash.hash_revision..=header.revision).contains(&store.revision())
+            || hash.compact_revision.max(0) != store.compact_revision().max(0))
+    {
+        return Err(
+            anyhow!("the cluster at --endpoints is not the one that writes line {line}").into(),
+        );
+    }
     let damaged = |error: &dyn std::fmt::Display| {
         RestoreError::Damaged(format!("the restored state cannot be read: {error}"))
     };

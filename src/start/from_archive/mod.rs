@@ -17,6 +17,7 @@ use crate::node::{Note, write_times};
 use crate::sha256::Sha256;
 use crate::state_machine::{StateMachine, StateOptions};
 use crate::storage::BackgroundWork;
+use crate::types::ClusterId;
 use plan::Plan;
 use replay::Replay;
 use std::io;
@@ -31,9 +32,16 @@ const NOTE_MS: u64 = 1000;
 pub enum RestoreError {
     /// The archive may be fine: the bucket is unreachable, say, or lacks that moment.
     #[error("{0:#}")]
-    Impossible(#[from] anyhow::Error),
+    Impossible(anyhow::Error),
     #[error("the archive is damaged: {0}")]
     Damaged(String),
+}
+
+// Not derived, because that would make the cause a source, which is then printed twice.
+impl From<anyhow::Error> for RestoreError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Impossible(error)
+    }
 }
 
 impl From<BucketError> for RestoreError {
@@ -52,6 +60,8 @@ impl From<io::Error> for RestoreError {
 #[derive(Clone, Debug)]
 pub struct Reached {
     pub line: Line,
+    /// The ID of the cluster that wrote it. `None` if no log object was needed.
+    pub cluster: Option<ClusterId>,
     pub base: Point,
     /// The last entry and revision, with the time of the newest note up to there.
     pub point: Point,
@@ -59,6 +69,8 @@ pub struct Reached {
     pub noted_by: String,
     /// The first note with a later revision.
     pub next: Option<Point>,
+    /// Whether the archive goes on after this point.
+    pub has_more: bool,
     /// The goal that leads to exactly this state, however the archive grows.
     pub exact: Goal,
     /// How often the state was compared with the cluster's.
@@ -74,11 +86,19 @@ pub async fn choose_line(
     wanted: Option<Line>,
     goal: Goal,
 ) -> Result<Line, RestoreError> {
+    let mut lines = bucket.lines().await?;
+    if let Some(wanted) = wanted {
+        let unknown = || {
+            anyhow::anyhow!(
+                "{} has no line {wanted}: see `quorate archive list`",
+                bucket.url
+            )
+        };
+        lines = [lines.take(&wanted).ok_or_else(unknown)?].into();
+    }
     let mut spans = Vec::new();
-    for line in bucket.lines().await? {
-        if wanted.is_none_or(|wanted| wanted == line) {
-            spans.extend(bucket.span(line).await?);
-        }
+    for line in lines {
+        spans.extend(bucket.span(line).await?);
     }
     Ok(choice::line_for(goal, &spans).map_err(anyhow::Error::msg)?)
 }

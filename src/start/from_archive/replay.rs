@@ -44,10 +44,12 @@ impl<'p> Replay<'p> {
         }
         let reached = Reached {
             line: plan.line,
+            cluster: None,
             base,
             point: base,
             noted_by: String::new(),
             next: None,
+            has_more: false,
             exact: Goal::Entry(base.index),
             marks: 0,
             damage,
@@ -100,6 +102,7 @@ impl<'p> Replay<'p> {
                 return Err(self.missing(bucket, known).await);
             }
         }
+        self.reached.has_more = self.is_done;
         let point = self.reached.point;
         match plan.goal {
             Goal::Entry(index) if index > point.index => {
@@ -120,6 +123,7 @@ impl<'p> Replay<'p> {
 
     fn take(&mut self, object: LogObject) -> Result<(), RestoreError> {
         let (goal, fetched) = (self.plan.goal, self.fetched);
+        self.reached.cluster = Some(object.cluster);
         let is_new = |point: &Point| point.index > fetched;
         let notes: Vec<_> = object.points().filter(is_new).collect();
         if object.mark_format == MARK_FORMAT {

@@ -98,7 +98,7 @@ async fn a_time_brings_back_keys_users_leases_and_the_times_of_revisions() {
 
     let (copy, report) = restored(&archive, &["--at", &time]);
     assert!(
-        report.contains(" is revision 6, noted at ") && report.contains(" by default"),
+        report.contains(" is revision 6, as of ") && report.contains(" on default's clock"),
         "{report}"
     );
     assert_eq!(keys(&copy, &[]), expected);
@@ -210,7 +210,17 @@ async fn two_clusters_on_one_url_keep_their_own_lines() {
     let lines = list
         .lines()
         .filter_map(|line| Some(line.strip_prefix("line ")?.split_once(':')?.0));
-    for (line, member) in lines.zip([&first, &second]) {
+    for (line, (member, other)) in lines.zip([(&first, &second), (&second, &first)]) {
+        // A wrong endpoint is not a damaged archive.
+        let flags = [
+            "--line",
+            line,
+            "--endpoints",
+            &other.place.endpoint,
+            "--command-timeout=5s",
+        ];
+        let (sentence, code) = failure(&archive.verify(&flags));
+        assert!(sentence.contains("that writes") && code == 1, "{sentence}");
         assert_eq!(
             keys(&restored(&archive, &["--line", line]).0, &[]),
             keys(member, &[])
@@ -256,6 +266,20 @@ async fn a_volume_that_was_rolled_back_begins_a_new_line() {
         keys(&restored(&archive, &["--line", line]).0, &[]),
         keys(&member, &[])
     );
+}
+
+#[tokio::test]
+async fn a_restore_warns_if_the_cluster_has_restarted_empty() {
+    let archive = Archive::in_directory();
+    drop(four_keys(&archive).await);
+    let empty = Server::start(archive.member(), &[QUICK]);
+    caught_up(&empty).await;
+    let report = succeeded(archive.try_restore(&[]));
+    let line = between(&report, "restore with --line ", "\n");
+    let report = succeeded(archive.try_restore(&["--line", line]));
+    assert!(report.starts_with("restored revision 5 "), "{report}");
+    let (sentence, _) = failure(&archive.try_restore(&["--at=2999-01-01"]));
+    assert!(sentence.ends_with("is in the future"), "{sentence}");
 }
 
 /// `tests/data/README.md` describes the samples.
