@@ -5,10 +5,10 @@
 )]
 
 use super::go;
+use super::invocation::{in_session, runtime};
 use super::options::{Global, Moment, parse, with_environment};
 use super::outcome::{Done, Failure};
 use super::print::counted;
-use super::run::{in_session, runtime};
 use super::session::Session;
 use super::signal::Signals;
 use super::usage;
@@ -111,7 +111,7 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
             }
         }
     };
-    in_session(env, global, false, work)
+    in_session(env, global, false, "", work)
 }
 
 fn unreadable(error: BucketError) -> Failure {

@@ -6,7 +6,7 @@
 //! | file | what |
 //! |---|---|
 //! | [`options`] [`usage`] | the grammar of the command line; help and parse errors |
-//! | [`mod@run`] [`outcome`] | the dispatch; a command's output and exit code |
+//! | [`mod@run`] [`invocation`] [`outcome`] | the dispatch; the steps around a command; a command's output and exit code |
 //! | [`session`] | clients for the endpoints and the user that the flags name |
 //! | [`mod@print`] [`go`] | the output formats; Go's way to quote and parse |
 //! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
@@ -27,6 +27,7 @@ mod endpoint;
 mod exec;
 mod go;
 mod hold;
+mod invocation;
 mod kubectl;
 mod kv;
 mod lease;

@@ -1,9 +1,9 @@
 //! Dispatch: parse, connect, call, print, exit with etcdctl's code.
 
-use super::options::{self, Command, EndpointCommand, Global, Options, with_environment};
-use super::outcome::{Done, Failure, write_err};
+use super::invocation::in_session;
+use super::options::{self, Command, EndpointCommand, Options, with_environment};
+use super::outcome::{Done, Failure};
 use super::session::Session;
-use super::session::dial_log::DialLog;
 use super::usage::{self, elsewhere, own_name};
 use super::{
     adopt, alarm, check, elect, endpoint, kv, lease, lock, maintenance, manual, member, past,
@@ -25,43 +25,7 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
     };
     let Options { global, command } = options;
     let work = async |session: &Session| execute(session, command).await;
-    in_session(env, global, ends_in_separator, work)
-}
-
-/// Runs `work` with clients as the flags describe them, prints its outcome, and explains a failure to connect.
-pub(super) fn in_session(
-    env: &Env,
-    global: Global,
-    ends_in_separator: bool,
-    work: impl AsyncFnOnce(&Session) -> Result<Done, Failure>,
-) -> ExitCode {
-    let runtime = match runtime() {
-        Ok(runtime) => runtime,
-        Err(error) => return Done::failed(Failure::error(error.to_string())).finish(),
-    };
-    let dial_log = DialLog::default();
-    let has_certificate = global.cert.is_some();
-    let opening = Session::open(env, global, dial_log.clone(), ends_in_separator);
-    let session = match runtime.block_on(opening) {
-        Ok(session) => session,
-        Err(failure) => return Done::failed(failure).finish(),
-    };
-    let outcome = runtime.block_on(work(&session));
-    let done = outcome.unwrap_or_else(Done::failed);
-    let explained = done.failure.as_ref().map(|failure| {
-        let hint = session.hint(failure, &done.stderr);
-        let hint = hint.map(|hint| format!("Hint: {hint}\n"));
-        dial_log.explain(&failure.text, has_certificate) + &hint.unwrap_or_default()
-    });
-    let code = done.finish();
-    write_err(&explained.unwrap_or_default());
-    code
-}
-
-pub(super) fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
+    in_session(env, global, ends_in_separator, "", work)
 }
 
 async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {

@@ -35,9 +35,9 @@ mod volumes;
 
 pub(super) use options::described;
 
-use super::outcome::{Done, Failure, write_err};
+use super::invocation::in_session;
+use super::outcome::{Done, Failure};
 use super::session::Session;
-use super::session::dial_log::DialLog;
 use super::{go, usage};
 use crate::env::Env;
 use options::Command;
@@ -59,32 +59,23 @@ pub fn run(name: &str, arguments: &[OsString], env: &Env) -> ExitCode {
         Ok(access) => access,
         Err(failure) => return Done::failed(failure).finish(),
     };
-    let (dial_log, has_certificate) = (DialLog::default(), global.cert.is_some());
-    let work = async {
-        let session = Session::open(env, global, dial_log.clone(), false).await?;
+    let advice = if global.cert.is_none() {
+        WHERE_TO_RUN
+    } else {
+        ""
+    };
+    let work = async |session: &Session| {
         let name = options::name_with_access(name, arguments);
-        let timeline = Timeline::open(&session, &past.sources, access, name).await?;
+        let timeline = Timeline::open(session, &past.sources, access, name).await?;
         print(&match &past.command {
             Command::Get(options) => get::run(&timeline, options).await?,
             Command::Diff(options) => diff::run(&timeline, options).await?,
             Command::Changes(options) => changes::run(&timeline, options).await?,
             Command::Restore(options) => restore::run(&timeline, options).await?,
-        })
+        })?;
+        Ok(Done::default())
     };
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build();
-    let runtime = runtime.map_err(|error| Failure::error(error.to_string()));
-    let Err(failure) = runtime.and_then(|runtime| runtime.block_on(work)) else {
-        return ExitCode::SUCCESS;
-    };
-    let mut explanation = dial_log.explain(&failure.text, has_certificate);
-    if !explanation.is_empty() && !has_certificate {
-        explanation += WHERE_TO_RUN;
-    }
-    let code = Done::failed(failure).finish();
-    write_err(&explanation);
-    code
+    in_session(env, global, false, advice, work)
 }
 
 /// Half a manifest on a full disk must not look like success.
