@@ -6,14 +6,15 @@ use super::takeover::{Continuation, reaches_back};
 use crate::archive::object::{self, ENTRY_BYTES_MAX};
 use crate::archive::{Line, LogName, LogObject, Point, names, retention};
 use crate::canary::{Canary, planted};
-use crate::mvcc::Archived;
 use crate::mvcc::hash::digest::MARK_FORMAT;
+use crate::mvcc::{Archived, Head};
 use crate::node::Backup;
 use anyhow::{Context, ensure};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Progress is announced once in this many intervals, or this long. A healthy archive's lag stays just below that.
@@ -127,6 +128,17 @@ impl Sender {
 
     /// Sends everything that is applied now.
     async fn send_applied(&mut self) -> anyhow::Result<()> {
+        let applied = self.applied().await?;
+        while self.sent.index < applied {
+            self.send_object(applied).await?;
+            self.announce_if_due().await;
+        }
+        self.announce_if_due().await;
+        Ok(())
+    }
+
+    /// Takes a note, and returns the last entry to send.
+    async fn applied(&mut self) -> anyhow::Result<u64> {
         let mut applied = self.archiver.node.archive.take_note();
         if planted(Canary::ArchiveUncommitted) {
             applied = self
@@ -142,12 +154,7 @@ impl Sender {
         if self.sent.index < applied && since_note > self.archiver.settings.interval + STALL {
             self.check_leadership().await?;
         }
-        while self.sent.index < applied {
-            self.send_object(applied).await?;
-            self.announce_if_due().await;
-        }
-        self.announce_if_due().await;
-        Ok(())
+        Ok(applied)
     }
 
     /// A leader that was paused may have been deposed meanwhile, and its newest note would then give old entries a late time.
@@ -252,14 +259,32 @@ impl Sender {
         }
     }
 
+    /// Copying a large state takes many seconds, so entries keep going to the current chapter. They aren't announced, because
+    /// the next chapter needs them again. The inner error is about the copy.
+    async fn copy_state(&mut self) -> anyhow::Result<anyhow::Result<(Backup, Head)>> {
+        let node = self.archiver.node.clone();
+        let mut copy = pin!(node.backups.for_archive());
+        loop {
+            if let Ok(copied) = timeout(self.archiver.settings.interval, &mut copy).await {
+                return Ok(copied.map_err(Into::into));
+            }
+            if self.archived.is_some() {
+                let applied = self.applied().await?;
+                while self.sent.index < applied {
+                    self.send_object(applied).await?;
+                }
+            }
+        }
+    }
+
     /// The chapter goes through the log first, so that the next leader writes to the same one.
     async fn begin_chapter(&mut self) -> anyhow::Result<()> {
         let node = self.archiver.node.clone();
-        let (backup, head) = match node.backups.for_archive().await {
+        let (backup, head) = match self.copy_state().await? {
             Ok(begun) => begun,
-            Err(error) if self.archived.is_none() => return Err(error.into()),
+            Err(error) if self.archived.is_none() => return Err(error),
             Err(error) => {
-                self.base_ended(Err(error.into())).await;
+                self.base_ended(Err(error)).await;
                 return Ok(());
             }
         };
@@ -268,8 +293,11 @@ impl Sender {
             revision: head.revision,
             unix_ms: node.replica.unix_ms(),
         };
-        let line = self.archived.map(|it| it.line).unwrap_or_else(|| {
+        // A chapter has every entry after its base, so that it stands alone.
+        if self.archived.is_none() || self.sent.index > chapter.index {
             (self.sent, self.changes) = (chapter, Some(head.digest.changes));
+        }
+        let line = self.archived.map(|it| it.line).unwrap_or_else(|| {
             let random = node.replica.randomness.next_u64();
             let line = Line { started_ms: chapter.unix_ms, random };
             tracing::info!(archive = %self.archiver.bucket.url, %line, "starting a new line in the archive");

@@ -31,9 +31,16 @@ const NOTE_MS: u64 = 1000;
 pub enum RestoreError {
     /// The archive may be fine: the bucket is unreachable, say, or lacks that moment.
     #[error("{0:#}")]
-    Impossible(#[from] anyhow::Error),
+    Impossible(anyhow::Error),
     #[error("the archive is damaged: {0}")]
     Damaged(String),
+}
+
+// Not `#[from]`, which makes it the source too, so that it would be printed twice.
+impl From<anyhow::Error> for RestoreError {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Impossible(error)
+    }
 }
 
 impl From<BucketError> for RestoreError {
