@@ -63,10 +63,12 @@ pub fn simulate(plan: &Plan, setup: Setup, tell_time: fn(u64)) -> Result<Outcome
     }
     let recording = result.lock().take();
     let recording = recording.context("the laboratory left nothing")??;
-    // Taken first, because a restore doesn't wait for all of RocksDB's threads, so its files can differ.
-    let (trace, events) = (world.trace().hash(), world.trace().events());
+    let ending = world.take_ending();
+    let whole = (world.trace().hash(), world.trace().events());
+    let (trace, events) = ending.as_ref().map_or(whole, |ending| ending.trace);
+    let archive = ending.map(|ending| archive::judge(&mut world, &recording, ending));
     Ok(Outcome {
-        archive: archive::judge(&mut world, &recording)?,
+        archive: archive.transpose()?,
         recording,
         trace,
         events,

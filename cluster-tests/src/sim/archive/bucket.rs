@@ -13,6 +13,7 @@ use object_store::{
     ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 use parking_lot::Mutex;
+use quorate::archive::names;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::fmt;
@@ -33,7 +34,7 @@ pub(in crate::sim) struct SimBucket {
     pub(super) objects: Arc<InMemory>,
     state: Arc<Mutex<State>>,
     now: Now,
-    trace: Trace,
+    pub(super) trace: Trace,
 }
 
 #[derive(Debug)]
@@ -140,7 +141,10 @@ impl ObjectStore for SimBucket {
     async fn put_opts(&self, path: &Path, bytes: PutPayload, how: PutOptions) -> Result<PutResult> {
         self.request(async {
             self.trace(path.as_ref().as_bytes());
-            bytes.iter().for_each(|piece| self.trace(piece));
+            // A base has the random name that RocksDB gave itself.
+            if path.filename() != Some(names::BASE) {
+                bytes.iter().for_each(|piece| self.trace(piece));
+            }
             let write = (self.unix_ms(), path.clone());
             self.state.lock().written.push(write);
             self.objects.put_opts(path, bytes, how).await

@@ -45,19 +45,20 @@ struct Audit<'a> {
     recent: u64,
 }
 
-/// `None` if the run had no archive. The first cluster must have stopped.
-pub(in crate::sim) fn judge(world: &mut World, recording: &Recording) -> Result<Option<Finding>> {
-    let Some(bucket) = world.bucket().cloned() else {
-        return Ok(None);
-    };
-    let Ending { unix_ms, caught_up } = world.take_ending().context("the cluster never ended")?;
+/// The first cluster must have stopped.
+pub(in crate::sim) fn judge(
+    world: &mut World,
+    recording: &Recording,
+    ending: Ending,
+) -> Result<Finding> {
+    let bucket = world.bucket().context("the run has no archive")?.clone();
     let restorer = Restorer::new(&bucket, &world.setup().root)?;
     let mut audit = Audit {
         case: Case::new(recording),
         bucket: &bucket,
         restorer: &restorer,
         lines: Vec::new(),
-        started_ms: unix_ms - recording.about.duration / 1000,
+        started_ms: ending.unix_ms - recording.about.duration / 1000,
         has_true_clocks: world.had_true_clocks(),
         moments: 0,
         pairs: 0,
@@ -69,7 +70,7 @@ pub(in crate::sim) fn judge(world: &mut World, recording: &Recording) -> Result<
         let why = outcome.err().map(|error| format!("{error:#}"));
         violations.extend(why.map(|why| Violation::new(title, why)));
     };
-    note("The archive doesn't settle", caught_up);
+    note("The archive doesn't settle", ending.caught_up);
     note("The archive has a hole", audit.survey());
     note("The archive lacks the last writes", audit.has_the_end());
     let snapshot_count = world.setup().snapshot_count;
@@ -92,8 +93,13 @@ pub(in crate::sim) fn judge(world: &mut World, recording: &Recording) -> Result<
         let checked = successor::check(world, &bucket, &restorer, moment, audit.has_true_clocks);
         note("A restored cluster's archive is wrong", checked);
     }
-    let finding = Finding::of("archive", PROMISE, audit.moments, summary, violations);
-    Ok(Some(finding))
+    Ok(Finding::of(
+        "archive",
+        PROMISE,
+        audit.moments,
+        summary,
+        violations,
+    ))
 }
 
 impl Audit<'_> {

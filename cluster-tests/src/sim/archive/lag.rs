@@ -22,6 +22,8 @@ const SILENT_INTERVALS: u64 = 12;
 pub(in crate::sim) struct Ending {
     /// When the recording ended.
     pub(super) unix_ms: u64,
+    /// The hash and length of the trace until then. The metrics that are read afterward include real memory sizes.
+    pub(in crate::sim) trace: (u64, u64),
     pub(super) caught_up: Result<()>,
 }
 
@@ -32,6 +34,7 @@ impl Ending {
         nodes: &[usize],
     ) -> Self {
         let unix_ms = bucket.unix_ms();
+        let trace = (bucket.trace.hash(), bucket.trace.events());
         bucket.heal_after(0);
         let caught_up = async {
             catch_up(network, nodes).await?;
@@ -43,6 +46,7 @@ impl Ending {
         };
         Self {
             unix_ms,
+            trace,
             caught_up: caught_up.await,
         }
     }
