@@ -45,6 +45,8 @@ struct Known {
     marks: VecDeque<object::Mark>,
     /// What the archive's task found out.
     status: ArchiveStatus,
+    /// Small objects can get through while bases don't, so their success must not clear this.
+    base_error: Option<String>,
 }
 
 #[derive(Clone, Copy)]
@@ -72,16 +74,25 @@ impl ArchiveMonitor {
         let known = self.known.lock();
         let is_missing =
             |note: &&Note| Some(note.point.index) > sent && Some(note.changes) != restorable;
+        let base_error = known
+            .base_error
+            .clone()
+            .filter(|_| self.replica.is_leader());
         let oldest = known.notes.iter().find(is_missing);
         (self.is_wanted || archived.is_some()).then(|| ArchiveStatus {
             behind: oldest.map_or(Duration::ZERO, |note| note.taken.elapsed()),
             is_configured: self.is_wanted,
+            error: known.status.error.clone().or(base_error),
             ..known.status.clone()
         })
     }
 
     pub(super) fn update(&self, change: impl FnOnce(&mut ArchiveStatus)) {
         change(&mut self.known.lock().status);
+    }
+
+    pub(super) fn set_base_error(&self, error: Option<String>) {
+        self.known.lock().base_error = error;
     }
 
     /// Runs until it is dropped.

@@ -317,6 +317,11 @@ impl Sender {
     }
 
     async fn base_ended(&mut self, uploaded: anyhow::Result<u64>) {
+        let error = uploaded
+            .as_ref()
+            .err()
+            .map(|error| format!("cannot upload a base: {error:#}"));
+        self.archiver.node.archive.set_base_error(error);
         self.base = match uploaded {
             Ok(bytes) => {
                 tracing::info!(bytes, "uploaded a base to the archive");

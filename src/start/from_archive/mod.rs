@@ -3,82 +3,31 @@
 //! No leader runs, so no lease expires on the way. The marks in the log objects show that each step gives the state that the
 //! living members had.
 //!
-//! [`plan`] finds the base, the objects and the last entry. [`replay`] applies them.
+//! [`plan`] finds the base, the objects and the last entry. [`replay`] applies them. [`error`] says why that failed.
 
+mod error;
 mod plan;
 mod replay;
 
+pub use error::{RestoreError, first_hole};
+pub use replay::Reached;
+
 use super::restore::{Filled, unpack};
-use crate::archive::catalog::Survey;
-use crate::archive::{Bucket, BucketError, Goal, Line, Point, choice, names};
+use crate::archive::{Bucket, Goal, Line, choice, names};
 use crate::backup::read::BackupError;
 use crate::env::Env;
 use crate::node::{Note, write_times};
 use crate::sha256::Sha256;
 use crate::state_machine::{StateMachine, StateOptions};
 use crate::storage::BackgroundWork;
-use crate::types::ClusterId;
 use plan::Plan;
 use replay::Replay;
-use std::io;
 use std::path::Path;
 
 /// A base is downloaded in pieces of this size.
 const RANGE_BYTES: u64 = 16 << 20;
 /// Members take a note this often while anything is written.
 const NOTE_MS: u64 = 1000;
-
-#[derive(Debug, thiserror::Error)]
-pub enum RestoreError {
-    /// The archive may be fine: the bucket is unreachable, say, or lacks that moment.
-    #[error("{0:#}")]
-    Impossible(anyhow::Error),
-    #[error("the archive is damaged: {0}")]
-    Damaged(String),
-}
-
-// Not derived, because that would make the cause a source, which is then printed twice.
-impl From<anyhow::Error> for RestoreError {
-    fn from(error: anyhow::Error) -> Self {
-        Self::Impossible(error)
-    }
-}
-
-impl From<BucketError> for RestoreError {
-    fn from(error: BucketError) -> Self {
-        Self::Impossible(anyhow::anyhow!("cannot read the archive: {error}"))
-    }
-}
-
-impl From<io::Error> for RestoreError {
-    fn from(error: io::Error) -> Self {
-        Self::Impossible(error.into())
-    }
-}
-
-/// What a restore arrived at.
-#[derive(Clone, Debug)]
-pub struct Reached {
-    pub line: Line,
-    /// The ID of the cluster that wrote it. `None` if no log object was needed.
-    pub cluster: Option<ClusterId>,
-    pub base: Point,
-    /// The last entry and revision, with the time of the newest note up to there.
-    pub point: Point,
-    /// The member whose clock that was. Empty if the base's own time is the newest.
-    pub noted_by: String,
-    /// The first note with a later revision.
-    pub next: Option<Point>,
-    /// Whether the archive goes on after this point.
-    pub has_more: bool,
-    /// The goal that leads to exactly this state, however the archive grows.
-    pub exact: Goal,
-    /// How often the state was compared with the cluster's.
-    pub marks: u64,
-    /// Objects that could not be read, but that others made up for.
-    pub damage: Vec<String>,
-    notes: Vec<Point>,
-}
 
 /// The line that has a goal.
 pub async fn choose_line(
@@ -101,26 +50,6 @@ pub async fn choose_line(
         spans.extend(bucket.span(line).await?);
     }
     Ok(choice::line_for(goal, &spans).map_err(anyhow::Error::msg)?)
-}
-
-/// The first hole in a line, if it has one.
-pub fn first_hole(survey: &Survey) -> Option<String> {
-    let before = survey.stretches.first()?.to;
-    let has_more = survey.end.is_some_and(|end| end.index > before.index);
-    let after = survey.stretches.get(1).map(|next| next.from);
-    (has_more || after.is_some())
-        .then(|| hole(&format!("entry {} is", before.index + 1), before, after))
-}
-
-fn hole(entries: &str, before: Point, after: Option<Point>) -> String {
-    let after = after.map_or_else(
-        || "nothing later until the next base".to_owned(),
-        |after| format!("again from {after}"),
-    );
-    format!(
-        "{entries} missing. You can restore up to {before} with --entry {}, and {after}",
-        before.index
-    )
 }
 
 /// Fills the empty directory `state`. Blocks on the disk between its requests. The base needs as much space again beside it.

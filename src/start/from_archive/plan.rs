@@ -1,6 +1,6 @@
 //! Which objects a restore needs, and where it stops.
 
-use super::RestoreError;
+use super::error::RestoreError;
 use crate::archive::{Bucket, CLOCK_SLACK_MS, Goal, Line, LogName, Point};
 use anyhow::anyhow;
 use std::cmp::Reverse;

@@ -1,14 +1,14 @@
 //! Applies the log objects to a base, and compares the state with their marks.
 
+use super::error::{RestoreError, hole};
 use super::plan::Plan;
-use super::{Reached, RestoreError, hole};
 use crate::archive::object::ObjectError;
-use crate::archive::{Bucket, Goal, LogName, LogObject, Point};
+use crate::archive::{Bucket, Goal, Line, LogName, LogObject, Point};
 use crate::mvcc::hash::digest::{MARK_FORMAT, Mark};
 use crate::raft::log::LogEntry;
 use crate::raft::state_entries;
 use crate::state_machine::{self, StateMachine};
-use crate::types::Position;
+use crate::types::{ClusterId, Position};
 use anyhow::anyhow;
 use futures_util::{StreamExt, stream};
 use std::collections::{BTreeMap, VecDeque};
@@ -16,6 +16,30 @@ use std::pin::pin;
 
 /// Objects that are fetched at a time. A day has up to 86,400.
 const FETCHES_MAX: usize = 32;
+
+/// What a restore arrived at.
+#[derive(Clone, Debug)]
+pub struct Reached {
+    pub line: Line,
+    /// The ID of the cluster that wrote it. `None` if no log object was needed.
+    pub cluster: Option<ClusterId>,
+    pub base: Point,
+    /// The last entry and revision, with the time of the newest note up to there.
+    pub point: Point,
+    /// The member whose clock that was. Empty if the base's own time is the newest.
+    pub noted_by: String,
+    /// The first note with a later revision.
+    pub next: Option<Point>,
+    /// Whether the archive goes on after this point.
+    pub has_more: bool,
+    /// The goal that leads to exactly this state, however the archive grows.
+    pub exact: Goal,
+    /// How often the state was compared with the cluster's.
+    pub marks: u64,
+    /// Objects that could not be read, but that others made up for.
+    pub damage: Vec<String>,
+    pub(super) notes: Vec<Point>,
+}
 
 pub(super) struct Replay<'p> {
     machine: StateMachine,
