@@ -158,7 +158,7 @@ async fn list(bucket: &Bucket, wanted: Option<Line>) -> Result<Done, BucketError
         match (survey.stretches.last(), survey.end) {
             (None, _) => text += "  not restorable: it has no complete base\n",
             (Some(last), Some(end)) if end.index > last.to.index => {
-                text += &format!("  GAP         {} to {end}\n", last.to)
+                text += &format!("  GAP         {} to {end}\n", last.to);
             }
             _ => {}
         }
@@ -261,10 +261,10 @@ fn report(goal: Goal, reached: &Reached) -> String {
                 "; by {} the cluster was at revision {}",
                 time_text(next.unix_ms),
                 next.revision
-            )
+            );
         }
         (None, Goal::Time(time)) if !reached.has_more && time > point.unix_ms => {
-            text += "; the archive has nothing later"
+            text += "; the archive has nothing later";
         }
         _ => {}
     }

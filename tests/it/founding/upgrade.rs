@@ -84,6 +84,22 @@ async fn add_user(member: &Server) -> Result<(), Status> {
     auth.user_add(request).await.map(drop)
 }
 
+async fn keeps_its_past(member: &Server) {
+    eventually("a past that outlives a compaction", async || {
+        for value in ["then", "now"] {
+            member.text(&["put", "past", value]);
+        }
+        let told = member.text(&["history", "past", "--limit", "1000000"]);
+        let revisions = told.lines().map(|line| line.split_whitespace().next());
+        let revisions: Vec<&str> = revisions.flatten().collect();
+        member.text(&["compaction", revisions[0]]);
+        let mut diff = member.client();
+        diff.args(["diff", "past", "--from", revisions[1], "--to", revisions[0]]);
+        (diff.output().unwrap().stdout == b"~ past\n").then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_feature_level_begins_when_the_last_member_is_upgraded() {
     let Some(released) = released() else { return };
@@ -153,20 +169,7 @@ async fn a_feature_level_begins_when_the_last_member_is_upgraded() {
     add_user(&members[2]).await.unwrap();
     eventually("the archive to begin", async || has_line().then_some(())).await;
     // And would not have counted what is kept behind a compaction.
-    eventually("a past that outlives a compaction", async || {
-        let member = &members[0];
-        for value in ["then", "now"] {
-            member.text(&["put", "past", value]);
-        }
-        let told = member.text(&["history", "past", "--limit", "1000000"]);
-        let revisions = told.lines().map(|line| line.split_whitespace().next());
-        let revisions: Vec<&str> = revisions.flatten().collect();
-        member.text(&["compaction", revisions[0]]);
-        let mut diff = member.client();
-        diff.args(["diff", "past", "--from", revisions[1], "--to", revisions[0]]);
-        (diff.output().unwrap().stdout == b"~ past\n").then_some(())
-    })
-    .await;
+    keeps_its_past(&members[0]).await;
 
     // Who comes now with the older program is told what to do, and may then come.
     let place = Place::new();
