@@ -193,6 +193,10 @@ fn job(job: &mut Object) {
 fn unbind(object: &mut Object) {
     // A volume that names the UID of a deleted claim counts as released. With the reclaim policy Delete, that destroys its disk.
     object.remove("/spec/claimRef", &["uid", "resourceVersion"]);
+    // `kubectl apply` leaves that UID in a volume that still exists, so going back to Delete would do the same.
+    if object.built_in_kind() == "PersistentVolume" {
+        object.set("/spec", "persistentVolumeReclaimPolicy", "Retain");
+    }
     let annotations = [
         "pv.kubernetes.io/bind-completed",
         "pv.kubernetes.io/bound-by-controller",

@@ -226,7 +226,10 @@ fn each_fate_of_a_volume() {
     for name in retained {
         bind(&mut cluster, name, "Retain");
     }
-    for name in deleted.into_iter().chain(["bound", "rescued", "held"]) {
+    for name in deleted
+        .into_iter()
+        .chain(["bound", "rescued", "held", "both"])
+    {
         bind(&mut cluster, name, "Delete");
     }
     cluster.at("19 14:05:00");
@@ -237,6 +240,8 @@ fn each_fate_of_a_volume() {
         cluster.patch("", &volume(name), json!({"status": {"phase": "Released"}}));
     }
     cluster.terminate("persistentvolumeclaims/shop/held");
+    cluster.terminate("persistentvolumeclaims/shop/both");
+    cluster.terminate(&volume("both"));
     let retain = json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}});
     cluster.patch("kubectl-patch", &volume("rescued"), retain);
     for name in ["orphaned", "destroyed", "rescued"] {

@@ -116,6 +116,14 @@ fn objects(
             None => continue,
         };
         if !options.full {
+            if !matches!(
+                object.text("/spec/persistentVolumeReclaimPolicy"),
+                "" | "Retain"
+            ) {
+                note(&format!(
+                    "! {label} is shown with the reclaim policy Retain, because Delete could destroy its disk."
+                ));
+            }
             object = manifest::of(object);
         } else if !object.text("/spec/claimRef/uid").is_empty() {
             note(&format!(

@@ -25,6 +25,8 @@ enum Fate {
     Released,
     /// The volume exists, but Kubernetes will destroy its disk.
     Doomed,
+    /// The same, and the volume itself is being deleted.
+    Vanishing,
     /// The disk was kept, but its volume is gone, or might be.
     Orphaned,
     Destroyed,
@@ -36,17 +38,18 @@ enum Fate {
 
 pub(super) async fn rebind(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<(), Failure> {
     let of = |folder| plan.objects.iter().filter(move |it| it.0.folder == folder);
-    let lost = of(VOLUMES).filter(|(_, found)| !found.exists && !is_retained(&found.object));
-    let lost: Vec<_> = lost.map(|it| it.0.clone()).collect();
+    let unretained = of(VOLUMES).filter(|(_, found)| !is_retained(&found.object));
+    let unretained: Vec<_> = unretained.map(|(at, it)| (at.clone(), it.exists)).collect();
     let claims = of(CLAIMS).filter(|it| !it.1.object.text("/spec/volumeName").is_empty());
     let claims: Vec<_> = claims
         .map(|(at, it)| (at.clone(), it.object.clone(), it.revision, it.exists))
         .collect();
-    for volume in &lost {
-        plan.warn(
-            volume,
-            "had the reclaim policy Delete, so its disk is probably destroyed.",
-        );
+    for (volume, exists) in &unretained {
+        let text = match exists {
+            true => "gets the reclaim policy Retain, because Delete could destroy its disk.",
+            false => "had the reclaim policy Delete, so its disk is probably destroyed.",
+        };
+        plan.warn(volume, text);
     }
     let Some(earliest) = claims.iter().map(|it| it.2).min() else {
         return Ok(());
@@ -89,6 +92,7 @@ fn fate(
         (true, false) if is_live => Fate::Doomed,
         (true, false) => Fate::Unknown,
         (_, true) => Fate::Orphaned,
+        (false, false) if is_live && volumes.latest(location).is_some() => Fate::Vanishing,
         (false, false) => Fate::Destroyed,
     }
 }
@@ -101,33 +105,22 @@ fn settle(
 ) {
     let name = shell_word(&volume.name);
     let patch = |patch| format!("kubectl patch pv {name} -p '{patch}'");
+    if matches!(fate, Fate::Doomed | Fate::Vanishing) {
+        let now = patch(RETAIN);
+        let text =
+            format!("is about to lose its disk. It may not be too late, so run this now: {now}");
+        plan.warn(claim, &text);
+        // Also for readers who skip the warning. It must come before any wait.
+        plan.commands.insert(0, now);
+    }
     let loss = match fate {
         Fate::Bound => None,
-        Fate::Released => {
+        Fate::Released | Fate::Doomed => {
             plan.commands.push(patch(RELEASE));
             None
         }
-        Fate::Doomed => {
-            let now = patch(RETAIN);
-            plan.warn(
-                claim,
-                &format!(
-                    "is about to lose its disk. It may not be too late, so run this now: {now}"
-                ),
-            );
-            // Also for readers who skip the warning. It must come before any wait.
-            plan.commands.insert(0, now);
-            plan.commands.push(patch(RELEASE));
-            None
-        }
-        Fate::Orphaned => {
+        Fate::Orphaned | Fate::Vanishing => {
             plan.add(volumes, volume, revision);
-            // Someone may have changed the policy just in time.
-            if let Some(found) = plan.objects.get_mut(volume) {
-                found
-                    .object
-                    .set("/spec", "persistentVolumeReclaimPolicy", "Retain");
-            }
             if volumes.is_intact(volume) {
                 let text = format!(
                     "takes its volume {name} back. Add --live to check that no other claim has it now."
@@ -135,6 +128,9 @@ fn settle(
                 plan.warn(claim, &text);
                 plan.commands
                     .push(patch(RELEASE) + "    # if the volume still exists");
+            } else if volumes.latest(volume).is_some() {
+                plan.commands
+                    .push(format!("kubectl wait --for=delete pv/{name} --timeout=10m"));
             }
             None
         }
