@@ -41,7 +41,7 @@ enum ArchiveCommand {
     List(Source),
     /// Restores the newest moment into a temporary directory, and checks it
     ///
-    /// Only if you pass --endpoints does it also compare the result with the running cluster. The outcome is saved in the bucket, where members
+    /// If you pass --endpoints, it also compares the result with the running cluster. The outcome is saved in the bucket, where members
     /// read it. Exits with 0 if the restore is proven, 1 if it cannot be tried now, and 2 if the archive is damaged.
     Verify(Source),
 }
@@ -234,7 +234,7 @@ async fn richer_line(bucket: &Bucket, reached: &Reached) -> anyhow::Result<Strin
         .filter(|span| span.to.revision > reached.point.revision);
     Ok(span.map_or_else(String::new, |span| {
         format!(
-            "warning: the previous line got further, to {}. If the cluster restarted empty since, restore with --line {earlier}\n",
+            "warning: the previous line got further, to {}. If the cluster has since restarted empty, restore with --line {earlier}\n",
             span.to
         )
     }))

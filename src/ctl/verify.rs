@@ -3,7 +3,7 @@
 use super::outcome::{Done, Failure};
 use super::print::counted;
 use super::session::Session;
-use crate::archive::{Bucket, Goal, Line, names};
+use crate::archive::{Bucket, CLOCK_SLACK_MS, Goal, Line, names};
 use crate::env::{Env, disk};
 use crate::mvcc::KeyCensus;
 use crate::mvcc::hash::hash_kv::{Abandoned, hash_kv};
@@ -39,9 +39,7 @@ pub(super) async fn run(
     env: &Env,
 ) -> Result<Done, Failure> {
     let impossible = |error: RestoreError| Failure::error(error.to_string());
-    let line = from_archive::choose_line(bucket, line, Goal::Newest)
-        .await
-        .map_err(impossible)?;
+    let line = current_line(bucket, line).await.map_err(impossible)?;
     let living = match cluster {
         Some(session) => {
             let limit = session.global.command_timeout.unwrap_or(WAIT);
@@ -78,6 +76,19 @@ pub(super) async fn run(
             ..Done::failed(Failure::new(damage, DAMAGED))
         },
     })
+}
+
+/// Proving an earlier line would hide that the cluster's current one cannot be restored.
+async fn current_line(bucket: &Bucket, wanted: Option<Line>) -> Result<Line, RestoreError> {
+    let line = from_archive::choose_line(bucket, wanted, Goal::Newest).await?;
+    let newest = bucket.lines().await?.pop_last();
+    if let Some(newest) = newest.filter(|newest| wanted.is_none() && *newest != line)
+        && let Some(span) = bucket.span(line).await?
+        && span.to.unix_ms < newest.started_ms + CLOCK_SLACK_MS
+    {
+        return Err(anyhow!("the current line, {newest}, has no complete base yet").into());
+    }
+    Ok(line)
 }
 
 /// Asks the first member that responds, because its answers must fit together.

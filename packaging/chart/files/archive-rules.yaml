@@ -12,7 +12,7 @@ groups:
           summary: >-
             The archive of {{ $labels.job }} is {{ $value | humanizeDuration }} behind. Check the leader's log, and that every
             member has --archive.
-      # A follower retries only every five minutes once it has started, so one failure must not be enough.
+      # Members retry within seconds, so this ignores short outages.
       - alert: QuorateArchiveUnreachable
         expr: quorate_archive_reachable == 0
         for: 15m

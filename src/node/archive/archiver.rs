@@ -14,6 +14,9 @@ use tokio::time::{Instant, sleep};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) const DAY: Duration = Duration::from_millis(CHAPTER_MS_MAX);
+/// Members look at the bucket once in this many intervals: every five minutes by default.
+const SURVEY_INTERVALS: u32 = 300;
+const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(3600);
 /// A lasting error is logged this often.
 const ERROR_PAUSE: Duration = Duration::from_secs(60);
 
@@ -43,6 +46,10 @@ impl Archiver {
             logged: Mutex::default(),
             logged_retention: Mutex::default(),
         })
+    }
+
+    pub(super) fn survey_pause(&self) -> Duration {
+        (self.settings.interval * SURVEY_INTERVALS).min(SURVEY_PAUSE_MAX)
     }
 
     /// Reports an error, and pauses before the next attempt.

@@ -53,6 +53,8 @@ struct Base {
     /// The log can grow by this much until then.
     bytes_left: u64,
     pause: Duration,
+    /// When to check that the current chapter's base still exists. `None` if it has none.
+    check: Option<Instant>,
 }
 
 impl Sender {
@@ -62,6 +64,7 @@ impl Sender {
             due: now,
             bytes_left: CHAPTER_BYTES_MIN,
             pause: BASE_PAUSE,
+            check: None,
         };
         if let Some(Continuation {
             archived,
@@ -76,6 +79,7 @@ impl Sender {
                 .saturating_sub(archived.chapter.unix_ms);
             base.due += chapter_length(&archiver).saturating_sub(Duration::from_millis(age));
             base.bytes_left = CHAPTER_BYTES_MIN.max(*bytes);
+            base.check = Some(now + archiver.survey_pause());
         }
         let archived = from.as_ref().map(|it| it.archived);
         let sent = from.as_ref().map(|it| it.sent).unwrap_or_default();
@@ -120,10 +124,23 @@ impl Sender {
             if self.uploads.is_empty()
                 && (Instant::now() >= self.base.due || self.base.bytes_left == 0)
             {
+                self.base.check = None;
                 self.begin_chapter().await?;
             }
             self.send_applied().await?;
+            self.check_base().await?;
         }
+    }
+
+    /// Entries still upload to a bucket that someone has emptied, but nothing can be restored from it.
+    async fn check_base(&mut self) -> anyhow::Result<()> {
+        let is_due = self.base.check.is_some_and(|due| Instant::now() >= due);
+        if let Some(Archived { line, chapter, .. }) = self.archived.filter(|_| is_due) {
+            self.base.check = Some(Instant::now() + self.archiver.survey_pause());
+            let base = self.archiver.bucket.base(line, chapter).await;
+            ensure!(!matches!(base, Ok(None)), "the newest base was deleted");
+        }
+        Ok(())
     }
 
     /// Sends everything that is applied now.
@@ -332,6 +349,7 @@ impl Sender {
                     due: Instant::now() + chapter_length(&self.archiver),
                     bytes_left: CHAPTER_BYTES_MIN.max(bytes),
                     pause: BASE_PAUSE,
+                    check: Some(Instant::now() + self.archiver.survey_pause()),
                 }
             }
             Err(error) => {
@@ -343,6 +361,7 @@ impl Sender {
                     due: Instant::now() + self.base.pause,
                     bytes_left: u64::MAX,
                     pause: HOUR.min(self.base.pause * 2),
+                    check: None,
                 }
             }
         };

@@ -15,9 +15,6 @@ use tokio::time::{Instant, sleep};
 
 /// How often a member looks whether it leads.
 const TICK: Duration = Duration::from_millis(100);
-/// Members read the proofs once in this many intervals: every five minutes by default.
-const SURVEY_INTERVALS: u32 = 300;
-const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(3600);
 const SURVEY_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
 pub(in crate::node) struct ArchiveTask {
@@ -146,7 +143,7 @@ impl Archiver {
     }
 
     async fn survey_regularly(&self) {
-        let pause = (self.settings.interval * SURVEY_INTERVALS).min(SURVEY_PAUSE_MAX);
+        let pause = self.survey_pause();
         let restorable_line = || {
             let archived = self.node.replica.store().archived();
             archived

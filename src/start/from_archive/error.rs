@@ -34,9 +34,14 @@ impl From<io::Error> for RestoreError {
 
 /// The first hole in a line, if it has one.
 pub fn first_hole(survey: &Survey) -> Option<String> {
-    let before = survey.stretches.first()?.to;
+    // A lifecycle rule can expire a chapter's first entries just before its base, which is uploaded after them.
+    let stretches = match &survey.stretches[..] {
+        [oldest, later @ ..] if oldest.from == oldest.to && !later.is_empty() => later,
+        all => all,
+    };
+    let before = stretches.first()?.to;
     let has_more = survey.end.is_some_and(|end| end.index > before.index);
-    let after = survey.stretches.get(1).map(|next| next.from);
+    let after = stretches.get(1).map(|next| next.from);
     (has_more || after.is_some())
         .then(|| hole(&format!("entry {} is", before.index + 1), before, after))
 }

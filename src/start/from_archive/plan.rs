@@ -77,3 +77,36 @@ fn check_clock(goal: Goal, points: impl Iterator<Item = Point>) -> Result<(), Re
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_time_that_occurs_twice_is_refused_with_both_revisions() {
+        let check = |second: u64, seconds: &[u64]| {
+            let point = |(index, second): (u64, &u64)| Point {
+                index,
+                revision: index.cast_signed(),
+                unix_ms: second * 1000,
+            };
+            let checked = check_clock(Goal::Time(second * 1000), (1..).zip(seconds).map(point));
+            checked.map_err(|error| error.to_string())
+        };
+        let set_back = [10, 20, 30, 15, 25, 40];
+        let refusal = check(22, &set_back).unwrap_err();
+        assert!(
+            refusal.contains("revision 2 and around revision 4"),
+            "{refusal}"
+        );
+        assert_eq!(
+            [12, 35].map(|second| check(second, &set_back)),
+            [Ok(()), Ok(())]
+        );
+        assert_eq!(
+            check(29, &[10, 30, 29, 40]),
+            Ok(()),
+            "members' clocks differ a little"
+        );
+    }
+}

@@ -215,6 +215,18 @@ async fn a_leader_without_the_flag_shows_the_lag_until_the_archive_is_ended() {
 }
 
 #[tokio::test]
+async fn a_base_that_was_deleted_is_replaced() {
+    let archive = Archive::in_directory();
+    let member = Server::start(archive.member(), &["--archive-interval=10ms"]);
+    caught_up(&member).await;
+    let bases = || archive.objects(|name| name == "base");
+    std::fs::remove_file(&bases()[0]).unwrap();
+    member.says_in_its_log("the newest base was deleted");
+    eventually("another base", async || bases().pop()).await;
+    archive.proves(&member);
+}
+
+#[tokio::test]
 async fn old_chapters_go_and_the_rest_stays_restorable() {
     let archive = Archive::in_directory();
     let member = Server::start(archive.member(), &[QUICK, "--archive-keep=1s"]);

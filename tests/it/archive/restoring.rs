@@ -280,6 +280,12 @@ async fn a_restore_warns_if_the_cluster_has_restarted_empty() {
     assert!(report.starts_with("restored revision 5 "), "{report}");
     let (sentence, _) = failure(&archive.try_restore(&["--at=2999-01-01"]));
     assert!(sentence.ends_with("is in the future"), "{sentence}");
+
+    // The old line is fine, but it is not the one that protects the cluster.
+    drop(empty);
+    std::fs::remove_file(&archive.objects(|name| name == "base")[1]).unwrap();
+    let (sentence, _) = failure(&archive.verify(&[]));
+    assert!(sentence.contains("has no complete base yet"), "{sentence}");
 }
 
 /// `tests/data/README.md` describes the samples.
