@@ -68,6 +68,8 @@ impl ArchiveMonitor {
 
     /// `None` if neither this member nor the cluster has an archive.
     pub fn status(&self) -> Option<ArchiveStatus> {
+        // Otherwise a change of the last second would show as no lag at all.
+        self.take_note();
         let archived = self.replica.store().archived();
         let restorable = archived.and_then(|archived| archived.restorable);
         let sent = archived.filter(|_| restorable.is_some()).map(|it| it.sent);
