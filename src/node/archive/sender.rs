@@ -259,7 +259,7 @@ impl Sender {
         }
     }
 
-    /// Copying a large state takes many seconds, so entries keep going to the current chapter. They aren't announced, because
+    /// Copying a busy state can take seconds, so entries keep going to the current chapter. They aren't announced, because
     /// the next chapter needs them again. The inner error is about the copy.
     async fn copy_state(&mut self) -> anyhow::Result<anyhow::Result<(Backup, Head)>> {
         let node = self.archiver.node.clone();
