@@ -40,7 +40,8 @@ test("the page shows the archive, and warns when it is unproven, damaged or behi
     await fact(page, "last proven restore").getByText("never").waitFor();
     await says(page, "The only member is healthy");
 
-    await promisify(execFile)(BINARY, ["archive", "verify", `file://${bucket}`]);
+    // The environment names another cluster's endpoints.
+    await promisify(execFile)(BINARY, ["archive", "verify", `file://${bucket}`], { env: {} });
     await fact(page, "last proven restore")
       .getByText(/\d:\d\d/)
       .waitFor();
