@@ -1,8 +1,8 @@
 # Sourced by scripts/release: the program that ships, made small.
 # shellcheck shell=bash
 
-# Nobody should wait for more.
-PROGRAM_BYTES_MAX=40000000
+# A guard against growth that nobody intended. Three cloud clients and the table of Kubernetes' fields are inside.
+PROGRAM_BYTES_MAX=43000000
 
 # Whether a program starts on every Linux.
 is_static() { ! readelf --program-headers --wide "$1" | grep -q INTERP; }
