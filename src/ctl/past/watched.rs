@@ -141,3 +141,32 @@ fn change(event: Event) -> Change {
         ..Change::default()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::proto::mvccpb::KeyValue;
+
+    #[test]
+    fn only_the_newest_changes_are_kept() {
+        let mut newest = Newest {
+            changes: VecDeque::new(),
+            most: 3,
+            deletes_only: false,
+            has_more: false,
+        };
+        for (mod_revision, has_more) in [(2, false), (3, false), (5, false), (8, true)] {
+            let kv = Some(KeyValue {
+                mod_revision,
+                ..KeyValue::default()
+            });
+            newest.take(Event {
+                kv,
+                ..Event::default()
+            });
+            assert_eq!(newest.has_more, has_more);
+        }
+        let revisions: Vec<_> = newest.changes.iter().map(|it| it.revision).collect();
+        assert_eq!(revisions, [8, 5, 3]);
+    }
+}
