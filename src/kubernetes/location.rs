@@ -44,7 +44,7 @@ impl Location {
         }
     }
 
-    /// Whether it is one of the records that change all the time by themselves, and that nobody restores.
+    /// Whether it is an internal record, such as an event or a lease. Those change constantly and are never restored.
     pub fn is_bookkeeping(&self) -> bool {
         let folders = ["events", "leases", "masterleases", "peerserverleases"];
         folders.contains(&self.folder.as_str()) || self.folder == "ranges"

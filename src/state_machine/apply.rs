@@ -79,7 +79,7 @@ impl StateMachine {
         Ok(replies)
     }
 
-    /// As [`Self::apply`], for a replay in which nobody waits for replies.
+    /// Like [`Self::apply`], but skips building replies, because a replay has no clients.
     pub fn apply_unanswered(&mut self, entries: &[Entry]) -> Result<(), Error> {
         self.apply_for(entries, |_| false, |_| {})?;
         self.maintain()

@@ -30,7 +30,7 @@ pub struct Reached {
     pub noted_by: String,
     /// The first note with a later revision.
     pub next: Option<Point>,
-    /// Whether the archive goes on after this point.
+    /// Whether the archive continues after this point.
     pub has_more: bool,
     /// The goal that leads to exactly this state, however the archive grows.
     pub exact: Goal,
