@@ -15,6 +15,7 @@ from collections.abc import Iterator
 import kubernetes_validate  # type: ignore[import-untyped]
 
 from rendered import Object, only, render
+from reused_values import faults_of_reused_values
 
 KUBERNETES = ("1.25", "1.37")
 # Objects that the cluster must have a definition for.
@@ -269,6 +270,7 @@ def main() -> None:
     wrong += faults_of_archive(helm, chart)
     wrong += faults_of_archive_settings(helm, chart)
     wrong += faults_of_alerts(helm, chart)
+    wrong += faults_of_reused_values(helm, chart)
 
     # Who looks for the members of a parent chart finds them where Bitnami's are.
     listed = "replicaCount=2,auth.rbac.create=false,rbac.create=false"

@@ -1,3 +1,21 @@
+{{/* Every template starts with this: see files/added-values.yaml. It prints nothing. */}}
+{{- define "etcd.addMissingValues" -}}
+{{- include "etcd.addMissing" (list .Values (.Files.Get "files/added-values.yaml" | fromYaml)) -}}
+{{- end -}}
+
+{{/* (list VALUES DEFAULTS). Unlike `merge`, it keeps values that are false, 0 or empty. */}}
+{{- define "etcd.addMissing" -}}
+{{- $values := index . 0 -}}
+{{- range $key, $default := index . 1 -}}
+{{- $value := index $values $key -}}
+{{- if kindIs "invalid" $value -}}
+{{- $_ := set $values $key $default -}}
+{{- else if and (kindIs "map" $value) (kindIs "map" $default) -}}
+{{- include "etcd.addMissing" (list $value $default) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Parent charts of Bitnami's etcd find its secret by this very name. */}}
 {{- define "common.names.fullname" -}}
 {{- if .Values.fullnameOverride -}}

@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- $proof := .Values.archive.proof }}
 {{- if and (include "etcd.hasArchive" .) $proof.enabled }}
 {{- $name := include "common.names.fullname" . }}

@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- if and .Values.configuration (not .Values.existingConfigmap) }}
 apiVersion: v1
 kind: ConfigMap

@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- range .Values.extraDeploy }}
 ---
 {{ include "etcd.render" (list . $) }}

@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- $name := include "common.names.fullname" . }}
 {{- with .Values.metrics }}
 {{- if and .enabled .podMonitor.enabled }}

@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- $name := include "common.names.fullname" . }}
 {{- if and .Values.pdb.create (gt (int .Values.replicaCount) 1) }}
 apiVersion: policy/v1

@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- $name := include "common.names.fullname" . }}
 {{- if and (include "etcd.hasUsers" .) (not .Values.auth.rbac.existingSecret) }}
 {{- $known := lookup "v1" "Secret" .Release.Namespace $name }}

@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- $name := include "common.names.fullname" . }}
 {{- if .Values.service.enabled }}
 apiVersion: v1

@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- $recovery := .Values.disasterRecovery }}
 {{- if $recovery.enabled }}
 {{- $name := include "common.names.fullname" . }}

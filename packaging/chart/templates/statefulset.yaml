@@ -1,3 +1,4 @@
+{{- include "etcd.addMissingValues" . -}}
 {{- $name := include "common.names.fullname" . }}
 {{- $headless := include "etcd.headless" . }}
 {{- $domain := printf "%s.%s.svc.%s" $headless .Release.Namespace .Values.clusterDomain }}
