@@ -10,7 +10,7 @@ use super::error::ConfigError;
 use super::given::Given;
 use super::logging;
 use super::tls;
-use super::{AutoCompaction, ClusterState, Config, REQUEST_BYTES_MAX, parse_duration};
+use super::{AutoCompaction, ClusterState, Config, Keepalive, REQUEST_BYTES_MAX, parse_duration};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -38,6 +38,8 @@ const WARNING_UNARY_REQUEST: Duration = Duration::from_millis(300);
 const WATCH_PROGRESS: Duration = Duration::from_secs(600);
 /// etcd takes a shorter interval for this one.
 const WATCH_PROGRESS_MIN: Duration = Duration::from_millis(100);
+/// gRPC raises a shorter interval to this.
+const KEEPALIVE_INTERVAL_MIN: Duration = Duration::from_secs(1);
 const LEARNERS: u64 = 1;
 /// etcd's, also for 0.
 const AUTH_TOKEN_TTL: Duration = Duration::from_secs(300);
@@ -99,10 +101,8 @@ pub(super) fn config(given: &mut Given) -> Result<Config, ConfigError> {
         strict_reconfig_check: given.is_on("strict-reconfig-check", true),
         max_learners: size(given, "max-learners", LEARNERS)?,
         max_request_bytes: request_bytes(given)?,
-        max_concurrent_streams: match size(given, "max-concurrent-streams", u32::MAX.into())? {
-            max if max >= u32::MAX as usize => None,
-            max => u32::try_from(max).ok(),
-        },
+        max_concurrent_streams: concurrent_streams(given)?,
+        grpc_keepalive: keepalive(given)?,
         max_txn_ops: size(given, "max-txn-ops", TXN_OPS)?,
         watch_progress_interval: watch_progress(given)?,
         initial_corrupt_check: corruption::initial(given)?,
@@ -225,6 +225,32 @@ fn watch_progress(given: &Given) -> Result<Duration, ConfigError> {
         None => WATCH_PROGRESS,
         Some(interval) => interval.max(WATCH_PROGRESS_MIN),
     })
+}
+
+/// As in etcd, 0 means no limit.
+fn concurrent_streams(given: &Given) -> Result<Option<u32>, ConfigError> {
+    let streams = given.number("max-concurrent-streams")?;
+    Ok(streams.filter(|streams| (1..u32::MAX).contains(streams)))
+}
+
+/// As in etcd, setting either flag to 0 or less turns the pings off.
+fn keepalive(given: &Given) -> Result<Option<Keepalive>, ConfigError> {
+    let read = |flag, default| {
+        let negated = given.text_or(flag, "").trim().strip_prefix('-');
+        if negated.is_some_and(|text| parse_duration(text).is_ok()) {
+            return Ok(Duration::ZERO);
+        }
+        let duration: Duration = given.duration(flag)?.unwrap_or(default);
+        Ok(duration.min(Duration::from_secs(SECONDS_MAX)))
+    };
+    let default = Keepalive::default();
+    let interval = read("grpc-keepalive-interval", default.interval)?;
+    let timeout = read("grpc-keepalive-timeout", default.timeout)?;
+    let is_on = !interval.is_zero() && !timeout.is_zero();
+    Ok(is_on.then(|| Keepalive {
+        interval: interval.max(KEEPALIVE_INTERVAL_MIN),
+        timeout,
+    }))
 }
 
 /// As zap: in any case, and nothing is `info`.

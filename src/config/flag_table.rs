@@ -103,7 +103,6 @@ const CLEANS: &str = "files are removed as soon as they are no longer needed";
 const COMPACTS: &str = "compaction is paced automatically";
 const COMPARES: &str = "members always compare their hashes";
 const TIMERS: &str = "peer connections have their own timeouts";
-const SILENCE: &str = "keepalive pings are not rate-limited in either direction";
 const TRACING: &str = "distributed tracing is not implemented";
 const LEASES: &str = "leases always keep their remaining TTL";
 const MEETING: &str = "idle connections get a keepalive ping after 10 s";
@@ -136,9 +135,9 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("max-txn-ops", Count, "128", "maximum number of operations in a transaction"),
     works("max-request-bytes", Count, "1572864", "maximum request size in bytes"),
     works("max-concurrent-streams", Count, "4294967295", "maximum number of concurrent streams per client connection"),
-    idle("grpc-keepalive-min-time", Duration, "5s", SILENCE),
-    idle("grpc-keepalive-interval", Duration, "2h", SILENCE),
-    idle("grpc-keepalive-timeout", Duration, "20s", SILENCE),
+    idle("grpc-keepalive-min-time", Duration, "5s", "clients can send keepalive pings as often as they like"),
+    works("grpc-keepalive-interval", Duration, "2h", "time after which a silent client is pinged; 0 disables"),
+    works("grpc-keepalive-timeout", Duration, "20s", "time to wait for the answer to a ping before closing the connection; 0 disables"),
     idle("socket-reuse-port", Switch, "false", "ports are never shared between processes"),
     idle("socket-reuse-address", Switch, "false", "an address in TIME_WAIT can always be reused"),
     only("enable-grpc-gateway", Switch, ON, "the JSON gateway is always enabled"),

@@ -135,6 +135,8 @@ pub struct Config {
     pub max_request_bytes: usize,
     /// Calls that may be open on a client's connection; `None`: as many as it likes.
     pub max_concurrent_streams: Option<u32>,
+    /// `None`: clients are never pinged.
+    pub grpc_keepalive: Option<Keepalive>,
     pub max_txn_ops: usize,
     /// How often a watcher that asks for it hears of progress while nothing happens.
     pub watch_progress_interval: Duration,
@@ -171,6 +173,23 @@ pub struct Config {
     pub log_rotation: Option<LogRotation>,
     /// Where to dial a peer instead of its advertised URL (`http://host:port` -> `host:port`).
     pub peer_dial: BTreeMap<String, String>,
+}
+
+/// When a silent client is pinged, and how long it has to answer before its connection is closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Keepalive {
+    pub interval: Duration,
+    pub timeout: Duration,
+}
+
+/// etcd's. A paused client keeps its connection, and TCP keepalive finds a dead one much sooner.
+impl Default for Keepalive {
+    fn default() -> Self {
+        Self {
+            interval: Duration::from_secs(2 * 3600),
+            timeout: Duration::from_secs(20),
+        }
+    }
 }
 
 /// The StatefulSet of Kubernetes that a member is a pod of.

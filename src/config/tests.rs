@@ -945,3 +945,17 @@ fn cipher_suites_can_have_gos_older_names_and_weak_ones_are_dropped() {
     assert_eq!(config.client_tls.protocol.cipher_suites, kept);
     assert!(line.warnings.iter().any(|note| note.contains("too weak")));
 }
+
+#[test]
+fn keepalive_flags_work_as_in_etcd() {
+    let seconds = |line: &[&str]| {
+        let keepalive = config(line).grpc_keepalive;
+        keepalive.map(|it| (it.interval.as_secs(), it.timeout.as_secs()))
+    };
+    assert_eq!(seconds(&[]), Some((7200, 20)));
+    assert_eq!(seconds(&["--grpc-keepalive-timeout=5m"]), Some((7200, 300)));
+    assert_eq!(seconds(&["--grpc-keepalive-interval=1ms"]), Some((1, 20)));
+    for off in ["interval=0", "timeout=0s", "interval=-1s"] {
+        assert_eq!(seconds(&[&format!("--grpc-keepalive-{off}")]), None);
+    }
+}

@@ -46,8 +46,10 @@ impl Front {
             left => left,
         };
         let mut front = Self {
-            gates: [(); 3]
-                .map(|()| Gate::closed(starting(progress, None), config.max_concurrent_streams)),
+            gates: [(); 3].map(|()| {
+                Gate::closed(starting(progress, None), config.max_concurrent_streams)
+                    .with_keepalive(config.grpc_keepalive)
+            }),
             addresses: Vec::new(),
             progress: progress.clone(),
             threads: ServingThreads::start(threads, env.threads.as_ref()).await?,

@@ -6,6 +6,7 @@
 
 use super::http_fallback::{ForClient, HttpClient, HttpFallback};
 use crate::api::calls::EtcdService;
+use crate::config::Keepalive;
 use crate::types::HAS_ALTERNATIVES;
 use http::Request;
 use std::future::{Future, pending};
@@ -49,6 +50,7 @@ pub struct Gate {
     created: Instant,
     /// `--max-concurrent-streams`
     pub(super) streams_max: Option<u32>,
+    pub(super) keepalive: Option<Keepalive>,
 }
 
 struct State {
@@ -65,7 +67,13 @@ impl Gate {
             }),
             created: Instant::now(),
             streams_max,
+            keepalive: Some(Keepalive::default()),
         }
+    }
+
+    /// `None`: clients are never pinged.
+    pub fn with_keepalive(self, keepalive: Option<Keepalive>) -> Self {
+        Self { keepalive, ..self }
     }
 
     /// For a port that is ready from the start.

@@ -21,10 +21,6 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 
-/// How often an idle connection is asked whether it lives, and how long it may take to answer:
-/// without this a half-open link is never noticed (invariant 11).
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 const PATIENCE: Patience = Patience {
     beginning: Duration::from_secs(10),
     // Longer than scrapers and probes usually pause.
@@ -164,6 +160,7 @@ async fn serve_http2(
         () = stopped(stop) => return Ok(()),
     }
     let streams_max = entrance.gate.streams_max;
+    let keepalive = entrance.gate.keepalive;
     let service = service_fn(move |request| {
         let entrance = entrance.clone();
         async move {
@@ -190,8 +187,8 @@ async fn serve_http2(
         .max_pending_accept_reset_streams(CANCELLED_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-        .keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT);
+        .keep_alive_interval(keepalive.map(|it| it.interval))
+        .keep_alive_timeout(keepalive.unwrap_or_default().timeout);
     let (opening, buffer) = buffered(opening);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(opening), service));
     tokio::select! {
@@ -326,6 +323,36 @@ mod tests {
         let length = u8::try_from(payload.len()).unwrap();
         let head = [0, 0, length, kind, flags, 0, 0, 0, stream];
         [&head[..], payload].concat()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_client_is_dropped_only_when_the_keepalive_says_so() {
+        use crate::config::Keepalive;
+        let short = Keepalive {
+            interval: Duration::from_secs(30),
+            timeout: Duration::from_secs(5),
+        };
+        for (keepalive, seconds) in [
+            (Some(Keepalive::default()), Some(7220)),
+            (Some(short), Some(35)),
+            (None, None),
+        ] {
+            let (mut client, server) = tokio::io::duplex(4096);
+            let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+            let says = [&preface[..], &frame(4, 0, 0, &[])].concat();
+            client.write_all(&says).await.unwrap();
+            let (_keep, stop) = watch::channel(false);
+            let port = Port {
+                grpc: None,
+                http: Arc::new(Nothing),
+            };
+            let gate = Gate::open(port).with_keepalive(keepalive);
+            let server = Stream::new(server, "test".to_owned());
+            let started = tokio::time::Instant::now();
+            let served = Box::pin(serve_connection(server, gate, stop, PATIENCE));
+            let closed = tokio::time::timeout(24 * LONG, served).await;
+            assert_eq!(closed.ok().map(|()| started.elapsed().as_secs()), seconds);
+        }
     }
 
     #[tokio::test]
