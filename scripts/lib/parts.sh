@@ -317,6 +317,15 @@ part_chart() {
     setup_chart_tools
     check_packaging_python
     check_past_python
+    check_applications_python
     "$CHART_TOOLS/bin/python" -B packaging/check_chart.py "$CHART_TOOLS/bin/helm" packaging/chart
     play_chart
+}
+
+part applications "runs etcd's grpc-proxy, CoreDNS, grpcio, Patroni and Traefik through a killed leader and a lost quorum"
+part_applications() {
+    needs_etcd
+    setup_applications
+    [ -z "$LONG" ] || applications_story etcd
+    applications_story quorate
 }
