@@ -98,6 +98,7 @@ pub fn read(view: &ReadView<'_>, plan: &Plan) -> Result<Caught, Error> {
             id: planned.id,
             events,
             with_previous: planned.with_previous,
+            revision: next - 1,
         };
         found.push((planned.serial, notice));
     }

@@ -8,6 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 
+/// In place of a watcher's serial number: the notice is for all of the stream.
+pub(super) const ALL: u64 = 0;
+
 /// What a stream is told.
 #[derive(Clone, Debug)]
 pub enum Notice {
@@ -16,6 +19,8 @@ pub enum Notice {
         events: Arc<Events>,
         /// The watcher wants the previous pairs too.
         with_previous: bool,
+        /// With these, the watcher has all its events up to this revision. The store may be further ahead.
+        revision: Revision,
     },
     /// All events up to `revision` were told: of one watcher, or of all of the stream.
     Progress {
@@ -57,6 +62,8 @@ pub(super) struct Queue {
     bytes: usize,
     /// Events in the queue.
     pub(super) events: u64,
+    /// Queued notices that are for all of the stream.
+    pub(super) for_all: usize,
     /// Wakes the reader of the stream.
     pub(super) waker: Option<Waker>,
     pub(super) watchers: BTreeMap<WatchId, u64>,
@@ -87,6 +94,7 @@ impl Queue {
             return false;
         }
         self.bytes += bytes;
+        self.for_all += usize::from(watcher == ALL);
         self.events += notice.events().map_or(0, |events| count(events));
         self.waiting.push_back(Waiting {
             watcher,
@@ -109,11 +117,12 @@ impl Queue {
 
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
-        (self.bytes, self.events) = (0, 0);
+        (self.bytes, self.events, self.for_all) = (0, 0, 0);
     }
 
     fn forget(&mut self, gone: &Waiting) {
         self.bytes -= gone.bytes;
+        self.for_all -= usize::from(gone.watcher == ALL);
         self.events -= gone.notice.events().map_or(0, |events| count(events));
     }
 

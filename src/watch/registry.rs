@@ -9,7 +9,7 @@ use super::catch_up::{Caught, Plan, Planned};
 use super::event::{Event, Events};
 use super::interests::{Interest, Interests};
 use super::limits::Limits;
-use super::queue::{Notice, Queue, count};
+use super::queue::{ALL, Notice, Queue, count};
 use super::stream::{Ask, Created, Next, Refused, WatchId};
 use crate::canary::{Canary, planted};
 use crate::mvcc::{Change, PendingEvent};
@@ -17,9 +17,6 @@ use crate::types::{RangeEnd, Revision};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::task::Waker;
-
-/// In place of a watcher's serial number: the notice is for all of the stream.
-const ALL: u64 = 0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -352,6 +349,7 @@ impl Registry {
                 id: watcher.id,
                 events,
                 with_previous: watcher.with_previous,
+                revision: last,
             };
             let queue = self.streams.get_mut(&watcher.stream);
             if queue.is_some_and(|queue| queue.push(serial, notice, &self.limits)) {
@@ -374,7 +372,8 @@ impl Registry {
         }
         let queue = self.streams.get_mut(&stream)?;
         let may_read = queue.is_empty() || queue.taken >= self.limits.notices_per_step;
-        if may_read && !queue.catching_up.is_empty() {
+        // Events from the store would overtake queued progress, whose revision would then go backward.
+        if may_read && queue.for_all == 0 && !queue.catching_up.is_empty() {
             queue.taken = 0;
             if let Some(plan) = self.plan(stream) {
                 return Some(Next::Behind(plan));
@@ -489,6 +488,8 @@ impl Registry {
             for planned in &plan.watchers {
                 if let Some(watcher) = self.watchers.get_mut(&planned.serial) {
                     watcher.next = watcher.next.max(caught.next);
+                    // The store can be ahead of what is distributed, and progress must not go backward.
+                    watcher.progress_from = watcher.progress_from.max(caught.next - 1);
                 }
             }
             return (notices, None);

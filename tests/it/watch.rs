@@ -428,3 +428,56 @@ async fn a_slow_client_is_told_everything_and_holds_nobody_up() {
     slow.progress().await;
     assert_eq!(revision(&slow.next().await), 202);
 }
+
+/// Reads responses up to revision `last`. Every revision has an event, so a higher header would skip one.
+async fn headers_follow_events(watching: &mut Watching, last: i64) {
+    let (mut reached, mut responses) = (0, 0);
+    while reached < last {
+        let response = watching.next().await;
+        let event = response.events.last().unwrap();
+        reached = event.kv.as_ref().unwrap().mod_revision;
+        assert_eq!(revision(&response), reached);
+        responses += 1;
+    }
+    assert!(responses > 1, "the backlog must span several responses");
+}
+
+#[tokio::test]
+async fn a_header_never_runs_ahead_of_a_slow_or_late_watcher() {
+    let cluster = one().await;
+    let mut slow = Watching::open(&cluster, 0).await;
+    slow.create(single("a")).await;
+    let start_revision = revision(&slow.next().await) + 1;
+    // More bytes than a stream's windows and queue hold, then more revisions than one step reads.
+    let mut last = 0;
+    for bytes in [[100_000; 100].as_slice(), &[1; 1100]].concat() {
+        last = put(&cluster, "a", vec![b'v'; bytes]).await;
+    }
+    headers_follow_events(&mut slow, last).await;
+    let mut late = Watching::open(&cluster, 0).await;
+    late.create(WatchCreateRequest {
+        start_revision,
+        ..single("a")
+    })
+    .await;
+    assert_eq!(revision(&late.next().await), last, "created, as in etcd");
+    headers_follow_events(&mut late, last).await;
+}
+
+#[tokio::test]
+async fn the_response_that_completes_a_backlog_has_the_stores_revision() {
+    let cluster = one().await;
+    let start_revision = put(&cluster, "a", "1").await;
+    let now = put(&cluster, "b", "1").await;
+    let mut watching = Watching::open(&cluster, 0).await;
+    watching
+        .create(WatchCreateRequest {
+            start_revision,
+            ..single("a")
+        })
+        .await;
+    assert!(watching.next().await.created);
+    let response = watching.next().await;
+    assert_eq!(words(&response.events), ["PUT a=1"]);
+    assert_eq!(revision(&response), now);
+}

@@ -3,6 +3,11 @@
 //! The stream's task is the only one that writes to it. It answers the client's requests at once and
 //! tells the node's notices in their order, so `created` comes before the watcher's first event and
 //! nothing comes after `canceled`.
+//!
+//! Some clients resume after the revision in the last header, such as etcd's `grpc-proxy`, Node's etcd3 and APISIX. So a
+//! header says how far its watcher is, not how far the store is. There are three exceptions, all as in etcd. The responses
+//! to a client's create and cancel requests have the store's revision. The fragments of a response share one header. The
+//! response for a compacted revision has 0.
 
 use crate::api::calls::Call;
 use crate::api::grpc::stream::{Gone, Messages, Replies};
@@ -34,6 +39,8 @@ struct Watcher {
     progress: bool,
     /// Nothing was sent since the last look.
     quiet: bool,
+    /// The client was sent all events up to this revision.
+    sent: Revision,
 }
 
 struct Session {
@@ -155,18 +162,18 @@ impl Session {
         for (id, watcher) in &self.watchers {
             match verdict::may_read(&rights, &watcher.caller, &watcher.range) {
                 Ok(()) => {}
-                Err(Refusal::PermissionDenied) => ended.push(*id),
+                Err(Refusal::PermissionDenied) => ended.push((*id, watcher.sent)),
                 Err(_) => return Err(End::Unknown),
             }
         }
-        for id in ended {
+        for (id, sent) in ended {
             self.watchers.remove(&id);
             // One that has ended by itself is told so.
             if self.stream.cancel(id) {
                 let answer = WatchResponse {
                     canceled: true,
                     cancel_reason: reason(&status::refused(Refusal::PermissionDenied.into())),
-                    ..self.head(id, self.call.node().replica.revision())
+                    ..self.head(id, sent)
                 };
                 self.replies.send(&answer).await?;
             }
@@ -207,6 +214,10 @@ impl Session {
                     fragment,
                     progress,
                     quiet: true,
+                    sent: match ask.start {
+                        0 => created.revision,
+                        start => created.revision.min(start - 1),
+                    },
                 };
                 self.watchers.insert(created.id, options);
                 WatchResponse {
@@ -239,13 +250,22 @@ impl Session {
     async fn tell(&mut self, notice: Notice) -> Result<(), Gone> {
         match notice {
             // Its right has just ended, and the client was told.
-            Notice::Events { id, .. } if !self.watchers.contains_key(&id) => Ok(()),
+            Notice::Events { id, .. } | Notice::Progress { id: Some(id), .. }
+                if !self.watchers.contains_key(&id) =>
+            {
+                Ok(())
+            }
             Notice::Events {
                 id,
                 events,
                 with_previous,
-            } => self.events(id, &events, with_previous).await,
+                revision,
+            } => self.events(id, &events, with_previous, revision).await,
             Notice::Progress { id, revision } => {
+                let ids = id.unwrap_or(WatchId::MIN)..=id.unwrap_or(WatchId::MAX);
+                for (_, watcher) in self.watchers.range_mut(ids) {
+                    watcher.sent = revision;
+                }
                 let answer = self.head(id.unwrap_or(NO_ID), revision);
                 self.replies.send(&answer).await
             }
@@ -266,13 +286,13 @@ impl Session {
         id: WatchId,
         events: &Events,
         with_previous: bool,
+        revision: Revision,
     ) -> Result<(), Gone> {
-        let replica = &self.call.node().replica;
-        let revision = replica.revision().max(events.last_revision());
         let mut head = self.head(id, revision);
         let mut fragment = false;
         if let Some(watcher) = self.watchers.get_mut(&id) {
             watcher.quiet = false;
+            watcher.sent = revision;
             fragment = watcher.fragment;
         }
         // Planted: an answer for every event.

@@ -253,6 +253,7 @@ impl Client {
                 id,
                 events,
                 with_previous,
+                revision,
             } => {
                 let watcher = self.watchers.get_mut(id).unwrap();
                 assert!(!watcher.ended, "nothing comes after the end");
@@ -267,6 +268,13 @@ impl Client {
                     catch_up::read_previous(&view, event).unwrap();
                     watcher.told.push(told(event));
                 }
+                let expected = watcher.expected(&world.history);
+                let due = expected.iter().filter(|told| told.revision <= *revision);
+                assert_eq!(
+                    due.count(),
+                    watcher.told.len(),
+                    "a notice's revision covers exactly the events that were delivered"
+                );
             }
             Notice::Progress { id, revision } => {
                 self.progress.push(*revision);
@@ -282,8 +290,8 @@ impl Client {
                         "progress overtakes nothing"
                     );
                     assert!(
-                        *revision + 1 >= watcher.start,
-                        "nor does it come before the start"
+                        *revision + 1 >= watcher.next(),
+                        "nor is it behind the start or a delivered event"
                     );
                 }
             }

@@ -86,6 +86,22 @@ fn progress_is_of_all_or_of_none() {
     assert_eq!(client.progress, [1, 3]);
 }
 
+#[test]
+fn events_from_the_store_do_not_overtake_queued_progress() {
+    let mut world = World::new(TINY);
+    let mut client = Client::new(&world.hub);
+    client.watch(&world, all_of(0, RangeEnd::Unbounded), 0, false);
+    for _ in 0..TINY.notices_per_step {
+        world.write(&[(1, Some(1))], true);
+    }
+    assert!(client.stream.progress(None));
+    world.write(&[(1, Some(1))], false);
+    // The client itself checks that progress is not behind its last event.
+    client.settle(&world);
+    assert_eq!(client.progress, [3]);
+    client.check(&world);
+}
+
 /// Bytes of the largest notice: what one step, or one batch, may hold, and then a revision.
 fn notice_bytes_max(limits: &Limits, revision_bytes: usize) -> usize {
     limits.step_bytes + revision_bytes

@@ -474,6 +474,41 @@ async fn hashes_come_over_from_another_cluster() {
 }
 
 #[tokio::test]
+async fn a_watch_that_loses_its_permission_ends_at_the_last_revision_it_was_sent() {
+    let cluster = Cluster::started(1);
+    let (root, user) = cluster.close().await;
+    cluster.allow(&root, "u", Type::Read, "w", "").await;
+    let mut watching = Watching::open_as(&cluster, 0, &user).await;
+    watching.create(single("w")).await;
+    let mut sent = watching.next().await.header.unwrap().revision;
+    // More than the stream's windows hold, so some events are never sent.
+    let (mut kv, value) = (cluster.kv(0), "v".repeat(100_000));
+    let mut written = 0;
+    for _ in 0..200 {
+        let response = kv.put(of(&root, put("w", &value))).await.unwrap();
+        written = response.into_inner().header.unwrap().revision;
+    }
+    let revoke = AuthRoleRevokePermissionRequest {
+        role: "u".to_owned(),
+        key: "w".into(),
+        ..AuthRoleRevokePermissionRequest::default()
+    };
+    let mut auth = cluster.auth(0);
+    auth.role_revoke_permission(of(&root, revoke))
+        .await
+        .unwrap();
+    let ended = loop {
+        let response = watching.next().await;
+        match response.events.last() {
+            Some(event) => sent = event.kv.as_ref().unwrap().mod_revision,
+            None => break response,
+        }
+    };
+    assert!(ended.canceled && sent < written, "{ended:?}");
+    assert_eq!(ended.header.unwrap().revision, sent);
+}
+
+#[tokio::test]
 async fn a_watch_ends_with_its_right_and_its_neighbours_go_on() {
     let cluster = Cluster::started(1);
     let (root, user) = cluster.close().await;
