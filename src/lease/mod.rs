@@ -9,7 +9,10 @@
 //! Pure data, as everything on this floor: no clock is read here, time comes in with every call.
 //!
 //! * [`clock`]: the queue of ends and of checkpoints.
+//! * [`time`]: the time that counts against leases, which stops while they cannot be renewed.
 
 pub mod clock;
+pub mod time;
 
 pub use clock::{Ended, LeaseClock, Left, Renewal};
+pub use time::LeaseTime;

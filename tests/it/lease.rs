@@ -378,6 +378,74 @@ async fn a_leader_without_a_quorum_acknowledges_no_renewal() {
     assert_eq!(listed.unwrap().into_inner().leases.len(), 1);
 }
 
+/// A cluster with a key on a lease of `ttl` seconds, whose ID is 1. Returns its leader too.
+async fn with_leased_key(ttl: i64) -> (Cluster, usize) {
+    let cluster = Cluster::started(3);
+    cluster.put(0, "before", "1").await;
+    let leader = cluster.leader().await;
+    granted(&cluster, leader, 1, ttl).await;
+    put(&cluster, leader, "held", 1).await.unwrap();
+    (cluster, leader)
+}
+
+/// After an outage, the lease can be renewed and still has its key. Once abandoned, it expires.
+async fn lease_survived(cluster: &Cluster, member: usize, ttl: i64) {
+    // A write commits everything before it in the leader's log, including any revoke.
+    cluster.put(member, "after", "1").await;
+    assert_eq!(look(cluster, member, 1).await.keys, ["held"]);
+    assert_eq!(Keeper::open(cluster, member).await.renew(1).await, ttl);
+    eventually("the abandoned lease to expire", async || {
+        (count(cluster, member, "held", "").await? == 0).then_some(())
+    })
+    .await;
+}
+
+/// One follower alone cannot elect another leader, so the old one usually keeps its term.
+#[tokio::test]
+async fn a_lease_survives_an_outage_that_is_longer_than_its_ttl() {
+    let (mut cluster, leader) = with_leased_key(4).await;
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    for follower in followers {
+        cluster.cuts.cut_off(follower);
+    }
+    cluster.stop(followers[1]);
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    cluster.cuts.heal();
+    lease_survived(&cluster, leader, 4).await;
+}
+
+/// The leader has not yet noticed the outage when these leases expire, so its log would still accept their revokes.
+#[tokio::test]
+async fn leases_that_expire_as_the_quorum_is_lost_are_not_revoked_when_it_returns() {
+    const LEASES: i64 = 40;
+    let mut cluster = Cluster::started(3);
+    cluster.put(0, "before", "1").await;
+    let leader = cluster.leader().await;
+    // Their ends are spread over a second, and the outage begins in the middle.
+    let mut ticks = tokio::time::interval(Duration::from_millis(25));
+    let mut earliest_ends = Vec::new();
+    for id in 1..=LEASES {
+        ticks.tick().await;
+        earliest_ends.push(tokio::time::Instant::now() + Duration::from_secs(4));
+        granted(&cluster, leader, id, 4).await;
+    }
+    tokio::time::sleep_until(earliest_ends[20]).await;
+    cluster.cuts.cut_off(leader);
+    let lost = tokio::time::Instant::now();
+    cluster.stop((leader + 1) % 3);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    cluster.cuts.heal();
+    cluster.put(leader, "after", "1").await;
+    let listed = cluster
+        .lease(leader)
+        .lease_leases(LeaseLeasesRequest {})
+        .await;
+    let listed = listed.unwrap().into_inner().leases;
+    for (id, _) in (1..).zip(earliest_ends).filter(|(_, end)| *end > lost) {
+        assert!(listed.iter().any(|it| it.id == id), "lease {id} is gone");
+    }
+}
+
 /// Ten thousand leases end at once, while somebody writes.
 #[tokio::test]
 async fn a_mass_expiry_ends_everything_and_nothing_else() {

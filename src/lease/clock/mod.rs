@@ -79,6 +79,10 @@ struct Record {
     checkpoint: Option<Duration>,
     /// When it was last noted, unless that was taken back.
     marked: Option<Duration>,
+    /// Seconds that a new leader would give it: its TTL, or what was left at its last checkpoint.
+    inherits: i64,
+    /// Its revoke was handed out. That may be in the log, so it must never be renewed again.
+    is_condemned: bool,
 }
 
 fn seconds(seconds: i64) -> Duration {
@@ -96,7 +100,7 @@ impl LeaseClock {
 
     /// A lease granted just now. An earlier one of the same id is forgotten.
     pub fn granted(&mut self, lease: &Lease, now: Duration) {
-        self.begin(lease, now + seconds(lease.ttl), None, now);
+        self.begin(lease, lease.ttl, Duration::ZERO, None, now);
     }
 
     /// A lease that an earlier leader kept the time of. `grace` covers what the change of leaders
@@ -108,16 +112,35 @@ impl LeaseClock {
         } else {
             lease.ttl
         };
-        self.begin(
-            lease,
-            now + seconds(left) + grace,
-            is_marked.then_some(now),
-            now,
-        );
+        self.begin(lease, left, grace, is_marked.then_some(now), now);
     }
 
-    fn begin(&mut self, lease: &Lease, end: Duration, marked: Option<Duration>, now: Duration) {
+    /// Gives every lease the time that a new leader would give it, unless its revoke was handed out.
+    ///
+    /// A new clock would not do. Revokes and checkpoints of the same term may still be on their way through the log.
+    pub fn restart(&mut self, now: Duration, grace: Duration) {
+        let ids: Vec<LeaseId> = self.by_end.iter().map(|(_, id)| *id).collect();
+        for id in ids {
+            let Some(record) = self.records.get_mut(&id).filter(|it| !it.is_condemned) else {
+                continue;
+            };
+            let end = record.end.max(now + seconds(record.inherits) + grace);
+            record.end = end;
+            self.unqueue(id);
+            self.queue(id, end, now);
+        }
+    }
+
+    fn begin(
+        &mut self,
+        lease: &Lease,
+        left: i64,
+        grace: Duration,
+        marked: Option<Duration>,
+        now: Duration,
+    ) {
         self.gone(lease.id);
+        let end = now + seconds(left) + grace;
         let record = Record {
             ttl: lease.ttl,
             granted_at: lease.granted_at,
@@ -125,6 +148,8 @@ impl LeaseClock {
             queued: None,
             checkpoint: None,
             marked,
+            inherits: left,
+            is_condemned: false,
         };
         self.records.insert(lease.id, record);
         self.queue(lease.id, end, now);
@@ -178,6 +203,7 @@ impl LeaseClock {
         // A clock that was inherited with a grace may have more than the whole time left.
         let end = record.end.max(now + seconds(ttl));
         record.end = end;
+        record.inherits = ttl;
         self.unqueue(id);
         self.queue(id, end, now);
         Renewal::Renewed { ttl, mark }
@@ -224,7 +250,8 @@ impl LeaseClock {
             && at <= now
         {
             self.unqueue(id);
-            if let Some(record) = self.records.get(&id) {
+            if let Some(record) = self.records.get_mut(&id) {
+                record.is_condemned = true;
                 ended.push(Ended {
                     id,
                     granted_at: record.granted_at,
@@ -265,10 +292,11 @@ impl LeaseClock {
             record.marked = Some(now);
             // Up, not down: the next leader may give more, never less.
             let seconds = left.as_secs() + u64::from(left.subsec_nanos() > 0);
+            record.inherits = i64::try_from(seconds).unwrap_or(i64::MAX);
             marks.push(LeaseMark {
                 id,
                 granted_at: record.granted_at,
-                remaining: i64::try_from(seconds).unwrap_or(i64::MAX),
+                remaining: record.inherits,
             });
         }
         marks

@@ -136,6 +136,41 @@ fn what_is_left_of_long_leases_is_noted_and_taken_back_by_a_renewal() {
     assert_eq!(clock.take_marks(at(1890), 9), []);
 }
 
+#[test]
+fn a_restart_revives_expired_leases_unless_their_revoke_was_handed_out() {
+    let mut clock = LeaseClock::default();
+    for (id, ttl) in [(1, 1), (2, 2), (3, 3), (4, 60)] {
+        clock.granted(&lease(id, ttl, 0), at(0));
+    }
+    let taken = clock.take_ended(at(2), 9);
+    // Its outcome is unknown, so it may still commit.
+    clock.not_revoked(&taken[1], at(4), at(3));
+    clock.restart(at(5), at(1));
+    assert_eq!([3, 4].map(|id| clock.end(id)), [Some(at(9)), Some(at(66))]);
+    assert_eq!(
+        [1, 2].map(|id| clock.renew(id, at(5))),
+        [Renewal::Ending; 2]
+    );
+    assert_eq!(ids(&clock.take_ended(at(8), 9)), [2]);
+}
+
+#[test]
+fn a_restart_resumes_a_long_lease_from_its_checkpoint_and_remembers_the_checkpoint() {
+    let mut clock = LeaseClock::default();
+    clock.granted(&lease(1, 1000, 0), at(0));
+    assert_eq!(clock.take_marks(at(300), 9).len(), 1);
+    for now in [400, 450] {
+        clock.restart(at(now), at(1));
+        assert_eq!(clock.end(1), Some(at(now + 701)));
+    }
+    assert!(matches!(
+        clock.renew(1, at(460)),
+        Renewal::Renewed { mark: Some(_), .. }
+    ));
+    clock.restart(at(500), at(1));
+    assert_eq!(clock.end(1), Some(at(1501)));
+}
+
 #[derive(Clone, Debug)]
 enum Step {
     Granted(LeaseId, i64),

@@ -1,5 +1,6 @@
 //! The leader's task: starts the clock of leases when this member begins to lead, revokes those whose
-//! time is over, checkpoints what is left of the long ones, and stops the clock with its term.
+//! time is over, checkpoints what is left of the long ones, and stops the clock with its term. In between it
+//! asks a quorum for the confirmations that keep the clock running.
 
 use super::shared::Shared;
 use crate::canary::{Canary, planted};
@@ -9,12 +10,13 @@ use crate::raft::{LeaderHint, LeaderWatch};
 use crate::state_machine::command::{Command, Fence};
 use crate::state_machine::{Caller, Outcome, Refusal};
 use crate::types::LeaseMark;
-use futures_util::future::Either;
+use futures_util::future::{Either, Fuse, FusedFuture, FutureExt};
 use futures_util::poll;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Revokes under way at a time. They share the queue and the batches of all writes, so a mass expiry
 /// delays a write by the time it takes to apply so many.
@@ -97,6 +99,8 @@ impl Expiry {
         } = &*self.shared;
         let mut at_work = FuturesUnordered::new();
         let mut revokes = 0;
+        let mut round = pin!(Fuse::terminated());
+        let mut earliest_round = Instant::now();
         while (leaders.hint() == LeaderHint::Me && consensus.leads(term))
             || planted(Canary::LeaseExpiryByLocalClock)
         {
@@ -113,15 +117,38 @@ impl Expiry {
                     at_work.push(Either::Right(checkpoint));
                 }
             }
-            let soon = Instant::now() + TICK;
-            let next = due.next.map(|next| next.max(soon));
+            let next_round = due.next_round.map(|next| next.max(earliest_round));
+            let is_confirming = !round.is_terminated();
             tokio::select! {
                 Some(was_revoke) = at_work.next() => revokes -= usize::from(was_revoke),
-                // With all revokes under way there is nothing to wake up for.
-                () = at(next), if revokes < REVOKES_MAX => {}
+                () = &mut round, if is_confirming => {}
+                () = at(next_round), if !is_confirming => {
+                    earliest_round = Instant::now() + TICK;
+                    round.set(self.confirm(term).fuse());
+                }
                 () = keeper.woken() => {}
                 () = leaders.changed(Duration::MAX) => {}
             }
+        }
+    }
+
+    /// Takes the same path as a renewal, so that the clock runs only while renewals can succeed.
+    async fn confirm(&self, term: u64) {
+        let shared = &*self.shared;
+        let pause = shared.consensus.timers().election / 3;
+        // A leader without a quorum must stop asking, so that the others can hold an election (invariant 12).
+        let quorum_is_lost = async {
+            while shared.consensus.status().leader.is_some() {
+                sleep(pause).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = quorum_is_lost => {
+                shared.keeper.lost_quorum(term);
+                sleep(pause).await;
+            }
+            _ = shared.answer(&[], shared.time_limit) => {}
         }
     }
 

@@ -1,6 +1,6 @@
 //! What the leader knows of the time of leases, for as long as its term lasts.
 
-use crate::lease::{Ended, LeaseClock, Left, Renewal};
+use crate::lease::{Ended, LeaseClock, LeaseTime, Left, Renewal};
 use crate::mvcc::{LeaseChange, Store};
 use crate::node::NodeMeters;
 use crate::types::{Lease, LeaseId, LeaseMark};
@@ -10,6 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+
+/// How often a quorum confirms the leader while there are leases.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
+/// A lost quorum that stopped the clock for this long restarts it. This is etcd's election timeout, after which its leader
+/// steps down. A shorter outage only pauses the clock, or a flapping quorum would keep abandoned leases alive forever.
+const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// What a client asks about a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,7 +37,7 @@ pub(super) enum Answer {
 pub(super) struct Keeper {
     /// `None` while this member does not lead.
     term: Mutex<Option<Term>>,
-    /// Moments of the clock are durations since then.
+    /// Real time is counted from here.
     origin: Instant,
     /// There is a change for the expiry task to look at.
     changed: Notify,
@@ -42,8 +48,40 @@ pub(super) struct Keeper {
 struct Term {
     number: u64,
     clock: LeaseClock,
+    time: LeaseTime,
+    /// The lease time at which the latest confirmed round began. Only what was due by then is acted on, because a revoke
+    /// that is proposed without a quorum could commit when the quorum returns.
+    confirmed_until: Duration,
+    /// The quorum was seen to be missing since the last confirmation.
+    has_lost_quorum: bool,
+    election: Duration,
     /// What it listens to.
     store: Arc<Store>,
+}
+
+impl Term {
+    /// Records that a quorum confirmed a round that began at the lease time `began`.
+    fn confirm(&mut self, began: Duration, real: Duration) {
+        let stopped = self.time.confirm(real);
+        self.confirmed_until = self.confirmed_until.max(began);
+        if std::mem::take(&mut self.has_lost_quorum) && stopped >= RESTART_AFTER {
+            tracing::info!(
+                leases = self.clock.len(),
+                ?stopped,
+                "quorum is back; restarted lease timers"
+            );
+            self.clock.restart(self.time.at(real), self.election);
+        }
+    }
+
+    /// The real time at which the next round must begin; `None` without leases.
+    fn next_round(&self) -> Option<Duration> {
+        let routine = self.time.confirmed() + CONFIRM_INTERVAL;
+        // Anything due earlier only waits for revokes or checkpoints that are under way.
+        let due = self.clock.next().filter(|at| *at > self.confirmed_until);
+        let next = due.map_or(routine, |at| self.time.real(at).min(routine));
+        (!self.clock.is_empty()).then_some(next)
+    }
 }
 
 impl Drop for Term {
@@ -59,6 +97,8 @@ pub(super) struct NotLeading;
 /// Questions as they were received: the term in which, and what is known so far.
 pub(super) struct Received {
     pub(super) term: u64,
+    /// In lease time.
+    at: Duration,
     /// One a question; `None` for one that only looks.
     pub(super) renewals: Vec<Option<Renewal>>,
 }
@@ -67,8 +107,8 @@ pub(super) struct Received {
 pub(super) struct Due {
     pub(super) ended: Vec<Ended>,
     pub(super) marks: Vec<LeaseMark>,
-    /// When there will be something again.
-    pub(super) next: Option<Instant>,
+    /// When a quorum must next confirm the leader.
+    pub(super) next_round: Option<Instant>,
 }
 
 impl Keeper {
@@ -81,7 +121,7 @@ impl Keeper {
         }
     }
 
-    fn now(&self) -> Duration {
+    fn real(&self) -> Duration {
         self.origin.elapsed()
     }
 
@@ -91,16 +131,21 @@ impl Keeper {
         number: u64,
         store: Arc<Store>,
         leases: &[Lease],
-        grace: Duration,
+        election: Duration,
     ) {
         let mut clock = LeaseClock::default();
-        let now = self.now();
+        let real = self.real();
+        let time = LeaseTime::new(real, CONFIRM_INTERVAL + election);
         for lease in leases {
-            clock.inherited(lease, now, grace);
+            clock.inherited(lease, time.at(real), election);
         }
         *self.term.lock() = Some(Term {
             number,
             clock,
+            time,
+            confirmed_until: Duration::ZERO,
+            has_lost_quorum: false,
+            election,
             store,
         });
     }
@@ -110,14 +155,14 @@ impl Keeper {
     }
 
     /// Runs `work` on the leases of the term `number` (or of the present one, if none is given),
-    /// after the latest changes of leases have been entered.
+    /// after the latest changes of leases have been entered. `work` also gets the lease time.
     fn in_term<T>(
         &self,
         number: Option<u64>,
         work: impl FnOnce(&mut Term, Duration) -> T,
     ) -> Result<T, NotLeading> {
         let mut term = self.term.lock();
-        let now = self.now();
+        let real = self.real();
         let Some(present) = term.as_mut() else {
             return Err(NotLeading);
         };
@@ -130,6 +175,11 @@ impl Keeper {
             self.changed.notify_one();
             return Err(NotLeading);
         };
+        // No rounds run without leases, so the first lease must not find the time stopped.
+        if present.clock.is_empty() {
+            present.time.confirm(real);
+        }
+        let now = present.time.at(real);
         for change in changes {
             match change {
                 LeaseChange::Granted(lease) => present.clock.granted(&lease, now),
@@ -144,6 +194,7 @@ impl Keeper {
     pub(super) fn receive(&self, questions: &[Question]) -> Result<Received, NotLeading> {
         self.in_term(None, |term, now| Received {
             term: term.number,
+            at: now,
             renewals: questions
                 .iter()
                 .map(|question| match question {
@@ -154,13 +205,16 @@ impl Keeper {
         })
     }
 
-    /// The answers, once they may be given.
+    /// The answers, once a quorum has confirmed a round that began after the questions were received.
     pub(super) fn answers(
         &self,
         questions: &[Question],
         received: &Received,
     ) -> Result<Vec<Answer>, NotLeading> {
-        let answers = self.in_term(Some(received.term), |term, now| {
+        let answers = self.in_term(Some(received.term), |term, _| {
+            let real = self.real();
+            term.confirm(received.at, real);
+            let now = term.time.at(real);
             let answer =
                 |(question, renewal): (&Question, &Option<Renewal>)| match (question, renewal) {
                     (_, Some(Renewal::Unknown)) => Answer::Gone,
@@ -196,11 +250,18 @@ impl Keeper {
         revokes_max: usize,
         marks_max: usize,
     ) -> Result<Due, NotLeading> {
-        self.in_term(Some(term), |term, now| Due {
-            ended: term.clock.take_ended(now, revokes_max),
-            marks: term.clock.take_marks(now, marks_max),
-            next: term.clock.next().map(|at| self.origin + at),
+        self.in_term(Some(term), |term, _| Due {
+            ended: term.clock.take_ended(term.confirmed_until, revokes_max),
+            marks: term.clock.take_marks(term.confirmed_until, marks_max),
+            next_round: term.next_round().map(|at| self.origin + at),
         })
+    }
+
+    /// Records that no quorum answers the leader of `term`.
+    pub(super) fn lost_quorum(&self, term: u64) {
+        // After the term there is no clock to restart.
+        self.in_term(Some(term), |term, _| term.has_lost_quorum = true)
+            .ok();
     }
 
     pub(super) fn revoked(&self) {

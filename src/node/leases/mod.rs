@@ -20,6 +20,11 @@
 //! the present leader has renewed. Its revokes carry its term and are refused in any other, and no
 //! quorum confirms what it would acknowledge.
 //!
+//! **An outage does not use up a lease.** A leader that loses its quorum can keep its term. So its
+//! clock runs only while a quorum keeps confirming it ([`crate::lease::time`]), and it revokes a lease
+//! only after a round that began once the lease had expired. After a short outage the clock resumes.
+//! After a long one it restarts, as for a new term.
+//!
 //! **A mass expiry does not stall writes.** Revokes are ordinary commands in the ordinary queue, at
 //! most [`expiry::REVOKES_MAX`] at a time.
 //!

@@ -108,7 +108,7 @@ impl LeaseRound {
 
 impl Shared {
     /// Answers as the leader; `None` if this member does not lead, or no quorum confirms it in time.
-    async fn answer(
+    pub(super) async fn answer(
         &self,
         questions: &[Question],
         time_limit: Duration,
