@@ -215,14 +215,14 @@ async fn retention_keeps_the_base_that_covers_its_start_and_counts_leftovers() {
         Bucket::open(&"s3://b".parse().unwrap(), false, &env).unwrap()
     };
     let (bucket, hoarder) = (open(memory.clone()), open(Arc::new(Hoarder(memory))));
-    let (dead, own) = (span(1, 1).line, span(2, 2).line);
+    let own = span(2, 2).line;
     let write = async |line, index| {
         let path = names::base(line, point(index));
         bucket.put(&path, "base".into()).await.unwrap();
         bucket.head(&path).await.unwrap().unwrap().modified_ms
     };
     let mut old = 0;
-    for (line, index) in [(dead, 1), (own, 1), (own, 2)] {
+    for (line, index) in [(own, 1), (own, 2)] {
         old = write(line, index).await;
     }
     let (minute, instant) = (Duration::from_secs(60), Duration::from_millis(1));
@@ -238,7 +238,7 @@ async fn retention_keeps_the_base_that_covers_its_start_and_counts_leftovers() {
     );
     assert_eq!(
         delete_old(&hoarder, own, point(3), instant).await.unwrap(),
-        2
+        1
     );
     assert_eq!(
         delete_old(&bucket, own, point(3), instant).await.unwrap(),
@@ -246,6 +246,76 @@ async fn retention_keeps_the_base_that_covers_its_start_and_counts_leftovers() {
     );
     assert_eq!(bucket.lines().await.unwrap(), [own].into());
     assert_eq!(bucket.chapters(own).await.unwrap(), [point(2), point(3)]);
+}
+
+/// A base: its revision, and how many days ago it was written.
+type Base = (i64, u64);
+
+/// Writes lines to a directory, and applies a retention of `keep_days` on behalf of the last one. Returns the bases that remain.
+#[allow(clippy::disallowed_methods, reason = "the test sets the age of files")]
+async fn after_retention(lines: &[&[Base]], keep_days: u64) -> Vec<Vec<Base>> {
+    const TODAY: u64 = 20_000;
+    let dir = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", dir.path().display());
+    let bucket = Bucket::open(&url.parse().unwrap(), false, &Env::real()).unwrap();
+    let chapter = |&(revision, age): &Base| Point {
+        index: TODAY - age,
+        revision,
+        unix_ms: (TODAY - age) * CHAPTER_MS_MAX,
+    };
+    let named = lines.iter().zip(0..).map(|(bases, random)| {
+        let started_ms = chapter(&bases[0]).unix_ms;
+        (Line { started_ms, random }, *bases)
+    });
+    let named: Vec<_> = named.collect();
+    for &(line, bases) in &named {
+        for base in bases.iter().map(chapter) {
+            let path = names::base(line, base);
+            bucket.put(&path, "base".into()).await.unwrap();
+            let written = std::time::UNIX_EPOCH + Duration::from_millis(base.unix_ms);
+            let file = std::fs::File::open(dir.path().join(path)).unwrap();
+            file.set_modified(written).unwrap();
+        }
+    }
+    let &(own, bases) = named.last().unwrap();
+    let keep = Duration::from_millis(keep_days * CHAPTER_MS_MAX);
+    let left = delete_old(&bucket, own, chapter(bases.last().unwrap()), keep).await;
+    assert_eq!(left.unwrap(), 0);
+    let mut remaining = Vec::new();
+    for (line, bases) in named {
+        let chapters = bucket.chapters(line).await.unwrap();
+        let bases = bases.iter().filter(|it| chapters.contains(&chapter(it)));
+        remaining.push(bases.copied().collect());
+    }
+    remaining
+}
+
+#[tokio::test]
+async fn the_last_backup_of_a_line_stays_until_another_line_replaces_it() {
+    let old: &[Base] = &[(400, 101), (500, 100)];
+    let cases: [(&str, &[&[Base]]); 6] = [
+        ("an empty start", &[&[(1, 0)]]),
+        ("more writes than the old line", &[&[(1, 1), (900, 0)]]),
+        ("a restore", &[&[(500, 0)]]),
+        ("months nearly empty", &[&[(1, 90), (7, 50), (9, 0)]]),
+        ("many empty starts", &[&[(1, 90)], &[(1, 50)], &[(1, 0)]]),
+        ("a drill that outlives it", &[&[(9000, 101), (9001, 0)]]),
+    ];
+    for (case, later) in cases {
+        let remaining = after_retention(&[&[old], later].concat(), 30).await;
+        assert_eq!(remaining[0], [(500, 100)], "{case}");
+    }
+    let restored: &[Base] = &[(500, 40), (600, 35), (700, 0)];
+    let remaining = after_retention(&[old, restored], 30).await;
+    assert_eq!(remaining, [&[], &restored[1..]]);
+}
+
+#[tokio::test]
+async fn a_drill_with_a_short_retention_leaves_a_running_cluster_alone() {
+    let production: &[Base] = &[(100, 20), (200, 10), (300, 1)];
+    let drill: &[Base] = &[(9000, 5), (9001, 0)];
+    let remaining = after_retention(&[production, drill], 1).await;
+    assert_eq!(remaining, [production, drill]);
 }
 
 #[test]

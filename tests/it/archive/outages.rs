@@ -2,7 +2,7 @@
 
 use super::disaster::fill;
 use super::s3::{S3, SECRET};
-use super::{Archive, BEHIND, QUICK, caught_up, leads, metric, shows};
+use super::{Archive, BEHIND, QUICK, between, caught_up, leads, metric, shows, succeeded};
 use crate::common::eventually;
 use crate::common::process::{Place, Server, command, failure, serve};
 use quorate::client::Client;
@@ -237,6 +237,27 @@ async fn old_chapters_go_and_the_rest_stays_restorable() {
         (!first.exists()).then_some(())
     })
     .await;
+    member.says_in_its_log("deleting an expired base and its log");
     drop(member);
     assert!(archive.verify(&[]).status.success(), "{}", archive.list());
+}
+
+#[tokio::test]
+async fn a_cluster_that_starts_empty_keeps_the_expired_backup() {
+    let archive = Archive::in_directory();
+    let lost = Server::start(archive.member(), &[QUICK]);
+    lost.text(&["put", "k", "v"]);
+    caught_up(&lost).await;
+    drop(lost);
+    let line = between(&archive.list(), "line ", ": ").to_owned();
+    for path in archive.objects(|_| true) {
+        let file = std::fs::File::open(path).unwrap();
+        let written = file.metadata().unwrap().modified().unwrap();
+        let age = std::time::Duration::from_secs(32 * 24 * 3600);
+        file.set_modified(written - age).unwrap();
+    }
+    let empty = Server::start(archive.member(), &[QUICK]);
+    empty.says_in_its_log("keeping the last backup of another line");
+    let restored = succeeded(archive.try_restore(&["--line", &line]));
+    assert!(restored.starts_with("restored revision 2 "), "{restored}");
 }

@@ -26,6 +26,8 @@ pub(super) fn check(
     has_true_clocks: bool,
 ) -> Result<()> {
     let earlier = restorer.wait(restorer.bucket.lines())?;
+    let restorable = |line| restorer.wait(restorer.bucket.span(line));
+    let before = restorable(line)?;
     let node = world.found_alone(|config| restorer.found(config, line, goal))?;
     let (mut cluster, network, bucket) = (world.cluster(), world.network(), bucket.clone());
     let live = async move {
@@ -49,6 +51,10 @@ pub(super) fn check(
     world.set_laboratory(async move { drop(sender.send(live.await)) });
     while !world.tick()? {}
     let (revision, state) = lived.try_recv()??;
+    ensure!(
+        restorable(line)? == before,
+        "the new cluster deleted from line {line}, which has only just ended"
+    );
     let lines = restorer.wait(restorer.bucket.lines())?;
     let newest = match lines.difference(&earlier).last() {
         Some(&own) if !has_true_clocks => own,
