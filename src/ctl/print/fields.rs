@@ -12,8 +12,11 @@ use crate::proto::mvccpb::KeyValue;
 use std::fmt::Display;
 
 /// `None` for what has no such format.
-pub(super) fn render(answer: &Answer) -> Option<String> {
-    let mut out = Fields(String::new());
+pub(super) fn render(hex: bool, answer: &Answer) -> Option<String> {
+    let mut out = Fields {
+        text: String::new(),
+        hex,
+    };
     match answer {
         Answer::Range(response, _) => out.range(response),
         Answer::Put(response) => out.put(response),
@@ -31,7 +34,7 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
         Answer::Leases(response) => {
             out.header(response.header.as_ref());
             for lease in &response.leases {
-                out.field("ID", lease.id);
+                out.lease_id("ID", lease.id);
             }
         }
         Answer::Members(response) => {
@@ -48,12 +51,12 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
         Answer::Role(response, _) => out.role(response),
         Answer::Roles(response) => {
             out.header(response.header.as_ref());
-            out.0.push_str("\"Roles\" :");
+            out.text.push_str("\"Roles\" :");
             for name in &response.roles {
-                out.0.push(' ');
-                out.0.push_str(&go::quote(name.as_bytes()));
+                out.text.push(' ');
+                out.text.push_str(&go::quote(name.as_bytes()));
             }
-            out.0.push('\n');
+            out.text.push('\n');
         }
         Answer::Changed(header, _) => out.header(header.as_ref()),
         Answer::MemberAdd(_)
@@ -65,24 +68,45 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
         | Answer::User(..)
         | Answer::Users(_) => return None,
     }
-    Some(out.0)
+    Some(out.text)
 }
 
-struct Fields(String);
+struct Fields {
+    text: String,
+    /// `--hex`: IDs are printed the way other commands accept them.
+    hex: bool,
+}
 
 impl Fields {
     fn field(&mut self, name: &str, value: impl Display) {
-        self.0.push_str(&format!("\"{name}\" : {value}\n"));
+        self.text.push_str(&format!("\"{name}\" : {value}\n"));
     }
 
     fn text(&mut self, name: &str, value: &str) {
         self.field(name, go::quote(value.as_bytes()));
     }
 
+    /// Of a member or a cluster.
+    fn id(&mut self, name: &str, id: u64) {
+        match self.hex {
+            true => self.field(name, format_args!("{id:x}")),
+            false => self.field(name, id),
+        }
+    }
+
+    /// Go's `%016x`, which writes a negative number with a sign.
+    fn lease_id(&mut self, name: &str, id: i64) {
+        match (self.hex, id < 0) {
+            (true, false) => self.field(name, format_args!("{id:016x}")),
+            (true, true) => self.field(name, format_args!("-{:015x}", id.unsigned_abs())),
+            (false, _) => self.field(name, id),
+        }
+    }
+
     fn header(&mut self, header: Option<&ResponseHeader>) {
         let header = header.copied().unwrap_or_default();
-        self.field("ClusterID", header.cluster_id);
-        self.field("MemberID", header.member_id);
+        self.id("ClusterID", header.cluster_id);
+        self.id("MemberID", header.member_id);
         self.field("Revision", header.revision);
         self.field("RaftTerm", header.raft_term);
     }
@@ -93,7 +117,7 @@ impl Fields {
         self.field(&format!("{prefix}ModRevision"), kv.mod_revision);
         self.field(&format!("{prefix}Version"), kv.version);
         self.field(&format!("{prefix}Value"), go::quote(&kv.value));
-        self.field(&format!("{prefix}Lease"), kv.lease);
+        self.lease_id(&format!("{prefix}Lease"), kv.lease);
     }
 
     fn range(&mut self, response: &RangeResponse) {
@@ -147,7 +171,7 @@ impl Fields {
 
     fn lease(&mut self, header: Option<&ResponseHeader>, id: i64, ttl: i64) {
         self.header(header);
-        self.field("ID", id);
+        self.lease_id("ID", id);
         self.field("TTL", ttl);
     }
 
@@ -162,9 +186,9 @@ impl Fields {
     fn alarms(&mut self, response: &AlarmResponse) {
         self.header(response.header.as_ref());
         for alarm in &response.alarms {
-            self.field("MemberID", alarm.member_id);
+            self.id("MemberID", alarm.member_id);
             self.field("AlarmType", alarm.alarm().as_str_name());
-            self.0.push('\n');
+            self.text.push('\n');
         }
     }
 
@@ -183,11 +207,11 @@ impl Fields {
         self.header(of.hash.header.as_ref());
         self.text("Endpoint", &of.endpoint);
         self.field("Hash", of.hash.hash);
-        self.0.push('\n');
+        self.text.push('\n');
     }
 
     fn member(&mut self, member: &Member) {
-        self.field("ID", member.id);
+        self.id("ID", member.id);
         self.text("Name", &member.name);
         for url in &member.peer_ur_ls {
             self.text("PeerURL", url);
@@ -196,7 +220,7 @@ impl Fields {
             self.text("ClientURL", url);
         }
         self.field("IsLearner", member.is_learner);
-        self.0.push('\n');
+        self.text.push('\n');
     }
 
     fn status(&mut self, of: &EndpointStatus) {
@@ -211,7 +235,7 @@ impl Fields {
         self.field("RaftAppliedIndex", status.raft_applied_index);
         self.field("Errors", format!("[{}]", status.errors.join(" ")));
         self.text("Endpoint", &of.endpoint);
-        self.0.push('\n');
+        self.text.push('\n');
     }
 
     fn health(&mut self, health: &EndpointHealth) {
@@ -219,6 +243,6 @@ impl Fields {
         self.field("Health", health.error.is_none());
         self.field("Took", go::duration(health.took));
         self.field("Error", health.error.as_deref().unwrap_or(""));
-        self.0.push('\n');
+        self.text.push('\n');
     }
 }

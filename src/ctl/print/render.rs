@@ -35,7 +35,7 @@ pub(in crate::ctl) fn render(
 ) -> Result<Vec<u8>, Failure> {
     match format {
         Format::Simple => Ok(simple::render(hex, answer)),
-        Format::Fields => fields::render(answer)
+        Format::Fields => fields::render(hex, answer)
             .map(String::into_bytes)
             .ok_or_else(|| no("fields")),
         Format::Json => Ok(json::render(hex, answer).into_bytes()),
