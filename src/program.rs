@@ -125,6 +125,7 @@ fn environment() -> Vec<(String, String)> {
 }
 
 fn serve(arguments: Vec<OsString>) -> ExitCode {
+    server::survive_signals();
     let arguments = arguments.into_iter().map(OsString::into_string);
     let arguments: Vec<String> = match arguments.collect() {
         Ok(arguments) => arguments,

@@ -34,3 +34,4 @@ mod signals;
 pub use run::run;
 pub(crate) use run::run_with_snapshot;
 pub use serve::serve;
+pub(crate) use signals::survive_signals;

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 /// # Errors
 /// One sentence why it could not start or had to stop.
 pub fn run(config: Config, env: Env) -> anyhow::Result<()> {
+    signals::survive_signals();
     run_with_snapshot(config, None, env)
 }
 

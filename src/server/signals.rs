@@ -1,4 +1,4 @@
-//! SIGTERM and SIGINT stop the member. SIGHUP reopens its log files.
+//! SIGTERM and SIGINT stop the member. SIGHUP reopens its log files. Signals that etcd ignores are ignored.
 //!
 //! They have a thread of their own. Those of the member may hang in the kernel, on a disk that is gone, and that is when
 //! somebody wants to stop it.
@@ -14,6 +14,39 @@ use tokio::sync::{oneshot, watch};
 
 /// From a signal to the end of the process, at most.
 const STOP_LIMIT: Duration = Duration::from_secs(25);
+
+/// Linux's real-time signals, without the ones that the C library keeps for itself.
+const REAL_TIME: std::ops::RangeInclusive<i32> = 34..=64;
+
+/// Catches the signals that kill a process by default, but not a Go program. Call it first, because tools such as logrotate
+/// don't wait for a member to start. SIGHUP gets its meaning in [`listen`].
+pub(crate) fn survive_signals() {
+    use rustix::process::Signal as Kind;
+    let named = [
+        Kind::HUP,
+        Kind::USR1,
+        Kind::USR2,
+        Kind::ALARM,
+        Kind::VTALARM,
+        Kind::PROF,
+        Kind::IO,
+        Kind::POWER,
+        Kind::XCPU,
+        Kind::XFSZ,
+    ];
+    // If this fails, so does the member's own runtime, which reports it.
+    let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+    else {
+        return;
+    };
+    let _entered = runtime.enter();
+    for number in named.map(Kind::as_raw).into_iter().chain(REAL_TIME) {
+        // The handler outlives the listener and the runtime. Unlike an ignored signal, child processes don't inherit it.
+        signal(SignalKind::from_raw(number)).ok();
+    }
+}
 
 /// Its thread ends when it is dropped.
 pub(super) struct Listening {
