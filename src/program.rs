@@ -5,6 +5,7 @@ use crate::config::{self, Start};
 use crate::container::{self, Member, Script};
 use crate::env::process::end_with;
 use crate::env::{Env, user};
+use crate::node::data_dir::Contents;
 use crate::{canary, ctl, dev, server, telemetry};
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
@@ -124,6 +125,14 @@ fn environment() -> Vec<(String, String)> {
         .collect()
 }
 
+/// Whether a start would restart a member. A directory that is unusable counts too, so that the start reports why.
+fn has_member(data_dir: &Path) -> bool {
+    matches!(
+        Contents::of(data_dir, Env::real().disk.as_ref(), true),
+        Ok(Contents::Member { .. } | Contents::Restored(Some(_))) | Err(_)
+    )
+}
+
 fn serve(arguments: Vec<OsString>) -> ExitCode {
     server::survive_signals();
     let arguments = arguments.into_iter().map(OsString::into_string);
@@ -139,7 +148,7 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
     if let Some(member) = &mut member {
         environment = std::mem::take(&mut member.environment);
     }
-    let command_line = match config::read(arguments, environment) {
+    let command_line = match config::read_for_member(arguments, environment, &has_member) {
         Ok(command_line) => command_line,
         Err(error) => return fail(&error.to_string(), error.exit_code),
     };

@@ -24,6 +24,7 @@ impl Addresses {
     pub(super) fn read(
         given: &mut Given,
         name: &str,
+        is_restart: bool,
         client_tls: &TlsSettings,
         peer_tls: &TlsSettings,
     ) -> Result<Self, ConfigError> {
@@ -49,15 +50,23 @@ impl Addresses {
         let listen_metrics = listen_more("listen-metrics-urls")?;
         let advertise_client = url_list("advertise-client-urls", CLIENT_URL)?;
         let mut advertise_peer = url_list("initial-advertise-peer-urls", PEER_URL)?;
-        let initial_cluster = match given.get("initial-cluster") {
-            Some(text) if !text.trim().is_empty() => {
-                let cluster = parse_cluster(text)?;
+        let mut initial_cluster = vec![(name.to_owned(), advertise_peer.clone())];
+        let mut outdated = None;
+        if is_given("initial-cluster") {
+            let listed = parse_cluster(given.text_or("initial-cluster", "")).and_then(|cluster| {
+                initial_cluster = cluster;
+                check_cluster(&initial_cluster, name, &advertise_peer)
+            });
+            match listed {
                 // Use the cluster's spelling of this member's URLs.
-                advertise_peer = check_cluster(&cluster, name, &advertise_peer)?;
-                cluster
+                Ok(listed) => advertise_peer = listed,
+                Err(error) if is_restart => outdated = Some(error),
+                Err(error) => return Err(error),
             }
-            _ => vec![(name.to_owned(), advertise_peer.clone())],
-        };
+        }
+        given.notes.extend(outdated.map(|error| {
+            format!("ignoring --initial-cluster because this member already has data: {error}")
+        }));
         let listening = Listening {
             client: &listen_client,
             client_http: &listen_client_http,

@@ -93,7 +93,7 @@ impl fmt::Display for BucketUrl {
 
 pub(super) fn settings(given: &Given) -> Result<Archive, ConfigError> {
     let invalid = |flag, why: &str| ConfigError::invalid(flag, given.text_or(flag, ""), why);
-    let url = match given.text_or("archive", "") {
+    let url = match given.text_or("archive", "").trim() {
         "" => return Ok(Archive::Unset),
         "none" => return Ok(Archive::Ended),
         // The error doesn't repeat the URL, because people put keys into it.
@@ -111,7 +111,7 @@ pub(super) fn settings(given: &Given) -> Result<Archive, ConfigError> {
     // Go's durations have no days, but that is how people think of retention.
     let days = given
         .get("archive-keep")
-        .and_then(|it| it.strip_suffix('d')?.parse::<u32>().ok());
+        .and_then(|it| it.trim().strip_suffix('d')?.parse::<u32>().ok());
     let keep = match days {
         Some(days) => DAY * days,
         None => given.duration("archive-keep")?.unwrap_or(DAY * KEEP_DAYS),

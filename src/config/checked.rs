@@ -9,9 +9,10 @@ use super::discovery;
 use super::error::ConfigError;
 use super::given::Given;
 use super::logging;
+use super::paths;
 use super::tls;
 use super::{AutoCompaction, ClusterState, Config, Keepalive, REQUEST_BYTES_MAX, parse_duration};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Our timers are shorter than etcd's (100 and 1000): nothing on the way of a heartbeat waits for
@@ -53,20 +54,21 @@ const LEVELS: &[&str] = &["debug", "info", "warn", "error", "dpanic", "panic", "
 /// The configuration without any flags.
 impl Default for Config {
     fn default() -> Self {
-        config(&mut Given::default()).expect("an empty command line is valid")
+        config(&mut Given::default(), &|_| false).expect("an empty command line is valid")
     }
 }
 
-pub(super) fn config(given: &mut Given) -> Result<Config, ConfigError> {
+pub(super) fn config(
+    given: &mut Given,
+    has_member: &dyn Fn(&Path) -> bool,
+) -> Result<Config, ConfigError> {
     let (client_tls, peer_tls) = tls::settings(given)?;
     let name = given.get("name").unwrap_or("default").to_owned();
-    let data_dir = match given.get("data-dir") {
-        Some(directory) if !directory.is_empty() => PathBuf::from(directory),
-        _ => PathBuf::from(format!("{name}.etcd")),
-    };
-    let addresses = Addresses::read(given, &name, &client_tls, &peer_tls)?;
+    let data_dir = paths::data_dir(given, &name)?;
+    let is_restart = has_member(&data_dir);
+    let addresses = Addresses::read(given, &name, is_restart, &client_tls, &peer_tls)?;
     let (heartbeat_ms, election_ms) = timers(given)?;
-    let log_outputs = logging::outputs(given);
+    let log_outputs = logging::outputs(given)?;
     Ok(Config {
         name,
         data_dir,
@@ -79,7 +81,7 @@ pub(super) fn config(given: &mut Given) -> Result<Config, ConfigError> {
         advertise_client_urls: addresses.advertise_client,
         advertise_peer_urls: addresses.advertise_peer,
         initial_cluster: addresses.initial_cluster,
-        discovery: discovery::discovery(given)?,
+        discovery: discovery::discovery(given, is_restart)?,
         initial_cluster_state: cluster_state(given.get("initial-cluster-state"))?,
         looks_for_cluster: false,
         stateful_set: None,
@@ -107,17 +109,14 @@ pub(super) fn config(given: &mut Given) -> Result<Config, ConfigError> {
         watch_progress_interval: watch_progress(given)?,
         initial_corrupt_check: corruption::initial(given)?,
         corrupt_check_time: corruption::check_time(given)?,
-        extensive_metrics: extensive_metrics(given.get("metrics"))?,
+        extensive_metrics: extensive_metrics(given),
         auth_token: auth_token::auth_token(given)?,
-        auth_token_ttl: match given.number::<u64>("auth-token-ttl")? {
-            None | Some(0) => AUTH_TOKEN_TTL,
-            Some(seconds) => Duration::from_secs(seconds.min(SECONDS_MAX)),
-        },
+        auth_token_ttl: auth_token_ttl(given)?,
         bcrypt_cost: bcrypt_cost(given)?,
         ui: browsers::ui(given)?,
         cors: browsers::cors(given)?,
         host_whitelist: browsers::host_whitelist(given),
-        audit_log: logging::audit(given),
+        audit_log: logging::audit(given)?,
         log_format: logging::format(given)?,
         log_rotation: logging::rotation(given, &log_outputs)?,
         log_outputs,
@@ -130,21 +129,32 @@ pub(super) fn config(given: &mut Given) -> Result<Config, ConfigError> {
             .unwrap_or(WARNING_UNARY_REQUEST),
         force_new_cluster: given.is_on("force-new-cluster", false),
         take_over_etcd: given.is_on("take-over-etcd", false),
-        etcd_wal_dir: etcd_wal_dir(given)?,
+        etcd_wal_dir: etcd_wal_dir(given),
         root_password: None,
         peer_dial: parse_peer_dial(given.get("peer-dial").unwrap_or(""))?,
     })
 }
 
-/// Only for whom it is moved in from: Quorate's own log has no folder of its own.
-fn etcd_wal_dir(given: &Given) -> Result<Option<PathBuf>, ConfigError> {
+/// Only a takeover reads it. Quorate's own log is always in the data directory.
+fn etcd_wal_dir(given: &mut Given) -> Option<PathBuf> {
     match given.text_or("wal-dir", "") {
-        "" => Ok(None),
-        dir if given.is_on("take-over-etcd", false) => Ok(Some(PathBuf::from(dir))),
-        _ => Err(ConfigError::new(
-            "--wal-dir is not supported: the log is always stored in --data-dir",
-        )),
+        "" => None,
+        dir if given.is_on("take-over-etcd", false) => Some(PathBuf::from(dir)),
+        _ => {
+            let said = given.said("wal-dir");
+            given.note(format!(
+                "{said} has no effect: the log is always stored in --data-dir"
+            ));
+            None
+        }
     }
+}
+
+fn auth_token_ttl(given: &Given) -> Result<Duration, ConfigError> {
+    Ok(match given.number::<u64>("auth-token-ttl")? {
+        None | Some(0) => AUTH_TOKEN_TTL,
+        Some(seconds) => Duration::from_secs(seconds.min(SECONDS_MAX)),
+    })
 }
 
 /// As etcd: what bcrypt does not know is its default.
@@ -168,15 +178,17 @@ fn cluster_state(text: Option<&str>) -> Result<ClusterState, ConfigError> {
     }
 }
 
-fn extensive_metrics(text: Option<&str>) -> Result<bool, ConfigError> {
-    match text {
-        None | Some("basic") => Ok(false),
-        Some("extensive") => Ok(true),
-        Some(other) => Err(ConfigError::invalid(
-            "metrics",
-            other,
-            "expected \"basic\" or \"extensive\"",
-        )),
+/// As in etcd, any other word means `basic`.
+fn extensive_metrics(given: &mut Given) -> bool {
+    match given.text_or("metrics", "basic").trim() {
+        "basic" => false,
+        "extensive" => true,
+        other => {
+            given.note(format!(
+                "--metrics is {other:?}, not \"basic\" or \"extensive\": using \"basic\""
+            ));
+            false
+        }
     }
 }
 
@@ -258,6 +270,7 @@ fn log_level(text: &str) -> Result<String, ConfigError> {
     let level = text.trim().to_ascii_lowercase();
     match level.as_str() {
         "" => Ok("info".to_owned()),
+        "warning" => Ok("warn".to_owned()),
         known if LEVELS.contains(&known) => Ok(level),
         _ => Err(ConfigError::new(format!("unrecognized level: {text:?}"))),
     }
@@ -274,8 +287,8 @@ fn quota(given: &Given) -> Result<Option<u64>, ConfigError> {
 }
 
 /// As in etcd, a bare number is hours in one mode and revisions in the other, and 0 turns it off. A negative retention is
-/// refused, and so is a duration where revisions are counted.
-fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
+/// refused.
+fn auto_compaction(given: &mut Given) -> Result<AutoCompaction, ConfigError> {
     let is_periodic = match given.get("auto-compaction-mode") {
         None | Some("periodic") => true,
         Some("revision") => false,
@@ -286,15 +299,29 @@ fn auto_compaction(given: &Given) -> Result<AutoCompaction, ConfigError> {
             )));
         }
     };
-    let text = given.get("auto-compaction-retention").unwrap_or("0");
+    let text = given
+        .text_or("auto-compaction-retention", "0")
+        .trim()
+        .to_owned();
     let wrong =
         |reason: String| ConfigError::new(format!("error parsing CompactionRetention: {reason}"));
     let mode = match (text.parse::<u32>(), is_periodic) {
         (Ok(0), _) => AutoCompaction::Off,
         (Ok(hours), true) => AutoCompaction::Periodic(Duration::from_secs(3600) * hours),
         (Ok(revisions), false) => AutoCompaction::Revisions(revisions.into()),
-        (Err(_), true) => AutoCompaction::Periodic(parse_duration(text).map_err(wrong)?),
-        (Err(_), false) => return Err(wrong(format!("{text:?} is not a number of revisions"))),
+        (Err(_), true) => AutoCompaction::Periodic(parse_duration(&text).map_err(wrong)?),
+        (Err(_), false) => match text.parse() {
+            Ok(revisions @ 1..) => AutoCompaction::Revisions(revisions),
+            // etcd keeps one revision for each nanosecond of a duration, which no cluster reaches.
+            _ => {
+                parse_duration(&text).map_err(wrong)?;
+                given.note(format!(
+                    "auto-compaction is off, because {text:?} is not a number of revisions: use \
+                     --auto-compaction-mode=periodic to retain history by age"
+                ));
+                AutoCompaction::Off
+            }
+        },
     };
     match mode {
         // "0s" is 0 too.
@@ -318,24 +345,23 @@ fn undo_retention(given: &Given) -> Result<Option<Duration>, ConfigError> {
     }
 }
 
-/// A larger request than members can hand to each other would stop the log for ever.
-fn request_bytes(given: &Given) -> Result<usize, ConfigError> {
+/// A request that is too large for members to pass on would block the log forever.
+fn request_bytes(given: &mut Given) -> Result<usize, ConfigError> {
     let bytes = size(given, "max-request-bytes", REQUEST_BYTES)?;
-    if bytes > REQUEST_BYTES_MAX {
-        return Err(ConfigError::new(format!(
-            "--max-request-bytes={bytes} is too large: members can forward requests of at most \
-             {REQUEST_BYTES_MAX} bytes"
-        )));
+    if bytes == 0 {
+        return Err(ConfigError::new("--max-request-bytes=0 is out of range"));
     }
-    Ok(bytes)
+    if bytes > REQUEST_BYTES_MAX {
+        let said = given.said("max-request-bytes");
+        given.note(format!(
+            "{said} is capped at {REQUEST_BYTES_MAX} bytes, the largest request that members can forward"
+        ));
+    }
+    Ok(bytes.min(REQUEST_BYTES_MAX))
 }
 
-/// A size that must be at least one and fit four bytes, as lengths on the wire do.
+/// A limit. It is capped to fit four bytes, as lengths on the wire do.
 fn size(given: &Given, flag: &str, default: u64) -> Result<usize, ConfigError> {
     let value = given.number(flag)?.unwrap_or(default);
-    u32::try_from(value)
-        .ok()
-        .filter(|value| *value > 0)
-        .and_then(|value| usize::try_from(value).ok())
-        .ok_or_else(|| ConfigError::new(format!("--{flag}={value} is out of range")))
+    Ok(usize::try_from(value.min(u32::MAX.into())).unwrap_or(usize::MAX))
 }

@@ -61,8 +61,29 @@ impl fmt::Debug for DiscoveryUser {
 const DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// As etcd: there is one way to know the first members, and half of one is none.
-pub(super) fn discovery(given: &Given) -> Result<Option<Discovery>, ConfigError> {
+/// A restart discovers nothing, so it only warns about mistakes in these flags.
+pub(super) fn discovery(
+    given: &mut Given,
+    is_restart: bool,
+) -> Result<Option<Discovery>, ConfigError> {
+    if given.text_or("discovery-srv", "").is_empty()
+        && !given.text_or("discovery-srv-name", "").is_empty()
+    {
+        given.note("--discovery-srv-name has no effect without --discovery-srv".to_owned());
+    }
+    match for_first_start(given) {
+        Err(error) if is_restart => {
+            given.note(format!(
+                "ignoring the discovery settings because this member already has data: {error}"
+            ));
+            Ok(None)
+        }
+        discovery => discovery,
+    }
+}
+
+/// As in etcd, only one way to find the first members can be set, and it must be complete.
+fn for_first_start(given: &Given) -> Result<Option<Discovery>, ConfigError> {
     let text = |flag: &str| given.get(flag).unwrap_or("").trim().to_owned();
     let (domain, service_name) = (text("discovery-srv"), text("discovery-srv-name"));
     let token = text("discovery-token");
@@ -73,10 +94,12 @@ pub(super) fn discovery(given: &Given) -> Result<Option<Discovery>, ConfigError>
             "both --discovery-token and --discovery-endpoints must be set",
         ));
     }
-    if domain.is_empty() && !service_name.is_empty() {
-        return Err(ConfigError::new(
-            "--discovery-srv-name requires --discovery-srv",
-        ));
+    // Without this, each member would start a cluster of its own.
+    if !text("discovery").is_empty() {
+        return Err(ConfigError::new(format!(
+            "{} is not supported: etcd has also removed v2 discovery",
+            given.said("discovery")
+        )));
     }
     let ways = [
         !text("initial-cluster").is_empty(),

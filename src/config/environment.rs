@@ -9,6 +9,7 @@
 use super::error::ConfigError;
 use super::flag_table::{self, FLAGS, Flag};
 use super::given::Given;
+use super::{paths, unknown_variables};
 
 /// With these Bitnami's image makes a user `root` at the first start.
 const PASSWORDS: &[&str] = &["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD_FILE"];
@@ -40,6 +41,17 @@ impl Environment {
         found.map(|(_, value)| value.as_str())
     }
 
+    /// Removes the variables that were probably meant as Quorate's settings, and returns a warning for each.
+    pub(super) fn take_mistyped(&mut self) -> Vec<String> {
+        let mut warnings = Vec::new();
+        self.0.retain(|(variable, value)| {
+            let warning = unknown_variables::warning(variable, value);
+            warning.map(|warning| warnings.push(warning)).is_none()
+        });
+        warnings.sort();
+        warnings
+    }
+
     /// Forgets etcd's settings: they come from elsewhere. Answers their names.
     pub(super) fn keep_own(&mut self) -> Vec<String> {
         let flag_of = |variable: &str| FLAGS.iter().find(|flag| flag.variable() == variable);
@@ -63,9 +75,9 @@ impl Environment {
                         flag.name
                     )));
                 }
-                if inside_quotes(&value).is_some() {
-                    given.note(check_quoted(flag, &variable, &value)?);
-                }
+                given
+                    .notes
+                    .extend(stray_text_warning(flag, &variable, &value));
                 given.set(flag, &variable, value)?;
             } else if variable.starts_with("ETCD_") {
                 refuse_what_protects(&variable, value)?;
@@ -89,18 +101,19 @@ pub(crate) fn inside_quotes(value: &str) -> Option<&str> {
     inside('"').or_else(|| inside('\''))
 }
 
-/// Refuses a quoted data directory, and returns a warning for other settings. Removing the quotes could give an existing
-/// member a different name or an empty directory.
-fn check_quoted(flag: &Flag, variable: &str, value: &str) -> Result<String, ConfigError> {
-    let problem = format!(
-        "the quotes in {variable} are part of its value (docker --env-file doesn't remove them)"
-    );
-    match flag.name {
-        "data-dir" => Err(ConfigError::new(format!(
-            "{problem}: remove them. If this member has run before, first move its data out of ./{value}"
-        ))),
-        _ => Ok(problem),
-    }
+/// The value is left as it is, because cleaning it could give an existing member a different name or token.
+fn stray_text_warning(flag: &Flag, variable: &str, value: &str) -> Option<String> {
+    let value = match flag.name {
+        // [`paths`] checks these.
+        "data-dir" | "log-outputs" | "audit-log" => return None,
+        "name" | "initial-cluster-token" => value,
+        // The others ignore whitespace, or fail because of it.
+        _ => value.trim(),
+    };
+    let stray = paths::stray_text(value)?;
+    Some(format!(
+        "keeping the {stray} in {variable} as part of its value"
+    ))
 }
 
 /// Whether a flag is there to keep somebody out.

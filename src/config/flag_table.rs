@@ -4,6 +4,7 @@
 //! the start, so that nobody believes it obeyed.
 
 use super::error::ConfigError;
+use super::go_number::parse_integer;
 use super::parse_duration;
 
 /// What a flag's value is. Go reads them all before anything else, so a value of another form is
@@ -94,7 +95,6 @@ const fn own(name: &'static str, variable: &'static str) -> Flag {
     }
 }
 
-const OFF: &[&str] = &["false"];
 const ON: &[&str] = &["true"];
 const NONE: &[&str] = &[""];
 
@@ -106,6 +106,7 @@ const TIMERS: &str = "peer connections have their own timeouts";
 const TRACING: &str = "distributed tracing is not implemented";
 const LEASES: &str = "leases always keep their remaining TTL";
 const MEETING: &str = "idle connections get a keepalive ping after 10 s";
+pub(super) const LOCAL_ADDRESS: &str = "the system chooses the local address of peer connections";
 const ETCD_2: &str = "etcd 3 ignores it too";
 
 /// In the order of `--help`, which is etcd's.
@@ -133,7 +134,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     idle("backend-batch-interval", Duration, "0s", BBOLT),
     idle("backend-batch-limit", Integer, "0", BBOLT),
     works("max-txn-ops", Count, "128", "maximum number of operations in a transaction"),
-    works("max-request-bytes", Count, "1572864", "maximum request size in bytes"),
+    works("max-request-bytes", Count, "1572864", "maximum request size in bytes, up to 24 MiB"),
     works("max-concurrent-streams", Count, "4294967295", "maximum number of concurrent streams per client connection"),
     idle("grpc-keepalive-min-time", Duration, "5s", "clients can send keepalive pings as often as they like"),
     works("grpc-keepalive-interval", Duration, "2h", "time after which a silent client is pinged; 0 disables"),
@@ -151,9 +152,10 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("initial-cluster-state", Text, "new", "'new', or 'existing' to join a running cluster"),
     works("initial-cluster-token", Text, "etcd-cluster", "token that distinguishes clusters with the same URLs"),
     works("advertise-client-urls", List, "http://localhost:2379", "client URLs to advertise"),
-    only("discovery", Text, NONE, "etcd has also removed v2 discovery"),
-    only("discovery-proxy", Text, NONE, "etcd has also removed v2 discovery"),
-    only("discovery-fallback", Text, &["exit"], "Quorate has no proxy mode"),
+    // Only to refuse it at a first start.
+    works("discovery", Text, "", ""),
+    idle("discovery-proxy", Text, "", "etcd has also removed v2 discovery"),
+    idle("discovery-fallback", Text, "exit", "Quorate has no proxy mode"),
     works("discovery-token", Text, "", "token shared by the initial members to find each other at --discovery-endpoints"),
     works("discovery-endpoints", List, "", "endpoints of the etcd cluster used for discovery"),
     works("discovery-srv", Text, "", "domain whose SRV records list the initial members"),
@@ -210,7 +212,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     // What it says of itself.
     idle("enable-pprof", Switch, "false", "there is no Go runtime to profile"),
     works("metrics", Text, "basic", "'basic', or 'extensive' to add request duration histograms"),
-    only("logger", Text, &["zap"], "logs always use zap's format"),
+    idle("logger", Text, "zap", "logs always use zap's format"),
     works("log-outputs", List, "default", "comma-separated list of stderr, stdout or file paths"),
     works("log-level", Text, "info", "debug, info, warn, error, panic or fatal"),
     works("log-format", Text, "json", "'json', or 'console' for human-readable output"),
@@ -218,7 +220,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("log-rotation-config-json", Text, r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#, "maximum size (MB), age (days) and number of log files; 0 means no limit"),
     works("warning-apply-duration", Duration, "100ms", "log a warning when a change takes longer than this to apply"),
     works("warning-unary-request-duration", Duration, "300ms", "log a warning when a request takes longer than this"),
-    only("enable-distributed-tracing", Switch, OFF, TRACING),
+    idle("enable-distributed-tracing", Switch, "false", TRACING),
     idle("distributed-tracing-address", Text, "localhost:4317", TRACING),
     idle("distributed-tracing-service-name", Text, "etcd", TRACING),
     idle("distributed-tracing-instance-id", Text, "", TRACING),
@@ -259,7 +261,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     only("experimental-enable-v2v3", Text, NONE, "there is no v2 API"),
     older("experimental-memory-mlock", Switch, "memory-mlock"),
     older("experimental-peer-skip-client-san-verification", Switch, "peer-skip-client-san-verification"),
-    only("experimental-set-member-localaddr", Switch, OFF, "peer connections can use any local address"),
+    idle("experimental-set-member-localaddr", Switch, "false", LOCAL_ADDRESS),
     older("experimental-snapshot-catchup-entries", Count, "snapshot-catchup-entries"),
     idle("experimental-stop-grpc-service-on-defrag", Switch, "false", "defragmentation does not block requests"),
     idle("experimental-txn-mode-write-with-shared-buffer", Switch, "true", BBOLT),
@@ -312,19 +314,28 @@ impl Flag {
         matches!(self.form, Form::Switch | Form::Anything)
     }
 
+    fn is_default(&self, value: &str) -> bool {
+        match self.form {
+            Form::Duration => parse_duration(value) == parse_duration(self.default),
+            _ => value == self.default,
+        }
+    }
+
     /// What a value comes to that was given as `said`: `--name` or `ETCD_NAME`.
     pub(super) fn accept(&self, said: &str, value: String) -> Result<Accepted, ConfigError> {
         // `checked` reads the others itself, and says more about them.
         let is_checked_here = self.form == Form::Switch || self.kind != Kind::Works;
         let value = match self.form.read(&value) {
-            Some(read) if is_checked_here => read,
+            Some(read) if is_checked_here || matches!(self.form, Form::Count | Form::Integer) => {
+                read
+            }
             None if is_checked_here => return Err(self.form.mismatch(said, &value)),
             _ => value,
         };
         let note = |why| Accepted::Note(format!("{said} has no effect: {why}"));
         match self.kind {
             Kind::Works => Ok(Accepted::Setting(self.name, value)),
-            Kind::Idle(_) if value == self.default => Ok(Accepted::Nothing),
+            Kind::Idle(_) if self.is_default(&value) => Ok(Accepted::Nothing),
             Kind::Idle(why) => Ok(note(why)),
             Kind::Only(values, _) if values.contains(&value.as_str()) => Ok(Accepted::Nothing),
             // Without the value: it may be a secret.
@@ -349,14 +360,16 @@ impl Form {
     /// The value without what does not count; none if it is not of this form.
     fn read(self, value: &str) -> Option<String> {
         let trimmed = value.trim();
-        let is_so = match self {
-            Self::Text | Self::List | Self::Anything => true,
-            Self::Switch => return parse_bool(trimmed).map(|on| on.to_string()),
-            Self::Count => trimmed.parse::<u64>().is_ok(),
-            Self::Integer => trimmed.parse::<i64>().is_ok(),
-            Self::Duration => parse_duration(trimmed).is_ok(),
-        };
-        is_so.then(|| trimmed.to_owned())
+        match self {
+            Self::Text | Self::List | Self::Anything => Some(trimmed.to_owned()),
+            Self::Switch => Some(parse_bool(trimmed)?.to_string()),
+            Self::Count => Some(u64::try_from(parse_integer(trimmed)?).ok()?.to_string()),
+            Self::Integer => Some(i64::try_from(parse_integer(trimmed)?).ok()?.to_string()),
+            Self::Duration => {
+                let unsigned = trimmed.strip_prefix('-').unwrap_or(trimmed);
+                parse_duration(unsigned).is_ok().then(|| trimmed.to_owned())
+            }
+        }
     }
 
     /// In Go's words, as far as it has some.

@@ -12,6 +12,7 @@ use super::flag_table::{self, FLAGS};
 use super::given::Given;
 use super::settings_file;
 use crate::canary;
+use std::path::Path;
 
 /// What the command line asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,10 +29,19 @@ pub struct CommandLine {
     pub warnings: Vec<String>,
 }
 
-/// Reads the arguments behind `serve` and the environment.
+/// Reads the arguments behind `serve` and the environment, and checks them as for a first start.
 pub fn read(
     arguments: impl IntoIterator<Item = String>,
     environment: impl IntoIterator<Item = (String, String)>,
+) -> Result<CommandLine, ConfigError> {
+    read_for_member(arguments, environment, &|_| false)
+}
+
+/// [`read`], but the settings that only a first start needs can be outdated if the data directory `has_member`.
+pub(crate) fn read_for_member(
+    arguments: impl IntoIterator<Item = String>,
+    environment: impl IntoIterator<Item = (String, String)>,
+    has_member: &dyn Fn(&Path) -> bool,
 ) -> Result<CommandLine, ConfigError> {
     let mut given = match parse(arguments)? {
         Parsed::Given(given) => given,
@@ -43,6 +53,7 @@ pub fn read(
         }
     };
     let mut environment = Environment::new(environment)?;
+    let mistyped = environment.take_mistyped();
     let file = given
         .get("config-file")
         .or(environment.get("ETCD_CONFIG_FILE"));
@@ -52,7 +63,8 @@ pub fn read(
         settings_file::add_to(&mut given, &file)?;
     }
     environment.add_to(&mut given)?;
-    let config = checked::config(&mut given)?;
+    given.notes.extend(mistyped);
+    let config = checked::config(&mut given, has_member)?;
     Ok(CommandLine {
         start: Start::Serve(Box::new(config)),
         warnings: given.notes,

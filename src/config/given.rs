@@ -1,8 +1,9 @@
 //! The settings as text, collected from the command line, the environment and `--config-file`.
 
 use super::error::ConfigError;
-use super::flag_table::{self, Accepted, Flag, Kind};
+use super::flag_table::{self, Accepted, Flag, Form, Kind};
 use super::go_duration::parse_duration;
+use super::go_number::parse_integer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::path::PathBuf;
@@ -23,6 +24,8 @@ pub(super) struct Given {
 
 struct Value {
     text: String,
+    /// The flag, variable or field as the user wrote it.
+    said: String,
     by_older_name: bool,
 }
 
@@ -36,6 +39,16 @@ impl Given {
         value: String,
     ) -> Result<(), ConfigError> {
         self.named.insert(flag.name);
+        // Go reads `0100` as 64, which few people expect.
+        if matches!(flag.form, Form::Count | Form::Integer)
+            && let (Ok(decimal), Some(number)) =
+                (value.trim().parse::<i128>(), parse_integer(&value))
+            && decimal != number
+        {
+            self.note(format!(
+                "{said} is {number}, because a leading 0 means octal"
+            ));
+        }
         match flag.accept(said, value)? {
             Accepted::Nothing => {}
             Accepted::Note(note) => self.note(note),
@@ -45,6 +58,7 @@ impl Given {
                 if !by_older_name || known.is_none_or(|known| known.by_older_name) {
                     let value = Value {
                         text,
+                        said: said.to_owned(),
                         by_older_name,
                     };
                     self.values.insert(name, value);
@@ -90,6 +104,12 @@ impl Given {
 
     pub(super) fn get(&self, name: &str) -> Option<&str> {
         self.values.get(name).map(|value| value.text.as_str())
+    }
+
+    /// How the user named a setting, for messages.
+    pub(super) fn said(&self, name: &str) -> String {
+        let value = self.values.get(name);
+        value.map_or_else(|| format!("--{name}"), |value| value.said.clone())
     }
 
     /// The value, or `default` if it is missing or blank.

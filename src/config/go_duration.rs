@@ -5,10 +5,12 @@ use std::time::Duration;
 /// Go's `time.ParseDuration`, positive ones: `1m30s`, `500ms`, `1.5s`.
 pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     let invalid = || format!("time: invalid duration {text:?}");
-    if text == "0" {
-        return Ok(Duration::ZERO);
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    match rest {
+        "" => return Err(invalid()),
+        "0" => return Ok(Duration::ZERO),
+        _ => {}
     }
-    let mut rest = text;
     let mut seconds = 0.0;
     while !rest.is_empty() {
         let digits = rest
@@ -33,11 +35,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
             };
         rest = behind;
     }
-    if text.is_empty() {
-        Err(invalid())
-    } else {
-        Duration::try_from_secs_f64(seconds).map_err(|_| invalid())
-    }
+    Duration::try_from_secs_f64(seconds).map_err(|_| invalid())
 }
 
 /// Go's `Duration.String`: `1.909156ms`, `1.0009262s`, `1m30s`, `2h0m0.5s`.

@@ -3,6 +3,7 @@
 
 use super::error::ConfigError;
 use super::given::Given;
+use super::paths;
 use super::urls::parts;
 use crate::env::log_file::LogRotation;
 use serde::Deserialize;
@@ -41,7 +42,7 @@ struct RotationJson {
 }
 
 /// Each once. `default` is stderr, and so is the journal, to which systemd takes what is written there.
-pub(super) fn outputs(given: &Given) -> Vec<LogOutput> {
+pub(super) fn outputs(given: &mut Given) -> Result<Vec<LogOutput>, ConfigError> {
     let named = parts(given.get("log-outputs").unwrap_or("default"));
     let mut outputs: Vec<_> = named.map(output).collect();
     outputs.sort();
@@ -49,7 +50,17 @@ pub(super) fn outputs(given: &Given) -> Vec<LogOutput> {
     if outputs.is_empty() {
         outputs.push(LogOutput::Stderr);
     }
-    outputs
+    for output in &outputs {
+        check(given, "log-outputs", output)?;
+    }
+    Ok(outputs)
+}
+
+fn check(given: &mut Given, flag: &str, output: &LogOutput) -> Result<(), ConfigError> {
+    match output {
+        LogOutput::File(path) => paths::check(given, flag, path, path),
+        LogOutput::Stderr | LogOutput::Stdout => Ok(()),
+    }
 }
 
 fn output(name: &str) -> LogOutput {
@@ -60,9 +71,13 @@ fn output(name: &str) -> LogOutput {
     }
 }
 
-pub(super) fn audit(given: &Given) -> Option<LogOutput> {
+pub(super) fn audit(given: &mut Given) -> Result<Option<LogOutput>, ConfigError> {
     let name = given.get("audit-log").filter(|name| !name.is_empty());
-    name.map(output)
+    let Some(output) = name.map(output) else {
+        return Ok(None);
+    };
+    check(given, "audit-log", &output)?;
+    Ok(Some(output))
 }
 
 pub(super) fn format(given: &Given) -> Result<LogFormat, ConfigError> {

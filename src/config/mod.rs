@@ -12,9 +12,10 @@
 //! | [`addresses`] | the same for the URLs and the initial cluster |
 //! | [`archive`] [`auth_token`] [`browsers`] [`corruption`] [`discovery`] [`logging`] [`tls`] | the same for their flags |
 //! | [`described`] | the flags as man pages and completions want them |
-//! | [`urls`] [`go_duration`] | what etcd accepts for a URL, and Go for a duration |
+//! | [`urls`] [`go_duration`] [`go_number`] | what etcd accepts for a URL, a duration and a number |
+//! | [`paths`] [`unknown_variables`] | stray characters in paths; mistyped names of variables |
 //!
-//! Nothing here touches the disk but for that file, nor the network but to resolve a name: where two URLs that
+//! Nothing here touches the disk but for that file and to see whether an odd path exists, nor the network but to resolve a name: where two URLs that
 //! are not written alike must be compared.
 
 mod addresses;
@@ -31,9 +32,12 @@ mod flag_table;
 mod flags;
 mod given;
 mod go_duration;
+mod go_number;
 mod logging;
+mod paths;
 mod settings_file;
 mod tls;
+mod unknown_variables;
 mod urls;
 
 pub use crate::env::log_file::LogRotation;
@@ -45,6 +49,7 @@ pub use discovery::{Discovery, DiscoveryUser, DnsDiscovery, TokenDiscovery};
 pub(crate) use environment::inside_quotes;
 pub use error::ConfigError;
 pub(crate) use flag_table::parse_bool;
+pub(crate) use flags::read_for_member;
 pub use flags::{CommandLine, Start, read};
 pub(crate) use go_duration::{duration_text, parse_duration};
 pub use logging::{LogFormat, LogOutput};
@@ -99,7 +104,7 @@ pub struct Config {
     /// As given, for other people: `http://host:port`.
     pub advertise_client_urls: Vec<String>,
     pub advertise_peer_urls: Vec<String>,
-    /// Name and peer URLs of every initial member, this one included.
+    /// Name and peer URLs of every initial member. It includes this one, unless this member already has data.
     pub initial_cluster: Vec<(String, Vec<String>)>,
     /// How the members are found that the initial cluster does not list.
     pub discovery: Option<Discovery>,

@@ -16,11 +16,14 @@
 use super::error::ConfigError;
 use super::flag_table::{self, Flag, Form};
 use super::given::Given;
+use super::go_number::{parse_integer, parse_yaml_integer};
 use crate::env::settings_file;
 use serde::de::{
     self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Unexpected,
     Visitor,
 };
+use serde_saphyr::{DuplicateKeyPolicy, UserMessageFormatter};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
 
@@ -70,7 +73,10 @@ const NO_FIELDS: &[&str] = &["discovery-fallback", "config-file", "version"];
 
 /// Adds what the file says.
 pub(super) fn add_to(given: &mut Given, file: &str) -> Result<(), ConfigError> {
-    let Fields(fields) = read_file(file)?;
+    let Fields { fields, warnings } = read_file(file)?;
+    for warning in warnings {
+        given.note(format!("{file}: {warning}"));
+    }
     let mut unknown = Vec::new();
     for (path, field) in fields {
         match field {
@@ -86,7 +92,7 @@ pub(super) fn add_to(given: &mut Given, file: &str) -> Result<(), ConfigError> {
 
 /// The variables that would say the same, for who wants a file and variables to add up.
 pub(crate) fn variables_of_file(file: &str) -> Result<Vec<(String, String)>, ConfigError> {
-    let Fields(fields) = read_file(file)?;
+    let Fields { fields, .. } = read_file(file)?;
     let fields = fields.into_iter().map(|(path, field)| match field {
         Field::Known(flag, value) => (flag.variable(), value),
         // No variable either, and told as such.
@@ -113,14 +119,44 @@ fn read(bytes: &[u8]) -> Result<Fields, String> {
         let line = 1 + before.iter().filter(|byte| **byte == b'\n').count();
         return Err(format!("line {line} is not UTF-8: save the file as UTF-8"));
     }
-    let read = serde_saphyr::from_reader(bytes);
-    // Without the lines around it, which may hold a password.
-    read.map_err(|error: serde_saphyr::Error| error.without_snippet().to_string())
+    let mut options = serde_saphyr::Options::default();
+    options.duplicate_keys = DuplicateKeyPolicy::PassThrough;
+    let mut reader = bytes;
+    let mut documents = serde_saphyr::read_with_options::<_, Fields>(&mut reader, options);
+    let first = documents.next().transpose();
+    let mut first = first.map_err(|error| explain(&error))?.unwrap_or_default();
+    if documents.next().is_some() {
+        let warning = "ignoring everything after the first YAML document, as etcd does";
+        first.warnings.push(warning.to_owned());
+    }
+    Ok(first)
 }
 
-/// What the file sets, by path, in its order.
+fn explain(error: &serde_saphyr::Error) -> String {
+    // The snippet has the lines around the mistake, which may hold a password.
+    match error.without_snippet() {
+        serde_saphyr::Error::Budget { .. } => "the YAML is too large or too complex".to_owned(),
+        error => error.render_with_formatter(&UserMessageFormatter),
+    }
+}
+
 #[derive(Debug, Default)]
-struct Fields(Vec<(String, Field)>);
+struct Fields {
+    /// What the file sets, by path, in its order.
+    fields: Vec<(String, Field)>,
+    warnings: Vec<String>,
+}
+
+impl Fields {
+    /// As in etcd, a repeated field or section replaces the earlier one completely.
+    fn forget(&mut self, path: &str) {
+        let inside = format!("{path}.");
+        self.fields
+            .retain(|(known, _)| known != path && !known.starts_with(&inside));
+        self.warnings
+            .push(format!("{path} is set more than once; using the last one"));
+    }
+}
 
 enum Field {
     Known(&'static Flag, String),
@@ -182,6 +218,7 @@ impl<'de> Visitor<'de> for Section<'_> {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<(), M::Error> {
+        let mut seen = BTreeSet::new();
         while let Some(name) = map.next_key::<String>()? {
             // Go does not mind the case either.
             let name = name.trim().to_lowercase();
@@ -189,6 +226,9 @@ impl<'de> Visitor<'de> for Section<'_> {
                 "" => name,
                 section => format!("{section}.{name}"),
             };
+            if !seen.insert(path.clone()) {
+                self.fields.forget(&path);
+            }
             if is_section(&path) {
                 map.next_value_seed(Section {
                     path: &path,
@@ -196,11 +236,11 @@ impl<'de> Visitor<'de> for Section<'_> {
                 })?;
             } else if let Some(flag) = flag_of(&path) {
                 if let Some(value) = map.next_value_seed(Value(flag))? {
-                    self.fields.0.push((path, Field::Known(flag, value)));
+                    self.fields.fields.push((path, Field::Known(flag, value)));
                 }
             } else {
                 map.next_value::<IgnoredAny>()?;
-                self.fields.0.push((path, Field::Unknown));
+                self.fields.fields.push((path, Field::Unknown));
             }
         }
         Ok(())
@@ -242,6 +282,11 @@ impl<'de> DeserializeSeed<'de> for Value {
         Ok(text.map(|text| match self.0.form {
             Form::Duration => nanoseconds(text),
             Form::Switch => yaml_switch(text),
+            Form::Count | Form::Integer if parse_integer(&text).is_none() => decimal(text),
+            // The only text that is often a number.
+            _ if self.0.name == "auto-compaction-retention" && text.parse::<u64>().is_err() => {
+                decimal(text)
+            }
             _ => text,
         }))
     }
@@ -249,8 +294,11 @@ impl<'de> DeserializeSeed<'de> for Value {
 
 /// Go keeps durations in files as nanoseconds.
 fn nanoseconds(text: String) -> String {
-    let is_number = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    if is_number { text + "ns" } else { text }
+    parse_yaml_integer(&text).map_or(text, |number| format!("{number}ns"))
+}
+
+fn decimal(text: String) -> String {
+    parse_yaml_integer(&text).map_or(text, |number| number.to_string())
 }
 
 /// The older words of YAML, which etcd's reader knows.
@@ -281,8 +329,8 @@ impl<'de> Visitor<'de> for ListOrText {
 
     fn visit_seq<S: SeqAccess<'de>>(self, mut list: S) -> Result<Self::Value, S::Error> {
         let mut items = Vec::new();
-        while let Some(item) = list.next_element::<String>()? {
-            items.push(item);
+        while let Some(item) = list.next_element::<Option<String>>()? {
+            items.extend(item);
         }
         Ok(Some(items.join(",")))
     }
@@ -295,7 +343,7 @@ mod tests {
 
     /// The fields as the command line would have them.
     fn flags(text: impl AsRef<[u8]>) -> Vec<String> {
-        let Fields(fields) = read(text.as_ref()).unwrap();
+        let Fields { fields, .. } = read(text.as_ref()).unwrap();
         let flag = |(path, field)| match field {
             Field::Known(flag, value) => format!("--{}={value}", flag.name),
             Field::Unknown => format!("{path}?"),
@@ -356,6 +404,39 @@ peer-dial: x
     }
 
     #[test]
+    fn repeated_keys_and_later_documents_are_read_as_in_etcd_with_a_warning() {
+        let section =
+            "peer-transport-security: {auto-tls: true}\npeer-transport-security: {cert-file: c}";
+        for (text, expected, warnings) in [
+            ("name: a\nname: b", &["--name=b"][..], 1),
+            ("name: a\nname:", &[], 1),
+            (section, &["--peer-cert-file=c"], 1),
+            ("---\nname: a\n---\n# end\n", &["--name=a"], 0),
+            ("name: a\n---\nname: b", &["--name=a"], 1),
+            ("name: a\n---\n[b", &["--name=a"], 1),
+            ("x: &x {name: a}\n<<: *x\nname: b", &["x?", "--name=b"], 0),
+        ] {
+            assert_eq!(flags(text), expected, "{text}");
+            assert_eq!(
+                read(text.as_bytes()).unwrap().warnings.len(),
+                warnings,
+                "{text}"
+            );
+        }
+    }
+
+    #[test]
+    fn numbers_can_be_floats() {
+        let text = "{quota-backend-bytes: 8.589934592e+09, grpc-keepalive-timeout: 2e10, auto-compaction-retention: 1_000}";
+        let expected = [
+            "--quota-backend-bytes=8589934592",
+            "--grpc-keepalive-timeout=20000000000ns",
+            "--auto-compaction-retention=1000",
+        ];
+        assert_eq!(flags(text), expected);
+    }
+
+    #[test]
     fn json_and_what_windows_saves_are_read_too() {
         assert_eq!(
             flags(r#"{"name": "m1", "max-txn-ops": 7}"#),
@@ -382,7 +463,8 @@ peer-dial: x
     #[test]
     fn a_mistake_is_one_line_that_says_where_and_tells_no_secret() {
         for text in [
-            "name: m1\ndiscovery-password: s3cret\nname: m2\n",
+            "discovery-password: s3cret\nname: !!binary /w==\n",
+            "discovery-password: s3cret\n~: 1\n",
             "discovery-password: s3cret\nname: [a, b]\n",
             "discovery-password: s3cret\nheartbeat-interval:\n\t- 1\n",
             "discovery-password: s3cret\nclient-transport-security: s3cret\n",
@@ -390,7 +472,9 @@ peer-dial: x
         ] {
             let error = read(text.as_bytes()).unwrap_err();
             assert_eq!(error.lines().count(), 1, "{error}");
-            assert!(!error.contains("s3cret"), "{error}");
+            for word in ["s3cret", "Option", "deserialize"] {
+                assert!(!error.contains(word), "{error}");
+            }
         }
         let latin = read(b"name: m1\n# Z\xfcrich\n").unwrap_err();
         assert_eq!(latin, "line 2 is not UTF-8: save the file as UTF-8");

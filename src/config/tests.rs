@@ -163,6 +163,11 @@ fn what_changes_nothing_is_taken_and_told() {
         "--max-wals=9",
         "--experimental-compaction-batch-limit=7",
         "--snapshot",
+        "--wal-dir=/fast",
+        "--logger=capnslog",
+        "--discovery-fallback=proxy",
+        "--experimental-enable-distributed-tracing",
+        "--grpc-keepalive-min-time=1s",
     ];
     for line in lines {
         let read = read_with(&[line], &[]).unwrap();
@@ -184,8 +189,6 @@ fn an_older_name_gives_way_to_the_newest() {
     assert_eq!(learners(&[old, "--experimental-max-learners=4"]), 4);
     assert_eq!(learners(&[old, new]), 2);
     assert_eq!(learners(&[new, old]), 2);
-    let tracing = sentence(&["--experimental-enable-distributed-tracing"]).0;
-    assert!(tracing.contains("is not supported"), "{tracing}");
 }
 
 #[test]
@@ -312,7 +315,7 @@ fn the_corruption_checks_have_the_names_of_every_etcd() {
         refused("Nothing=true"),
         "unrecognized feature gate: Nothing"
     );
-    assert!(refused("SetMemberLocalAddr=true").contains("cannot be enabled"));
+    assert_eq!(checks(&["--feature-gates=AllAlpha=true"]), (true, None));
     // etcd's own defaults, and what nobody could see.
     let gates =
         "--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=false,AllAlpha=false";
@@ -565,27 +568,8 @@ fn every_mistake_is_one_sentence() {
             1,
         ),
         (
-            &[
-                "--auto-compaction-mode=revision",
-                "--auto-compaction-retention=1h",
-            ],
-            "error parsing CompactionRetention: \"1h\" is not a number of revisions",
-            1,
-        ),
-        (
             &["--max-request-bytes=0"],
             "--max-request-bytes=0 is out of range",
-            1,
-        ),
-        (
-            &["--max-request-bytes=5000000000"],
-            "--max-request-bytes=5000000000 is out of range",
-            1,
-        ),
-        (
-            &["--max-request-bytes=25165825"],
-            "--max-request-bytes=25165825 is too large: members can forward requests of at \
-             most 25165824 bytes",
             1,
         ),
         (&["--log-level=loud"], "unrecognized level: \"loud\"", 1),
@@ -600,8 +584,8 @@ fn every_mistake_is_one_sentence() {
             2,
         ),
         (
-            &["--wal-dir=/fast"],
-            "--wal-dir is not supported: the log is always stored in --data-dir",
+            &["--discovery=https://d/t"],
+            "--discovery is not supported: etcd has also removed v2 discovery",
             1,
         ),
         (
@@ -772,7 +756,6 @@ fn founders_are_named_in_one_way_only() {
     let listed = "--initial-cluster=default=http://localhost:2380";
     for (line, words) in [
         (&["--discovery-token=t"][..], "both --discovery-token and"),
-        (&["--discovery-srv-name=a"], "requires --discovery-srv"),
         (&[listed, "--discovery-srv=a"], "Choose one of"),
         (&[listed, meeting[0], meeting[1]], "Choose one of"),
         (&["--discovery-srv=a", "--nameserver=b"], "expected IP:port"),
@@ -880,7 +863,6 @@ fn certificates_and_urls_fit_together_or_nothing_starts() {
             "AllowedCNs and AllowedHostnames are mutually exclusive",
         ),
         // A door that somebody wanted shut.
-        (CLIENT_PAIR.to_vec(), "--cert-file would protect nothing"),
         (
             vec!["--client-cert-auth"],
             "--client-cert-auth would protect nothing",
@@ -888,10 +870,6 @@ fn certificates_and_urls_fit_together_or_nothing_starts() {
         (
             vec!["--trusted-ca-file=/ca"],
             "--trusted-ca-file would protect nothing",
-        ),
-        (
-            vec!["--peer-auto-tls"],
-            "--peer-auto-tls would protect nothing",
         ),
         (
             vec!["--peer-client-cert-auth"],
@@ -957,5 +935,129 @@ fn keepalive_flags_work_as_in_etcd() {
     assert_eq!(seconds(&["--grpc-keepalive-interval=1ms"]), Some((1, 20)));
     for off in ["interval=0", "timeout=0s", "interval=-1s"] {
         assert_eq!(seconds(&[&format!("--grpc-keepalive-{off}")]), None);
+    }
+}
+
+#[test]
+fn settings_that_etcd_starts_with_are_accepted_with_a_warning() {
+    let revisions = [
+        "--auto-compaction-mode=revision",
+        "--auto-compaction-retention=1h",
+    ];
+    for (line, words) in [
+        (&["--max-request-bytes=33554432"][..], "capped at 25165824"),
+        (&["--snapshot-count=0100"], "is 64, because"),
+        (&["--metrics=all"], "using \"basic\""),
+        (&["--feature-gates=SetMemberLocalAddr=true"], "no effect"),
+        (&["--discovery-srv-name=a"], "no effect"),
+        (&["--peer-auto-tls"], "protects nothing"),
+        (&CLIENT_PAIR, "ignoring key and cert files"),
+        (&revisions, "auto-compaction is off"),
+    ] {
+        let warnings = read_with(line, &[]).unwrap().warnings.concat();
+        assert!(warnings.contains(words), "{line:?}: {warnings}");
+    }
+    let config = config(&[
+        "--max-request-bytes=5000000000",
+        "--quota-backend-bytes=0x2_0000_0000",
+        "--max-concurrent-streams=0",
+        "--max-learners=0",
+        "--auto-compaction-retention=",
+        "--log-level=warning",
+    ]);
+    let expected = Config {
+        max_request_bytes: REQUEST_BYTES_MAX,
+        quota_bytes: Some(8 << 30),
+        max_learners: 0,
+        log_level: "warn".to_owned(),
+        ..Config::default()
+    };
+    assert_eq!(config, expected);
+}
+
+#[test]
+fn outdated_bootstrap_settings_stop_only_a_first_start() {
+    for flag in [
+        "--initial-cluster=old=http://localhost:2380",
+        "--initial-cluster=default=http://10.0.0.1:2380",
+        "--initial-cluster=a=http://h:1,b=http://h:1",
+        "--initial-cluster=default=",
+        "--discovery=https://d/t",
+        "--discovery-token=t",
+    ] {
+        let read = |has_member| read_for_member([flag.to_owned()], [], &|_| has_member);
+        assert!(read(false).is_err(), "{flag}");
+        let line = read(true).unwrap();
+        assert!(line.warnings[0].contains("already has data"), "{line:?}");
+        let Start::Serve(config) = line.start else {
+            panic!()
+        };
+        assert_eq!(config.advertise_peer_urls, ["http://localhost:2380"]);
+    }
+}
+
+#[test]
+fn mistyped_variables_are_reported_with_the_nearest_setting() {
+    let warnings = |name, value| {
+        let plain = read_with(&[], &[(name, value)]).unwrap().warnings;
+        let with_file = read_with(&["--config-file=/dev/null"], &[(name, value)]);
+        assert_eq!(with_file.unwrap().warnings, plain);
+        plain
+    };
+    for (name, hint) in [
+        ("QUORATE_ARCHIVE_URL", "; did you mean QUORATE_ARCHIVE?"),
+        (
+            "QUORATE_ARCHIVE_KEPE",
+            "; did you mean QUORATE_ARCHIVE_KEEP?",
+        ),
+        ("quorate_archive", "; did you mean QUORATE_ARCHIVE?"),
+        ("ETCD_ARCHIVE", "; did you mean QUORATE_ARCHIVE?"),
+        ("QUORATE_DATA_DIR", "; did you mean ETCD_DATA_DIR?"),
+        ("QUORATE_PORT", ""),
+    ] {
+        let expected = format!("ignoring unrecognized environment variable {name}{hint}");
+        assert_eq!(warnings(name, "s3cret"), [expected]);
+    }
+    for (name, value) in [
+        ("QUORATE_CACHE", "/cache"),
+        ("QUORATE_SERVICE_HOST", "10.0.0.9"),
+        ("QUORATE_B_SERVICE_PORT_CLIENT", "2379"),
+        ("QUORATE_PORT", "tcp://10.0.0.9:2379"),
+        ("QUORATE_PORT_2379_TCP_PROTO", "tcp"),
+    ] {
+        assert!(warnings(name, value).is_empty(), "{name}");
+    }
+}
+
+#[test]
+fn a_path_with_stray_text_is_refused_unless_it_holds_data() {
+    let dir = tempfile::tempdir().unwrap();
+    for stray in ["\r", " ", "\t", "\n", " # the data"] {
+        let path = format!("{}/data{stray}", dir.path().display());
+        let read = || read_with(&[], &[("ETCD_DATA_DIR", &path)]);
+        std::fs::create_dir_all(&path).unwrap();
+        let refusal = read().unwrap_err().sentence;
+        assert!(refusal.contains("in ETCD_DATA_DIR"), "{refusal}");
+        assert!(
+            config(&["--data-dir", &format!("{path}/")])
+                .data_dir
+                .exists()
+        );
+        std::fs::create_dir_all(format!("{path}/member")).unwrap();
+        assert!(read().unwrap().warnings[0].contains("already holds data"));
+        assert_eq!(
+            config(&["--data-dir", &path]).data_dir,
+            PathBuf::from(&path)
+        );
+    }
+    for variable in [
+        ("ETCD_DATA_DIR", " /data"),
+        ("ETCD_LOG_OUTPUTS", "\"stderr\""),
+        ("ETCD_LOG_OUTPUTS", "'stdout,/a.log'"),
+        ("ETCD_LOG_OUTPUTS", "stderr # or a file"),
+        ("QUORATE_AUDIT_LOG", "stderr\r"),
+    ] {
+        let refusal = read_with(&[], &[variable]).unwrap_err().sentence;
+        assert!(refusal.contains(variable.0), "{refusal}");
     }
 }

@@ -133,8 +133,8 @@ fn side(given: &Given, side: &str, protocol: &TlsProtocol) -> Result<TlsSettings
             )));
         }
     };
-    let has_certificate = certificate.is_some();
     let is_on = |flag: &str| given.is_on(&format!("{side}{flag}"), false);
+    let makes_own = is_on("auto-tls") && certificate.is_none();
     let settings = TlsSettings {
         certificate,
         client_certificate,
@@ -142,8 +142,8 @@ fn side(given: &Given, side: &str, protocol: &TlsProtocol) -> Result<TlsSettings
         crl_file: given.path(crl_flag),
         client_cert_auth: is_on("client-cert-auth"),
         allowed,
-        makes_own: is_on("auto-tls") && !has_certificate,
-        own_valid_years: own_valid_years(given)?,
+        makes_own,
+        own_valid_years: own_valid_years(given, makes_own)?,
         skips_address_check: given.is_on("peer-skip-client-san-verification", false),
         protocol: protocol.clone(),
     };
@@ -181,17 +181,14 @@ impl TlsSettings {
         chooses.then(|| format!("--{whose}cert-allowed-cn or --{whose}cert-allowed-hostname"))
     }
 
-    /// A flag that keeps somebody out, if there is one. Peers' certificates and CAs count also where this member calls.
+    /// A flag that restricts who can connect, if there is one. The peers' CA also has a use when this member connects.
     fn guard(&self, side: &str) -> Option<String> {
-        let is_client = side.is_empty();
         let guards = [
             (self.client_cert_auth, "client-cert-auth"),
-            (self.makes_own, "auto-tls"),
             (
-                is_client && self.trusted_ca_file.is_some(),
+                side.is_empty() && self.trusted_ca_file.is_some(),
                 "trusted-ca-file",
             ),
-            (is_client && self.certificate.is_some(), "cert-file"),
         ];
         let set = guards.into_iter().find(|(is_set, _)| *is_set);
         set.map(|(_, flag)| format!("--{side}{flag}"))
@@ -270,6 +267,11 @@ impl Listening<'_> {
                     "{flag} would protect nothing: no URL in --listen-{whose}-urls uses https"
                 )));
             }
+            if settings.makes_own && url.is_none() {
+                given.note(format!(
+                    "--{side}auto-tls protects nothing: no URL in --listen-{whose}-urls uses https"
+                ));
+            }
             if settings.certificate.is_some() && given.is_on(&format!("{side}auto-tls"), false) {
                 given.note(format!("ignoring {whose} auto TLS since certs given"));
             }
@@ -292,11 +294,14 @@ impl Listening<'_> {
     }
 }
 
-fn own_valid_years(given: &Given) -> Result<u32, ConfigError> {
+fn own_valid_years(given: &Given, is_used: bool) -> Result<u32, ConfigError> {
     let flag = "self-signed-cert-validity";
     let text = given.text_or(flag, "1").trim();
-    // As etcd: 0 is refused.
-    let years = text.parse().ok().filter(|years| (1..=1000).contains(years));
+    // As in etcd, 0 is refused only if a certificate has to be generated.
+    let years = text
+        .parse()
+        .ok()
+        .filter(|years| !is_used || (1..=1000).contains(years));
     years.ok_or_else(|| ConfigError::invalid(flag, text, "expected 1 to 1000 years"))
 }
 

@@ -23,6 +23,11 @@ pub(crate) fn read(path: &Path) -> io::Result<Vec<u8>> {
     read_up_to(path, SETTINGS_BYTES_MAX)
 }
 
+/// Whether a path that the settings name exists.
+pub(crate) fn exists(path: &Path) -> bool {
+    path.exists()
+}
+
 fn read_up_to(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?

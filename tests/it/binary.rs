@@ -72,6 +72,32 @@ fn hex_prints_the_ids_that_other_commands_accept() {
         assert_eq!(answer["header"]["member_id"], member);
         assert_eq!(answer["members"][0]["ID"], member);
     }
+    let fields = |words: &[&str]| server.text(&[&["-w", "fields", "--hex"], words].concat());
+    let members = fields(&["member", "list"]);
+    for (name, id) in [
+        ("ClusterID", &cluster),
+        ("MemberID", &member),
+        ("ID", &member),
+    ] {
+        assert!(
+            members.contains(&format!("\"{name}\" : {id}\n")),
+            "{members}"
+        );
+    }
+    let granted = fields(&["lease", "grant", "600"]);
+    let lease = granted.lines().find_map(|it| it.strip_prefix("\"ID\" : "));
+    let lease = lease.unwrap();
+    server.text(&["put", "k", "v", "--lease", lease]);
+    for words in [
+        &["get", "k"][..],
+        &["lease", "list"],
+        &["lease", "timetolive", lease],
+    ] {
+        assert!(
+            fields(words).contains(&format!(" : {lease}\n")),
+            "{words:?}"
+        );
+    }
 }
 
 #[test]
@@ -107,6 +133,42 @@ fn a_member_refuses_or_reports_an_env_file_with_quotes() {
     read("ETCD_DATA_DIR", "./\"/data\"").unwrap();
     let warnings = read("ETCD_NAME", "\"n1\"").unwrap().warnings.concat();
     assert!(warnings.contains("quotes in ETCD_NAME"), "{warnings}");
+}
+
+#[test]
+fn a_member_with_data_ignores_an_outdated_initial_cluster() {
+    let mut server = Server::started(&["--name=old"]);
+    server.text(&["put", "k", "v"]);
+    let cluster = format!("--initial-cluster=old={}", server.place.peer_url);
+    server.give_way_to(serve(), &["--name=new", &cluster]);
+    server.says_in_its_log("ignoring --initial-cluster");
+    server.becomes_ready();
+    assert_eq!(server.text(&["get", "k"]), "k\nv\n");
+}
+
+#[test]
+fn signals_that_etcd_ignores_are_survived_from_the_start() {
+    use rustix::process::Signal;
+    use std::io::Write;
+    let dir = tempfile::tempdir().unwrap();
+    let pipe = dir.path().join("settings");
+    rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, 0o600.into()).unwrap();
+    let flag = format!("--config-file={}", pipe.display());
+    let mut server = Server::spawn(serve(), Place::new(), &[&flag]);
+    // This returns once the member has begun to read its settings.
+    let mut settings = std::fs::File::create(&pipe).unwrap();
+    for signal in [
+        Signal::USR1,
+        Signal::USR2,
+        Signal::HUP,
+        Signal::ALARM,
+        Signal::POWER,
+    ] {
+        server.signal(signal);
+    }
+    settings.write_all(b"log-level: loud").unwrap();
+    drop(settings);
+    assert!(server.last_words().concat().contains("unrecognized level"));
 }
 
 #[test]
@@ -219,7 +281,11 @@ fn what_keeps_it_from_starting_is_one_sentence_and_leaves_nothing() {
             2,
         ),
         (vec!["--max-txn-ops=many"], "invalid value \"many\"", 1),
-        (vec!["--max-request-bytes=70000000"], "is too large", 1),
+        (
+            vec!["--initial-cluster=old=http://h:1"],
+            "couldn't find local name",
+            1,
+        ),
         (vec!["--heartbeat-interval", "0"], "must be >0", 1),
     ] {
         let dir = tempfile::tempdir().unwrap();
