@@ -23,7 +23,7 @@ SETTINGS = (
 
 def leaves(values: Object, prefix: str = "") -> Object:
     """The values by their full names, such as archive.proof.size."""
-    found = {}
+    found: Object = {}
     for key, value in values.items():
         is_section = isinstance(value, dict) and value
         found |= leaves(value, f"{prefix}{key}.") if is_section else {prefix + key: value}
