@@ -2,10 +2,11 @@
 
 use super::compared::Compared;
 use super::times::Times;
-use super::{is_foreign, shown};
+use super::{current_revision, is_foreign, json, shown, warn_unless_text};
 use crate::client::{Client, ClientError};
 use crate::ctl::options::Diff;
 use crate::ctl::outcome::{Done, Failure, write_out};
+use crate::ctl::print::Format;
 use crate::ctl::session::Session;
 use crate::ctl::session::retry::retry;
 use crate::proto::quorate::{DiffRequest, Difference};
@@ -127,10 +128,41 @@ pub(in crate::ctl) async fn diff(session: &Session, options: &Diff) -> Result<Do
     let client = session.client().await?;
     let times = Times::of(client, [&options.from, &options.to]).await?;
     let revisions = (times.at(&options.from)?, times.at(&options.to)?);
+    if session.format == Format::Json {
+        return diff_as_json(client, range, revisions).await;
+    }
+    warn_unless_text(session, "diff");
     let mut differences = Differences::new(client, &range, revisions).keys_only();
     while let Some(difference) = differences.next().await? {
         let (mark, key) = (mark_of(&difference), shown(key_of(&difference)));
         write_out(format!("{mark} {key}\n").as_bytes())?;
     }
     Ok(Done::default())
+}
+
+/// Compares in the client, because a member's differences lack the newer values.
+async fn diff_as_json(
+    client: &Client,
+    (key, range_end): (Bytes, Bytes),
+    (from, to): (Revision, Revision),
+) -> Result<Done, Failure> {
+    let now = current_revision(client, &key).await?;
+    let [from, to] = [from, to].map(|revision| if revision > 0 { revision } else { now });
+    let request = DiffRequest {
+        key,
+        range_end,
+        from,
+        to,
+        keys_only: false,
+    };
+    let mut differences = Compared::new(client, &request, false);
+    // Read first, so that nothing is printed if a revision is unavailable.
+    let mut next = differences.next().await?;
+    write_out(json::diff_start(from, to).as_bytes())?;
+    while let Some(difference) = next {
+        next = differences.next().await?;
+        let comma = if next.is_some() { "," } else { "" };
+        write_out((json::difference(key_of(&difference), &difference) + comma).as_bytes())?;
+    }
+    Ok(Done::text(json::DIFF_END))
 }

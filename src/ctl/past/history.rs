@@ -1,18 +1,21 @@
-//! The changes of a range, newest first: when, what, and by which user. A mass deletion takes one line.
+//! The changes of a range, newest first: when, what, and by which user.
 //!
+//! On a terminal, a mass deletion takes one line. Scripts get one line for each key.
 //! Notes about changes that are not listed go to stderr.
 
 use super::times::Times;
-use super::{counted, is_foreign, shown, watched};
+use super::{counted, is_foreign, json, shown, warn_unless_text, watched};
 use crate::client::Client;
 use crate::ctl::options::History;
 use crate::ctl::outcome::{Done, Failure};
+use crate::ctl::print::Format;
 use crate::ctl::session::Session;
 use crate::proto::quorate::{
     Change, ChangesRequest, ChangesResponse, Deletion, DeletionsRequest, DeletionsResponse,
 };
 use crate::telemetry::time_text;
 use crate::types::Revision;
+use std::io::{IsTerminal, stdout};
 use std::os::unix::ffi::OsStrExt;
 
 /// Counting the changes beyond `--limit` stops after this many changes or pages.
@@ -30,9 +33,60 @@ pub(in crate::ctl) async fn history(session: &Session, options: &History) -> Res
         Err(error) => return Err(error.into()),
     };
     let (from, to) = (times.at(&options.from)?, times.at(&options.to)?);
+    let request = ChangesRequest {
+        key,
+        range_end,
+        before: if to > 0 { to.saturating_add(1) } else { 0 },
+        before_part: 0,
+        limit: u32::try_from(options.limit).unwrap_or(u32::MAX),
+        keys_only: false,
+        deletes_only: options.deleted,
+    };
+    if session.format == Format::Json {
+        return as_json(client, options, &times, request, from).await;
+    }
+    warn_unless_text(session, "history");
+    as_text(client, options, times, request, (from, to)).await
+}
+
+async fn as_json(
+    client: &Client,
+    options: &History,
+    times: &Times,
+    mut request: ChangesRequest,
+    from: Revision,
+) -> Result<Done, Failure> {
+    // One more change shows whether the limit left anything out.
+    request.limit = request.limit.saturating_add(1);
+    let mut found = Vec::new();
+    loop {
+        let answer = changes(client, &request, from).await?;
+        for change in wanted(&answer, options, from) {
+            found.push(json::change(
+                change,
+                time_of(times, change.revision).as_deref(),
+            ));
+        }
+        let more = found.len() > options.limit;
+        if more || answer.next <= from.max(0) {
+            found.truncate(options.limit);
+            let oldest = Some(answer.compact_revision).filter(|oldest| *oldest > from);
+            return Ok(Done::text(json::history(&found, more, oldest.unwrap_or(0))));
+        }
+        (request.before, request.before_part) = (answer.next, answer.next_part);
+    }
+}
+
+async fn as_text(
+    client: &Client,
+    options: &History,
+    times: Times,
+    mut request: ChangesRequest,
+    (from, to): (Revision, Revision),
+) -> Result<Done, Failure> {
     let search = DeletionsRequest {
-        key: key.clone(),
-        range_end: range_end.clone(),
+        key: request.key.clone(),
+        range_end: request.range_end.clone(),
         after: from,
         until: to,
         limit: u32::MAX,
@@ -40,24 +94,15 @@ pub(in crate::ctl) async fn history(session: &Session, options: &History) -> Res
     };
     let search = mass_deletions(client, search).await?;
     // Newer changes could belong to a mass deletion that the search didn't see.
-    let to = if search.revision > 0 {
-        search.revision
-    } else {
-        to
-    };
-    let limit = u32::try_from(options.limit).unwrap_or(u32::MAX);
-    let mut request = ChangesRequest {
-        key,
-        range_end,
-        before: if to > 0 { to.saturating_add(1) } else { 0 },
-        before_part: 0,
-        limit: limit.saturating_add(HIDDEN_MAX),
-        keys_only: true,
-        deletes_only: options.deleted,
-    };
+    if search.revision > 0 {
+        request.before = search.revision.saturating_add(1);
+    }
+    request.limit = request.limit.saturating_add(HIDDEN_MAX);
+    request.keys_only = true;
     let mut listing = Listing {
         options,
         times,
+        folds_deletions: stdout().is_terminal(),
         oldest: 0,
         deletions: &search.deletions,
         last_listed: None,
@@ -68,9 +113,7 @@ pub(in crate::ctl) async fn history(session: &Session, options: &History) -> Res
     let is_complete = loop {
         let answer = changes(client, &request, from).await?;
         listing.oldest = answer.compact_revision;
-        let newer = answer.changes.iter().filter(|it| it.revision > from);
-        // Older members ignore `deletes_only`.
-        for change in newer.filter(|it| it.deleted || !options.deleted) {
+        for change in wanted(&answer, options, from) {
             listing.add(change);
         }
         if answer.next <= from.max(0) {
@@ -96,6 +139,22 @@ pub(in crate::ctl) async fn history(session: &Session, options: &History) -> Res
     }
     done.stderr = listing.notes(is_complete, search.next);
     Ok(done)
+}
+
+fn wanted<'a>(
+    page: &'a ChangesResponse,
+    options: &'a History,
+    from: Revision,
+) -> impl Iterator<Item = &'a Change> {
+    let newer = page.changes.iter().filter(move |it| it.revision > from);
+    // Older members ignore `deletes_only`.
+    newer.filter(|it| it.deleted || !options.deleted)
+}
+
+/// In whole seconds, because members record nothing finer.
+fn time_of(times: &Times, revision: Revision) -> Option<String> {
+    let text = time_text(times.when(revision)?);
+    Some(format!("{}Z", text.get(..19)?))
 }
 
 /// Finds nothing for a single key, or if the member can't search.
@@ -126,6 +185,8 @@ async fn changes(
 struct Listing<'a> {
     options: &'a History,
     times: Times,
+    /// Whether a mass deletion takes one line.
+    folds_deletions: bool,
     /// The oldest revision that is still available.
     oldest: Revision,
     /// The mass deletions that are not listed yet, newest first, and the last one that is.
@@ -152,7 +213,8 @@ impl Listing<'_> {
         }
         if self.is_full() {
             self.hidden += 1;
-        } else if let [deletion, older @ ..] = self.deletions
+        } else if self.folds_deletions
+            && let [deletion, older @ ..] = self.deletions
             && is_part_of(deletion)
         {
             self.lines.push(self.deletion_line(deletion));
@@ -174,11 +236,15 @@ impl Listing<'_> {
         };
         if !self.deletions.is_empty() {
             let older = counted(self.deletions.len() as u64, "mass deletion");
-            text.push_str(&format!("Found {older} further back:\n"));
+            let (place, rest) = match self.folds_deletions {
+                true => (" further back", "Use --deleted"),
+                false => ("", "Use --deleted on a terminal"),
+            };
+            text.push_str(&format!("Found {older}{place}:\n"));
             let newest = self.deletions.iter().take(MENTIONED_MAX);
             text.extend(newest.map(|deletion| self.deletion_line(deletion)));
             if self.deletions.len() > MENTIONED_MAX {
-                text.push_str("Use --deleted to see the rest.\n");
+                text.push_str(&format!("{rest} to see the rest.\n"));
             }
         }
         if unsearched > 0 {
@@ -224,10 +290,8 @@ impl Listing<'_> {
         )
     }
 
-    /// The revision and its time, in whole seconds because members record nothing finer.
     fn line_start(&self, revision: Revision) -> String {
-        let time = self.times.when(revision).map(time_text);
-        let time = time.map_or_else(|| "-".to_owned(), |text| format!("{}Z", &text[..19]));
+        let time = time_of(&self.times, revision).unwrap_or_else(|| "-".to_owned());
         format!("{revision:>10}  {time:<20}")
     }
 }

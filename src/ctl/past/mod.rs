@@ -3,11 +3,13 @@
 //! * [`difference`]: two revisions of a range, compared key by key; [`compared`]: the same for an etcd.
 //! * [`times`]: which revision was current at a given time.
 //! * [`history`](mod@history): the changes of a range, newest first; [`watched`]: those of an etcd.
+//! * [`json`]: the output of `history` and `diff` for programs.
 //! * [`revert`](mod@revert): the past, written as new revisions.
 
 mod compared;
 mod difference;
 mod history;
+mod json;
 mod revert;
 mod times;
 pub(super) mod watched;
@@ -19,9 +21,12 @@ pub(super) use revert::revert;
 use super::go;
 use super::kv::range;
 use super::options::PastRange;
-use super::outcome::Failure;
-use super::print::counted;
-use crate::client::ClientError;
+use super::outcome::{Failure, complain};
+use super::print::{Format, counted};
+use super::session::Session;
+use crate::client::{Client, ClientError};
+use crate::proto::etcdserverpb::RangeRequest;
+use crate::types::Revision;
 use bytes::Bytes;
 use tonic::Code;
 
@@ -40,6 +45,28 @@ impl PastRange {
 /// Whether a cluster does not know the question: it is an etcd, or a Quorate of an older version.
 pub(super) fn is_foreign(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if status.code() == Code::Unimplemented)
+}
+
+/// The cluster's revision, read through a key that the user is allowed to read.
+async fn current_revision(client: &Client, key: &Bytes) -> Result<Revision, ClientError> {
+    let request = RangeRequest {
+        key: key.clone(),
+        count_only: true,
+        ..RangeRequest::default()
+    };
+    let header = client.range(request).await?.header;
+    Ok(header.map_or(0, |header| header.revision))
+}
+
+/// Warns that a command prints text instead of the requested format. It doesn't fail, because scripts that set
+/// `ETCDCTL_WRITE_OUT` for all their commands rely on the text.
+fn warn_unless_text(session: &Session, command: &str) {
+    if session.format != Format::Simple {
+        let format = &session.global.write_out;
+        complain(&format!(
+            "Warning: {command} doesn't support the output format {format}, and prints text instead"
+        ));
+    }
 }
 
 /// A key for display, quoted unless it is one printable word.

@@ -6,7 +6,7 @@
 
 use super::difference::{Differences, key_of, mark_of};
 use super::times::Times;
-use super::{counted, shown};
+use super::{counted, shown, warn_unless_text};
 use crate::client::{Client, ClientError};
 use crate::ctl::options::Revert;
 use crate::ctl::outcome::{Done, Failure, write_out};
@@ -34,6 +34,7 @@ const LINES: u64 = 20;
 
 pub(in crate::ctl) async fn revert(session: &Session, options: &Revert) -> Result<Done, Failure> {
     let range = options.range.of()?;
+    warn_unless_text(session, "revert");
     let client = session.client().await?;
     let request = RangeRequest {
         key: range.0.clone(),

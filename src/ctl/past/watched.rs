@@ -1,5 +1,6 @@
 //! The history of an etcd. It has no call for that, so a watch replays every change from the oldest one on.
 
+use super::current_revision;
 use crate::client::{Client, Watch};
 use crate::ctl::outcome::Failure;
 use crate::proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
@@ -33,20 +34,13 @@ pub(in crate::ctl) async fn oldest_revision(
     Some(answer.compact_revision).filter(|oldest| *oldest > 0)
 }
 
-/// The same response as Quorate's, without values, for the changes after `from`.
+/// The same response as Quorate's, for the changes after `from`.
 pub(super) async fn changes(
     client: &Client,
     request: &ChangesRequest,
     from: Revision,
 ) -> Result<ChangesResponse, Failure> {
-    let now = client
-        .range(RangeRequest {
-            key: request.key.clone(),
-            count_only: true,
-            ..RangeRequest::default()
-        })
-        .await?;
-    let now = now.header.map_or(0, |header| header.revision);
+    let now = current_revision(client, &request.key).await?;
     let last = match request.before {
         0 => now,
         before => now.min(before - 1),
@@ -55,6 +49,7 @@ pub(super) async fn changes(
         changes: VecDeque::new(),
         most: usize::try_from(request.limit).unwrap_or(usize::MAX),
         deletes_only: request.deletes_only,
+        keys_only: request.keys_only,
         has_more: false,
     };
     let range = (request.key.clone(), request.range_end.clone());
@@ -113,13 +108,14 @@ struct Newest {
     changes: VecDeque<Change>,
     most: usize,
     deletes_only: bool,
+    keys_only: bool,
     /// Whether there are older ones than these.
     has_more: bool,
 }
 
 impl Newest {
     fn take(&mut self, event: Event) {
-        let change = change(event);
+        let change = change(event, self.keys_only);
         if change.deleted || !self.deletes_only {
             self.changes.push_front(change);
             self.has_more |= self.changes.len() > self.most;
@@ -128,12 +124,16 @@ impl Newest {
     }
 }
 
-fn change(event: Event) -> Change {
+fn change(event: Event, keys_only: bool) -> Change {
     let deleted = event.r#type() == EventType::Delete;
     let pair = event.kv.unwrap_or_default();
     Change {
-        // A copy, so that the response with its values can be freed.
+        // Copies, so that the rest of the response can be freed.
         key: pair.key.to_vec().into(),
+        value: match keys_only {
+            true => Bytes::new(),
+            false => pair.value.to_vec().into(),
+        },
         revision: pair.mod_revision,
         deleted,
         version: pair.version,
@@ -153,6 +153,7 @@ mod tests {
             changes: VecDeque::new(),
             most: 3,
             deletes_only: false,
+            keys_only: true,
             has_more: false,
         };
         for (mod_revision, has_more) in [(2, false), (3, false), (5, false), (8, true)] {

@@ -7,6 +7,7 @@ mod etcd_folder;
 mod lost_log;
 mod past;
 mod past_insight;
+mod past_json;
 mod past_reads;
 mod released;
 mod snapshots;

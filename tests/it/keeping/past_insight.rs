@@ -1,13 +1,14 @@
 //! What a member reports about its history, its space and its clients: mass deletions, usage and writers.
 
 use crate::common::auth::{delete, get, of, put};
-use crate::common::process::Server;
+use crate::common::process::{BINARY, Server, command};
 use crate::common::{Cluster, eventually};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use quorate::proto::etcdserverpb::DeleteRangeRequest;
 use quorate::proto::quorate::{DeletionsRequest, UsageRequest, WritersRequest};
 use serde_json::{Value, json};
+use std::path::Path;
 use tonic::Code;
 
 fn api(server: &Server, question: &str) -> Value {
@@ -23,13 +24,41 @@ fn fill(server: &Server, folder: &str, count: usize, value: &str) {
     assert!(server.txn(&format!("\n{puts}\n\n")).status.success());
 }
 
-/// The stdout and stderr of `quorate history`.
+/// The stdout and stderr of `quorate history`, with stdout on a terminal.
 fn history(server: &Server, arguments: &[&str]) -> (String, String) {
-    let mut command = server.client();
-    let output = command.arg("history").args(arguments).output().unwrap();
-    assert!(output.status.success(), "{output:?}");
-    let text = |bytes| String::from_utf8(bytes).unwrap();
-    (text(output.stdout), text(output.stderr))
+    let notes = tempfile::NamedTempFile::new().unwrap();
+    let (endpoint, arguments) = (&server.place.endpoint, arguments.join(" "));
+    let line = format!(
+        r#""$QUORATE" --endpoints {endpoint} --command-timeout 30s history {arguments} 2> "$NOTES""#
+    );
+    let mut terminal = command(Path::new("script"));
+    terminal.env("QUORATE", BINARY).env("NOTES", notes.path());
+    let output = terminal
+        .args(["-qec", &line, "/dev/null"])
+        .output()
+        .unwrap();
+    let notes = std::fs::read_to_string(notes.path()).unwrap();
+    assert!(output.status.success(), "{output:?} {notes}");
+    let listed = String::from_utf8(output.stdout).unwrap();
+    (listed.replace("\r\n", "\n"), notes)
+}
+
+#[test]
+fn a_script_gets_one_line_for_each_key_of_a_mass_deletion() {
+    let server = Server::started(&[]);
+    fill(&server, "app/", 120, "old");
+    server.text(&["del", "--prefix", "app/"]);
+    for (limit, expected) in [("1000", 120), ("50", 50)] {
+        let words = ["history", "--prefix", "app/", "--limit", limit];
+        let output = server.client().args(words).output().unwrap();
+        let listed = String::from_utf8(output.stdout).unwrap();
+        let deleted = listed.lines().filter(|it| it.contains("  deleted  app/"));
+        assert_eq!(deleted.count(), expected, "{listed}");
+        assert!(!listed.contains("To undo"), "{listed}");
+        let notes = String::from_utf8(output.stderr).unwrap();
+        let undo = "To undo: quorate revert --missing --to 2 --prefix app/\n";
+        assert!(notes.ends_with(undo), "{notes}");
+    }
 }
 
 #[test]
@@ -49,7 +78,7 @@ fn large_values_make_short_pages_or_are_left_out() {
 }
 
 #[test]
-fn a_mass_deletion_is_one_line_with_a_command_that_undoes_it() {
+fn on_a_terminal_a_mass_deletion_is_one_line_with_a_command_that_undoes_it() {
     let server = Server::started(&[]);
     fill(&server, "app/shop/a/", 120, "old");
     fill(&server, "app/shop/b/", 120, "old");
