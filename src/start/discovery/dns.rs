@@ -27,23 +27,32 @@ pub(super) async fn find(
     };
     let service = |kind: &str| format!("_{kind}{suffix}._tcp.{}", discovery.domain);
     let (secure, plain) = (service("etcd-server-ssl"), service("etcd-server"));
-    let mut records = Vec::new();
+    let (mut records, mut failures) = (Vec::new(), String::new());
     for (name, scheme) in [(&secure, "https"), (&plain, "http")] {
-        let found = network_dns::services(name, discovery.nameserver).await;
-        let found = found.with_context(|| format!("cannot look up the SRV records of {name}"))?;
-        for target in BTreeSet::from_iter(found) {
-            records.push(Record::resolve(scheme, target).await);
+        match network_dns::services(name, discovery.nameserver).await {
+            Ok(found) => {
+                for target in BTreeSet::from_iter(found) {
+                    records.push(Record::resolve(scheme, target).await);
+                }
+            }
+            // As in etcd, one service is enough. Some name servers refuse names that they don't have.
+            Err(error) => {
+                tracing::warn!(service = name, %error, "cannot look up SRV records");
+                failures.push_str(&format!(
+                    "cannot look up the SRV records of {name}: {error}; "
+                ));
+            }
         }
     }
     ensure!(
         !records.is_empty(),
-        "neither {plain} nor {secure} has SRV records: a cluster needs one for each member"
+        "{failures}neither {plain} nor {secure} has SRV records: a cluster needs one for each member"
     );
     let own = own_addresses(config).await?;
     let own = records.iter().find(|record| record.leads_to(&own)).with_context(|| {
         let urls = config.advertise_peer_urls.join(",");
         format!(
-            "this member is not in the SRV records of {plain} or {secure}: none resolves to its \
+            "{failures}this member is not in the SRV records of {plain} or {secure}: none resolves to its \
              --initial-advertise-peer-urls ({urls})"
         )
     })?;

@@ -7,6 +7,11 @@ use domain::rdata::Srv;
 /// Answers questions for one service of `quorate.example` with these ports of this machine, until the test's process
 /// ends. Where it can be asked.
 pub fn name_server(service: &str, ports: Vec<u16>) -> String {
+    name_server_with(Rcode::NXDOMAIN, service, ports)
+}
+
+/// The same, but it responds with `unknown` to every other question.
+pub fn name_server_with(unknown: Rcode, service: &str, ports: Vec<u16>) -> String {
     let service = format!("{service}.quorate.example");
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let address = socket.local_addr().unwrap().to_string();
@@ -16,11 +21,7 @@ pub fn name_server(service: &str, ports: Vec<u16>) -> String {
             let question = Message::from_slice(&buffer[..length]).unwrap();
             let query = question.sole_question().unwrap();
             let is_service = query.qtype() == Rtype::SRV && query.qname().to_string() == service;
-            let code = if is_service {
-                Rcode::NOERROR
-            } else {
-                Rcode::NXDOMAIN
-            };
+            let code = if is_service { Rcode::NOERROR } else { unknown };
             let answer = MessageBuilder::new_vec();
             let mut answer = answer.start_answer(question, code).unwrap();
             for port in ports.iter().filter(|_| is_service) {

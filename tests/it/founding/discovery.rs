@@ -1,8 +1,9 @@
 //! Founders that find each other: by a token at an etcd that runs already, and by DNS.
 
 use crate::common::authority::Authority;
-use crate::common::name_server::name_server;
+use crate::common::name_server::{name_server, name_server_with};
 use crate::common::process::{PATIENCE, Place, Server, serve};
+use domain::base::iana::Rcode;
 use quorate::config::CertificateFiles;
 
 /// A member of some cluster, not yet ready.
@@ -79,6 +80,23 @@ fn founders_are_found_by_dns() {
     assert!(
         said.contains("has SRV records: a cluster needs one"),
         "{said}"
+    );
+}
+
+#[test]
+fn dns_discovery_fails_only_if_both_services_are_refused() {
+    let place = Place::new();
+    let port = place.peer_url.rsplit_once(':').unwrap().1.parse().unwrap();
+    let server = name_server_with(Rcode::REFUSED, "_etcd-server._tcp", vec![port]);
+    let variables = [("QUORATE_NAMESERVER", server.as_str())];
+    member(place, &variables, &["--discovery-srv=quorate.example"]).becomes_ready();
+
+    let mut refused = member(Place::new(), &variables, &["--discovery-srv=other.example"]);
+    let error = refused.last_words().pop().unwrap();
+    assert_eq!(
+        error.matches("responded with REFUSED").count(),
+        2,
+        "{error}"
     );
 }
 
