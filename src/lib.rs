@@ -1,5 +1,20 @@
 //! Quorate: a replicated key-value store that speaks the etcd v3 protocol.
 //!
+//! # Using the library
+//!
+//! Programs that use [`client`], [`config`], [`proto`], [`server`], [`program`] and [`types`] keep compiling with later
+//! releases. Structs gain fields and enums gain variants, so never list all of them:
+//!
+//! * Get settings by parsing flags with [`config::read`], and change the fields you need. Or start from the defaults:
+//!   `Config { data_dir, ..Config::default() }`.
+//! * Build messages the same way: `PutRequest { key, value, ..Default::default() }`.
+//! * Get the environment from [`Env::real`](env::Env::real).
+//! * End struct patterns with `..`, and give each `match` a `_` arm.
+//!
+//! Fields that only serve hidden flags are not covered. `tests/it/library/` has complete programs.
+//!
+//! # The source
+//!
 //! The modules are the floors of the house, lowest first; imports go down only, and `tidy`
 //! (a test) keeps it so. Read them in this order and you have walked the path of a put.
 //!
