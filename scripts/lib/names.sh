@@ -32,7 +32,7 @@ smoke_names() (
     cp "$1" "$root/usr/bin/quorate"
     cd "$root"
     failures=0
-    for check in modules lookups wildcard discovery peer_certificates; do
+    for check in modules lookups server_order silent_server wildcard discovery peer_certificates; do
         rm -rf check
         mkdir check
         if unshare --mount --net --pid --fork --kill-child --mount-proc="$root/proc" \
@@ -115,12 +115,47 @@ names_lookups() {
     for host in db db.corp.test. alias six many listed.corp.test; do
         says value names_quorate --endpoints "$host:2379" get key
     done
-    # The first name server hangs, then its port is closed. Neither may cost the whole timeout.
-    echo 'options timeout:30' >> etc/resolv.conf
+    # The first name server hangs for as long as the command's own timeout. Then its port is closed.
     names_silence 127.0.0.2
-    says value names_quorate --endpoints db.corp.test:2379 get key
+    says value names_quorate --endpoints db:2379 get key
+    echo 'options timeout:30' >> etc/resolv.conf
     kill -KILL "$(cat check/127.0.0.2.pid)"
     says value names_quorate --endpoints db:2379 get key
+}
+
+# The first name server responds only after the second one has given a wrong address.
+names_server_order() {
+    local number
+    names_dns 127.0.0.2 --host-record=db.corp.test,127.0.1.1
+    names_dns 127.0.0.3 --host-record=db.corp.test,127.0.1.2 --log-queries --log-facility=/check/second.log
+    echo 'options timeout:30' >> etc/resolv.conf
+    for number in 1 2; do
+        names_member "$number" --{listen,advertise}"-client-urls=http://127.0.1.$number:2379" \
+            --listen-peer-urls "http://127.0.1.$number:2380"
+        names_wait "127.0.1.$number:2379"
+    done
+    names_silence 127.0.0.2
+    names_quorate --endpoints db.corp.test:2379 put ordered yes &
+    # The client asks for the next search domain only if it is still waiting for the first name.
+    timeout 20 sh -c 'until grep -q "db.corp.test.other.test" check/second.log; do sleep 0.1; done'
+    kill -CONT "$(cat check/127.0.0.2.pid)"
+    wait $!
+    says yes names_quorate --endpoints 127.0.1.1:2379 get ordered
+}
+
+# Members find each other by name while the first name server is silent.
+names_silent_server() {
+    local number
+    names_dns 127.0.0.2
+    names_silence 127.0.0.2
+    names_dns 127.0.0.3 --host-record=m1.corp.test,127.0.1.1 --host-record=m2.corp.test,127.0.1.2
+    for number in 1 2; do
+        names_member "$number" --{listen,advertise}"-client-urls=http://127.0.1.$number:2379" \
+            --listen-peer-urls "http://127.0.1.$number:2380" --initial-advertise-peer-urls "http://m$number:2380" \
+            --initial-cluster m1=http://m1:2380,m2=http://m2:2380
+    done
+    names_wait 127.0.1.1:2379
+    grep -q 'name server is not responding' check/m1.log
 }
 
 names_wildcard() {

@@ -11,7 +11,6 @@ const WITH_CYCLES: &[&str] = &[
     "api/calls",
     "api/grpc",
     "env",
-    "env/network_dns",
     "mvcc",
     "mvcc/read",
     "mvcc/store",

@@ -44,6 +44,7 @@ impl Session {
             return Err(Failure::bad_arguments(refusal));
         }
         let network = reach::secured(env, &global)?;
+        reach::look_up_endpoints(&global).await;
         let env = Env {
             network: Arc::new(LoggingNetwork::new(network, dial_log)),
             ..env.clone()

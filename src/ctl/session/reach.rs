@@ -4,9 +4,11 @@ use crate::client;
 use crate::config::CertificateFiles;
 use crate::ctl::options::Global;
 use crate::ctl::outcome::{Failure, complain};
-use crate::env::network_dns::services;
+use crate::env::network::without_security;
+use crate::env::network_dns::{look_up_ahead, services};
 use crate::env::{Env, Network};
 use crate::tls::{ClientTls, ClientTlsSettings};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -54,6 +56,19 @@ pub(in crate::ctl) async fn discover(global: &mut Global) -> Result<(), Failure>
     }
     global.endpoints = found;
     Ok(())
+}
+
+/// Keeps the wait for a silent name server out of the command's timeouts.
+pub(in crate::ctl) async fn look_up_endpoints(global: &Global) {
+    let host = |endpoint: &String| {
+        let address = client::address(endpoint).ok()?;
+        let place = without_security(&address).unwrap_or(&address);
+        let is_name = !place.starts_with("unix:") && place.parse::<SocketAddr>().is_err();
+        let (host, _) = place.rsplit_once(':').filter(|_| is_name)?;
+        Some(host.to_owned())
+    };
+    let hosts: Vec<_> = global.endpoints.iter().filter_map(host).collect();
+    look_up_ahead(&hosts).await;
 }
 
 /// A network that speaks TLS as the flags say, with whomever an endpoint asks it to.

@@ -4,26 +4,29 @@
     reason = "env is the one home of files and threads"
 )]
 
+use super::hosts;
+use super::query::{Resolver, Service};
 use super::resolv_conf::ResolvConf;
-use super::{hosts, query};
+use super::servers::NameServers;
+use super::shared::SharedLookups;
+use super::transport::exchange;
+use futures_util::future::join_all;
 use std::net::{IpAddr, SocketAddr};
-use std::{env, fs, io};
+use std::sync::{Arc, LazyLock};
+use std::{env, fs, future, io, thread};
+use tokio::runtime::{self, Handle};
+use tokio::sync::{OnceCell, oneshot};
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 const HOSTS: &str = "/etc/hosts";
 
-/// The target of an SRV record.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Service {
-    pub host: String,
-    pub port: u16,
-}
-
-impl Service {
-    pub fn address(&self) -> String {
-        format!("{}:{}", self.host, self.port)
-    }
-}
+static SERVERS: LazyLock<Arc<NameServers>> = LazyLock::new(|| {
+    Arc::new(NameServers::new(|server, name, kind, tcp_only| {
+        Box::pin(async move { exchange(server, &name, kind, tcp_only).await })
+    }))
+});
+static LOOKUPS: OnceCell<SharedLookups> = OnceCell::const_new();
 
 /// The addresses of a host, at least one.
 ///
@@ -35,12 +38,33 @@ pub async fn addresses_of(host: &str) -> io::Result<Vec<IpAddr>> {
     if !local.is_empty() {
         return Ok(local);
     }
-    let reason = match query::addresses(&resolv_conf().await?, host).await {
-        Ok(found) if found.is_empty() => "no such host".to_owned(),
-        Ok(found) => return Ok(found),
-        Err(error) => error.to_string(),
+    let (resolver, name) = (resolver(resolv_conf().await?), host.to_owned());
+    let lookup = async move {
+        match resolver.addresses(&name).await {
+            Ok(found) if found.is_empty() => Err("no such host".to_owned()),
+            found => found.map_err(|error| error.to_string()),
+        }
     };
-    Err(io::Error::other(format!("lookup {host}: {reason}")))
+    let start = async || start_thread().await.map(SharedLookups::new);
+    let found = LOOKUPS
+        .get_or_try_init(start)
+        .await?
+        .get(host, lookup)
+        .await;
+    found.map_err(|reason| io::Error::other(format!("lookup {host}: {reason}")))
+}
+
+/// Starts looking up hosts, and waits until they are resolved or a silent first name server has timed out. Short commands
+/// call this before their own timeout starts, or they would give up just before the second server's answer counts.
+pub async fn look_up_ahead(hosts: &[String]) {
+    if !hosts.is_empty()
+        && let Ok(conf) = resolv_conf().await
+        && conf.servers.len() > 1
+    {
+        let lookups = join_all(hosts.iter().map(|host| addresses_of(host)));
+        // The caller's own lookup reports any failure.
+        timeout(conf.timeout, lookups).await.ok();
+    }
 }
 
 /// The names that `/etc/hosts` has for an address, if any.
@@ -59,7 +83,7 @@ pub async fn names_of(address: IpAddr) -> io::Result<Vec<String>> {
     if address.is_loopback() {
         return Ok(vec!["localhost".to_owned()]);
     }
-    query::names(&resolv_conf().await?, address).await
+    resolver(resolv_conf().await?).names(address).await
 }
 
 /// The SRV records of a name, if any. `nameserver` replaces this machine's name servers.
@@ -71,7 +95,32 @@ pub async fn services(name: &str, nameserver: Option<SocketAddr>) -> io::Result<
     if let Some(server) = nameserver {
         conf.servers = vec![server];
     }
-    query::services(&conf, name).await
+    resolver(conf).services(name).await
+}
+
+fn resolver(conf: ResolvConf) -> Resolver {
+    Resolver {
+        conf: Arc::new(conf),
+        servers: SERVERS.clone(),
+    }
+}
+
+/// Shared lookups have their own thread, because the runtime of the first caller can end before they do.
+async fn start_thread() -> io::Result<Handle> {
+    let (sender, receiver) = oneshot::channel();
+    thread::Builder::new()
+        .name("dns".to_owned())
+        .spawn(
+            move || match runtime::Builder::new_current_thread().enable_all().build() {
+                Ok(runtime) => {
+                    if sender.send(Ok(runtime.handle().clone())).is_ok() {
+                        runtime.block_on(future::pending::<()>());
+                    }
+                }
+                Err(error) => drop(sender.send(Err(error))),
+            },
+        )?;
+    receiver.await.map_err(io::Error::other)?
 }
 
 async fn resolv_conf() -> io::Result<ResolvConf> {

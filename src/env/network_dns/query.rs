@@ -1,142 +1,157 @@
-//! Queries to name servers. A name without records gives an empty list, not an error.
+//! Decides whose answer counts: that of the first search domain and the first name server that has one.
+//!
+//! Later domains and servers are asked early, so that their answers are ready if they are needed. A name without records
+//! gives an empty list, not an error.
 
-use super::Service;
 use super::resolv_conf::ResolvConf;
-use super::transport::exchange;
-use crate::env::race::{HEAD_START, first_success};
-use bytes::Bytes;
-use domain::base::iana::Rcode;
-use domain::base::{ParsedName, Rtype};
-use domain::rdata::AllRecordData;
-use futures_util::future::select;
+use super::servers::{Answer, Name, NameServers, Question, Record, is_timeout};
+use crate::env::race::HEAD_START;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesOrdered;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::time::timeout;
+use std::sync::Arc;
+use tokio::time::{sleep, timeout};
 
-type Name = domain::base::Name<Vec<u8>>;
-type Record = AllRecordData<Bytes, ParsedName<Bytes>>;
-type Answer = io::Result<Vec<Record>>;
-
-pub(super) async fn addresses(conf: &ResolvConf, host: &str) -> io::Result<Vec<IpAddr>> {
-    let records = search(conf, host, |name| ask_both_families(conf, name)).await?;
-    let addresses = records.iter().filter_map(|record| match record {
-        Record::A(record) => Some(IpAddr::V4(record.addr())),
-        Record::Aaaa(record) => Some(IpAddr::V6(record.addr())),
-        _ => None,
-    });
-    Ok(addresses.collect())
+/// The target of an SRV record.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Service {
+    pub host: String,
+    pub port: u16,
 }
 
-pub(super) async fn services(conf: &ResolvConf, name: &str) -> io::Result<Vec<Service>> {
-    let records = search(conf, name, |name| ask(conf, name, Rtype::SRV)).await?;
-    let services = records.iter().filter_map(|record| match record {
-        Record::Srv(record) => Some(Service {
-            host: record.target().to_string().trim_end_matches('.').to_owned(),
-            port: record.port(),
-        }),
-        _ => None,
-    });
-    Ok(services.collect())
-}
-
-pub(super) async fn names(conf: &ResolvConf, address: IpAddr) -> io::Result<Vec<String>> {
-    let name = Name::reverse_from_addr(address).map_err(io::Error::other)?;
-    let records = ask(conf, name, Rtype::PTR).await?;
-    let names = records.iter().filter_map(|record| match record {
-        Record::Ptr(record) => Some(record.ptrdname().to_string()),
-        _ => None,
-    });
-    Ok(names.collect())
-}
-
-/// The records of the first candidate for `name` that has any. Servers often refuse the candidates
-/// outside their own zones, so a refusal counts only if no candidate got an answer.
-async fn search<F: Future<Output = Answer>>(
-    conf: &ResolvConf,
-    name: &str,
-    ask: impl Fn(Name) -> F,
-) -> Answer {
-    let (mut outcome, mut timed_out) = (None, None);
-    for candidate in conf.candidates(name) {
-        // A search domain can make a name too long.
-        let Ok(candidate) = candidate.parse() else {
-            continue;
-        };
-        match ask(candidate).await {
-            Ok(records) if records.is_empty() => outcome = Some(Ok(records)),
-            Ok(records) => return Ok(records),
-            Err(error) if error.kind() == io::ErrorKind::TimedOut => timed_out = Some(Err(error)),
-            Err(error) => outcome = outcome.or(Some(Err(error))),
-        }
-    }
-    timed_out.or(outcome).unwrap_or(Ok(Vec::new()))
-}
-
-async fn ask_both_families(conf: &ResolvConf, name: Name) -> Answer {
-    let [v4, v6] = [Rtype::A, Rtype::AAAA].map(|kind| Box::pin(ask(conf, name.clone(), kind)));
-    let (first, second) = select(v4, v6).await.factor_first();
-    match first {
-        Ok(mut records) if !records.is_empty() => {
-            // Some firewalls drop the queries for one family.
-            if let Ok(Ok(more)) = timeout(HEAD_START, second).await {
-                records.extend(more);
-            }
-            Ok(records)
-        }
-        _ => match second.await {
-            Ok(records) if records.is_empty() => first,
-            second => second,
-        },
+impl Service {
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.host, self.port)
     }
 }
 
-/// Records count from whichever server has them first. A fallback server is often a public one that
-/// doesn't know private names, so its "no such name" counts only after the others have failed.
-async fn ask(conf: &ResolvConf, name: Name, kind: Rtype) -> Answer {
-    let (name, is_unknown) = (&name, &AtomicBool::new(false));
-    let mut attempts = 0;
-    loop {
+#[derive(Clone)]
+pub(super) struct Resolver {
+    pub(super) conf: Arc<ResolvConf>,
+    pub(super) servers: Arc<NameServers>,
+}
+
+impl Resolver {
+    pub(super) async fn addresses(&self, host: &str) -> io::Result<Vec<IpAddr>> {
+        let records = self.search(host, Question::Addresses).await?;
+        let addresses = records.iter().filter_map(|record| match record {
+            Record::A(record) => Some(IpAddr::V4(record.addr())),
+            Record::Aaaa(record) => Some(IpAddr::V6(record.addr())),
+            _ => None,
+        });
+        Ok(addresses.collect())
+    }
+
+    pub(super) async fn services(&self, name: &str) -> io::Result<Vec<Service>> {
+        let records = self.search(name, Question::Services).await?;
+        let services = records.iter().filter_map(|record| match record {
+            Record::Srv(record) => Some(Service {
+                host: record.target().to_string().trim_end_matches('.').to_owned(),
+                port: record.port(),
+            }),
+            _ => None,
+        });
+        Ok(services.collect())
+    }
+
+    pub(super) async fn names(&self, address: IpAddr) -> io::Result<Vec<String>> {
+        let name = Name::reverse_from_addr(address).map_err(io::Error::other)?;
+        let records = self.ask(name, Question::Names).await?;
+        let names = records.iter().filter_map(|record| match record {
+            Record::Ptr(record) => Some(record.ptrdname().to_string()),
+            _ => None,
+        });
+        Ok(names.collect())
+    }
+
+    /// The records of the first candidate for `name` that has any. Servers often refuse the candidates
+    /// outside their own zones, so a refusal counts only if no candidate got an answer.
+    async fn search(&self, name: &str, question: Question) -> Answer {
         let mut queries = Vec::new();
-        for (rank, &server) in conf.servers.iter().enumerate() {
-            queries.push(async move {
-                let records = ask_server(conf, server, name, kind)
-                    .await
-                    .map_err(|error| {
-                        io::Error::new(error.kind(), format!("name server {server}: {error}"))
-                    })?;
-                if rank > 0 && records.is_empty() {
-                    is_unknown.store(true, Ordering::Relaxed);
-                    return Err(io::ErrorKind::NotFound.into());
-                }
-                Ok(records)
-            });
+        for candidate in self.conf.candidates(name) {
+            // A search domain can make a name too long.
+            queries.extend(candidate.parse().map(|name| self.ask(name, question)));
         }
-        attempts += 1;
-        match first_success(queries).await {
-            Err(_) if is_unknown.load(Ordering::Relaxed) => return Ok(Vec::new()),
-            Err(_) if attempts < conf.attempts => {}
-            answer => return answer,
+        let answers = in_order(queries, |_, answer| has_records(answer)).await;
+        let best = answers.into_iter().min_by_key(|answer| match answer {
+            _ if has_records(answer) => 0,
+            Err(error) if is_timeout(error) => 1,
+            Ok(_) => 2,
+            Err(_) => 3,
+        });
+        best.unwrap_or(Ok(Vec::new()))
+    }
+
+    /// A fallback server is often a public one that doesn't know private names, so its "no such name"
+    /// counts only after the others have failed.
+    async fn ask(&self, name: Name, question: Question) -> Answer {
+        let mut attempt = 1;
+        loop {
+            let mut queries = Vec::new();
+            for &server in &self.conf.servers {
+                queries.push(self.ask_server(server, name.clone(), question, attempt == 1));
+            }
+            let is_final =
+                |rank, answer: &Answer| has_records(answer) || (rank == 0 && answer.is_ok());
+            let answers = in_order(queries, is_final).await.into_iter();
+            let best = answers.min_by_key(|answer| (!has_records(answer), answer.is_err()));
+            match best.unwrap_or(Ok(Vec::new())) {
+                Err(_) if attempt < self.conf.attempts => attempt += 1,
+                answer => return answer,
+            }
         }
+    }
+
+    /// With `skips_silent`, a silent server gets only a head start if another one can answer. The query
+    /// still runs to its end, because a late response shows that the server is back.
+    async fn ask_server(
+        &self,
+        server: SocketAddr,
+        name: Name,
+        question: Question,
+        skips_silent: bool,
+    ) -> Answer {
+        let Self { conf, servers } = self.clone();
+        let mut query =
+            tokio::spawn(async move { servers.ask(&conf, server, &name, question).await });
+        if let Ok(answer) = timeout(HEAD_START, &mut query).await {
+            return answer?;
+        }
+        let is_silent = |server: &SocketAddr| self.servers.is_silent(*server);
+        if skips_silent && is_silent(&server) && !self.conf.servers.iter().all(is_silent) {
+            let text = format!("name server {server}: not responding");
+            return Err(io::Error::new(io::ErrorKind::TimedOut, text));
+        }
+        query.await?
     }
 }
 
-async fn ask_server(conf: &ResolvConf, server: SocketAddr, name: &Name, kind: Rtype) -> Answer {
-    let answer = timeout(conf.timeout, exchange(server, name, kind, conf.uses_tcp)).await;
-    let message = answer.map_err(|_| io::ErrorKind::TimedOut)??;
-    match message.header().rcode() {
-        Rcode::NOERROR => {}
-        Rcode::NXDOMAIN => return Ok(Vec::new()),
-        refusal => return Err(io::Error::other(format!("responded with {refusal}"))),
-    }
-    let mut records = Vec::new();
-    for record in message.answer().map_err(io::Error::other)? {
-        let record = record.map_err(io::Error::other)?;
-        // The other records are the CNAMEs that lead to these.
-        if record.rtype() == kind {
-            let record = record.to_any_record::<Record>().map_err(io::Error::other)?;
-            records.push(record.into_data());
+fn has_records(answer: &Answer) -> bool {
+    answer.as_ref().is_ok_and(|records| !records.is_empty())
+}
+
+/// The answers in the order of the queries, up to the first one that `is_final`, given its position.
+/// The next query starts whenever an answer arrives that is not final, or after a head start.
+async fn in_order(
+    queries: Vec<impl Future<Output = Answer>>,
+    is_final: impl Fn(usize, &Answer) -> bool,
+) -> Vec<Answer> {
+    let mut waiting = queries.into_iter();
+    let mut running = FuturesOrdered::new();
+    let mut answers = Vec::new();
+    loop {
+        running.extend(waiting.next());
+        tokio::select! {
+            biased;
+            answer = running.next() => {
+                let is_done = answer.as_ref().is_none_or(|it| is_final(answers.len(), it));
+                answers.extend(answer);
+                if is_done {
+                    return answers;
+                }
+            }
+            () = sleep(HEAD_START), if waiting.len() > 0 => {}
         }
     }
-    Ok(records)
 }
