@@ -48,7 +48,7 @@ pub use consensus::membership::{
 };
 pub use consensus::read_index::ReadFailure;
 pub use consensus::room::Room;
-pub use consensus::single_member::make_single_member;
+pub use consensus::single_member::{last_membership, make_single_member};
 pub use consensus::status::{Role, Status};
 pub use fatal::FatalError;
 pub use formats::check_formats;

@@ -37,8 +37,11 @@ pub async fn decide(
     let config = start.config;
     let shown = config.data_dir.display();
     let founding = match look(start)? {
-        Contents::Member { cluster, node } => {
+        Contents::Member { cluster, node, forced } => {
             stateful_set::wait_for_same_cluster(start, cluster).await?;
+            if config.force_new_cluster && !forced {
+                stateful_set::wait_before_forcing(start).await?;
+            }
             warn_of_ignored_flags(config, cluster, node);
             return Ok(Beginning::Restart { cluster, node });
         }
@@ -80,7 +83,7 @@ fn look(start: &Start<'_>) -> anyhow::Result<Contents> {
     if config.stateful_set.is_some() {
         data_dir::put_removed_aside(dir, disk)?;
     }
-    Contents::of(dir, disk, config.force_new_cluster)
+    Contents::of(dir, disk)
 }
 
 async fn without_data(start: &Start<'_>, incarnation: u64) -> anyhow::Result<Beginning> {

@@ -71,7 +71,7 @@ pub struct IdentityFile {
     /// Term and index at which etcd's log ended when it was taken over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_log_end: Option<(u64, u64)>,
-    /// `--force-new-cluster` was carried out, and has been there at every start since.
+    /// `--force-new-cluster` was set at the previous start, so it has no effect until a start without it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forced: bool,
 }
@@ -186,13 +186,9 @@ impl DataDir {
             .context("cannot write the data directory's identity file")
     }
 
-    /// Remembers durably whether `--force-new-cluster` was carried out. A directory that had lost something is whole
-    /// then: nobody else knows what it lacks.
+    /// Remembers durably whether `--force-new-cluster` is used up.
     pub(super) fn mark_forced(&mut self, forced: bool) -> io::Result<()> {
         self.identity.forced = forced;
-        if forced {
-            self.identity.lost = None;
-        }
         self.store()
     }
 
@@ -214,6 +210,8 @@ pub enum Contents {
     Member {
         cluster: ClusterId,
         node: NodeId,
+        /// See [`IdentityFile::forced`].
+        forced: bool,
     },
     /// Data for a cluster that is not founded yet. The first release did not record which.
     Restored(Option<Founding>),
@@ -226,11 +224,9 @@ pub enum Contents {
 }
 
 impl Contents {
-    /// `alone`: the member is to be a cluster of one, where an incomplete log does no harm.
-    ///
     /// # Errors
     /// The directory cannot be read, or must not be used again.
-    pub fn of(data_dir: &Path, disk: &dyn Disk, alone: bool) -> anyhow::Result<Self> {
+    pub fn of(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<Self> {
         let Some(identity) = read_identity(disk, &data_dir.join("member"))? else {
             return Ok(if is_etcds(disk, data_dir) {
                 Self::Etcd
@@ -247,11 +243,8 @@ impl Contents {
              add a new member",
             HexId(node)
         );
-        if let Some(reason) = identity.lost.filter(|_| !alone) {
-            bail!("data directory {shown} is incomplete: {reason}");
-        }
         Ok(if identity.bootstrapped {
-            Self::Member { cluster, node }
+            Self::Member { cluster, node, forced: identity.forced }
         } else if identity.origin != 0 {
             Self::Restored(
                 identity
@@ -499,7 +492,7 @@ mod tests {
         let mut first = open(dir.path(), 1, 2).unwrap();
         let incarnation = first.identity.incarnation;
         assert_eq!(
-            Contents::of(dir.path(), &RealDisk, false).unwrap(),
+            Contents::of(dir.path(), &RealDisk).unwrap(),
             Contents::Nothing { incarnation }
         );
         first.mark_bootstrapped().unwrap();

@@ -14,7 +14,7 @@ use crate::node::upkeep::{Compactor, Housekeeping, LogLimits, raise_when_known};
 use crate::raft::log::{LogOptions, SegmentedLog};
 use crate::raft::{
     AddressBook, Applier, Consensus, FatalError, LinkTimes, Links, Parts, PeerService, Pins,
-    SelfIdentity, SnapshotReceiver, Snapshots, StateDir, Timers, Workers, members_of, probe,
+    SelfIdentity, SnapshotReceiver, Snapshots, StateDir, Timers, Workers, last_membership, members_of, probe,
 };
 use crate::state_machine::{StateMachine, StateOptions};
 use crate::storage::BackgroundWork;
@@ -195,11 +195,13 @@ impl Member {
         for listener in listeners {
             tasks.spawn(peer_port::serve(listener, peers.clone(), times));
         }
-        match unless_stopped(&self.stop, self.make_sure_it_may_vote(data_dir, &state)).await {
-            Some(sure) => sure?,
-            None => return Ok(()),
+        let checked = Box::pin(self.make_sure_it_may_vote(data_dir, &state));
+        let Some(must_force) = unless_stopped(&self.stop, checked).await else {
+            return Ok(());
+        };
+        if must_force? {
+            force_new_cluster::apply(&self.config, data_dir, &self.log, &state.machine).await?;
         }
-        force_new_cluster::apply(&self.config, data_dir, &self.log, &state.machine).await?;
 
         self.progress.is_at("replaying the log");
         let hub = Arc::new(Hub::default());
@@ -264,17 +266,6 @@ impl Member {
         let tables = dir.tables().context("cannot inspect the state")?;
         open_files::check(tables, process::open_files_max())?;
         let machine = dir.open().context("cannot open the state")?;
-        // A restored state has the founding entry applied, and nothing else.
-        let restored = (data_dir.identity.origin != 0).then_some(0);
-        let is_new =
-            !data_dir.identity.bootstrapped && machine.applied().map(|last| last.index) == restored;
-        // Alone it may go on without its log: nobody else counts its votes.
-        anyhow::ensure!(
-            !self.log.is_pristine() || is_new || self.config.force_new_cluster,
-            "the Raft log in {} is missing: this member has voted in elections and cannot safely \
-             vote again without it; restore the log or replace the member",
-            member_dir.join("log").display()
-        );
         let snapshots = Snapshots::open(
             member_dir.join("snapshot"),
             env.disk.clone(),
@@ -305,9 +296,26 @@ impl Member {
         ))
     }
 
-    /// On the first start: no other directory has this member's id. Then, if the flags ask for it:
-    /// this member holds the same as the others.
-    async fn make_sure_it_may_vote(&self, data_dir: &DataDir, state: &State) -> anyhow::Result<()> {
+    /// Checks that the log is complete, that no other directory has this member's ID, and, if the flags ask for it, that
+    /// the data matches the other members'. Returns whether `--force-new-cluster` must be applied.
+    async fn make_sure_it_may_vote(
+        &self,
+        data_dir: &mut DataDir,
+        state: &State,
+    ) -> anyhow::Result<bool> {
+        let membership =
+            last_membership(&self.log, &state.machine).context("cannot read the membership")?;
+        let others = force_new_cluster::Others {
+            membership: &membership,
+            machine: &state.machine,
+            links: &self.links,
+        };
+        let must_force =
+            force_new_cluster::is_due(&self.config, data_dir, &others, &self.progress).await?;
+        // A member on its own can continue with an incomplete log, because no other member counts its votes.
+        if !must_force {
+            self.check_log_is_complete(data_dir, &state.machine)?;
+        }
         if !data_dir.identity.bootstrapped {
             let time_limit = self.timers.election;
             self.beginning
@@ -327,6 +335,28 @@ impl Member {
             let store = state.machine.store().clone();
             initial_check::check(store, &members, &self.links, &hasher).await?;
         }
+        Ok(must_force)
+    }
+
+    fn check_log_is_complete(
+        &self,
+        data_dir: &DataDir,
+        machine: &StateMachine,
+    ) -> anyhow::Result<()> {
+        let identity = &data_dir.identity;
+        if let Some(reason) = &identity.lost {
+            let shown = self.config.data_dir.display();
+            anyhow::bail!("data directory {shown} is incomplete: {reason}");
+        }
+        // A restored state has the founding entry applied, and nothing else.
+        let restored = (identity.origin != 0).then_some(0);
+        let is_new = !identity.bootstrapped && machine.applied().map(|last| last.index) == restored;
+        anyhow::ensure!(
+            !self.log.is_pristine() || is_new,
+            "the Raft log in {} is missing: this member has voted in elections and cannot safely \
+             vote again without it; restore the log or replace the member",
+            data_dir.member_dir.join("log").display()
+        );
         Ok(())
     }
 

@@ -38,7 +38,7 @@ pub async fn make_single_member(
         }
     }
     let state = log.state();
-    let mut node = node_in(&membership(log, machine)?, me).unwrap_or(unlisted);
+    let mut node = node_in(&last_membership(log, machine)?, me).unwrap_or(unlisted);
     node.votes = true;
     let terms = [
         state.last.map(|last| last.term),
@@ -75,7 +75,7 @@ fn node_in(membership: &Membership, me: NodeId) -> Option<MemberNode> {
 }
 
 /// The last membership of the log, or else the state's.
-fn membership(log: &SegmentedLog, machine: &StateMachine) -> io::Result<Membership> {
+pub fn last_membership(log: &SegmentedLog, machine: &StateMachine) -> io::Result<Membership> {
     let mut found = stored_membership(machine.membership().as_ref())?
         .membership()
         .clone();

@@ -3,6 +3,7 @@
 use super::pods::Pods;
 use super::size::{Kubernetes, Size};
 use crate::config::{ClusterState, StatefulSet};
+use crate::env::network::without_security;
 use crate::node::{self, InitialCluster};
 use crate::proto::peer;
 use crate::start::Start;
@@ -10,6 +11,7 @@ use crate::types::{ClusterId, HexId};
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
+use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -148,6 +150,56 @@ pub(in crate::start) async fn wait_for_same_cluster(
     }
 }
 
+/// Waits until a pod with `--force-new-cluster` can tell whether the other members are gone. All pods share the flag, and
+/// a new pod's name can take half a minute to resolve. Without this wait, each pod could force a cluster of its own.
+///
+/// # Errors
+/// The pod cannot tell where Kubernetes or the other pods are.
+pub(in crate::start) async fn wait_before_forcing(start: &Start<'_>) -> anyhow::Result<()> {
+    let Some(set) = &start.config.stateful_set else {
+        return Ok(());
+    };
+    let pods = &Pods::of(set, start.config)?;
+    let (others, kubernetes) = (Others { pods, start }, Kubernetes::new(set, start.env)?);
+    let mut reached = BTreeSet::from([pods.me]);
+    loop {
+        let wanted = match kubernetes.size().await {
+            Ok(size) => size.wanted,
+            // A recovery must not depend on Kubernetes, which might store its own data here.
+            Err(error) => {
+                tracing::warn!(
+                    error = format!("{error:#}"),
+                    "cannot check whether other pods also have --force-new-cluster"
+                );
+                return Ok(());
+            }
+        };
+        // A member that responds settles the question, even if another pod is down.
+        let peers = wanted.clone().filter(|pod| *pod != pods.me);
+        let seen = join_all(peers.map(|pod| others.inspect(pod))).await;
+        if seen.iter().any(Option::is_some) {
+            return Ok(());
+        }
+        let mut missing = Vec::new();
+        for pod in wanted {
+            if reached.contains(&pod) || others.is_listening(pod).await {
+                reached.insert(pod);
+            } else {
+                missing.push(pods.name(pod));
+            }
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        start.progress.is_at(&format!(
+            "--force-new-cluster: waiting for {}, which might have data too; start those pods, or \
+             scale the StatefulSet down to this one",
+            missing.join(", ")
+        ));
+        sleep(PAUSE).await;
+    }
+}
+
 /// The other pods, as one that starts can ask them.
 struct Others<'a> {
     pods: &'a Pods,
@@ -159,14 +211,30 @@ impl Others<'_> {
         self.start.config.election_timeout * PATIENCE
     }
 
-    /// `None`: it does not answer, or is no member yet.
-    async fn cluster_of(&self, pod: u32) -> Option<ClusterId> {
+    /// Whether a pod has opened its peer port. A pod without data does, but it responds to no calls.
+    async fn is_listening(&self, pod: u32) -> bool {
+        for address in self.start.addresses(&self.pods.peer_urls(pod)) {
+            let address = without_security(&address).unwrap_or(&address);
+            let connected = timeout(self.patience(), self.start.env.network.connect(address));
+            if let Ok(Ok(_)) = connected.await {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn inspect(&self, pod: u32) -> Option<peer::InspectResponse> {
         let mut client = self.start.peer(&self.pods.peer_urls(pod));
         let asked = timeout(
             self.patience(),
             client.inspect(peer::InspectRequest::default()),
         );
-        let answer = asked.await.ok()?.ok()?.into_inner();
+        Some(asked.await.ok()?.ok()?.into_inner())
+    }
+
+    /// `None`: it does not answer, or is no member yet.
+    async fn cluster_of(&self, pod: u32) -> Option<ClusterId> {
+        let answer = self.inspect(pod).await?;
         // Before it has been elected or heard of a leader a founder's cluster is only planned.
         (answer.term > 0).then_some(answer.cluster_id)
     }

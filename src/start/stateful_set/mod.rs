@@ -19,5 +19,5 @@ mod departure;
 mod pods;
 mod size;
 
-pub(super) use arrival::{arrive, wait_for_same_cluster};
+pub(super) use arrival::{arrive, wait_before_forcing, wait_for_same_cluster};
 pub use departure::{follow, leave_if_unwanted};

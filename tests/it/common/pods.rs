@@ -97,6 +97,8 @@ impl Set {
 pub struct Pods {
     pub set: Arc<Set>,
     pub network: MemoryNetwork,
+    /// For pods that start from now on.
+    pub force_new_cluster: bool,
     kubernetes: Option<Member>,
     running: BTreeMap<u32, Member>,
     root: tempfile::TempDir,
@@ -134,6 +136,7 @@ impl Pods {
         Self {
             set,
             network,
+            force_new_cluster: false,
             kubernetes: Some(kubernetes),
             running: BTreeMap::new(),
             root,
@@ -177,6 +180,7 @@ impl Pods {
         };
         let mut config = *config;
         member.complete(&mut config);
+        config.force_new_cluster = self.force_new_cluster;
         config.data_dir = self.data_dir(pod);
         config.listen_client = vec![address(pod, 2379)];
         config.listen_peer = vec![address(pod, 2380)];

@@ -1,10 +1,12 @@
 //! A lost quorum: one survivor goes on alone, with all that it has.
 
+use crate::common::pods::Pods;
 use crate::common::{Cluster, eventually};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseLeasesRequest, MemberAddRequest, MemberListRequest,
 };
+use std::sync::atomic::Ordering;
 
 async fn members(cluster: &Cluster, number: usize) -> Vec<u64> {
     let mut door = cluster.door(number);
@@ -130,4 +132,140 @@ async fn alone_a_member_goes_on_without_its_log() {
         assert_eq!(found, value);
     }
     assert_eq!(members(&cluster, 0).await.len(), 1);
+}
+
+/// Starts a member with the flag. Returns the voters that it knows once Raft runs, which needs no quorum.
+async fn voters_after_forcing(cluster: &mut Cluster, number: usize) -> usize {
+    cluster.start_with(number, forced(cluster, number));
+    eventually("Raft to start", async || {
+        let voters = cluster.inspect(number).await?.voters.len();
+        (voters > 0).then_some(voters)
+    })
+    .await
+}
+
+#[tokio::test]
+async fn the_flag_is_used_up_by_a_bootstrap() {
+    let mut cluster = Cluster::new(3);
+    (0..3).for_each(|number| cluster.start_with(number, forced(&cluster, number)));
+    cluster.put(0, "a", "1").await;
+    cluster.converged().await;
+    (0..3).for_each(|number| cluster.stop(number));
+    assert_eq!(voters_after_forcing(&mut cluster, 0).await, 3);
+}
+
+#[tokio::test]
+async fn the_flag_is_used_up_by_a_join_until_a_start_without_it() {
+    let mut cluster = Cluster::founded_by(1, 2);
+    cluster.put(0, "a", "1").await;
+    eventually("a new member", async || {
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![cluster.peer_url(1)],
+            is_learner: false,
+        };
+        cluster.door(0).member_add(request).await.ok()
+    })
+    .await;
+    let config = Config {
+        force_new_cluster: true,
+        ..cluster.joining(1, &[0])
+    };
+    cluster.start_with(1, config);
+    eventually("a second voter", async || {
+        (cluster.inspect(1).await?.voters.len() == 2).then_some(())
+    })
+    .await;
+    (0..2).for_each(|number| cluster.stop(number));
+    assert_eq!(voters_after_forcing(&mut cluster, 1).await, 2);
+
+    cluster.stop(1);
+    cluster.start(1);
+    cluster.last_log(1).await;
+    cluster.stop(1);
+    assert_eq!(voters_after_forcing(&mut cluster, 1).await, 1);
+    cluster.put(1, "b", "2").await;
+}
+
+/// Older releases left no mark when they joined with the flag, so their directories look like these.
+#[tokio::test]
+async fn the_flag_is_ignored_and_used_up_while_a_majority_is_running() {
+    let mut cluster = Cluster::started(3);
+    cluster.put(0, "a", "1").await;
+    cluster.converged().await;
+    cluster.stop(0);
+    assert_eq!(voters_after_forcing(&mut cluster, 0).await, 3);
+    cluster.put(0, "b", "2").await;
+    (0..3).for_each(|number| cluster.stop(number));
+    assert_eq!(voters_after_forcing(&mut cluster, 0).await, 3);
+}
+
+#[tokio::test]
+async fn members_that_restart_together_with_the_flag_stay_one_cluster() {
+    let mut cluster = Cluster::started(3);
+    cluster.put(0, "a", "1").await;
+    cluster.converged().await;
+    (0..3).for_each(|number| cluster.stop(number));
+    (0..3).for_each(|number| cluster.start_with(number, forced(&cluster, number)));
+    for number in 0..3 {
+        assert_eq!(members(&cluster, number).await.len(), 3);
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_was_forced_out_does_not_force_a_second_cluster() {
+    let mut cluster = Cluster::started(3);
+    cluster.put(0, "a", "1").await;
+    cluster.converged().await;
+    (0..3).for_each(|number| cluster.stop(number));
+    assert_eq!(voters_after_forcing(&mut cluster, 0).await, 1);
+    cluster.put(0, "b", "2").await;
+    cluster.start_with(1, forced(&cluster, 1));
+    end_of(&mut cluster, 1).await.unwrap();
+    cluster.start_with(1, forced(&cluster, 1));
+    let reason = end_of(&mut cluster, 1).await.unwrap_err().to_string();
+    assert!(reason.contains("permanently removed"), "{reason}");
+}
+
+#[tokio::test]
+async fn an_ignored_flag_does_not_let_a_member_vote_without_its_log() {
+    let mut cluster = Cluster::new(3);
+    (0..3).for_each(|number| cluster.start_with(number, forced(&cluster, number)));
+    cluster.put(0, "a", "1").await;
+    cluster.converged().await;
+    (0..3).for_each(|number| cluster.stop(number));
+    std::fs::remove_dir_all(cluster.data_dir(0).join("member/log")).unwrap();
+    // The start without the flag fails too, but it arms the flag again.
+    for config in [forced(&cluster, 0), cluster.config(0)] {
+        cluster.start_with(0, config);
+        let reason = end_of(&mut cluster, 0).await.unwrap_err().to_string();
+        assert!(reason.contains("cannot safely vote again"), "{reason}");
+    }
+    assert_eq!(voters_after_forcing(&mut cluster, 0).await, 1);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_forces_only_after_scaling_down_and_an_old_volume_rejoins_it() {
+    let mut pods = Pods::wanted(3).await;
+    (0..3).for_each(|pod| pods.start(pod));
+    let founders = pods.become_voters(3).await;
+    pods.stop(&[0, 1, 2]).await;
+
+    pods.force_new_cluster = true;
+    pods.start(0);
+    eventually("the pod to wait for the others", async || {
+        let said = pods.readiness(0).await?;
+        said.contains("waiting for my-etcd-1, my-etcd-2")
+            .then_some(())
+    })
+    .await;
+    pods.set.replicas.store(1, Ordering::SeqCst);
+    assert_eq!(pods.become_voters(1).await, founders[..1]);
+
+    pods.scale(2).await;
+    let two = pods.become_voters(2).await;
+    assert_eq!(two[0], founders[0]);
+    assert_ne!(two[1], founders[1]);
+    pods.stop(&[0, 1]).await;
+    pods.scale(2).await;
+    assert_eq!(pods.become_voters(2).await, two);
 }
