@@ -56,13 +56,15 @@ pub use peer::address_book::AddressBook;
 pub use peer::forward::{FORWARDS_MAX, ForwardCall, Forwarded};
 pub use peer::hashes::HashUnknown;
 pub use peer::identity::{
-    MemberRegistry, Pins, REMOVED, SelfIdentity, is_of_another_cluster, tells_removal,
+    MemberRegistry, Pins, REMOVED, SelfIdentity, is_of_another_cluster, tells_duplicate,
+    tells_removal,
 };
 pub use peer::inspect::Figures;
 pub use peer::links::{
     Client, LinkTimes, Links, PeerLinks, RelayChannel, anonymous_client, was_never_sent,
 };
 pub use peer::liveness::PeerLiveness;
+pub use peer::locator::Locator;
 pub use peer::members::MembershipHandler;
 pub use peer::meters::{PeerMeter, PeerMeters};
 pub use peer::prober::probe;

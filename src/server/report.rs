@@ -125,7 +125,7 @@ fn state(node: &Node) -> String {
     one_line(&match leads {
         None => format!("{among}; no leader: writes and linearizable reads fail"),
         Some(_) if leader == me => format!("serving as leader; {among}"),
-        Some(leader) => format!("serving; {among}, led by {}", leader.name),
+        Some(leader) => format!("serving; {among}, led by {}", leader.label()),
     })
 }
 

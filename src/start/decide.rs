@@ -4,7 +4,7 @@
 //!
 //! | the data directory holds | and | the member |
 //! |---|---|---|
-//! | a member | | restarts; flags that describe a cluster are ignored |
+//! | a member | | restarts; flags that describe a cluster don't change it |
 //! | a restored snapshot | | founds the cluster that it was restored for |
 //! | etcd's data | `--take-over-etcd` | converts the data and founds a cluster |
 //! | nothing | the cluster is running | joins it, and gets its data from the leader |
@@ -37,7 +37,11 @@ pub async fn decide(
     let config = start.config;
     let shown = config.data_dir.display();
     let founding = match look(start)? {
-        Contents::Member { cluster, node, forced } => {
+        Contents::Member {
+            cluster,
+            node,
+            forced,
+        } => {
             stateful_set::wait_for_same_cluster(start, cluster).await?;
             if config.force_new_cluster && !forced {
                 stateful_set::wait_before_forcing(start).await?;
@@ -140,7 +144,7 @@ fn warn_of_ignored_flags(config: &Config, cluster: ClusterId, node: NodeId) {
             member = %HexId(node),
             cluster = %HexId(cluster),
             "--initial-cluster, --initial-cluster-token and --initial-advertise-peer-urls do not match the data directory \
-             and are ignored; use `member update` to change a member's address"
+             and do not change the membership; their URLs only help to find members that have moved"
         );
     }
 }

@@ -344,3 +344,20 @@ fn a_survivor_says_that_the_quorum_is_lost_and_what_can_be_done() {
     members[0].says(&["snapshot", "save", backup.to_str().unwrap()]);
     assert!(backup.exists());
 }
+
+#[test]
+fn the_lost_quorum_message_names_a_member_that_joined_later() {
+    let timers = ["--election-timeout=100", "--heartbeat-interval=20"];
+    let first = Server::started(&["--name=first", timers[0], timers[1]]);
+    let place = Place::new();
+    let (first_url, url) = (&first.place.peer_url, place.peer_url.clone());
+    first.says(&["member", "add", "later", "--peer-urls", &url]);
+    let cluster = format!("--initial-cluster=first={first_url},later={url}");
+    let flags = ["--name=later", "--initial-cluster-state=existing", &cluster];
+    let later = Server::spawn(serve(), place, &flags);
+    later.becomes_ready();
+    first.says_in_its_log("is now a voter");
+    drop(later);
+    let said = first.says_in_its_log("quorum is lost");
+    assert!(said.contains(&format!("(later at {url})")), "{said}");
+}

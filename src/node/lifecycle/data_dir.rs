@@ -244,7 +244,11 @@ impl Contents {
             HexId(node)
         );
         Ok(if identity.bootstrapped {
-            Self::Member { cluster, node, forced: identity.forced }
+            Self::Member {
+                cluster,
+                node,
+                forced: identity.forced,
+            }
         } else if identity.origin != 0 {
             Self::Restored(
                 identity

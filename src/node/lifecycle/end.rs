@@ -2,7 +2,7 @@
 
 use super::data_dir::DataDir;
 use super::join::claim_own_id;
-use super::removal;
+use super::removal::{self, Dismissal};
 use crate::config::Config;
 use crate::node::membership::hand_over;
 use crate::raft::{Consensus, FatalError, Links, REMOVED};
@@ -11,6 +11,8 @@ use tokio::sync::{mpsc, watch};
 pub(super) enum End {
     Asked,
     Removed,
+    /// Another process is running with a copy of the data directory.
+    Duplicate(String),
     /// Another member's message or the disk revealed a problem.
     Halted(FatalError),
     Fatal(String),
@@ -27,7 +29,10 @@ impl End {
             Some(halt) = halted.recv() => Self::Halted(halt),
             reason = consensus.stopped() => Self::Fatal(reason),
             Err(reason) = claim_own_id(consensus, links) => Self::Fatal(reason.to_string()),
-            () = removal::told(consensus, links) => Self::Removed,
+            dismissal = removal::told(consensus, links) => match dismissal {
+                Dismissal::Removed => Self::Removed,
+                Dismissal::Duplicate(reason) => Self::Duplicate(reason),
+            },
             _ = stop.wait_for(|stop| *stop) => Self::Asked,
         }
     }
@@ -64,7 +69,7 @@ impl End {
                     tracing::warn!(%error, "cannot mark data directory as incomplete");
                 }
             }
-            Self::Halted(FatalError::NewerFormat(_)) | Self::Fatal(_) => {}
+            Self::Halted(FatalError::NewerFormat(_)) | Self::Duplicate(_) | Self::Fatal(_) => {}
         }
     }
 }

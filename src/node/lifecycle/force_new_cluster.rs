@@ -9,7 +9,9 @@ use super::progress::Progress;
 use crate::config::Config;
 use crate::proto::peer;
 use crate::raft::log::SegmentedLog;
-use crate::raft::{Links, MemberNode, Membership, make_single_member, tells_removal};
+use crate::raft::{
+    Links, MemberNode, Membership, make_single_member, tells_duplicate, tells_removal,
+};
 use crate::state_machine::StateMachine;
 use crate::types::{HexId, NodeId};
 use anyhow::Context;
@@ -99,7 +101,8 @@ enum Answer {
     Starting,
     Leaderless,
     HasLeader,
-    RemovedThisMember,
+    /// This member was removed, or another process is running in its place.
+    Dismissed,
 }
 
 impl Others<'_> {
@@ -116,7 +119,7 @@ impl Others<'_> {
             let is_last_round = Instant::now() >= until;
             let answers = self.ask_all().await;
             let anyone = |wanted| answers.iter().any(|(_, answer)| *answer == wanted);
-            if anyone(Answer::RemovedThisMember) {
+            if anyone(Answer::Dismissed) {
                 return Some("the cluster has continued without this member");
             }
             let present = answers.iter().map(|(node, _)| *node).chain([me]);
@@ -152,7 +155,10 @@ impl Others<'_> {
         let mut client = self.links.to(node, member).ok()?.control;
         let hello = match client.hello(peer::HelloRequest {}).await {
             Ok(hello) => hello.into_inner(),
-            Err(status) => return tells_removal(&status).then_some(Answer::RemovedThisMember),
+            Err(status) if tells_removal(&status) || tells_duplicate(&status) => {
+                return Some(Answer::Dismissed);
+            }
+            Err(_) => return None,
         };
         let claim = self.machine.store().members().claim(node);
         if claim.is_some_and(|claim| claim != hello.incarnation) {

@@ -14,7 +14,7 @@
 //! | [`force_new_cluster`] | `--force-new-cluster` |
 //! | [`end`] | why a member stops, and what it does before it closes |
 //! | [`peer_port`] | the connections of other members |
-//! | [`removal`] | how a member learns that it was removed |
+//! | [`removal`] | how a member learns that it was removed, or is a duplicate |
 //! | [`lost_quorum`] | says what can be done when most members are gone |
 
 mod beginning;

@@ -13,8 +13,9 @@ use crate::node::replica::Identity;
 use crate::node::upkeep::{Compactor, Housekeeping, LogLimits, raise_when_known};
 use crate::raft::log::{LogOptions, SegmentedLog};
 use crate::raft::{
-    AddressBook, Applier, Consensus, FatalError, LinkTimes, Links, Parts, PeerService, Pins,
-    SelfIdentity, SnapshotReceiver, Snapshots, StateDir, Timers, Workers, last_membership, members_of, probe,
+    AddressBook, Applier, Consensus, FatalError, LinkTimes, Links, Locator, Parts, PeerService,
+    Pins, SelfIdentity, SnapshotReceiver, Snapshots, StateDir, Timers, Workers, last_membership,
+    members_of, probe,
 };
 use crate::state_machine::{StateMachine, StateOptions};
 use crate::storage::BackgroundWork;
@@ -150,6 +151,7 @@ impl Member {
             env.threads.worker("files")?,
         )?;
         pins.set_origin(data_dir.identity.origin);
+        pins.set_process(env.randomness.next_u64().max(1));
         let timers = Timers {
             heartbeat: config.heartbeat_interval,
             election: config.election_timeout,
@@ -189,13 +191,17 @@ impl Member {
     ) -> anyhow::Result<()> {
         let state = self.open_state(data_dir, in_use)?;
         let (halt, halted) = mpsc::channel(1);
-        let peers = self.peer_service(&state.snapshots, halt.clone())?;
         let mut tasks = JoinSet::new();
+        let listed = self.config.initial_cluster.iter();
+        let listed = listed.map(|(_, urls)| urls.clone()).collect();
+        let (locator, locating) = Locator::new(self.links.clone(), listed);
+        tasks.spawn(locating);
+        let peers = self.peer_service(&state.snapshots, &locator, halt.clone())?;
         let times = LinkTimes::from_election_timeout(self.timers.election);
         for listener in listeners {
             tasks.spawn(peer_port::serve(listener, peers.clone(), times));
         }
-        let checked = Box::pin(self.make_sure_it_may_vote(data_dir, &state));
+        let checked = Box::pin(self.make_sure_it_may_vote(data_dir, &state, &locator));
         let Some(must_force) = unless_stopped(&self.stop, checked).await else {
             return Ok(());
         };
@@ -222,6 +228,7 @@ impl Member {
         let reconfigurer = self.reconfigurer(&consensus, &peers);
         let compactor =
             self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots, halt)?;
+        tasks.spawn(probe(consensus.clone(), self.links.clone(), locator));
         let member = Running {
             identity: Identity {
                 cluster_id: self.me.cluster,
@@ -246,6 +253,7 @@ impl Member {
         let closed = self.close(tasks, &consensus).await;
         match end {
             End::Halted(halt) => anyhow::bail!("this member had to stop: {halt}"),
+            End::Duplicate(reason) => anyhow::bail!("this member had to stop: {reason}"),
             End::Fatal(reason) => anyhow::bail!("consensus had to stop: {reason}"),
             End::Asked | End::Removed => closed,
         }
@@ -284,11 +292,13 @@ impl Member {
     fn peer_service(
         &self,
         snapshots: &Snapshots,
+        locator: &Locator,
         halt: mpsc::Sender<FatalError>,
     ) -> anyhow::Result<PeerService> {
         Ok(PeerService::new(
             self.config.name.clone(),
             self.pins.clone(),
+            locator.clone(),
             SnapshotReceiver::new(snapshots.clone()),
             self.links.meters().clone(),
             self.env.threads.worker("inspect")?,
@@ -302,9 +312,14 @@ impl Member {
         &self,
         data_dir: &mut DataDir,
         state: &State,
+        locator: &Locator,
     ) -> anyhow::Result<bool> {
         let membership =
             last_membership(&self.log, &state.machine).context("cannot read the membership")?;
+        let located = locator.locate_self(&membership, &self.config.advertise_peer_urls);
+        if let Err(duplicate) = located.await {
+            anyhow::bail!("{}", duplicate.message());
+        }
         let others = force_new_cluster::Others {
             membership: &membership,
             machine: &state.machine,
@@ -454,8 +469,8 @@ impl Member {
         let housekeeping =
             Housekeeping::new(consensus.clone(), sends, snapshot_entries, log_limits, halt);
         tasks.spawn(housekeeping.run());
-        tasks.spawn(probe(consensus.clone(), self.links.clone()));
-        tasks.spawn(lost_quorum::tell(consensus.clone(), self.links.clone()));
+        let (links, is_pod) = (self.links.clone(), self.config.stateful_set.is_some());
+        tasks.spawn(lost_quorum::tell(consensus.clone(), links, is_pod));
         tasks.spawn(raise_when_known(consensus.clone()));
         let worker = self.env.threads.worker("compactor")?;
         let compactor = Compactor::new(consensus.store().clone(), worker);

@@ -36,7 +36,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 /// The timers of consensus. The election timeout is the longest; the shortest is half of it.
@@ -111,6 +111,7 @@ pub(super) struct Inner {
     pub(super) room: SharedRoom,
     pub(super) runtime: Handle,
     pub(super) timers: Timers,
+    membership_doubts: Notify,
     started: Instant,
     /// When a leader was last heard, in milliseconds after `started`.
     heard_ms: AtomicU64,
@@ -171,6 +172,7 @@ impl Consensus {
             room: SharedRoom::default(),
             runtime: Handle::current(),
             timers,
+            membership_doubts: Notify::new(),
             started,
             heard_ms,
         };
@@ -206,6 +208,11 @@ impl Consensus {
     /// How long the other members have been answering.
     pub fn peer_liveness(&self) -> &PeerLiveness {
         self.inner.links.liveness()
+    }
+
+    /// Notified when a peer suggests that this process no longer belongs to the cluster.
+    pub fn membership_doubts(&self) -> &Notify {
+        &self.inner.membership_doubts
     }
 
     pub fn store(&self) -> &SharedStore {

@@ -12,10 +12,11 @@
 use super::facade::{Consensus, WeakConsensus};
 use crate::raft::peer::identity::MemberRegistry;
 use crate::raft::peer::links::Links;
+use crate::raft::peer::members::notify_removed;
 use crate::raft::type_config::{MemberNode, Membership, TypeConfig, log_id_of, position_of};
 use crate::raft::wire::{encode_membership, stored_membership};
 use crate::state_machine::StateMachine;
-use crate::types::{NodeId, Position};
+use crate::types::{HexId, NodeId, Position};
 use bytes::Bytes;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -35,6 +36,16 @@ pub struct Member {
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
     pub is_learner: bool,
+}
+
+impl Member {
+    /// What messages call it: its name, or its ID if it has never started.
+    pub fn label(&self) -> String {
+        match self.name.as_str() {
+            "" => HexId(self.id).to_string(),
+            name => name.to_owned(),
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,6 +131,14 @@ impl Consensus {
         let unchanged = [Precondition::LastMembershipLogId {
             last_membership_log_id: seen.at.map(log_id_of),
         }];
+        // Looked up first, because the links forget a member as soon as its removal is in the log.
+        let leaver = match &change {
+            MembershipChange::Remove(node) => {
+                let member = seen.membership.get_node(node);
+                member.and_then(|member| self.links().to(*node, member).ok())
+            }
+            _ => None,
+        };
         let raft = self.raft();
         let changed = match change {
             MembershipChange::Update(node, member) => {
@@ -134,7 +153,12 @@ impl Consensus {
                     .await
             }
         };
-        outcome(changed)
+        let at = outcome(changed)?;
+        if let Some(leaver) = leaver {
+            // The client must not wait for a member that is down.
+            self.inner.runtime.spawn(notify_removed(leaver.control));
+        }
+        Ok(at)
     }
 }
 

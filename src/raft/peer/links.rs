@@ -16,7 +16,7 @@ use crate::raft::type_config::{MemberNode, Membership};
 use crate::types::NodeId;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -112,6 +112,8 @@ struct Inner {
     are_watched: bool,
     /// The members by the membership in force, which may be newer than what a caller knows.
     members: Arc<Mutex<HashMap<NodeId, MemberNode>>>,
+    /// Where members were found that are not at their registered URLs ([`super::locator`]).
+    moved: Arc<Mutex<HashMap<NodeId, Vec<String>>>>,
     /// By node: the addresses that were dialled, and the connections.
     open: Mutex<HashMap<NodeId, (Vec<String>, PeerLinks)>>,
 }
@@ -133,6 +135,7 @@ impl Links {
                 liveness: PeerLiveness::new(times.keep_alive_interval),
                 are_watched: true,
                 members: Arc::default(),
+                moved: Arc::default(),
                 open: Mutex::default(),
             }),
         }
@@ -156,9 +159,58 @@ impl Links {
     pub(in crate::raft) fn update_members(&self, membership: &Membership) {
         let nodes = membership.nodes().map(|(id, node)| (*id, node.clone()));
         let mut members = self.inner.members.lock();
-        *members = nodes.collect();
+        let before = std::mem::replace(&mut *members, nodes.collect());
+        // A `member update` takes precedence over what this member has found out.
+        self.inner.moved.lock().retain(|node, _| {
+            let (old, new) = (before.get(node), members.get(node));
+            old.map(|old| &old.peer_urls) == new.map(|new| &new.peer_urls)
+        });
         let mut open = self.inner.open.lock();
         open.retain(|node, _| members.contains_key(node));
+    }
+
+    pub(super) fn pins(&self) -> &Pins {
+        &self.inner.pins
+    }
+
+    pub(super) fn times(&self) -> LinkTimes {
+        self.inner.times
+    }
+
+    pub(super) fn member_ids(&self) -> BTreeSet<NodeId> {
+        self.inner.members.lock().keys().copied().collect()
+    }
+
+    /// A member's peer URLs in the membership.
+    pub(super) fn registered_urls(&self, node: NodeId) -> Option<Vec<String>> {
+        Some(self.inner.members.lock().get(&node)?.peer_urls.clone())
+    }
+
+    /// The URLs that are dialled instead of the registered ones, if any.
+    pub(super) fn moved_urls(&self, node: NodeId) -> Option<Vec<String>> {
+        self.inner.moved.lock().get(&node).cloned()
+    }
+
+    pub(super) fn dialled_urls(&self, node: NodeId) -> Option<Vec<String>> {
+        self.moved_urls(node).or_else(|| self.registered_urls(node))
+    }
+
+    /// Dials a member at these URLs until its registered ones change.
+    pub(super) fn dial_at(&self, node: NodeId, urls: Vec<String>) {
+        let members = self.inner.members.lock();
+        let mut moved = self.inner.moved.lock();
+        match members.get(&node) {
+            Some(member) if member.peer_urls != urls => moved.insert(node, urls),
+            _ => moved.remove(&node),
+        };
+    }
+
+    /// An [`anonymous_client`] for each address behind these URLs.
+    pub(super) fn anonymous_clients(&self, urls: &[String]) -> Vec<PeerClient<Channel>> {
+        let inner = &self.inner;
+        let client = |address| anonymous_client(inner.network.clone(), vec![address], inner.times);
+        let addresses = inner.addresses.addresses(urls);
+        addresses.into_iter().map(client).collect()
     }
 
     /// The same peers with connections of its own, for calls from another runtime: a connection
@@ -175,18 +227,21 @@ impl Links {
                 liveness: inner.liveness.clone(),
                 are_watched: false,
                 members: inner.members.clone(),
+                moved: inner.moved.clone(),
                 open: Mutex::default(),
             }),
         }
     }
 
-    /// The connections to a peer, at its address in the membership in force, or else at that of
-    /// `member`.
+    /// The connections to a peer: at the address that it has moved to, at the one in the membership in force, or else at
+    /// that of `member`.
     pub fn to(&self, node: NodeId, member: &MemberNode) -> io::Result<PeerLinks> {
         let addresses = {
             let members = self.inner.members.lock();
             let latest = members.get(&node).unwrap_or(member);
-            self.inner.addresses.addresses(&latest.peer_urls)
+            let moved = self.inner.moved.lock();
+            let urls = moved.get(&node).unwrap_or(&latest.peer_urls);
+            self.inner.addresses.addresses(urls)
         };
         if addresses.is_empty() {
             let urls = &member.peer_urls;

@@ -2,6 +2,7 @@
 //! membership.
 
 use super::identity::{Caller, Pins};
+use super::links::Client;
 use crate::proto::peer;
 use crate::proto::peer::claim_response::Outcome as Claimed;
 use crate::raft::consensus::facade::Consensus;
@@ -9,8 +10,15 @@ use crate::raft::consensus::membership::Member;
 use crate::state_machine::{BatchBuilder, Command, Outcome, Refusal};
 use crate::types::NodeId;
 use futures_util::future::BoxFuture;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tonic::Request;
+use tonic::metadata::MetadataValue;
+
+/// On a `Hello`: the receiver should ask the others whether it is still a member.
+pub(super) const CHECK_MEMBERSHIP: &str = "quorate-check-membership";
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Decides on changes of the membership; `node` implements it.
 pub trait MembershipHandler: Send + Sync {
@@ -55,6 +63,15 @@ impl Consensus {
             _ => Claimed::Again,
         }
     }
+}
+
+/// Prompts a member to find out that it was removed, because it receives no more entries.
+pub(in crate::raft) async fn notify_removed(mut client: Client) {
+    let mut request = Request::new(peer::HelloRequest {});
+    let metadata = request.metadata_mut();
+    metadata.insert(CHECK_MEMBERSHIP, MetadataValue::from(1_u64));
+    // A member that misses this finds out with its next probe.
+    timeout(NOTICE_TIMEOUT, client.hello(request)).await.ok();
 }
 
 /// The members of the cluster; `confirmed` if this member leads, so that the list is current.

@@ -13,7 +13,8 @@
 //! | hashes that members compare | [`hashes`] | [`hashes`] |
 //! | questions of judges and of people | `cluster-tests`, `http/ui` | [`inspect`] |
 //!
-//! [`address_book`] knows where to dial. [`meters`], [`liveness`] and [`prober`] measure.
+//! [`address_book`] knows where to dial, and [`locator`] finds members that have moved.
+//! [`meters`], [`liveness`] and [`prober`] measure.
 
 pub(super) mod address_book;
 pub(super) mod append;
@@ -24,6 +25,7 @@ pub(super) mod inspect;
 mod levels;
 pub(super) mod links;
 pub(super) mod liveness;
+pub(super) mod locator;
 pub(super) mod members;
 pub(super) mod meters;
 pub(super) mod network;

@@ -1,9 +1,12 @@
 //! Calls every other member at intervals, on leaders and followers alike: measures the round trip, knows who is there
 //! ([`super::liveness`]), and says in the log when a member goes and when it is back.
 
+use super::identity::{tells_duplicate, tells_removal};
 use super::links::Links;
+use super::locator::Locator;
 use crate::proto::peer;
 use crate::raft::consensus::facade::Consensus;
+use crate::raft::consensus::membership::Member;
 use crate::types::{HexId, NodeId};
 use std::collections::HashMap;
 use std::time::Duration;
@@ -21,7 +24,7 @@ const REMINDER: Duration = Duration::from_secs(600);
 const SLOW_PROBES: u32 = 5;
 
 /// Runs until it is dropped.
-pub async fn probe(consensus: Consensus, links: Links) {
+pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
     let mut attendance: HashMap<NodeId, Attendance> = HashMap::new();
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -38,6 +41,7 @@ pub async fn probe(consensus: Consensus, links: Links) {
             let meter = links.meters().of(node);
             let peer = links.to(node, member);
             let liveness = links.liveness().clone();
+            let (consensus, locator) = (consensus.clone(), locator.clone());
             probes.spawn(async move {
                 let begun = Instant::now();
                 let answer = async {
@@ -46,6 +50,11 @@ pub async fn probe(consensus: Consensus, links: Links) {
                     let answer = timeout(PROBE_PATIENCE, hello).await;
                     let answer =
                         answer.map_err(|_| format!("no response for {PROBE_PATIENCE:?}"))?;
+                    if let Err(status) = &answer
+                        && (tells_removal(status) || tells_duplicate(status))
+                    {
+                        consensus.membership_doubts().notify_one();
+                    }
                     answer.map_err(|status| reason(&status))
                 };
                 let answer = answer.await;
@@ -54,6 +63,7 @@ pub async fn probe(consensus: Consensus, links: Links) {
                         let answer = answer.get_ref();
                         meter.answered(begun.elapsed(), answer.last_log);
                         liveness.said(node, answer);
+                        locator.heard(node, answer);
                     }
                     Err(_) => meter.was_silent(),
                 }
@@ -84,8 +94,8 @@ pub async fn probe(consensus: Consensus, links: Links) {
             if let Some(news) = known.note(failure.is_none(), Instant::now()) {
                 let members = consensus.members();
                 let member = members.iter().find(|member| member.id == node);
-                let name = member.map_or("", |member| member.name.as_str());
-                tell(news, node, name, &failure.unwrap_or_default());
+                let name = member.map(Member::label).unwrap_or_default();
+                tell(news, node, &name, &failure.unwrap_or_default());
             }
         }
     }

@@ -7,9 +7,10 @@
 
 use super::forward::{self, ForwardCall};
 use super::hashes;
-use super::identity::{Caller, Pins};
+use super::identity::{Caller, Pins, Source};
 use super::inspect::Figures;
 use super::links::PEER_MESSAGE_BYTES_MAX;
+use super::locator::Locator;
 use super::members::{self, MembershipHandler};
 use super::meters::PeerMeters;
 use crate::env::{ConnectionTraffic, Stream, Worker};
@@ -62,6 +63,7 @@ pub struct PeerService {
 struct Shared {
     name: String,
     pins: Pins,
+    locator: Locator,
     consensus: OnceLock<Consensus>,
     membership_handler: OnceLock<Arc<dyn MembershipHandler>>,
     receiver: SnapshotReceiver,
@@ -82,6 +84,7 @@ impl PeerService {
     pub fn new(
         name: String,
         pins: Pins,
+        locator: Locator,
         receiver: SnapshotReceiver,
         meters: PeerMeters,
         inspector: Worker,
@@ -90,6 +93,7 @@ impl PeerService {
         let shared = Arc::new(Shared {
             name,
             pins,
+            locator,
             consensus: OnceLock::new(),
             membership_handler: OnceLock::new(),
             receiver,
@@ -134,7 +138,7 @@ impl PeerService {
         let (answer, answered) = oneshot::channel();
         let taken = async {
             let metadata = MetadataMap::from_headers(request.headers().clone());
-            self.shared.pins.check(&metadata).await.ok()?;
+            self.check(&metadata).await.ok()?;
             self.shared
                 .relayed_calls
                 .get()?
@@ -172,8 +176,15 @@ impl PeerService {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
     }
 
+    async fn check(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
+        let caller = self.shared.pins.check(metadata).await?;
+        let source = Source::of(metadata);
+        self.shared.locator.admit(caller.node, source).await?;
+        Ok(caller)
+    }
+
     async fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
-        let caller = self.shared.pins.check(request.metadata()).await?;
+        let caller = self.check(request.metadata()).await?;
         // From now on the bytes of this connection count for the caller.
         let traffic = request.extensions().get::<Option<Arc<ConnectionTraffic>>>();
         if let Some(Some(traffic)) = traffic {
@@ -466,6 +477,11 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::HelloResponse>, Status> {
         let caller = self.caller(&request).await?;
         let consensus = self.shared.consensus.get();
+        if let Some(consensus) = consensus
+            && request.metadata().contains_key(members::CHECK_MEMBERSHIP)
+        {
+            consensus.membership_doubts().notify_one();
+        }
         let room = consensus.map(Consensus::room);
         let last_log = consensus.and_then(|consensus| consensus.log().state().last);
         Ok(Response::new(peer::HelloResponse {
@@ -475,6 +491,8 @@ impl Peer for PeerService {
             level: feature_level::KNOWN,
             disk: room.map_or(Disk::HasRoom, Disk::from).into(),
             last_log: last_log.map(wire::position_to_proto),
+            process: self.shared.pins.process(),
+            moved: self.shared.locator.moved(),
         }))
     }
 
@@ -546,6 +564,7 @@ impl Peer for PeerService {
             member_id: me.node,
             name: self.shared.name.clone(),
             incarnation: me.incarnation,
+            process: self.shared.pins.process(),
             role: "starting".to_owned(),
             ..peer::InspectResponse::default()
         };

@@ -420,3 +420,33 @@ async fn members_can_be_changed_right_after_a_change_of_leader() {
     let left = remove(&cluster, next, added.id).await.unwrap();
     assert_eq!(left.len(), 3);
 }
+
+#[tokio::test]
+async fn a_removed_member_stops_without_waiting_for_an_election_timeout() {
+    let mut cluster = Cluster::new(3);
+    (cluster.founders, cluster.strict) = (1, false);
+    cluster.start(0);
+    cluster.put(0, "a", "1").await;
+    for (number, is_learner) in [(1, false), (2, true)] {
+        let (added, _) = add(&cluster, 0, number, is_learner).await.unwrap();
+        let mut config = cluster.joining(number, &[0]);
+        // It would notice its leader's silence only long after the test has given up.
+        config.election_timeout = Duration::from_secs(600);
+        cluster.start_with(number, config);
+        settled_voters(&cluster, number, if is_learner { 1 } else { 2 }).await;
+        remove(&cluster, 0, added.id).await.unwrap();
+        let removed = cluster.take(number);
+        let ended = tokio::task::spawn_blocking(|| removed.end()).await;
+        ended.unwrap().unwrap();
+    }
+}
+
+/// Waits until a member has the first key and has applied a membership with this many voters.
+async fn settled_voters(cluster: &Cluster, number: usize, voters: usize) {
+    eventually("the new member to catch up", async || {
+        cluster.get(number, "a", true).await?;
+        let seen = cluster.inspect(number).await?;
+        (seen.voters.len() == voters && seen.applied == seen.last_log).then_some(())
+    })
+    .await;
+}

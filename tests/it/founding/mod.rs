@@ -6,6 +6,7 @@ mod first_start;
 mod force_new_cluster;
 mod interrupted;
 mod membership;
+mod moved;
 mod start;
 mod stateful_set;
 mod upgrade;

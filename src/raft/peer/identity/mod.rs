@@ -43,6 +43,10 @@ const INCARNATION: &str = "quorate-incarnation";
 /// The incarnation that the caller expects at the other end.
 const TO_INCARNATION: &str = "quorate-to-incarnation";
 const PROTOCOL: &str = "quorate-protocol";
+const PROCESS: &str = "quorate-process";
+/// The caller's new peer URLs, separated by commas.
+const MOVED_TO: &str = "quorate-moved-to-bin";
+const MOVED_URLS_MAX: usize = 16;
 
 /// What this member says of itself in every call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +61,7 @@ pub struct SelfIdentity {
 /// if it knows.
 #[derive(Clone)]
 pub struct IdentityHeaders {
-    headers: Arc<[(&'static str, MetadataValue<Ascii>); 5]>,
+    headers: Arc<[(&'static str, MetadataValue<Ascii>); 6]>,
     to: NodeId,
     pins: Pins,
 }
@@ -73,6 +77,7 @@ impl IdentityHeaders {
                 header(TO, to),
                 header(INCARNATION, me.incarnation),
                 header(PROTOCOL, PEER_PROTOCOL),
+                header(PROCESS, pins.process()),
             ]),
             to,
             pins,
@@ -89,8 +94,54 @@ impl tonic::service::Interceptor for IdentityHeaders {
         if let Some(incarnation) = self.pins.known(self.to) {
             metadata.insert(TO_INCARNATION, MetadataValue::from(incarnation));
         }
+        let moved_to = self.pins.moved_to();
+        if !moved_to.is_empty() {
+            let urls = MetadataValue::from_bytes(moved_to.join(",").as_bytes());
+            metadata.insert_bin(MOVED_TO, urls);
+        }
         Ok(request)
     }
+}
+
+/// Where a call comes from, for the [`locator`](super::locator).
+pub(super) struct Source {
+    /// 0 for older releases.
+    pub process: u64,
+    /// Empty unless the caller has moved.
+    pub moved_to: Vec<String>,
+}
+
+impl Source {
+    pub(super) fn of(metadata: &MetadataMap) -> Self {
+        let process = metadata.get(PROCESS);
+        let process = process.and_then(|value| value.to_str().ok()?.parse().ok());
+        let moved_to = metadata.get_bin(MOVED_TO).and_then(|value| {
+            let bytes = value.to_bytes().ok()?;
+            let urls = str::from_utf8(&bytes).ok()?.split(',');
+            Some(urls.take(MOVED_URLS_MAX).map(str::to_owned).collect())
+        });
+        Self {
+            process: process.unwrap_or(0),
+            moved_to: moved_to.unwrap_or_default(),
+        }
+    }
+}
+
+const DUPLICATE: &str = "a copy of this data directory is already running";
+
+/// The response to a second process with a member's data directory.
+pub(super) fn duplicate(node: NodeId, running_at: &[String]) -> Status {
+    Status::failed_precondition(format!(
+        "{DUPLICATE} as member {} at {}; two copies could vote twice, so delete this one and add a \
+         new member instead",
+        HexId(node),
+        running_at.join(",")
+    ))
+}
+
+/// Whether a peer answered that another process is running as this member.
+pub fn tells_duplicate(status: &Status) -> bool {
+    status.code() == tonic::Code::FailedPrecondition && status.message().starts_with(DUPLICATE)
 }
 
 /// Whether a peer answered that this member was removed from the cluster. The message must match,
@@ -129,6 +180,8 @@ struct Inner {
     /// Set once consensus runs, which is after the port opens.
     registry: OnceLock<Box<dyn MemberRegistry>>,
     origin: OnceLock<u64>,
+    process: OnceLock<u64>,
+    moved_to: OnceLock<Vec<String>>,
     table: Mutex<BTreeMap<NodeId, u64>>,
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -184,6 +237,8 @@ impl Pins {
                 founders,
                 registry: OnceLock::new(),
                 origin: OnceLock::new(),
+                process: OnceLock::new(),
+                moved_to: OnceLock::new(),
                 table,
                 disk,
                 path,
@@ -211,6 +266,25 @@ impl Pins {
     /// [`Self::set_origin`]; 0 without a backup.
     pub fn origin(&self) -> u64 {
         self.inner.origin.get().copied().unwrap_or(0)
+    }
+
+    /// Sets the random number that tells this process from one with a copy of its directory. Only the first call counts.
+    pub fn set_process(&self, process: u64) {
+        self.inner.process.set(process).ok();
+    }
+
+    pub(super) fn process(&self) -> u64 {
+        self.inner.process.get().copied().unwrap_or(0)
+    }
+
+    /// Announces these peer URLs with every call from now on. Only the first call counts.
+    pub(super) fn set_moved_to(&self, urls: &[String]) {
+        self.inner.moved_to.set(urls.to_vec()).ok();
+    }
+
+    /// Empty unless this member has moved.
+    pub(super) fn moved_to(&self) -> &[String] {
+        self.inner.moved_to.get().map_or(&[], Vec::as_slice)
     }
 
     /// An unknown node must neither make the file grow nor take the id of a later member.

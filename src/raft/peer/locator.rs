@@ -1,0 +1,417 @@
+//! Finds members that have moved to a new address, and rejects copies of their data directories.
+//!
+//! A copy has the same incarnation as the original, so [`identity`](super::identity) cannot tell them apart. Each process
+//! therefore picks a random number too, and **the process that responds where we dial a member is that member**. A
+//! caller with a new number waits while we ask there:
+//!
+//! | there we find | the caller |
+//! |---|---|
+//! | the same process | has restarted, and is admitted |
+//! | another process with that directory | is a duplicate: it is rejected, and stops |
+//! | nothing, or another member or cluster | is admitted; if it has moved, we dial its new address from now on |
+//!
+//! A member has moved if, at its start, it advertises other URLs than its registered ones, and those don't lead to it. It
+//! then sends its new URLs with every call. The members that it calls might have moved too, so it looks for them in
+//! `--initial-cluster`, at each other's addresses, and where its peers have found them.
+//!
+//! New addresses are kept only in memory, and only until the registered URLs change or work again. The membership is
+//! never changed, so a `member update` or a proxy's URL is never undone.
+
+use super::identity::{Source, duplicate};
+use super::links::Links;
+use crate::proto::peer;
+use crate::raft::type_config::Membership;
+use crate::types::{HexId, NodeId};
+use futures_util::StreamExt;
+use futures_util::future::{BoxFuture, join_all};
+use futures_util::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{sleep, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+/// Calls that can wait for a check, and checks that can run at once.
+const CHECKS_MAX: usize = 256;
+/// How long an address must be silent before a member is accepted elsewhere.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the registered URLs of a moved member are tried again.
+const RETURN_INTERVAL: Duration = Duration::from_secs(10);
+/// Moved members that one peer can report.
+const REPORTS_MAX: usize = 32;
+
+/// The peer URLs of one member.
+type Urls = Vec<String>;
+
+/// Cheap to clone.
+#[derive(Clone)]
+pub struct Locator {
+    links: Links,
+    peers: Arc<Mutex<BTreeMap<NodeId, Peer>>>,
+    checks: mpsc::Sender<Check>,
+}
+
+#[derive(Default)]
+struct Peer {
+    /// The process whose calls are admitted.
+    process: Option<u64>,
+    /// Where it says that it has moved to.
+    moved_to: Urls,
+    /// Where it has found other moved members.
+    reports: Vec<Urls>,
+    /// Held while we decide which process is this member, and where it is.
+    turn: Arc<tokio::sync::Mutex<()>>,
+}
+
+struct Check {
+    node: NodeId,
+    source: Source,
+    verdict: oneshot::Sender<Result<(), Status>>,
+}
+
+/// A process that responded as the member we were looking for.
+struct Found {
+    urls: Urls,
+    process: u64,
+}
+
+impl Locator {
+    /// Also returns its task, which runs until it is dropped. `listed` has the URLs from `--initial-cluster`.
+    pub fn new(links: Links, listed: Vec<Urls>) -> (Self, BoxFuture<'static, ()>) {
+        let (checks, waiting) = mpsc::channel(CHECKS_MAX);
+        let locator = Self {
+            links,
+            peers: Arc::default(),
+            checks,
+        };
+        let this = locator.clone();
+        let task = async move {
+            // Checks run here because they can outlast the deadline of the call that needs them.
+            let checks = ReceiverStream::new(waiting)
+                .for_each_concurrent(CHECKS_MAX, |check| this.clone().carry_out(check));
+            tokio::join!(checks, this.search(&listed), this.watch_for_returns());
+        };
+        (locator, Box::pin(task))
+    }
+
+    /// Takes the membership from disk, and finds out whether this member has moved. The peer port must be open.
+    ///
+    /// # Errors
+    /// Another process with this data directory responds at the registered URLs.
+    pub async fn locate_self(
+        &self,
+        membership: &Membership,
+        advertised: &[String],
+    ) -> Result<(), Status> {
+        self.links.update_members(membership);
+        let (me, pins) = (self.links.me().node, self.links.pins());
+        let Some(registered) = self.links.registered_urls(me) else {
+            return Ok(());
+        };
+        if membership.nodes().count() == 1 || are_same(&registered, advertised) {
+            return Ok(());
+        }
+        match self
+            .find(me, [registered.clone()], self.move_timeout())
+            .await
+        {
+            Some(found) if found.process == pins.process() => {}
+            Some(found) => return Err(duplicate(me, &found.urls)),
+            None => {
+                tracing::warn!(
+                    member = %HexId(me),
+                    registered = registered.join(","),
+                    advertised = advertised.join(","),
+                    "this member is not at its registered peer URLs, and is announcing its new ones; \
+                     run `quorate member update` once there is a quorum. If all members have \
+                     moved, list their new URLs in --initial-cluster"
+                );
+                pins.set_moved_to(advertised);
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks that a call from a member doesn't come from a copy of it.
+    pub(super) async fn admit(&self, node: NodeId, source: Source) -> Result<(), Status> {
+        if self.is_admitted(node, source.process) {
+            return Ok(());
+        }
+        let (verdict, decided) = oneshot::channel();
+        let check = Check {
+            node,
+            source,
+            verdict,
+        };
+        self.checks.try_send(check).map_err(|_| undecided())?;
+        decided.await.map_err(|_| undecided())?
+    }
+
+    /// Takes note of a response from the address at which a member is dialled.
+    pub(super) fn heard(&self, node: NodeId, hello: &peer::HelloResponse) {
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(node).or_default();
+        // A duplicate might have been admitted while this address was unreachable.
+        peer.process = peer.process.filter(|known| *known == hello.process);
+        let reports = hello.moved.iter().take(REPORTS_MAX);
+        peer.reports = reports.map(|moved| moved.peer_urls.clone()).collect();
+    }
+
+    /// The members that are dialled at other URLs than their registered ones.
+    pub(super) fn moved(&self) -> Vec<peer::RosterMember> {
+        let moved = self.others().into_iter().filter_map(|id| {
+            Some(peer::RosterMember {
+                id,
+                peer_urls: self.links.moved_urls(id)?,
+                ..peer::RosterMember::default()
+            })
+        });
+        moved.collect()
+    }
+
+    fn is_admitted(&self, node: NodeId, process: u64) -> bool {
+        let peers = self.peers.lock();
+        peers.get(&node).and_then(|peer| peer.process) == Some(process)
+    }
+
+    fn move_timeout(&self) -> Duration {
+        MOVE_TIMEOUT.max(self.links.times().connect_timeout)
+    }
+
+    fn turn(&self, node: NodeId) -> Arc<tokio::sync::Mutex<()>> {
+        self.peers.lock().entry(node).or_default().turn.clone()
+    }
+
+    fn others(&self) -> BTreeSet<NodeId> {
+        let mut members = self.links.member_ids();
+        members.remove(&self.links.me().node);
+        members
+    }
+
+    async fn carry_out(self, check: Check) {
+        let turn = self.turn(check.node);
+        let _turn = turn.lock().await;
+        if !check.verdict.is_closed() {
+            let verdict = self.judge(check.node, check.source).await;
+            // If the caller has given up meanwhile, its next call benefits.
+            check.verdict.send(verdict).ok();
+        }
+    }
+
+    async fn judge(&self, node: NodeId, source: Source) -> Result<(), Status> {
+        if self.is_admitted(node, source.process) {
+            return Ok(());
+        }
+        // A member that joined while we were away has no known address yet.
+        let Some(registered) = self.links.registered_urls(node) else {
+            return Ok(());
+        };
+        let has_moved = !source.moved_to.is_empty();
+        let limit = match has_moved {
+            true => self.move_timeout(),
+            // Every restart waits for this if we cannot reach the member. A later probe corrects a wrong guess.
+            false => self.links.times().keep_alive_interval,
+        };
+        let announced = without_downgrade(&registered, &source.moved_to);
+        let current = self.links.moved_urls(node);
+        for urls in current.into_iter().chain([registered]) {
+            if let Some(found) = self.find(node, [urls], limit).await {
+                if found.process != source.process {
+                    return Err(reject(node, &found));
+                }
+                self.peers.lock().entry(node).or_default().moved_to = announced;
+                self.settle(node, found);
+                return Ok(());
+            }
+        }
+        if has_moved && self.links.liveness().answers(node) {
+            // Our existing connection still works, so the old address was only slow.
+            return Err(undecided());
+        }
+        match self.find(node, [announced.clone()], limit).await {
+            Some(found) if found.process != source.process => return Err(reject(node, &found)),
+            Some(found) => self.settle(node, found),
+            None => {}
+        }
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(node).or_default();
+        (peer.process, peer.moved_to) = (Some(source.process), announced);
+        Ok(())
+    }
+
+    /// Dials a member where it was found, and admits only that process.
+    fn settle(&self, node: NodeId, found: Found) {
+        let Found { urls, process } = found;
+        self.peers.lock().entry(node).or_default().process = Some(process);
+        let before = self.links.moved_urls(node);
+        self.links.dial_at(node, urls);
+        let (peer, now) = (HexId(node), self.links.moved_urls(node));
+        match now {
+            _ if now == before => {}
+            Some(urls) => tracing::warn!(
+                %peer,
+                command = format!("quorate member update {peer} --peer-urls={}", urls.join(",")),
+                "member has moved to a new address; run this command to register it"
+            ),
+            None => tracing::info!(%peer, "member is back at its registered peer URLs"),
+        }
+    }
+
+    /// Keeps looking for silent members, if there is another place to look.
+    async fn search(&self, listed: &[Urls]) {
+        loop {
+            sleep(SEARCH_INTERVAL).await;
+            let (others, liveness) = (self.others(), self.links.liveness());
+            self.peers.lock().retain(|node, _| others.contains(node));
+            let (present, silent): (Vec<_>, Vec<_>) =
+                others.into_iter().partition(|node| liveness.answers(*node));
+            if silent.is_empty() {
+                continue;
+            }
+            let mut places = self.places(listed);
+            for node in present {
+                places.remove(&self.links.dialled_urls(node).unwrap_or_default());
+            }
+            let mut searches = Vec::new();
+            for node in silent {
+                searches.push(self.look_for(node, &places));
+            }
+            join_all(searches).await;
+        }
+    }
+
+    /// Where any member might be. A member that hasn't moved needs no guesses, because the others call it.
+    fn places(&self, listed: &[Urls]) -> BTreeSet<Urls> {
+        let moved_to = self.links.pins().moved_to();
+        let own = self.links.registered_urls(self.links.me().node);
+        if moved_to.is_empty() || own.is_some_and(|own| are_same(&own, moved_to)) {
+            return BTreeSet::new();
+        }
+        let members = self.links.member_ids().into_iter();
+        let mut places: BTreeSet<Urls> = members
+            .filter_map(|node| self.links.registered_urls(node))
+            .chain(listed.iter().cloned())
+            .collect();
+        let peers = self.peers.lock();
+        places.extend(peers.values().flat_map(|peer| peer.reports.iter().cloned()));
+        places.retain(|urls| !are_same(urls, moved_to));
+        places
+    }
+
+    async fn look_for(&self, node: NodeId, places: &BTreeSet<Urls>) -> Option<()> {
+        let registered = self.links.registered_urls(node)?;
+        let current = self.links.dialled_urls(node)?;
+        let announced = self.peers.lock().entry(node).or_default().moved_to.clone();
+        let mut places: BTreeSet<Urls> = (places.iter().chain([&announced, &registered]))
+            .map(|urls| without_downgrade(&registered, urls))
+            .collect();
+        places.remove(&current);
+        let found = self.find(node, places, self.move_timeout()).await?;
+        let turn = self.turn(node);
+        let _turn = turn.lock().await;
+        let current = self.links.dialled_urls(node)?;
+        let is_gone = self
+            .find(node, [current], self.move_timeout())
+            .await
+            .is_none()
+            && !self.links.liveness().answers(node);
+        is_gone.then(|| self.settle(node, found))
+    }
+
+    /// Returns to the registered URLs once they lead to the same process again, as after a proxy's outage.
+    async fn watch_for_returns(&self) {
+        loop {
+            sleep(RETURN_INTERVAL).await;
+            for peer::RosterMember { id: node, .. } in self.moved() {
+                let registered = self.links.registered_urls(node);
+                let Some(found) = self.find(node, registered, self.move_timeout()).await else {
+                    continue;
+                };
+                let turn = self.turn(node);
+                let _turn = turn.lock().await;
+                if self.is_admitted(node, found.process) {
+                    self.settle(node, found);
+                }
+            }
+        }
+    }
+
+    /// The first of these places that responds with a member's data directory.
+    async fn find(
+        &self,
+        node: NodeId,
+        places: impl IntoIterator<Item = Urls>,
+        limit: Duration,
+    ) -> Option<Found> {
+        let (me, links) = (self.links.me(), &self.links);
+        let incarnation = match node == me.node {
+            true => Some(me.incarnation),
+            false => links.pins().known(node),
+        };
+        let mut calls = FuturesUnordered::new();
+        for urls in places {
+            for mut client in links.anonymous_clients(&urls) {
+                let urls = urls.clone();
+                // Unlike the other calls, `Inspect` makes its receiver check nothing, so two checks can't wait for each other.
+                calls.push(async move {
+                    let call = client.inspect(peer::InspectRequest::default());
+                    (urls, timeout(limit, call).await)
+                });
+            }
+        }
+        while let Some((urls, response)) = calls.next().await {
+            if let Ok(Ok(response)) = response
+                && let seen = response.get_ref()
+                && (seen.cluster_id, seen.member_id) == (me.cluster, node)
+                && incarnation.is_none_or(|known| known == seen.incarnation)
+            {
+                let process = seen.process;
+                return Some(Found { urls, process });
+            }
+        }
+        None
+    }
+}
+
+fn reject(node: NodeId, original: &Found) -> Status {
+    tracing::warn!(
+        peer = %HexId(node),
+        running_at = original.urls.join(","),
+        "rejected a second process with the data directory of a running member"
+    );
+    duplicate(node, &original.urls)
+}
+
+/// The code tells the caller that its request was not carried out.
+fn undecided() -> Status {
+    Status::failed_precondition("still checking the caller's address")
+}
+
+fn are_same(one: &[String], other: &[String]) -> bool {
+    BTreeSet::from_iter(one) == BTreeSet::from_iter(other)
+}
+
+/// The `urls` that are as secure as the registered ones. Only `member update` can turn TLS off.
+fn without_downgrade(registered: &[String], urls: &[String]) -> Urls {
+    let is_secure = |url: &String| url.starts_with("https:") || url.starts_with("unixs:");
+    let needs_tls = registered.iter().all(is_secure);
+    let allowed = urls.iter().filter(|url| is_secure(url) || !needs_tls);
+    allowed.cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_move_cannot_turn_tls_off() {
+        let new = ["http://new:2380", "https://new:2381"].map(str::to_owned);
+        let allowed = |old: &str| without_downgrade(&[old.to_owned()], &new);
+        assert_eq!(allowed("https://old:2380"), new[1..]);
+        assert_eq!(allowed("http://old:2380"), new);
+    }
+}
