@@ -1,135 +1,200 @@
-//! Debian 12's etcdctl (3.4) needs this: it sends a URL where HTTP/2 wants a host.
+//! Replaces every `:authority` that the HTTP/2 library would reject.
 //!
-//! Its `endpoint status --endpoints=http://...` puts the whole URL into `:authority`. Go's server ignores
-//! that; ours would refuse the request before we see it. So the first request of a connection is examined
-//! on its way in. If its authority is a host, as nearly always, nothing more is examined; if not, a host
-//! replaces the URL, here and wherever the client spells it again.
+//! etcd ignores that header, so its clients put anything there: a URL (etcdctl 3.4), `#initially=[…]` (the Go client 3.5.0), a
+//! list of addresses or a socket's path (gRPC for C++ and Python). The library would reset such a request before we see it.
 //!
-//! The header compression (RFC 7541) need not be undone for it: one literal is replaced. That both ends
-//! remember it differently is harmless, because the new one is shorter: the client forgets an entry no
-//! later than we do, and nothing after it moves.
+//! Only the one string is replaced, so the compression tables at both ends keep the same entries in the same order. Ours holds
+//! a shorter value, which is harmless: we evict an entry no sooner than the client does. An empty value is the exception by one
+//! byte, but clients take that from the static table.
 
-/// How every HTTP/2 connection begins.
-pub(in crate::api) const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const PREFACE_BYTES: usize = PREFACE.len();
-const FRAME_HEADER_BYTES: usize = 9;
-const HEADERS: u8 = 1;
-const END_HEADERS: u8 = 0x4;
-const PADDED: u8 = 0x8;
-const PRIORITY: u8 = 0x20;
-const PRIORITY_BYTES: usize = 5;
-/// A larger frame of headers is passed on as it is (HTTP/2's own limit unless we raise it).
-const HEADERS_BYTES_MAX: usize = 16_384;
-/// `:authority` in the static table.
-const AUTHORITY_INDEX: usize = 1;
-/// What stands in for a URL, with its length in front. Shorter than any.
-const HOST: &[u8] = b"\x06member";
-/// What a URL begins with, plainly and in Huffman's code (41 bits and 46).
-const URLS: [&[u8]; 2] = [b"http://", b"https://"];
-#[allow(clippy::unusual_byte_groupings, reason = "a group is a letter")]
-const URLS_CODED: [(u64, u32); 2] = [
-    (0b100111_01001_01001_101011_1011100_011000_011000, 41),
-    (0b100111_01001_01001_101011_01000_1011100_011000_011000, 46),
-];
+use super::frames::{
+    CONTINUATION, END_HEADERS, END_STREAM, FrameHead, HEAD_BYTES, HEADERS, PAYLOAD_BYTES_MAX,
+    PREFACE,
+};
+use super::hpack::{Authority, Table};
+use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
+use std::ops::Range;
 
-/// Examines what a client sends, and passes it on with a host where it wrote a URL.
-#[derive(Default)]
-pub(in crate::api) struct Rewriter {
-    /// Nothing has to be examined any more.
-    trusts: bool,
-    /// Passed on of the preface.
-    preface: usize,
-    /// Bytes of the current frame to be passed on.
-    pass: usize,
-    /// The beginning of a frame.
+/// A whole field that doesn't enter the table: the name's index, the value's length, and the shortest valid value.
+const STAND_IN: &[u8] = b"\x01\x01-";
+
+/// Filters what a client sends. It leaves malformed frames as they are, for the library to reject.
+pub(super) struct Rewriter {
+    /// The number of bytes before the next frame.
+    skip: u64,
+    /// A frame's incomplete head, or the frames of an incomplete header block.
     held: Vec<u8>,
-    /// This client writes URLs.
-    rewrites: bool,
+    /// Where the last frame in `held` begins.
+    last_frame: usize,
+    table: Table,
     has_seen_request: bool,
 }
 
 impl Rewriter {
-    /// For a client that speaks something else.
-    pub(in crate::api) fn trusting() -> Self {
+    pub(super) fn for_http2() -> Self {
         Self {
-            trusts: true,
-            ..Self::default()
+            skip: PREFACE.len() as u64,
+            ..Self::disabled()
         }
     }
 
-    /// Whether what comes may go by unseen.
-    pub(in crate::api) fn trusts(&self) -> bool {
-        self.trusts
+    /// Passes everything on.
+    pub(super) fn disabled() -> Self {
+        Self {
+            skip: u64::MAX,
+            held: Vec::new(),
+            last_frame: 0,
+            table: Table::default(),
+            has_seen_request: false,
+        }
     }
 
     /// Whether a request has begun.
-    pub(in crate::api) fn has_seen_request(&self) -> bool {
+    pub(super) fn has_seen_request(&self) -> bool {
         self.has_seen_request
     }
 
-    /// At the end of the stream: whatever is held goes on as it is.
-    pub(in crate::api) fn end(&mut self, out: &mut Vec<u8>) {
-        self.trusts = true;
+    /// Releases the held bytes, and passes on everything after them.
+    fn give_up(&mut self, out: &mut Vec<u8>) {
         out.append(&mut self.held);
+        self.skip = u64::MAX;
     }
 
-    /// Appends to `out` what may go on of what came so far.
-    pub(in crate::api) fn feed(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) {
-        while !bytes.is_empty() && !self.trusts {
-            if self.preface < PREFACE_BYTES {
-                let passed = take(&mut bytes, PREFACE_BYTES - self.preface);
-                self.preface += passed.len();
-                out.extend_from_slice(passed);
-            } else if self.pass > 0 {
-                let passed = take(&mut bytes, self.pass);
-                self.pass -= passed.len();
-                out.extend_from_slice(passed);
-            } else {
-                self.frame(&mut bytes, out);
+    /// Consumes the leading bytes that need no change, and returns their number. That is nearly always all of them, so most
+    /// requests are not copied. The rest must go to [`Self::feed`].
+    pub(super) fn pass(&mut self, bytes: &[u8]) -> usize {
+        let mut rest = bytes;
+        while self.held.is_empty() {
+            let skip = usize::try_from(self.skip).unwrap_or(usize::MAX);
+            self.skip -= take(&mut rest, skip).len() as u64;
+            let Some(head) = FrameHead::parse(rest) else {
+                break;
+            };
+            if head.kind == HEADERS {
+                self.has_seen_request = true;
+                let mut table = self.table;
+                let block = head.fragment(rest);
+                let block = block.filter(|_| head.flags & END_HEADERS != 0);
+                match block.and_then(|block| repairs(&mut table, block)) {
+                    Some(repairs) if repairs.is_empty() => self.table = table,
+                    _ => break,
+                }
             }
+            self.skip = (HEAD_BYTES + head.length) as u64;
         }
-        out.extend_from_slice(bytes);
+        bytes.len() - rest.len()
     }
 
-    /// Goes on with the beginning of a frame.
-    fn frame(&mut self, bytes: &mut &[u8], out: &mut Vec<u8>) {
-        let missing = FRAME_HEADER_BYTES.saturating_sub(self.held.len());
-        self.held.extend_from_slice(take(bytes, missing));
-        let Some(&[a, b, c, kind, flags, ..]) = self.held.first_chunk::<FRAME_HEADER_BYTES>()
-        else {
+    /// Consumes `bytes`, and appends to `out` what is ready for the library.
+    pub(super) fn feed(&mut self, mut bytes: &[u8], out: &mut Vec<u8>) {
+        loop {
+            let unchanged = self.pass(bytes);
+            out.extend_from_slice(take(&mut bytes, unchanged));
+            if bytes.is_empty() {
+                return;
+            }
+            self.hold(&mut bytes, out);
+        }
+    }
+
+    /// Collects one frame, or as much of it as has arrived.
+    fn hold(&mut self, bytes: &mut &[u8], out: &mut Vec<u8>) {
+        let Some(head) = self.fill(bytes, HEAD_BYTES).and_then(FrameHead::parse) else {
             return;
         };
-        let length = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-        self.has_seen_request |= kind == HEADERS;
-        let whole = flags & (END_HEADERS | PADDED) == END_HEADERS;
-        if kind != HEADERS || !whole || length > HEADERS_BYTES_MAX {
-            out.append(&mut self.held);
-            self.pass = length;
+        let expected = match self.last_frame {
+            0 if head.kind != HEADERS => {
+                out.append(&mut self.held);
+                self.skip = head.length as u64;
+                return;
+            }
+            0 => HEADERS,
+            _ => CONTINUATION,
+        };
+        self.has_seen_request = true;
+        if head.kind != expected
+            || head.length > PAYLOAD_BYTES_MAX
+            || self.last_frame > HEADER_LIST_BYTES_MAX as usize
+        {
+            return self.give_up(out);
+        }
+        if self.fill(bytes, HEAD_BYTES + head.length).is_none() {
             return;
         }
-        let end = FRAME_HEADER_BYTES + length;
-        self.held
-            .extend_from_slice(take(bytes, end - self.held.len()));
-        if self.held.len() < end {
-            return;
+        self.last_frame = self.held.len();
+        if head.flags & END_HEADERS != 0 && self.release_block(out).is_none() {
+            self.give_up(out);
         }
-        let fields_at = FRAME_HEADER_BYTES
-            + if flags & PRIORITY == 0 {
-                0
-            } else {
-                PRIORITY_BYTES
-            };
-        let fields = self.held.get(fields_at..).unwrap_or_default();
-        if let Some(url) = find_url(fields) {
-            self.rewrites = true;
-            let (from, to) = (fields_at + url.start, fields_at + url.end);
-            let length = length + HOST.len() - url.len();
-            self.held.splice(from..to, HOST.iter().copied());
-            let length = u32::try_from(length).unwrap_or(0).to_be_bytes();
-            self.held.splice(0..3, length.into_iter().skip(1));
+    }
+
+    /// Extends the last held frame to `length` bytes, and returns it once it has that many.
+    fn fill(&mut self, bytes: &mut &[u8], length: usize) -> Option<&[u8]> {
+        let end = self.last_frame + length;
+        let missing = end.saturating_sub(self.held.len());
+        self.held.extend_from_slice(take(bytes, missing));
+        self.held.get(self.last_frame..end)
+    }
+
+    /// Repairs the complete header block in `held`, and moves it to `out`. Returns `None` if it is malformed.
+    fn release_block(&mut self, out: &mut Vec<u8>) -> Option<()> {
+        let first = FrameHead::parse(&self.held)?;
+        let (mut frames, mut block) = (self.held.as_slice(), Vec::new());
+        while let Some(head) = FrameHead::parse(frames) {
+            let fragment = head.fragment(frames);
+            block.extend_from_slice(fragment.filter(|_| head.stream == first.stream)?);
+            take(&mut frames, HEAD_BYTES + head.length);
         }
-        out.append(&mut self.held);
-        self.trusts = !self.rewrites;
+        let repairs = repairs(&mut self.table, &block)?;
+        let held = std::mem::take(&mut self.held);
+        self.last_frame = 0;
+        if repairs.is_empty() {
+            out.extend(held);
+            return Some(());
+        }
+        let (mut repaired, mut copied) = (Vec::new(), 0);
+        for (range, replacement) in repairs {
+            repaired.extend_from_slice(&block[copied..range.start]);
+            repaired.extend_from_slice(replacement);
+            copied = range.end;
+        }
+        repaired.extend_from_slice(&block[copied..]);
+        write_block(first, &repaired, out);
+        Some(())
+    }
+}
+
+/// The parts of a header block to replace, in order, each with its replacement.
+fn repairs(table: &mut Table, block: &[u8]) -> Option<Vec<(Range<usize>, &'static [u8])>> {
+    let mut repairs = Vec::new();
+    table.read(block, |authority| match authority {
+        Authority::Empty(at) => repairs.push((at..at + 1, STAND_IN)),
+        Authority::Literal(range, value) => {
+            let value = value.decode().unwrap_or_default();
+            if http::uri::Authority::try_from(&*value).is_err() {
+                repairs.push((range, &STAND_IN[1..]));
+            }
+        }
+    })?;
+    Some(repairs)
+}
+
+/// Writes a header block in place of the one that began with the frame `first`.
+fn write_block(first: FrameHead, mut block: &[u8], out: &mut Vec<u8>) {
+    let (mut kind, mut flags) = (HEADERS, first.flags & END_STREAM);
+    while !block.is_empty() {
+        let fragment = take(&mut block, PAYLOAD_BYTES_MAX);
+        if block.is_empty() {
+            flags |= END_HEADERS;
+        }
+        let head = FrameHead {
+            length: fragment.len(),
+            kind,
+            flags,
+            stream: first.stream,
+        };
+        head.write(out);
+        out.extend_from_slice(fragment);
+        (kind, flags) = (CONTINUATION, 0);
     }
 }
 
@@ -139,165 +204,155 @@ fn take<'a>(bytes: &mut &'a [u8], most: usize) -> &'a [u8] {
     taken
 }
 
-/// Where a block of header fields spells an authority that is a URL: its length and its letters.
-fn find_url(fields: &[u8]) -> Option<std::ops::Range<usize>> {
-    let mut at = 0;
-    while let Some(&first) = fields.get(at) {
-        let (prefix, is_literal) = match first {
-            0x80.. => (7, false),
-            0x40..0x80 => (6, true),
-            0x20..0x40 => (5, false),
-            _ => (4, true),
-        };
-        let name = integer(fields, &mut at, prefix)?;
-        if !is_literal {
-            continue;
-        }
-        if name == 0 {
-            string(fields, &mut at)?;
-        }
-        let value_at = at;
-        let (letters, is_coded) = string(fields, &mut at)?;
-        if name == AUTHORITY_INDEX && is_url(letters, is_coded) {
-            return Some(value_at..at);
-        }
-    }
-    None
-}
-
-fn is_url(letters: &[u8], is_coded: bool) -> bool {
-    if !is_coded {
-        return URLS.iter().any(|url| letters.starts_with(url));
-    }
-    let Some(first) = letters.first_chunk::<8>() else {
-        return false;
-    };
-    let first = u64::from_be_bytes(*first);
-    URLS_CODED
-        .iter()
-        .any(|(code, bits)| first >> (64 - bits) == *code)
-}
-
-/// An integer whose first byte has so many bits for it (RFC 7541, 5.1).
-fn integer(bytes: &[u8], at: &mut usize, prefix: u32) -> Option<usize> {
-    let most = (1_usize << prefix) - 1;
-    let mut value = usize::from(*bytes.get(*at)?) & most;
-    *at += 1;
-    if value < most {
-        return Some(value);
-    }
-    for shift in [0, 7, 14] {
-        let byte = usize::from(*bytes.get(*at)?);
-        *at += 1;
-        value += (byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
-}
-
-/// A string and whether it is in Huffman's code (RFC 7541, 5.2).
-fn string<'a>(bytes: &'a [u8], at: &mut usize) -> Option<(&'a [u8], bool)> {
-    let is_coded = bytes.get(*at)? & 0x80 != 0;
-    let length = integer(bytes, at, 7)?;
-    let letters = bytes.get(*at..*at + length)?;
-    *at += length;
-    Some((letters, is_coded))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::connection::frames::{PADDED, PRIORITY, SETTINGS};
     use proptest::prelude::*;
+    use tokio::io::AsyncWriteExt;
 
-    const PREFACE: &[u8] = super::PREFACE;
-    /// `:method POST`, `:scheme http`, a path.
-    const BEFORE: &[u8] = b"\x83\x86\x45\x02/a";
-    /// `te: trailers`, a name that is spelt.
-    const AFTER: &[u8] = b"\x40\x02te\x86\x4d\x83\x35\x05\xb1\x1f";
+    /// `:method POST`, `:scheme http` and a path that doesn't enter the table.
+    const BEFORE: &[u8] = b"\x83\x86\x04\x02/a";
     /// `http://127.0.0.9:23791` as etcdctl 3.4 sends it.
-    const URL: &[u8] = b"\x41\x90\x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xbb\xf7\x04\xcb\xaf\x87";
+    const CODED_URL: &[u8] =
+        b"\x41\x90\x9d\x29\xae\xe3\x0c\x04\x4e\xae\x05\xc0\xbb\xf7\x04\xcb\xaf\x87";
     /// `127.0.0.9:23791`.
-    const WELL: &[u8] = b"\x41\x8b\x08\x9d\x5c\x0b\x81\x77\xee\x09\x97\x5f\x0f";
-    const STAND_IN: &[u8] = b"\x41\x06member";
+    const CODED_HOST: &[u8] = b"\x41\x8b\x08\x9d\x5c\x0b\x81\x77\xee\x09\x97\x5f\x0f";
+    const WHOLE: u8 = END_HEADERS | END_STREAM;
 
-    fn frame(kind: u8, flags: u8, payload: &[u8]) -> Vec<u8> {
-        let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
-        [&length[1..], &[kind, flags, 0, 0, 0, 1], payload].concat()
-    }
-
-    fn request(authority: &[u8]) -> Vec<u8> {
-        frame(HEADERS, END_HEADERS, &[BEFORE, authority, AFTER].concat())
-    }
-
-    /// What comes out of a connection that comes in pieces.
-    fn through(bytes: &[u8], piece: usize) -> (Vec<u8>, Rewriter) {
-        let (mut mender, mut out) = (Rewriter::default(), Vec::new());
-        for piece in bytes.chunks(piece) {
-            mender.feed(piece, &mut out);
-        }
-        (out, mender)
-    }
-
-    #[test]
-    fn a_url_gives_way_to_a_host_however_it_is_spelt_and_cut() {
-        let settings = frame(4, 0, b"");
-        let data = frame(0, 1, &[7; 300]);
-        let prioritized = |authority: &[u8]| {
-            let fields = [b"\x80\0\0\0\x01".as_slice(), BEFORE, authority, AFTER].concat();
-            frame(HEADERS, END_HEADERS | PRIORITY, &fields)
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        let mut frame = Vec::new();
+        let head = FrameHead {
+            length: payload.len(),
+            kind,
+            flags,
+            stream: [0, 0, 0, stream],
         };
-        let plain = b"\x01\x0fhttp://a.b:2379";
-        let secure = b"\x41\x10https://a.b:2379";
-        let again = frame(HEADERS, END_HEADERS, b"\x83\x86\xbe");
-        let parts = |first: &[u8], second: &[u8], third: &[u8]| {
-            let requests = [request(first), prioritized(second), request(third)];
-            [
-                PREFACE,
-                &settings,
-                &requests[0],
-                &data,
-                &requests[1],
-                &again,
-                &requests[2],
-            ]
-            .concat()
-        };
-        let sent = parts(URL, plain, secure);
-        let expected = parts(STAND_IN, b"\x01\x06member", STAND_IN);
-        for piece in 1..sent.len() {
-            assert_eq!(through(&sent, piece).0, expected, "in pieces of {piece}");
+        head.write(&mut frame);
+        [&frame, payload].concat()
+    }
+
+    fn literal(name: &[u8], value: &[u8]) -> Vec<u8> {
+        [name, &[u8::try_from(value.len()).unwrap()], value].concat()
+    }
+
+    /// One request for each way of giving `:authority`.
+    fn requests(authorities: &[&[u8]]) -> Vec<u8> {
+        let streams = (1..).step_by(2).zip(authorities);
+        streams
+            .flat_map(|(stream, field)| frame(HEADERS, WHOLE, stream, &[BEFORE, *field].concat()))
+            .collect()
+    }
+
+    fn rewritten(frames: &[u8], piece: usize) -> Vec<u8> {
+        let sent = [PREFACE.as_slice(), &frame(SETTINGS, 0, 0, b""), frames].concat();
+        let (mut rewriter, mut out) = (Rewriter::for_http2(), Vec::new());
+        for piece in sent.chunks(piece) {
+            rewriter.feed(piece, &mut out);
+        }
+        rewriter.give_up(&mut out);
+        out
+    }
+
+    /// The authorities of the requests that the HTTP/2 library accepts, however the bytes are cut.
+    async fn served(frames: &[u8]) -> Vec<String> {
+        let bytes = rewritten(frames, usize::MAX);
+        for piece in 1..frames.len().min(200) {
+            assert!(rewritten(frames, piece) == bytes, "in pieces of {piece}");
+        }
+        let (mut client, server) = tokio::io::duplex(1 << 20);
+        client.write_all(&bytes).await.unwrap();
+        client.shutdown().await.unwrap();
+        let mut connection = h2::server::handshake(server).await.unwrap();
+        let mut authorities = Vec::new();
+        while let Some(Ok((request, _))) = connection.accept().await {
+            authorities.push(request.uri().authority().unwrap().to_string());
+        }
+        authorities
+    }
+
+    #[tokio::test]
+    async fn every_value_that_the_library_rejects_is_replaced() {
+        for value in [
+            b"http://a.b:2379".as_slice(),
+            b"#initially=[a:2379;b:2379]",
+            b"10.0.0.1:2379,10.0.0.2:2379",
+            b"/run/etcd.sock",
+            b"tmp%2Fetcd.sock",
+            b"::1:2379",
+            b"a b",
+            b"\xff",
+            b"/",
+            b"",
+        ] {
+            let served = served(&requests(&[&literal(b"\x41", value), b"\xbe"])).await;
+            assert_eq!(served, ["-", "-"], "{}", value.escape_ascii());
         }
     }
 
-    #[test]
-    fn after_a_first_request_that_is_well_nothing_is_looked_at() {
-        let sent = [PREFACE, &request(WELL), &request(URL)].concat();
-        for piece in 1..sent.len() {
-            let (out, mender) = through(&sent, piece);
-            assert_eq!(out, sent);
-            assert!(mender.trusts);
-        }
+    #[tokio::test]
+    async fn a_value_is_found_however_it_is_compressed_and_valid_ones_are_kept() {
+        let coded_name = b"\x40\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
+        let (sent, expected): (Vec<_>, Vec<_>) = [
+            (CODED_HOST.to_vec(), "127.0.0.9:23791"),
+            (CODED_URL.to_vec(), "-"),
+            (literal(b"\x01", b"/not-indexed"), "-"),
+            (literal(b"\x11", b"/never-indexed"), "-"),
+            (literal(b"\x40\x0a:authority", b"/plain-name"), "-"),
+            (literal(coded_name, b"/coded-name"), "-"),
+            (literal(b"\x7e", b"/name-of-the-newest-entry"), "-"),
+            (b"\x81".to_vec(), "-"),
+            (b"\xc2".to_vec(), "127.0.0.9:23791"),
+        ]
+        .into_iter()
+        .unzip();
+        let sent: Vec<_> = sent.iter().map(Vec::as_slice).collect();
+        assert_eq!(served(&requests(&sent)).await, expected);
+    }
+
+    #[tokio::test]
+    async fn a_value_is_replaced_in_padded_and_continued_blocks() {
+        let block = [BEFORE, CODED_URL].concat();
+        let padded = [b"\x02\0\0\0\0\x01".as_slice(), &block, b"\0\0"].concat();
+        let mut frames = frame(HEADERS, WHOLE | PADDED | PRIORITY, 1, &padded);
+        let field = literal(b"\0\x01x", &[b'y'; 120]);
+        let long = [block, field.repeat(140)].concat();
+        frames.extend(frame(HEADERS, END_STREAM, 3, &long[..12]));
+        frames.extend(frame(CONTINUATION, 0, 3, &long[12..9000]));
+        frames.extend(frame(CONTINUATION, END_HEADERS, 3, &long[9000..]));
+        assert_eq!(served(&frames).await, ["-", "-"]);
     }
 
     #[test]
-    fn a_host_is_shorter_than_any_url() {
-        assert!(URLS.iter().all(|url| HOST.len() - 1 < url.len()));
+    fn valid_requests_are_not_copied() {
+        let data = frame(0, END_STREAM, 1, CODED_URL);
+        let sent = [PREFACE.as_slice(), &requests(&[CODED_HOST, b"\xbe"]), &data].concat();
+        assert_eq!(Rewriter::for_http2().pass(&sent), sent.len());
+    }
+
+    #[test]
+    fn an_endless_header_block_is_not_held() {
+        let (mut rewriter, mut out) = (Rewriter::for_http2(), Vec::new());
+        rewriter.feed(PREFACE, &mut out);
+        rewriter.feed(&frame(HEADERS, 0, 1, BEFORE), &mut out);
+        for _ in 0..300 {
+            rewriter.feed(&frame(CONTINUATION, 0, 1, &[0; 16_000]), &mut out);
+        }
+        assert!(rewriter.held.is_empty());
     }
 
     proptest! {
         #[test]
-        fn what_is_no_request_passes_as_it_is(bytes: Vec<u8>, piece in 1_usize..64) {
-            let sent = [PREFACE, &bytes].concat();
-            let (mut out, mender) = through(&sent, piece);
-            out.extend_from_slice(&mender.held);
-            prop_assert_eq!(out, sent);
-        }
-
-        #[test]
-        fn any_fields_are_read_without_a_panic(fields: Vec<u8>) {
-            find_url(&fields);
+        fn any_frames_give_the_same_result_however_they_are_cut(
+            frames in prop::collection::vec(
+                (prop::sample::select(vec![0, HEADERS, CONTINUATION]), any::<u8>(), any::<Vec<u8>>()),
+                0..6,
+            ),
+            piece in 1_usize..64,
+        ) {
+            let frames = frames.iter().map(|(kind, flags, payload)| frame(*kind, *flags, 1, payload));
+            let frames: Vec<u8> = frames.flatten().collect();
+            prop_assert_eq!(rewritten(&frames, piece), rewritten(&frames, usize::MAX));
         }
     }
 }

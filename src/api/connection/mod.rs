@@ -6,11 +6,14 @@
 //! | [`gate`] | keeps clients away until the member is ready |
 //! | [`serving_threads`] | the threads that serve them |
 //! | [`protocol_detection`] | HTTP/1.1 or HTTP/2, by a client's first bytes |
-//! | [`authority`] | lets in etcdctl 3.4, which sends a URL for a host |
+//! | [`authority`] | accepts any `:authority`, as etcd does |
+//! | [`frames`] [`hpack`] | the parts of HTTP/2 that we read ourselves |
 //! | [`http_fallback`] | requests that are no gRPC call, and what answers them |
 
 mod authority;
+mod frames;
 pub(super) mod gate;
+mod hpack;
 pub(super) mod http_fallback;
 pub(super) mod listen;
 mod protocol_detection;

@@ -1,9 +1,10 @@
 //! Which protocol a client speaks, by its first bytes. HTTP/2 begins with 24 that never change; anything
 //! else is HTTP/1.1, or nonsense that its parser refuses. The pings that find a dead connection begin
-//! after the first bytes, so the caller must limit the wait for them. The first HTTP/2 request may need a
+//! after the first bytes, so the caller must limit the wait for them. Any HTTP/2 request can need a
 //! [correction](super::authority).
 
-use crate::api::connection::authority::{PREFACE, Rewriter};
+use crate::api::connection::authority::Rewriter;
+use crate::api::connection::frames::{FrameHead, PREFACE, SETTINGS};
 use crate::env::Stream;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -57,8 +58,8 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
         };
         let mut ready = Vec::with_capacity(PREFACE.len());
         let rewriter = match protocol {
-            Protocol::Http1 => Rewriter::trusting(),
-            Protocol::Http2 => Rewriter::default(),
+            Protocol::Http1 => Rewriter::disabled(),
+            Protocol::Http2 => Rewriter::for_http2(),
         };
         let mut opening = Opening {
             stream,
@@ -100,24 +101,19 @@ impl AsyncRead for Opening {
                 this.handed += count;
                 return Poll::Ready(Ok(()));
             }
-            if this.rewriter.trusts() {
-                // Nothing is kept for a connection that needs nothing.
-                this.ready = Vec::new();
-                return Pin::new(&mut this.stream).poll_read(context, buffer);
+            (this.ready, this.handed) = (Vec::new(), 0);
+            let start = buffer.filled().len();
+            ready!(Pin::new(&mut this.stream).poll_read(context, buffer))?;
+            let read = &buffer.filled()[start..];
+            if read.is_empty() {
+                return Poll::Ready(Ok(()));
             }
-            this.ready.clear();
-            this.handed = 0;
-            let mut bytes = [0; 4096];
-            let mut bytes = ReadBuf::new(&mut bytes);
-            ready!(Pin::new(&mut this.stream).poll_read(context, &mut bytes))?;
-            if bytes.filled().is_empty() {
-                // The end, perhaps in the middle of a frame: the HTTP/2 parser will judge.
-                this.rewriter.end(&mut this.ready);
-                if this.ready.is_empty() {
-                    return Poll::Ready(Ok(()));
-                }
+            let unchanged = this.rewriter.pass(read);
+            this.rewriter.feed(&read[unchanged..], &mut this.ready);
+            buffer.set_filled(start + unchanged);
+            if unchanged > 0 {
+                return Poll::Ready(Ok(()));
             }
-            this.rewriter.feed(bytes.filled(), &mut this.ready);
         }
     }
 }
