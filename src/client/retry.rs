@@ -18,6 +18,8 @@ use tonic::{Code, Request, Response, Status};
 const BACKOFF: Duration = Duration::from_millis(25);
 /// etcd's clients give a read up after as many tries.
 pub(super) const READ_TRIES_MAX: usize = 100;
+/// A call that members keep refusing ends this long before its deadline, so that it reports their reason and not a timeout.
+const LAST_TRY: Duration = Duration::from_secs(1);
 
 /// etcd's refusals that come before anything is done, and that are about one member only.
 const REFUSED_BY_MEMBER: [&str; 3] = [
@@ -174,13 +176,14 @@ impl Client {
                         return Err(ClientError::TimedOut);
                     }
                     let text = status.message();
-                    let is_harmless = repeat == Repeat::WhileUnavailable
-                        || text.starts_with(NOT_SERVING)
-                        || text == DISK_FULL;
-                    let may_repeat = (is_harmless
-                        && status.code() == Code::Unavailable
-                        && sent < READ_TRIES_MAX)
-                        || (REFUSED_BY_MEMBER.contains(&text) && sent < self.endpoint_count());
+                    let is_unserved = text.starts_with(NOT_SERVING) || text == DISK_FULL;
+                    // Members refuse quickly, so the limit alone would end the call long before its deadline.
+                    let has_tries_left = sent < READ_TRIES_MAX
+                        || (is_unserved && Instant::now() + LAST_TRY < deadline);
+                    let is_harmless = is_unserved || repeat == Repeat::WhileUnavailable;
+                    let may_repeat =
+                        (is_harmless && status.code() == Code::Unavailable && has_tries_left)
+                            || (REFUSED_BY_MEMBER.contains(&text) && sent < self.endpoint_count());
                     if !may_repeat {
                         return Err(connection.refusal(status));
                     }

@@ -96,6 +96,16 @@ async fn a_write_that_was_certainly_not_executed_goes_to_the_next_member() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_call_waits_out_a_lost_quorum_until_its_deadline() {
+    let network = MemoryNetwork::default();
+    let refusals = (0..150).map(|_| refusal(UNAVAILABLE, NOT_SERVING));
+    let only = member(&network, "only:1", refusals.chain([success()]).collect()).await;
+    let client = client_with_timeout(&network, &["only:1"], Duration::from_secs(60));
+    client.put(PutRequest::default()).await.unwrap();
+    assert_eq!(left(&only), 0);
+}
+
 #[tokio::test]
 async fn a_write_that_was_not_sent_goes_to_the_next_member() {
     let network = MemoryNetwork::default();
