@@ -26,7 +26,7 @@ mod services;
 
 pub use calls::rpc::{Kind, Rpc};
 pub use calls::{EtcdService, Limits};
-pub use connection::gate::{Gate, Port};
+pub use connection::gate::{Admission, Gate, Port};
 pub use connection::http_fallback::{HttpBody, HttpClient, HttpFallback};
 pub use connection::listen::serve;
 pub use connection::serving_threads::ServingThreads;
@@ -35,3 +35,4 @@ pub use grpc::encoded::Encoded;
 pub use grpc::framing::{ReplyBody, drain, framed};
 pub use grpc::meters::{CallMeter, CallMeters};
 pub use messages::logged::{NotLogged, logged_command};
+pub use messages::status::refusal_for;

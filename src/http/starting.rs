@@ -49,7 +49,7 @@ fn page<B>(request: &Request<B>, stage: &str) -> Response<HttpBody> {
         content_type.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"));
     let refused = || Status::unavailable(format!("{NOT_SERVING}: {stage}"));
     if is_call {
-        let (head, ()) = refused().into_http::<()>().into_parts();
+        let (head, _) = api::refusal_for(request.headers(), refused()).into_parts();
         return Response::from_parts(head, answer::empty().into_body());
     }
     let (path, query) = (request.uri().path(), Query::of(request.uri().query()));

@@ -15,9 +15,8 @@ use tokio::time::{Instant, sleep, timeout};
 /// Election timeouts without a leader before calls are refused, after the two that it takes to miss one. So calls wait
 /// through an ordinary election.
 const ELECTIONS_MAX: u32 = 2;
-/// Spaces the retries of a client that has no other member to go to. Go's client retries a hundred times, so it still rides
-/// out five seconds without a leader.
-const REFUSAL_DELAY: Duration = Duration::from_millis(50);
+/// Keeps a task that asks in a loop from spinning. The API adds a delay that suits each client.
+const REFUSAL_DELAY: Duration = Duration::from_millis(1);
 /// Election timeouts without a leader that a stream survives (etcd's `maxNoLeaderCnt`).
 const LEADERLESS_PERIODS_MAX: u32 = 3;
 /// etcd's election timeout. Go's client ends a watch for good when it hears that there is no leader, so we tell it no sooner
@@ -185,8 +184,22 @@ impl AvailabilityWatch {
         *reached.expect("the sender is a field of self")
     }
 
+    /// Returns at once if the member serves, and otherwise when its state changes.
+    pub async fn changes(&self) {
+        let before = *self.state.borrow();
+        if self.now() != Serving {
+            self.becomes(|state| state != before).await;
+        }
+    }
+
+    /// Whether this member's users and permissions must not be trusted, because it takes no log entries while the others do.
+    /// That includes whether authentication is on at all, as long as there is a leader to ask.
+    pub fn is_frozen(&self) -> bool {
+        self.now() == Relaying || (self.replica.is_on_standby() && self.replica.is_guarded())
+    }
+
     /// The check before anything that needs a quorum. After an error nothing was done, so another member can be asked.
-    pub(super) async fn can_serve(&self) -> Result<(), NodeError> {
+    pub async fn can_serve(&self) -> Result<(), NodeError> {
         match self.now() {
             Serving => Ok(()),
             Relaying => Err(NodeError::DiskFull),

@@ -1,12 +1,11 @@
 //! The ports for clients, from the first moment of the process to its last answer.
 
 use super::ports::ClientPorts;
-use crate::api::{self, EtcdService, Gate, Port, ServingThreads};
+use crate::api::{self, Admission, EtcdService, Gate, Port, ServingThreads};
 use crate::config::Config;
 use crate::env::{Env, Listener};
 use crate::http::{Site, Starting};
 use crate::node::{Node, Progress};
-use crate::rights::ROOT;
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,7 +89,7 @@ impl Front {
     ) {
         let path = config.data_dir.join(ADMIN_SOCKET);
         let port = Port {
-            grpc: Some(service.for_client(Arc::default(), Some(ROOT.into()))),
+            grpc: Some(service.for_operators()),
             http: Arc::new(site.for_metrics()),
         };
         match env.network.listen_for_owner(&path).await {
@@ -109,23 +108,23 @@ impl Front {
             .iter()
             .zip([site.clone(), site.clone(), site.for_metrics()])
         {
-            gate.set(starting(&self.progress, Some(site)), false);
+            gate.set(starting(&self.progress, Some(site)), Admission::None);
         }
     }
 
-    /// Answers every request that arrives, but still keeps away clients that can choose another member.
+    /// Answers every request that arrives, but still keeps away clients that would not retry on another member.
     pub(super) fn show_data(&self, service: &EtcdService, site: &Site) {
-        self.set(service, site, false);
+        self.set(service, site, Admission::GoOnly);
     }
 
     pub(super) fn open(&self, service: &EtcdService, site: &Site) {
-        self.set(service, site, true);
+        self.set(service, site, Admission::All);
         for (what, address) in &self.addresses {
             tracing::info!(%address, "{what}");
         }
     }
 
-    fn set(&self, service: &EtcdService, site: &Site, is_open: bool) {
+    fn set(&self, service: &EtcdService, site: &Site, admission: Admission) {
         let ports = [
             (Some(service.clone()), site.clone()),
             (None, site.clone()),
@@ -137,7 +136,7 @@ impl Front {
                     grpc,
                     http: Arc::new(site),
                 },
-                is_open,
+                admission,
             );
         }
     }

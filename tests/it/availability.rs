@@ -6,11 +6,16 @@ use crate::common::{Cluster, eventually, http};
 use futures_util::FutureExt;
 use quorate::client::NOT_SERVING;
 use quorate::config::{Config, Secret};
-use quorate::proto::etcdserverpb::StatusRequest;
+use quorate::env::Stream;
+use quorate::proto::etcdserverpb::{
+    AuthUserDeleteRequest, DefragmentRequest, HashKvRequest, RangeRequest, SnapshotRequest,
+    StatusRequest,
+};
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tonic::Code;
+use tonic::metadata::MetadataValue;
+use tonic::{Code, Request, Status};
 
 async fn refuses_writes(cluster: &Cluster, number: usize) {
     eventually("a refusal", async || {
@@ -26,22 +31,148 @@ async fn refuses_writes(cluster: &Cluster, number: usize) {
     assert!(refusal.message().starts_with(NOT_SERVING), "{refusal:?}");
 }
 
+/// Opens a connection as a gRPC library does, and sends no request.
+async fn knock(cluster: &Cluster, number: usize, settings: &[u8]) -> Stream {
+    let mut stream = cluster.connect(number).await;
+    let head = [0, 0, settings.len().try_into().unwrap(), 4, 0, 0, 0, 0, 0];
+    let hello = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &head[..], settings].concat();
+    stream.write_all(&hello).await.unwrap();
+    stream
+}
+
+async fn is_greeted(stream: &mut Stream) {
+    let frame = eventually("the greeting", async || stream.read_u32().await.ok()).await;
+    assert_eq!(frame & 0xff, 4, "SETTINGS");
+}
+
+/// Fills the disk of the first member, and waits until another one leads.
+async fn fill_first_disk(cluster: &Cluster) {
+    let is_ready = async || http::get(cluster, 0, "/readyz").await.status == 200;
+    eventually("a start", async || is_ready().await.then_some(())).await;
+    cluster.gates[0].occupy(u64::MAX);
+    eventually("a standby", async || {
+        (!is_ready().await && cluster.leader().await != 0).then_some(())
+    })
+    .await;
+}
+
+fn stale(key: &str) -> RangeRequest {
+    RangeRequest {
+        serializable: true,
+        ..get(key)
+    }
+}
+
+async fn backup(cluster: &Cluster, request: Request<SnapshotRequest>) -> Result<Vec<u8>, Status> {
+    let mut pieces = cluster.maintenance(0).snapshot(request).await?.into_inner();
+    let mut file = Vec::new();
+    while let Some(piece) = pieces.message().await? {
+        file.extend(piece.blob);
+    }
+    Ok(file)
+}
+
+/// The errors of all kinds of calls that the first member could answer from its own state.
+async fn local_failures(cluster: &Cluster, token: Option<&str>) -> Vec<Option<Code>> {
+    fn by<T>(token: Option<&str>, message: T) -> Request<T> {
+        match token {
+            Some(token) => of(token, message),
+            None => Request::new(message),
+        }
+    }
+    let (mut maintenance, mut insight) = (cluster.maintenance(0), cluster.insight(0));
+    // The backup comes first, because any relayed answer makes later reads wait for the leader.
+    let failures = [
+        backup(cluster, by(token, SnapshotRequest {})).await.err(),
+        cluster.kv(0).range(by(token, stale("a"))).await.err(),
+        maintenance
+            .hash_kv(by(token, HashKvRequest::default()))
+            .await
+            .err(),
+        maintenance
+            .defragment(by(token, DefragmentRequest {}))
+            .await
+            .err(),
+        insight.writers(by(token, Default::default())).await.err(),
+        insight.children(by(token, Default::default())).await.err(),
+    ];
+    failures.map(|failure| Some(failure?.code())).to_vec()
+}
+
 #[tokio::test]
-async fn a_restarted_member_greets_no_client_before_it_reaches_a_quorum() {
+async fn a_member_with_a_full_disk_rejects_a_user_that_was_deleted_since() {
+    let cluster = Cluster::started(3);
+    let (root, user) = cluster.close().await;
+    cluster.grant_role(&root, "user", "root").await;
+    assert_eq!(local_failures(&cluster, Some(&user)).await, [None; 6]);
+    fill_first_disk(&cluster).await;
+    let name = "user".to_owned();
+    let mut auth = cluster.auth(cluster.leader().await);
+    let deleted = auth.user_delete(of(&root, AuthUserDeleteRequest { name }));
+    deleted.await.unwrap();
+
+    let read = cluster.kv(0).range(of(&user, stale("a"))).await;
+    assert_eq!(read.unwrap_err().code(), Code::Unauthenticated);
+    let failures = local_failures(&cluster, Some(&user)).await;
+    assert_eq!(failures, [Some(Code::Unauthenticated); 6]);
+    assert_eq!(local_failures(&cluster, Some(&root)).await, [None; 6]);
+
+    let mut unrelayable = of(&user, SnapshotRequest {});
+    let address = MetadataValue::from_bytes(b"somewhere");
+    let metadata = unrelayable.metadata_mut();
+    metadata.insert_bin("quorate-relayed-for-bin", address);
+    backup(&cluster, unrelayable).await.unwrap_err();
+
+    cluster.cuts.cut_off(0);
+    eventually("the loss of the leader", async || {
+        let status = cluster
+            .maintenance(0)
+            .status(of(&root, StatusRequest {}))
+            .await;
+        (status.unwrap().into_inner().leader == 0).then_some(())
+    })
+    .await;
+    let failures = local_failures(&cluster, Some(&user)).await;
+    assert_eq!(failures, [Some(Code::Unavailable); 6]);
+}
+
+#[tokio::test]
+async fn a_member_with_a_full_disk_serves_current_data_and_notices_authentication() {
+    let cluster = Cluster::started(3);
+    fill_first_disk(&cluster).await;
+    cluster
+        .put(cluster.leader().await, "a", "written-later")
+        .await;
+    let file = backup(&cluster, Request::new(SnapshotRequest {})).await;
+    assert!(file.unwrap().windows(13).any(|it| it == b"written-later"));
+    assert_eq!(cluster.get(0, "a", true).await.unwrap(), "written-later");
+
+    cluster.guard().await;
+    let failures = local_failures(&cluster, None).await;
+    assert_eq!(failures, [Some(Code::InvalidArgument); 6]);
+}
+
+#[tokio::test]
+async fn a_restarted_member_greets_only_the_go_client_before_it_reaches_a_quorum() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     cluster.stop(0);
     cluster.cuts.cut_off(0);
     cluster.start(0);
-    let mut held = cluster.connect(0).await;
-    held.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0")
-        .await
-        .unwrap();
+    // Java's library turns off server push.
+    let mut held = knock(&cluster, 0, &[0, 2, 0, 0, 0, 0]).await;
+    is_greeted(&mut knock(&cluster, 0, &[]).await).await;
     let read = eventually("a serializable read", async || {
         cluster.get(0, "a", true).await
     });
     assert_eq!(read.await, "1");
     refuses_writes(&cluster, 0).await;
+    let mut write = Request::new(put("a", "refused"));
+    let metadata = write.metadata_mut();
+    metadata.insert("user-agent", "grpc-go/1.70.0".parse().unwrap());
+    metadata.insert("hasleader", "true".parse().unwrap());
+    let refusal = cluster.kv(0).put(write).await.unwrap_err();
+    assert_eq!(refusal.message(), "there is no connection available");
     for (path, status) in [
         ("/livez", 200),
         ("/metrics", 200),
@@ -55,8 +186,7 @@ async fn a_restarted_member_greets_no_client_before_it_reaches_a_quorum() {
         "neither greeted nor closed"
     );
     cluster.cuts.heal();
-    let frame = eventually("the greeting", async || held.read_u32().await.ok()).await;
-    assert_eq!(frame & 0xff, 4, "SETTINGS");
+    is_greeted(&mut held).await;
     assert_eq!(cluster.get(0, "a", false).await.as_deref(), Some("1"));
 }
 
@@ -90,18 +220,12 @@ async fn the_leader_checks_who_makes_a_relayed_call() {
             },
         );
     }
-    let is_ready = async || http::get(&cluster, 0, "/readyz").await.status == 200;
-    eventually("a start", async || is_ready().await.then_some(())).await;
-    cluster.gates[0].occupy(u64::MAX);
-    eventually("a standby", async || {
-        (!is_ready().await && cluster.leader().await != 0).then_some(())
-    })
-    .await;
+    fill_first_disk(&cluster).await;
     // The full member never learns of this token.
     let root = cluster.token(0, "root").await;
     cluster.kv(0).put(of(&root, put("a", "1"))).await.unwrap();
-    let mut forged = tonic::Request::new(put("a", "2"));
-    let name = tonic::metadata::MetadataValue::from_bytes(b"root");
+    let mut forged = Request::new(put("a", "2"));
+    let name = MetadataValue::from_bytes(b"root");
     forged
         .metadata_mut()
         .insert_bin("quorate-common-name-bin", name);

@@ -1,6 +1,7 @@
 //! One call: who asks, and until when.
 
 use super::record::Record;
+use super::relay;
 use super::request_log::Question;
 use super::rpc::{Rpc, Rule};
 use super::service::{EtcdService, Limits};
@@ -11,6 +12,7 @@ use crate::node::{Credentials, Node};
 use crate::state_machine::Caller;
 use http::HeaderMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -97,9 +99,21 @@ impl Call {
             .node()
             .auth
             .judge(|rights| rule.allows(rights, caller), self.deadline.at);
-        judged
-            .await
-            .map_err(|error| status::failed(error, self.deadline))
+        judged.await.map_err(|error| {
+            // The user may have been added while this member was down, and any other member can answer.
+            let is_unsure = !self.node().availability.now().has_started()
+                && caller.name().is_some()
+                && !relay::is_local(self.rpc.path);
+            match is_unsure {
+                true => status::no_quorum(),
+                false => status::failed(error, self.deadline),
+            }
+        })
+    }
+
+    /// What is left of the time that the client allowed.
+    pub(super) fn time_left(&self, allowed: Option<Duration>) -> Option<Duration> {
+        allowed.map(|allowed| allowed.saturating_sub(self.question.begun.elapsed()))
     }
 
     /// The encoded request; 0 on a stream.

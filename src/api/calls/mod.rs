@@ -10,12 +10,14 @@
 //! | [`unary`] | one question, one answer |
 //! | [`streamed`] | calls with a task of their own: one question and many answers, or many of both |
 //! | [`relay`] | calls that the leader answers, because this member's disk is full |
+//! | [`refusal`] | paces the retries of calls that this member cannot serve |
 //! | [`record`] | a call's line in the audit log |
 //! | [`request_log`] | logs slow calls |
 //! | [`writers`] | recent writes, counted by client |
 
 mod call;
 mod record;
+mod refusal;
 mod relay;
 pub(super) mod request_log;
 pub(super) mod rpc;

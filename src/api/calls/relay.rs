@@ -1,12 +1,17 @@
 //! A member whose disk is full takes no more log entries, so it passes its clients' calls on to the leader.
 //!
 //! The calls travel over the peer port, unchanged. The leader checks tokens, rights and limits as for its own clients.
+//!
+//! The member's own users and permissions are as old as the full disk, so they admit no caller. Even serializable reads and
+//! backups come from the leader. For a call that only this member can answer, the leader confirms the caller first.
 
+use super::rpc::{Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::encoded::Encoded;
 use crate::api::grpc::framing::{self, ReplyBody};
 use crate::api::grpc::stream::{Messages, Replies};
 use crate::api::messages::status;
+use crate::backup::OWN_FORMAT;
 use crate::raft::{RELAYED_FOR, RelayedCall, was_never_sent};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
@@ -26,19 +31,31 @@ use tonic_prost::ProstCodec;
 /// The name in the client's certificate.
 const COMMON_NAME: &str = "quorate-common-name-bin";
 /// No other header of the client is passed on, because the leader trusts what a peer says.
-const CLIENT_HEADERS: [&str; 4] = ["token", "authorization", "hasleader", "grpc-timeout"];
+const CLIENT_HEADERS: [&str; 5] = [
+    "token",
+    "authorization",
+    "hasleader",
+    "grpc-timeout",
+    OWN_FORMAT,
+];
 /// As HTTP/2 counts them, with 32 bytes for each. Far more would close the connection that all relayed calls share.
 const HEADER_BYTES_MAX: usize = 12 << 10;
+
+pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+/// A cheap call that changes nothing, and that only users with the root role can make.
+const WRITERS: &str = "/quorate.v1.Insight/Writers";
 
 /// Whether a call is about the member that receives it.
 pub(super) fn is_local(path: &str) -> bool {
     let method = path.strip_prefix("/etcdserverpb.Maintenance/");
-    method.is_some_and(|method| method != "Alarm") || path.starts_with("/grpc.health.")
+    method.is_some_and(|method| method != "Alarm")
+        || path == WRITERS
+        || path.starts_with("/grpc.health.")
 }
 
 /// Whether the leader can answer this call. No call is relayed twice.
 pub(super) fn is_possible(path: &str, headers: &HeaderMap) -> bool {
-    !is_local(path) && !headers.contains_key(RELAYED_FOR)
+    (!is_local(path) || path == SNAPSHOT) && !headers.contains_key(RELAYED_FOR)
 }
 
 /// Whether a call that this member has rejected goes on to the leader. As in etcd, a follower rejects MoveLeader, unless the
@@ -53,6 +70,30 @@ pub(super) fn is_due(rejected: &Status, path: &str, headers: &HeaderMap) -> bool
 }
 
 impl EtcdService {
+    /// Whether this member's own state must not decide about this client.
+    pub(super) fn is_frozen(&self) -> bool {
+        !self.inner.is_operator && self.inner.node.availability.is_frozen()
+    }
+
+    /// Whether a member that [is frozen](Self::is_frozen) can answer this unary call itself.
+    pub(super) async fn check_while_frozen(
+        &self,
+        rpc: &Rpc,
+        headers: &HeaderMap,
+    ) -> Result<(), Status> {
+        if !is_local(rpc.path) || headers.contains_key(RELAYED_FOR) {
+            return Err(status::disk_full());
+        }
+        // Status shows no more than the metrics, which need no login, and it must work without a leader.
+        if rpc.rule != Rule::Root {
+            return Ok(());
+        }
+        match self.relay_unary(WRITERS, headers, &Bytes::new()).await {
+            Err(status) if status::keeps_out(&status) || self.is_guarded() => Err(status),
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+
     /// Answers the calls that other members relay, until it is dropped.
     pub async fn answer_relayed(self, mut calls: mpsc::Receiver<RelayedCall>) {
         let mut running = JoinSet::new();

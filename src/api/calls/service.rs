@@ -1,5 +1,6 @@
 //! What the calls of a member share, and those of one client.
 
+use super::refusal::RefusedCalls;
 use super::rpc::{Learner, Rpc, Rule};
 use super::writers::{OwnCounters, Writers};
 use crate::api::grpc::deadline::Deadline;
@@ -8,6 +9,7 @@ use crate::api::grpc::meters::CallMeters;
 use crate::api::messages::{credentials, status};
 use crate::config::Config;
 use crate::node::Node;
+use crate::rights::ROOT;
 use crate::telemetry::audit::AuditLog;
 use http::HeaderMap;
 use parking_lot::Mutex;
@@ -70,10 +72,13 @@ pub(super) struct Inner {
     pub(super) remote: Option<Arc<str>>,
     /// Whom its certificate names, if names count.
     pub(super) common_name: Option<Arc<str>>,
+    /// The client uses the admin socket, so it can read the data directory anyway.
+    pub(super) is_operator: bool,
     pub(super) audit: Option<Arc<AuditLog>>,
     pub(super) writers: Arc<Writers>,
     /// Only this client's connection takes the lock, so it is never contended.
     pub(super) own_counters: Mutex<OwnCounters>,
+    pub(super) refused: Mutex<RefusedCalls>,
 }
 
 impl EtcdService {
@@ -91,15 +96,31 @@ impl EtcdService {
                 meters: Arc::new(CallMeters::new(paths, limits.measures_durations)),
                 remote: None,
                 common_name: None,
+                is_operator: false,
                 audit,
                 writers: Arc::new(Writers::new(Instant::now())),
                 own_counters: Mutex::default(),
+                refused: Mutex::default(),
             }),
         }
     }
 
     /// The same for one client: its address, and whom its certificate names if that counts.
     pub fn for_client(&self, address: Arc<str>, common_name: Option<Arc<str>>) -> Self {
+        self.for_connection(address, common_name, self.inner.is_operator)
+    }
+
+    /// The same for the admin socket, whose clients all act as `root`.
+    pub fn for_operators(&self) -> Self {
+        self.for_connection(Arc::default(), None, true)
+    }
+
+    fn for_connection(
+        &self,
+        address: Arc<str>,
+        common_name: Option<Arc<str>>,
+        is_operator: bool,
+    ) -> Self {
         let Inner {
             node,
             limits,
@@ -113,11 +134,12 @@ impl EtcdService {
             limits: *limits,
             meters: meters.clone(),
             remote: Some(address),
-            // The admin socket has a name for all its clients.
-            common_name: common_name.or_else(|| self.inner.common_name.clone()),
+            common_name: common_name.or_else(|| is_operator.then(|| ROOT.into())),
+            is_operator,
             audit: audit.clone(),
             writers: writers.clone(),
             own_counters: Mutex::default(),
+            refused: Mutex::default(),
         };
         Self {
             inner: Arc::new(inner),
@@ -167,7 +189,11 @@ impl EtcdService {
             return Err(status::not_for_learners());
         }
         if metadata.require_leader && !self.inner.node.replica.has_leader() {
-            return Err(status::no_leader());
+            // Clients retry a write elsewhere only after the second error. They would never meet an etcd in that state.
+            return Err(match self.inner.node.availability.now().has_started() {
+                true => status::no_leader(),
+                false => status::no_quorum(),
+            });
         }
         Ok(())
     }

@@ -2,14 +2,16 @@
 
 use super::call::Call;
 use super::record::Record;
+use super::refusal::FIXED_DELAY;
 use super::relay;
 use super::request_log::Question;
-use super::rpc::{Rpc, Rule};
+use super::rpc::{Kind, Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::{self, Metadata, ReplyBody};
 use crate::api::grpc::stream::{self, Messages, Replies};
-use crate::api::messages::{credentials, status};
+use crate::api::messages::credentials;
+use crate::api::messages::status::{self, Library};
 use crate::backup::OWN_FORMAT;
 use crate::node::{Availability, NodeError};
 use crate::state_machine::Caller;
@@ -38,6 +40,9 @@ impl EtcdService {
         Asked: Send + 'static,
         Serving: Future<Output = Result<(), Status>> + Send + 'static,
     {
+        let library = Library::of(request.headers());
+        let metadata = Metadata::read(request.headers());
+        let timeout = metadata.ok().and_then(|said| said.timeout);
         self.open(
             request,
             rpc,
@@ -45,21 +50,37 @@ impl EtcdService {
                 let Some(message) = messages.next_bytes().await? else {
                     return Err(Status::internal("protocol error: no request message"));
                 };
-                let let_in = match rpc.rule {
+                let mut let_in = match rpc.rule {
                     Rule::Anybody => Ok(()),
                     rule => call.let_in_stream(rule).await,
                 };
+                let is_queued = rpc.rule == Rule::PassedOn;
+                if is_queued && let_in.is_ok() {
+                    let serves = call.node().availability.can_serve().await;
+                    let_in = serves.map_err(|error| status::failed(error, call.deadline));
+                }
+                // A caller that already waits for a lock must decide by itself whether to queue again.
+                let can_repeat = !is_queued || let_in.is_err();
                 let record = call.begin_record(&message);
                 call.record = record.clone();
                 if let_in.is_ok() && rpc.rule.decides() {
                     call.note_let_in();
                 }
-                let served = match let_in.and_then(|()| decode(message)) {
-                    Ok(asked) => serve(call, asked, replies).await,
+                let served = match let_in.and_then(|()| decode(message.clone())) {
+                    Ok(asked) => serve(call.clone(), asked, replies).await,
                     Err(status) => Err(status),
                 };
                 record.decide(served.as_ref().err());
-                served
+                match served {
+                    Err(status) if can_repeat && status::is_unserved(&status) => {
+                        let (service, left) = (&call.service, call.time_left(timeout));
+                        service
+                            .delay_refusal(library, rpc.path, &message, left)
+                            .await;
+                        Err(library.unserved(status))
+                    }
+                    served => served,
+                }
             },
         )
     }
@@ -81,7 +102,11 @@ impl EtcdService {
         let metered = self.inner.meters.begin(path);
         let (head, body) = request.into_parts();
         let limits = self.inner.limits;
+        let (can_relay, is_frozen) = (relay::is_possible(path, &head.headers), self.is_frozen());
         let metadata = Metadata::read(&head.headers).and_then(|metadata| {
+            if is_frozen && !can_relay && rpc.rule != Rule::Anybody {
+                return Err(status::disk_full());
+            }
             let patient = Metadata {
                 require_leader: false,
                 ..metadata
@@ -110,10 +135,11 @@ impl EtcdService {
             service: self,
             rpc,
         };
-        let is_backup = path == "/etcdserverpb.Maintenance/Snapshot";
+        let is_backup = path == relay::SNAPSHOT;
         let stopped = status::failed(NodeError::Stopped, call.deadline);
-        let can_relay = relay::is_possible(path, &head.headers);
-        let is_relayed = can_relay && node.availability.now() == Availability::Relaying;
+        // An operator's backup is of this member.
+        let is_relayed = can_relay
+            && (is_frozen || (!is_backup && node.availability.now() == Availability::Relaying));
         // No more events reach a member with a full disk. The client opens its stream again, and that one is relayed.
         let needs_entries = !is_relayed && !relay::is_local(path);
         let answers = stream::open(move |replies| {
@@ -128,7 +154,13 @@ impl EtcdService {
             };
             async move {
                 tokio::select! {
-                    served = serving => served,
+                    served = serving => {
+                        // Clients reopen such a stream at once.
+                        if rpc.kind == Kind::BidiStream && served.as_ref().is_err_and(status::is_unserved) {
+                            tokio::time::sleep(FIXED_DELAY).await;
+                        }
+                        served
+                    }
                     () = passed(metadata.timeout) => {
                         Err(Status::deadline_exceeded("context deadline exceeded"))
                     }

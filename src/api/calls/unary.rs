@@ -8,7 +8,7 @@ use super::rpc::{Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::{self, Metadata, ReplyBody};
-use crate::api::messages::status;
+use crate::api::messages::status::{self, Library};
 use crate::state_machine::Caller;
 use bytes::Bytes;
 use http::request::Parts;
@@ -44,20 +44,27 @@ impl EtcdService {
             let (mut received, bytes) = self.receive(&headers, body, rpc).await?;
             metered.received(bytes.len());
             // A scope of its own, so that the task keeps no room for the local answer while it relays.
-            {
+            let failure = {
                 let is_asked = rule != Rule::Anybody && received.node().replica.is_guarded();
                 let let_in = match is_asked {
                     true => Box::pin(received.let_in(rule, &headers)).await,
                     false => Ok(()),
                 };
                 let mut record = received.begin_record(&bytes);
+                let is_frozen = received.service.is_frozen();
+                let let_in = match let_in {
+                    Ok(()) if is_frozen => {
+                        Box::pin(received.service.check_while_frozen(rpc, &headers)).await
+                    }
+                    let_in => let_in,
+                };
                 let answer = match let_in.and_then(|()| decode(bytes.clone())) {
                     Ok(asked) => call(received.clone(), asked).await,
                     Err(status) => Err(status),
                 };
                 let answer = match answer {
                     // It has no name because this member did not know yet that one is needed. Nothing was done.
-                    Err(status) if !is_asked && status::is_nameless(&status) => {
+                    Err(status) if !is_asked && !is_frozen && status::is_nameless(&status) => {
                         Box::pin(async {
                             record.withdraw();
                             let let_in = received.let_in(rule, &headers).await;
@@ -73,12 +80,10 @@ impl EtcdService {
                 request_log::answered(&received, &answer);
                 match answer {
                     Ok(answer) => return Ok(framing::reply(&answer)),
-                    Err(status) if relay::is_due(&status, rpc.path, &headers) => {}
-                    Err(status) => return Err(status),
+                    Err(status) => status,
                 }
-            }
-            let relay = Box::pin(received.service.relay_unary(rpc.path, &headers, &bytes));
-            relay.await.map(|answer| framing::reply(&answer))
+            };
+            Box::pin(received.relay_or_refuse(failure, &headers, &bytes)).await
         };
         match answer.await {
             Ok(response) => {
@@ -93,7 +98,7 @@ impl EtcdService {
             }
             Err(status) => {
                 metered.end(status.code());
-                status::refusal_for(&headers, &status)
+                status::refusal_for(&headers, status)
             }
         }
     }
@@ -119,7 +124,12 @@ impl EtcdService {
         let left = asked.map(|asked| asked.saturating_sub(arrived.elapsed()));
         let begun = Instant::now();
         let deadline = Deadline::new(begun, left, limits.request_timeout);
-        self.admit(rpc.learner, metadata)?;
+        if let Err(status) = self.admit(rpc.learner, metadata) {
+            if status::is_unserved(&status) {
+                Box::pin(self.delay_refusal(Library::of(headers), rpc.path, &bytes, left)).await;
+            }
+            return Err(status);
+        }
         Ok((
             Call {
                 service: self,
@@ -133,5 +143,31 @@ impl EtcdService {
             },
             bytes,
         ))
+    }
+}
+
+impl Call {
+    /// Finishes a call that this member has failed.
+    async fn relay_or_refuse(
+        &self,
+        mut failure: Status,
+        headers: &HeaderMap,
+        message: &Bytes,
+    ) -> Result<Response<ReplyBody>, Status> {
+        let (service, path) = (&self.service, self.rpc.path);
+        if relay::is_due(&failure, path, headers) {
+            match service.relay_unary(path, headers, message).await {
+                Ok(answer) => return Ok(framing::reply(&answer)),
+                Err(status) => failure = status,
+            }
+        }
+        if status::is_unserved(&failure) {
+            let asked = Metadata::read(headers).ok().and_then(|said| said.timeout);
+            let left = self.time_left(asked);
+            service
+                .delay_refusal(Library::of(headers), path, message, left)
+                .await;
+        }
+        Err(failure)
     }
 }

@@ -3,8 +3,12 @@
 //! gRPC libraries count a connection as usable once the server's SETTINGS frame arrives, and only then send calls. So a closed
 //! gate sends nothing, and they use the other members. Closing the connection would start their backoff, which grows to two
 //! minutes. A client that sends a request without waiting has chosen this member already, and gets an answer.
+//!
+//! A member that finds no leader cannot tell whether the others are down too. If they are, `etcdctl` must be able to read and
+//! back up its data. So it lets in the Go client, the only one that takes every refused call to another member.
 
 use super::http_fallback::{ForClient, HttpClient, HttpFallback};
+use super::protocol_detection::Opening;
 use crate::api::calls::EtcdService;
 use crate::config::Keepalive;
 use crate::types::HAS_ALTERNATIVES;
@@ -13,10 +17,22 @@ use std::future::{Future, pending};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 /// Most starts are over by then. Until then requests wait, so that a script can use a member right after launching it.
 const QUICK_START: Duration = Duration::from_secs(2);
+
+/// A client that can reach another member has connected to it by then, so a short-lived one never uses this member. It is well
+/// below etcdctl's dial timeout of two seconds.
+const HEAD_START: Duration = Duration::from_millis(500);
+
+/// Which gRPC libraries a port greets.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Admission {
+    None,
+    GoOnly,
+    All,
+}
 
 /// What answers on a port.
 #[derive(Clone)]
@@ -55,7 +71,7 @@ pub struct Gate {
 
 struct State {
     port: Port,
-    is_open: bool,
+    admission: Admission,
 }
 
 impl Gate {
@@ -63,7 +79,7 @@ impl Gate {
         Self {
             state: watch::Sender::new(State {
                 port,
-                is_open: false,
+                admission: Admission::None,
             }),
             created: Instant::now(),
             streams_max,
@@ -79,24 +95,42 @@ impl Gate {
     /// For a port that is ready from the start.
     pub fn open(port: Port) -> Self {
         let gate = Self::closed(port.clone(), None);
-        gate.set(port, true);
+        gate.set(port, Admission::All);
         gate
     }
 
-    /// Changes what answers. Opening is final.
-    pub fn set(&self, port: Port, is_open: bool) {
-        self.state.send_replace(State { port, is_open });
+    /// Changes what answers. [`Admission::All`] is final.
+    pub fn set(&self, port: Port, admission: Admission) {
+        self.state.send_replace(State { port, admission });
     }
 
-    pub(super) async fn opens(&self) {
-        if self
-            .state
-            .subscribe()
-            .wait_for(|state| state.is_open)
-            .await
-            .is_err()
-        {
+    pub(super) async fn becomes(&self, admission: Admission) {
+        let mut states = self.state.subscribe();
+        let reached = states.wait_for(|state| state.admission == admission);
+        if reached.await.is_err() {
             pending::<()>().await;
+        }
+    }
+
+    /// Waits until an HTTP/2 client can be greeted. Returns true if it was let in by [`Admission::GoOnly`].
+    pub(super) async fn greets(&self, opening: &mut Opening) -> bool {
+        let mut may_be_go = true;
+        loop {
+            let admits_go = async {
+                self.becomes(Admission::GoOnly).await;
+                sleep(HEAD_START).await;
+                self.becomes(Admission::GoOnly).await;
+            };
+            tokio::select! {
+                biased;
+                () = self.becomes(Admission::All) => return false,
+                () = opening.first_request() => return false,
+                () = admits_go, if may_be_go => {}
+            }
+            may_be_go = opening.looks_like_go();
+            if may_be_go {
+                return true;
+            }
         }
     }
 }
@@ -106,6 +140,8 @@ pub(super) struct Entrance {
     pub(super) gate: Gate,
     client: HttpClient,
     open: OnceLock<Port>,
+    /// Before the gate is open. It is kept because a connection's service remembers the calls that it refused.
+    early: OnceLock<Port>,
 }
 
 impl Entrance {
@@ -114,6 +150,7 @@ impl Entrance {
             gate,
             client,
             open: OnceLock::new(),
+            early: OnceLock::new(),
         }
     }
 
@@ -136,15 +173,19 @@ impl Entrance {
 
     async fn current_port(&self, waits: bool) -> Port {
         if waits {
-            timeout_at(self.gate.created + QUICK_START, self.gate.opens())
-                .await
-                .unwrap_or_default();
+            timeout_at(
+                self.gate.created + QUICK_START,
+                self.gate.becomes(Admission::All),
+            )
+            .await
+            .unwrap_or_default();
         }
         let state = self.gate.state.borrow();
-        let port = state.port.clone().for_client(self.client.clone());
-        match state.is_open {
-            true => self.open.get_or_init(|| port).clone(),
-            false => port,
+        let port = || state.port.clone().for_client(self.client.clone());
+        match state.admission {
+            Admission::All => self.open.get_or_init(port).clone(),
+            Admission::GoOnly => self.early.get_or_init(port).clone(),
+            Admission::None => port(),
         }
     }
 }

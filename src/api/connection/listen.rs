@@ -1,6 +1,6 @@
 //! Accepting clients: gRPC and plain HTTP on one port.
 
-use crate::api::connection::gate::{Entrance, Gate};
+use crate::api::connection::gate::{Admission, Entrance, Gate};
 use crate::api::connection::http_fallback::{self, HttpClient};
 use crate::api::connection::protocol_detection::{self, Opening, Protocol};
 use crate::api::connection::serving_threads::ServingThreads;
@@ -153,14 +153,13 @@ async fn serve_http2(
     entrance: Arc<Entrance>,
     stop: &mut watch::Receiver<bool>,
 ) -> hyper::Result<()> {
-    tokio::select! {
+    let gate = entrance.gate.clone();
+    let is_early = tokio::select! {
         biased;
-        () = entrance.gate.opens() => {}
-        () = opening.first_request() => {}
+        is_early = gate.greets(&mut opening) => is_early,
         () = stopped(stop) => return Ok(()),
-    }
-    let streams_max = entrance.gate.streams_max;
-    let keepalive = entrance.gate.keepalive;
+    };
+    let (streams_max, keepalive) = (gate.streams_max, gate.keepalive);
     let service = service_fn(move |request| {
         let entrance = entrance.clone();
         async move {
@@ -192,12 +191,13 @@ async fn serve_http2(
     let (opening, buffer) = buffered(opening);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(opening), service));
     tokio::select! {
-        ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)) => ended,
-        () = stopped(stop) => {
-            connection.as_mut().graceful_shutdown();
-            poll_fn(|context| buffer.turn(connection.as_mut(), context)).await
-        }
+        ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)) => return ended,
+        () = stopped(stop) => {}
+        // The member has found a leader, and catching up can take long. The client reconnects, and waits at the gate.
+        () = gate.becomes(Admission::None), if is_early => {}
     }
+    connection.as_mut().graceful_shutdown();
+    poll_fn(|context| buffer.turn(connection.as_mut(), context)).await
 }
 
 /// One request after the other. There are no pings here: a connection that is silent for

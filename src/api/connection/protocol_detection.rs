@@ -74,6 +74,20 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
 }
 
 impl Opening {
+    /// Whether the settings that [`Self::first_request`] has read are those of gRPC for Go. The libraries for Java, C++, Python
+    /// and .NET turn off server push there, and Go's doesn't mention it.
+    pub(in crate::api) fn looks_like_go(&self) -> bool {
+        const ENABLE_PUSH: [u8; 2] = [0, 2];
+        const SETTING_BYTES: usize = 6;
+        let frame = self.ready.get(PREFACE.len()..).unwrap_or_default();
+        let head = FrameHead::parse(frame).filter(|head| head.kind == SETTINGS);
+        head.and_then(|head| head.payload(frame))
+            .is_some_and(|settings| {
+                let mut settings = settings.chunks(SETTING_BYTES);
+                !settings.any(|setting| setting.starts_with(&ENABLE_PUSH))
+            })
+    }
+
     /// Reads ahead until an HTTP/2 client begins a request, leaves, or has sent more than a greeting. Cancel safe.
     pub(in crate::api) async fn first_request(&mut self) {
         let mut bytes = [0; 256];

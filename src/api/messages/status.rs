@@ -195,9 +195,7 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
         NodeError::Refused(refusal) => return refused(refusal),
         NodeError::Corrupt => CORRUPT,
         NodeError::DiskFull => return disk_full(),
-        NodeError::NoQuorum => {
-            return Status::unavailable(format!("{NOT_SERVING}: it is waiting for a quorum"));
-        }
+        NodeError::NoQuorum => return no_quorum(),
         NodeError::Stopped => (Code::Unavailable, "etcdserver: server stopped"),
         NodeError::NoPasswordUser => NO_PASSWORD_USER,
         NodeError::VerifyOnly => (
@@ -214,6 +212,10 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
 
 pub(in crate::api) fn connection_lost() -> Status {
     Status::unavailable("etcdserver: request timed out, possibly due to connection lost")
+}
+
+pub(in crate::api) fn no_quorum() -> Status {
+    Status::unavailable(format!("{NOT_SERVING}: it is waiting for a quorum"))
 }
 
 pub(in crate::api) fn disk_full() -> Status {
@@ -233,26 +235,45 @@ pub(in crate::api) fn is_unserved(status: &Status) -> bool {
 #[derive(Clone)]
 pub(in crate::api) struct RefuseStream;
 
-/// The response to a failed call. If this member could not serve it, the response has the form that makes the client's
-/// library try another member, even with a write.
-pub(in crate::api) fn refusal_for(headers: &HeaderMap, status: &Status) -> Response<ReplyBody> {
-    let mut response = framing::refuse(status);
-    if is_unserved(status) {
-        let agent = headers
-            .get(USER_AGENT)
-            .and_then(|agent| agent.to_str().ok());
-        match agent.unwrap_or_default() {
+/// The gRPC libraries that retry a refused write if the refusal has the right form.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::api) enum Library {
+    Go,
+    Java,
+    Other,
+}
+
+impl Library {
+    pub(in crate::api) fn of(headers: &HeaderMap) -> Self {
+        let agent = headers.get(USER_AGENT).map(|agent| agent.to_str());
+        match agent {
+            Some(Ok(agent)) if agent.contains("grpc-go/") => Self::Go,
+            Some(Ok(agent)) if agent.contains("grpc-java") => Self::Java,
+            _ => Self::Other,
+        }
+    }
+
+    /// Rewords the refusal of a call that this member cannot serve.
+    pub(in crate::api) fn unserved(self, status: Status) -> Status {
+        match self {
             // `isSafeRetryMutableRPC` in etcd's client compares with this text. `REFUSED_STREAM` is retried only once, and
             // under load that retry can come back to this member.
-            agent if agent.contains("grpc-go/") => {
-                response =
-                    framing::refuse(&Status::unavailable("there is no connection available"));
-            }
-            agent if agent.contains("grpc-java") => {
-                response.extensions_mut().insert(RefuseStream);
-            }
-            _ => {}
+            Self::Go => Status::unavailable("there is no connection available"),
+            Self::Java | Self::Other => status,
         }
+    }
+}
+
+/// The response to a failed call. If this member could not serve it, the response has the form that makes the client's
+/// library try another member, even with a write.
+pub fn refusal_for(headers: &HeaderMap, status: Status) -> Response<ReplyBody> {
+    if !is_unserved(&status) {
+        return framing::refuse(&status);
+    }
+    let library = Library::of(headers);
+    let mut response = framing::refuse(&library.unserved(status));
+    if library == Library::Java {
+        response.extensions_mut().insert(RefuseStream);
     }
     response
 }
