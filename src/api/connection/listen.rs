@@ -22,9 +22,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 
 const PATIENCE: Patience = Patience {
-    beginning: Duration::from_secs(10),
-    // Longer than scrapers and probes usually pause.
-    head: Duration::from_secs(75),
+    // As in etcd.
+    beginning: Duration::from_secs(120),
+    // etcd never closes an idle connection. Clients' pools must drop theirs first, or a POST that crosses our close fails.
+    head: Duration::from_secs(2 * 3600),
 };
 /// Of an HTTP/1.1 connection: bounds the head of a request, and what is read of a body at once.
 const HTTP1_BUFFER_BYTES: usize = 64 * 1024;
