@@ -16,8 +16,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 pub(super) const FIXED_DELAY: Duration = Duration::from_millis(50);
 /// A retry arrives within this time, plus the time that other members hold it. The client's own backoff is 25 ms.
 const RETRY_GAP: Duration = Duration::from_millis(200);
-/// The delays of a call with a long deadline grow until this many retries would reach that deadline.
-const RETRIES: u32 = 50;
+/// The delays of a call with a long deadline grow until this many retries would reach that deadline. That leaves most
+/// retries for members that don't recognize the call, because others held it for longer than [`RETRY_GAP`].
+const RETRIES: u32 = 16;
 /// The number of refused calls that one connection remembers.
 const CALLS_MAX: usize = 16_384;
 const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
@@ -160,7 +161,10 @@ mod tests {
     fn a_hundred_retries_without_a_deadline_last_for_minutes() {
         for members in 1..=4 {
             let spent = time_to_give_up(members, None);
-            assert!(spent >= LIMIT * 70, "{members} members: {spent:?}");
+            assert!(
+                spent >= Duration::from_secs(240),
+                "{members} members: {spent:?}"
+            );
         }
     }
 

@@ -209,7 +209,9 @@ mod tests {
     use super::*;
     use crate::api::connection::frames::{PADDED, PRIORITY, SETTINGS};
     use proptest::prelude::*;
+    use std::time::Duration;
     use tokio::io::AsyncWriteExt;
+    use tokio::time::timeout;
 
     /// `:method POST`, `:scheme http` and a path that doesn't enter the table.
     const BEFORE: &[u8] = b"\x83\x86\x04\x02/a";
@@ -262,16 +264,18 @@ mod tests {
         }
         let (mut client, server) = tokio::io::duplex(1 << 20);
         client.write_all(&bytes).await.unwrap();
-        client.shutdown().await.unwrap();
         let mut connection = h2::server::handshake(server).await.unwrap();
         let mut authorities = Vec::new();
-        while let Some(Ok((request, _))) = connection.accept().await {
+        // The clock is paused, so the timeout passes only when the library has nothing left to do.
+        while let Ok(Some(Ok((request, _)))) =
+            timeout(Duration::from_secs(1), connection.accept()).await
+        {
             authorities.push(request.uri().authority().unwrap().to_string());
         }
         authorities
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn every_value_that_the_library_rejects_is_replaced() {
         for value in [
             b"http://a.b:2379".as_slice(),
@@ -290,7 +294,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_value_is_found_however_it_is_compressed_and_valid_ones_are_kept() {
         let coded_name = b"\x40\x88\xb8\x3b\x53\x39\xec\x32\x7d\x7f";
         let (sent, expected): (Vec<_>, Vec<_>) = [
@@ -310,7 +314,7 @@ mod tests {
         assert_eq!(served(&requests(&sent)).await, expected);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_value_is_replaced_in_padded_and_continued_blocks() {
         let block = [BEFORE, CODED_URL].concat();
         let padded = [b"\x02\0\0\0\0\x01".as_slice(), &block, b"\0\0"].concat();
