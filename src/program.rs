@@ -128,7 +128,7 @@ fn environment() -> Vec<(String, String)> {
 /// Whether a start would restart a member. A directory that is unusable counts too, so that the start reports why.
 fn has_member(data_dir: &Path) -> bool {
     matches!(
-        Contents::of(data_dir, Env::real().disk.as_ref(), true),
+        Contents::of(data_dir, Env::real().disk.as_ref()),
         Ok(Contents::Member { .. } | Contents::Restored(Some(_))) | Err(_)
     )
 }
