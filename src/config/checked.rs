@@ -122,10 +122,10 @@ pub(super) fn config(
         log_outputs,
         log_level: log_level(given.get("log-level").unwrap_or(""))?,
         warning_apply_duration: given
-            .duration("warning-apply-duration")?
+            .duration_or_zero("warning-apply-duration")?
             .unwrap_or(WARNING_APPLY),
         warning_unary_request_duration: given
-            .duration("warning-unary-request-duration")?
+            .duration_or_zero("warning-unary-request-duration")?
             .unwrap_or(WARNING_UNARY_REQUEST),
         force_new_cluster: given.is_on("force-new-cluster", false),
         take_over_etcd: given.is_on("take-over-etcd", false),
@@ -168,7 +168,7 @@ fn bcrypt_cost(given: &Given) -> Result<u32, ConfigError> {
 
 fn cluster_state(text: Option<&str>) -> Result<ClusterState, ConfigError> {
     match text {
-        None | Some("new") => Ok(ClusterState::New),
+        None | Some("" | "new") => Ok(ClusterState::New),
         Some("existing") => Ok(ClusterState::Existing),
         Some(other) => Err(ConfigError::invalid(
             "initial-cluster-state",
@@ -232,7 +232,7 @@ fn timers(given: &Given) -> Result<(u64, u64), ConfigError> {
 
 /// As etcd: 0 is the default.
 fn watch_progress(given: &Given) -> Result<Duration, ConfigError> {
-    let interval = given.duration("watch-progress-notify-interval")?;
+    let interval = given.duration_or_zero("watch-progress-notify-interval")?;
     Ok(match interval.filter(|interval| !interval.is_zero()) {
         None => WATCH_PROGRESS,
         Some(interval) => interval.max(WATCH_PROGRESS_MIN),
@@ -247,12 +247,8 @@ fn concurrent_streams(given: &Given) -> Result<Option<u32>, ConfigError> {
 
 /// As in etcd, setting either flag to 0 or less turns the pings off.
 fn keepalive(given: &Given) -> Result<Option<Keepalive>, ConfigError> {
-    let read = |flag, default| {
-        let negated = given.text_or(flag, "").trim().strip_prefix('-');
-        if negated.is_some_and(|text| parse_duration(text).is_ok()) {
-            return Ok(Duration::ZERO);
-        }
-        let duration: Duration = given.duration(flag)?.unwrap_or(default);
+    let read = |flag, default| -> Result<Duration, ConfigError> {
+        let duration = given.duration_or_zero(flag)?.unwrap_or(default);
         Ok(duration.min(Duration::from_secs(SECONDS_MAX)))
     };
     let default = Keepalive::default();

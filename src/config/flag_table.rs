@@ -96,7 +96,6 @@ const fn own(name: &'static str, variable: &'static str) -> Flag {
 }
 
 const ON: &[&str] = &["true"];
-const NONE: &[&str] = &[""];
 
 const BBOLT: &str = "Quorate does not use bbolt";
 const CLEANS: &str = "files are removed as soon as they are no longer needed";
@@ -258,7 +257,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     older("experimental-downgrade-check-time", Duration, "downgrade-check-time"),
     idle("experimental-enable-lease-checkpoint", Switch, "false", LEASES),
     idle("experimental-enable-lease-checkpoint-persist", Switch, "false", LEASES),
-    only("experimental-enable-v2v3", Text, NONE, "there is no v2 API"),
+    idle("experimental-enable-v2v3", Text, "", "there is no v2 API"),
     older("experimental-memory-mlock", Switch, "memory-mlock"),
     older("experimental-peer-skip-client-san-verification", Switch, "peer-skip-client-san-verification"),
     idle("experimental-set-member-localaddr", Switch, "false", LOCAL_ADDRESS),

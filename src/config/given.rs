@@ -132,6 +132,14 @@ impl Given {
         self.parsed(name, parse_duration)
     }
 
+    /// A duration for which etcd treats a negative value like 0.
+    pub(super) fn duration_or_zero(&self, name: &str) -> Result<Option<Duration>, ConfigError> {
+        self.parsed(name, |text| match text.strip_prefix('-') {
+            Some(negated) => parse_duration(negated).map(|_| Duration::ZERO),
+            None => parse_duration(text),
+        })
+    }
+
     fn parsed<T, Reason: Display>(
         &self,
         name: &str,

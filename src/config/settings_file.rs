@@ -19,10 +19,9 @@ use super::given::Given;
 use super::go_number::{parse_integer, parse_yaml_integer};
 use crate::env::settings_file;
 use serde::de::{
-    self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Unexpected,
-    Visitor,
+    self, Deserialize, DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor,
 };
-use serde_saphyr::{DuplicateKeyPolicy, UserMessageFormatter};
+use serde_saphyr::{DuplicateKeyPolicy, NonFiniteFloatPolicy, UserMessageFormatter};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::path::Path;
@@ -121,6 +120,8 @@ fn read(bytes: &[u8]) -> Result<Fields, String> {
     }
     let mut options = serde_saphyr::Options::default();
     options.duplicate_keys = DuplicateKeyPolicy::PassThrough;
+    options.leading_zero_numbers_as_strings = true;
+    options.non_finite_float_policy = NonFiniteFloatPolicy::AsString;
     let mut reader = bytes;
     let mut documents = serde_saphyr::read_with_options::<_, Fields>(&mut reader, options);
     let first = documents.next().transpose();
@@ -136,6 +137,12 @@ fn explain(error: &serde_saphyr::Error) -> String {
     // The snippet has the lines around the mistake, which may hold a password.
     match error.without_snippet() {
         serde_saphyr::Error::Budget { .. } => "the YAML is too large or too complex".to_owned(),
+        serde_saphyr::Error::TaggedScalarCannotDeserializeIntoString { location, .. } => {
+            format!(
+                "line {} has a YAML tag where text is expected",
+                location.line()
+            )
+        }
         error => error.render_with_formatter(&UserMessageFormatter),
     }
 }
@@ -212,9 +219,12 @@ impl<'de> Visitor<'de> for Section<'_> {
         Ok(())
     }
 
-    /// Not in the words of serde, which would repeat the text: it may be a secret.
+    /// serde's own error would repeat the text, which may be a secret.
     fn visit_str<E: de::Error>(self, _: &str) -> Result<(), E> {
-        Err(E::invalid_type(Unexpected::Other("text"), &self))
+        Err(E::custom(format_args!(
+            "expected {}",
+            &self as &dyn de::Expected
+        )))
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<(), M::Error> {
@@ -262,7 +272,7 @@ pub(crate) fn variable_of_field(path: &str) -> Option<String> {
 fn flag_of(path: &str) -> Option<&'static Flag> {
     let in_section = SECTIONS.iter().find(|(field, _)| *field == path);
     let name = in_section.map_or(path, |(_, flag)| flag);
-    let flag = flag_table::find(name).filter(|flag| !flag.is_own());
+    let flag = flag_table::find(name).filter(|flag| !flag.is_own() && flag.form != Form::Anything);
     flag.filter(|_| !NO_FIELDS.contains(&path))
 }
 
@@ -273,12 +283,11 @@ impl<'de> DeserializeSeed<'de> for Value {
     type Value = Option<String>;
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        // What may be a list is asked for its kind. Everything else is taken as it is written: as
-        // a number, `007` would be 7.
-        if self.0.form == Form::List {
-            return deserializer.deserialize_any(ListOrText);
-        }
-        let text = Option::<String>::deserialize(deserializer)?;
+        let text = match self.0.form {
+            // Text is taken as it is written: as a number, `1.10` would be 1.1.
+            Form::Text => Option::<String>::deserialize(deserializer)?,
+            _ => deserializer.deserialize_any(AsText(self.0))?,
+        };
         Ok(text.map(|text| match self.0.form {
             Form::Duration => nanoseconds(text),
             Form::Switch => yaml_switch(text),
@@ -310,13 +319,30 @@ fn yaml_switch(text: String) -> String {
     }
 }
 
-struct ListOrText;
+/// Turns a value of any YAML type into the flag's text.
+struct AsText(&'static Flag);
 
-impl<'de> Visitor<'de> for ListOrText {
+impl<'de> Visitor<'de> for AsText {
     type Value = Option<String>;
 
     fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("text or a list")
+        write!(formatter, "a value for {}", self.0.name)
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Self::Value, E> {
+        Ok(Some(value.to_string()))
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Self::Value, E> {
+        Ok(Some(value.to_string()))
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Self::Value, E> {
+        Ok(Some(value.to_string()))
+    }
+
+    fn visit_f64<E>(self, value: f64) -> Result<Self::Value, E> {
+        Ok(Some(value.to_string()))
     }
 
     fn visit_unit<E>(self) -> Result<Self::Value, E> {
@@ -328,6 +354,12 @@ impl<'de> Visitor<'de> for ListOrText {
     }
 
     fn visit_seq<S: SeqAccess<'de>>(self, mut list: S) -> Result<Self::Value, S::Error> {
+        if self.0.form != Form::List {
+            return Err(de::Error::custom(format_args!(
+                "{} cannot be a list",
+                self.0.name
+            )));
+        }
         let mut items = Vec::new();
         while let Some(item) = list.next_element::<Option<String>>()? {
             items.extend(item);
@@ -426,7 +458,10 @@ peer-dial: x
     }
 
     #[test]
-    fn numbers_can_be_floats() {
+    fn values_can_be_floats_octal_or_tagged() {
+        let tagged = "max-txn-ops: !!int '5'\npre-vote: !!bool 'true'\nmax-wals: 010\nx: 1e999";
+        let expected = ["--max-txn-ops=5", "--pre-vote=true", "--max-wals=010", "x?"];
+        assert_eq!(flags(tagged), expected);
         let text = "{quota-backend-bytes: 8.589934592e+09, grpc-keepalive-timeout: 2e10, auto-compaction-retention: 1_000}";
         let expected = [
             "--quota-backend-bytes=8589934592",
@@ -465,6 +500,8 @@ peer-dial: x
         for text in [
             "discovery-password: s3cret\nname: !!binary /w==\n",
             "discovery-password: s3cret\n~: 1\n",
+            "discovery-password: s3cret\nname: !!int 5\n",
+            "max-txn-ops: [s3cret]\n",
             "discovery-password: s3cret\nname: [a, b]\n",
             "discovery-password: s3cret\nheartbeat-interval:\n\t- 1\n",
             "discovery-password: s3cret\nclient-transport-security: s3cret\n",

@@ -964,6 +964,8 @@ fn settings_that_etcd_starts_with_are_accepted_with_a_warning() {
         "--max-learners=0",
         "--auto-compaction-retention=",
         "--log-level=warning",
+        "--initial-cluster-state=",
+        "--watch-progress-notify-interval=-1s",
     ]);
     let expected = Config {
         max_request_bytes: REQUEST_BYTES_MAX,
