@@ -71,6 +71,9 @@ pub struct About {
     pub cannot: Vec<String>,
     /// A planted bug; empty for none.
     pub canary: String,
+    /// The members started on an older version.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_upgrade: bool,
     /// It was interrupted: judged as far as it went.
     pub interrupted: bool,
     /// What went wrong with the run itself, not with the cluster's answers: a member that did not

@@ -10,12 +10,12 @@
 //! |---|---|
 //! | [`linearizable`] | every key behaves as one copy; knows no revisions |
 //! | [`oracle`] | every answer is the state at the revision that it claims |
-//! | [`watch`] | nine promises of etcd's to watchers, five of ours |
+//! | [`watch`] | nine promises of etcd's to watchers, six of ours |
 //! | [`durability`] | nothing acknowledged is lost, on any member; all members are the same |
 //! | [`append`] | transactions over several lists have one order: no circles |
 //! | [`set`] | what was added stays |
 //! | [`serializable`] | what may be old was, and a member never goes back |
-//! | [`lease`] | a key lives as long as its lease, not less and not much more |
+//! | [`lease`] | a key lives as long as its lease, not less and not much more, and survives an outage |
 //! | [`lock`] | guarded work happens in the order of its tokens |
 //! | [`users`] | nobody is let in who should not be, nor kept out who should |
 //! | [`compaction`] | the past is there until it is compacted |

@@ -7,6 +7,9 @@ use crate::history::recording::About;
 /// By the exact version, so that no other server is ever exempt.
 const EXEMPT: &[(&str, &[&str])] = &[("etcd 3.7.1", &["tokens", "watch-prev-kv"])];
 
+/// Released versions of Quorate fail these, and an upgrade starts on one of them.
+const NOT_IN_UPGRADES: &[&str] = &["watch-header", "lease-outage"];
+
 /// The rest of what a judge needs is decided by its workload.
 fn needs(judge: &str, lacks: &[Feature]) -> &'static [Feature] {
     match judge {
@@ -30,6 +33,9 @@ pub fn withhold(about: &About, findings: &mut [Finding]) {
             .iter()
             .any(|it| it.0 == about.server && it.1.contains(&judge));
         let exemption = is_exempt.then(|| "not asked of the control".to_owned());
+        let is_too_new = about.is_upgrade && NOT_IN_UPGRADES.contains(&judge);
+        let exemption =
+            exemption.or_else(|| is_too_new.then(|| "not asked of older versions".to_owned()));
         if let Some(why) =
             exemption.or_else(|| Feature::excuse(needs(judge, &about.lacks), &about.lacks))
         {

@@ -265,23 +265,26 @@ async fn change_places(
     process::exit_status(&mut follower, PATIENCE).await?;
     says(&mut cut_over, "the new cluster has everything").await?;
     users::move_to(&load.context.members, new.members()).await?;
+    let text = format!("from {} to {}", old.spec.program, new.spec.program);
+    let struck = old.members().into_iter().map(|(node, _)| node).collect();
+    old.end(load);
+    // It renews every lease until it exits, so the move is not over before that.
+    let status = process::exit_status(&mut cut_over, PATIENCE).await?;
+    ensure!(status.success(), "the cut-over ended with {status}");
     let window = Window {
         step: new.first / NODES,
         nemesis: MOVE.to_owned(),
         fault: Fault::Members {
             change: Change::Replace,
         },
-        text: format!("from {} to {}", old.spec.program, new.spec.program),
+        text,
         began,
         ended: recorder.now(),
         leader: None,
-        struck: old.members().into_iter().map(|(node, _)| node).collect(),
+        struck,
         skipped: None,
     };
     recorder.notes().windows.push(window);
-    old.end(load);
-    let status = process::exit_status(&mut cut_over, PATIENCE).await?;
-    ensure!(status.success(), "the cut-over ended with {status}");
     Ok(new)
 }
 

@@ -238,6 +238,8 @@ pub enum Who {
     One,
     /// The leader and enough of the others that no majority is left.
     Majority,
+    /// Enough followers that the leader has no majority.
+    Followers,
     All,
     /// All but a random majority; the leader can be on either side.
     Rest,
@@ -287,6 +289,7 @@ impl fmt::Display for Who {
             Self::Follower => formatter.write_str("a follower"),
             Self::One => formatter.write_str("one member"),
             Self::Majority => formatter.write_str("a majority that includes the leader"),
+            Self::Followers => formatter.write_str("a majority without the leader"),
             Self::All => formatter.write_str("every member"),
             Self::Rest => formatter.write_str("a random minority"),
             Self::Node(node) => write!(formatter, "n{node}"),

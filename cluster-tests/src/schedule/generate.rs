@@ -1,7 +1,7 @@
 //! Schedules from a seed.
 
 use super::fault::{Fault, Shape, Trouble, Who};
-use super::nemesis::{COMBINED, Nemesis, find, fitting};
+use super::nemesis::{COMBINED, KILL_FOLLOWERS, Nemesis, find, fitting};
 use super::{LastAct, Schedule, Step};
 use crate::cluster::link_state::Cut;
 use crate::cluster::local::ELECTION_TIMEOUT;
@@ -225,7 +225,7 @@ impl<'a> Brief<'a> {
         // Two to four that overlap, and end one by one. Changes of members are left to themselves, and
         // damage, which brings one about: a majority that is lost for ever is no fault to recover from.
         let fit: Vec<&Nemesis> = fitting(self.nodes, self.simulated)
-            .filter(|nemesis| !changes_members(nemesis, random))
+            .filter(|nemesis| nemesis.name != KILL_FOLLOWERS && !changes_members(nemesis, random))
             .collect();
         let count = random.random_range(2..=4);
         for nemesis in fit.choose_multiple(random, count) {

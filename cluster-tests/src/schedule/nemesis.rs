@@ -178,6 +178,13 @@ pub const CATALOGUE: &[Nemesis] = &[
     at_leader(nemesis("kill-majority", MAY_STAND_STILL, |_| Fault::Kill {
         who: Who::Majority,
     })),
+    // The leader can keep its term. The outage lasts longer than the lease that the workload keeps renewing.
+    at_leader(lasting(
+        nemesis(KILL_FOLLOWERS, MAY_STAND_STILL, |_| Fault::Kill {
+            who: Who::Followers,
+        }),
+        9000..11_000,
+    )),
     of_one(at_leader(nemesis("kill-all", MAY_STAND_STILL, |_| {
         Fault::Kill { who: Who::All }
     }))),
@@ -394,6 +401,9 @@ pub fn find(name: &str) -> Option<&'static Nemesis> {
 /// The last act of a schedule, which is not in the catalogue: see [`super::LastAct`].
 pub const LAST_ACT: &str = "last-act";
 
+/// Never drawn at random, alone or in a combination, because that would change the seeds that are rerun for old bugs.
+pub const KILL_FOLLOWERS: &str = "kill-followers";
+
 /// Combinations of two to four faults at once.
 pub const COMBINED: &str = "combined";
 
@@ -420,8 +430,8 @@ mod tests {
 
     #[test]
     fn real_processes_have_most_faults_and_a_simulation_has_them_all() {
-        assert_eq!(fitting(5, false).count(), 49);
-        assert_eq!(fitting(3, false).count(), 48);
+        assert_eq!(fitting(5, false).count(), 50);
+        assert_eq!(fitting(3, false).count(), 49);
         let alone: Vec<&str> = fitting(1, true).map(|nemesis| nemesis.name).collect();
         assert_eq!(alone, ["kill-all", "power-cut"]);
         assert_eq!(fitting(5, true).count(), CATALOGUE.len());

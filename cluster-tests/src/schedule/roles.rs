@@ -103,6 +103,10 @@ impl Roles {
                 sorted.get(at).copied().into_iter().collect()
             }
             Who::Majority => self.order.iter().copied().take(self.majority()).collect(),
+            Who::Followers => {
+                let count = self.order.len() + 1 - self.majority();
+                self.others().iter().copied().take(count).collect()
+            }
             Who::All => self.order.clone(),
             Who::Rest => self.rest().to_vec(),
             Who::Node(node) => vec![node],

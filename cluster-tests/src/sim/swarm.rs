@@ -17,7 +17,7 @@ use super::archive::Archiving;
 use super::world::Setup;
 use crate::run::plan::{Kind, Plan};
 use crate::schedule::generate::{Brief, Pace};
-use crate::schedule::nemesis::{self, COMBINED};
+use crate::schedule::nemesis::{self, COMBINED, KILL_FOLLOWERS};
 use crate::workload::Workload;
 use crate::workload::users::CHEAP_PASSWORDS;
 use anyhow::Result;
@@ -63,7 +63,10 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Wishes, root: &Path) -> Result<(Pl
     let nodes = wishes.nodes.unwrap_or(drawn);
     let drawn = few(&Workload::ALL, 2..=4, &mut random);
     let workloads = or(&wishes.workloads, drawn);
-    let drawn = nemeses(nodes, &mut random);
+    let mut drawn = nemeses(nodes, &mut random);
+    if seed.is_multiple_of(8) {
+        drawn.push(KILL_FOLLOWERS.to_owned());
+    }
     let nemeses = or(&wishes.nemeses, drawn);
     let rate = wishes.rate.unwrap_or(random.random_range(30..=120));
     let mut setup = setup(seed, nodes, root, &mut random);
@@ -113,7 +116,9 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Wishes, root: &Path) -> Result<(Pl
 
 fn nemeses(nodes: usize, random: &mut StdRng) -> Vec<String> {
     let all = nemesis::fitting(nodes, true).map(|one| one.name.to_owned());
-    let all: Vec<String> = all.filter(|name| name != IMPOSSIBLE).collect();
+    let all: Vec<String> = all
+        .filter(|name| name != IMPOSSIBLE && name != KILL_FOLLOWERS)
+        .collect();
     let mut drawn = few(&all, 1..=4, random);
     let mut damages = 0;
     drawn.retain(|name| {

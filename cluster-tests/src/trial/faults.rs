@@ -23,7 +23,10 @@ const OF_SEVERAL: &[&str] = &[
     "pause-leader",
     "bridge",
     "power-cut",
+    "kill-followers",
 ];
+/// After the last fault: long enough to restart, and to see that a lease is overdue.
+const QUIET_MS: u64 = 15_000;
 /// Bounds in time are counted in election timeouts of 1.5 s, which suits etcd's defaults.
 const PATIENCE: u64 = 5;
 
@@ -70,7 +73,11 @@ impl Arguments {
         if let Some(ms) = self.fault_time.map(|time| time.as_secs() * 1000) {
             brief.pace.fault_ms = ms..ms + 1;
         }
-        brief.schedule()
+        let mut schedule = brief.schedule()?;
+        if self.workload.is_empty() || self.workload.contains(&Workload::Lease) {
+            schedule.ends_ms = schedule.ends_ms.max(schedule.healed_ms() + QUIET_MS);
+        }
+        Ok(schedule)
     }
 }
 

@@ -127,8 +127,8 @@ impl Workload {
     fn clients(self) -> usize {
         match self {
             Self::Register => 5,
-            Self::Users => 4,
-            Self::Bank | Self::Append | Self::Lease | Self::Lock => 3,
+            Self::Users | Self::Lease => 4,
+            Self::Bank | Self::Append | Self::Lock => 3,
             Self::Set | Self::Watch | Self::Compaction | Self::Serializable | Self::Kubernetes => 2,
         }
     }
@@ -143,13 +143,20 @@ impl Workload {
                 Self::Bank => tasks.spawn(bank::work(client, number)),
                 Self::Append => tasks.spawn(append::work(client)),
                 Self::Watch => tasks.spawn(watch::work(client)),
-                Self::Lease => tasks.spawn(lease::work(client)),
+                Self::Lease => tasks.spawn(lease::work(client, number)),
                 Self::Lock => tasks.spawn(lock::work(client)),
                 Self::Compaction => tasks.spawn(compaction::work(client, number)),
                 Self::Serializable => tasks.spawn(serializable::work(client, number)),
                 Self::Kubernetes => tasks.spawn(kubernetes::work(client)),
                 Self::Users => tasks.spawn(users::work(client, number, present.clone())),
             };
+        }
+        if self == Self::Lease {
+            // They mostly wait, so they take no share of the rate.
+            for number in (self.clients()..).take(lease::ABANDONING_CLIENTS) {
+                let client = Client::new(context, self.name(), number, pace);
+                tasks.spawn(lease::abandon(client));
+            }
         }
     }
 

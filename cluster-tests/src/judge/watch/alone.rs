@@ -5,11 +5,51 @@ use crate::history::watch::{Event, Kind, Tidings};
 use crate::judge::case::Case;
 use rustc_hash::FxHashSet;
 
+/// etcd puts this many revisions in one response. If more are waiting, its header runs ahead.
+const ETCD_BATCH_REVISIONS: i64 = 1000;
+
 pub(super) fn check(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
     filter(case, stream, tally);
     order(case, stream, tally);
     unique(case, stream, tally);
     responses(case, stream, tally);
+    headers(case, stream, tally);
+}
+
+/// Some clients resume after the header of the last response with events, so it must not cover the next event.
+fn headers(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
+    // The last event's revision, and the header that a client would resume after.
+    let mut reached = stream.begins().unwrap_or(1) - 1;
+    let mut resumes_after = None;
+    for (response, told) in stream.stream.told.iter().enumerate() {
+        let Tidings::Events { events, fragment } = &told.what else {
+            continue;
+        };
+        let (Some(first), Some(last)) = (events.first(), events.last()) else {
+            continue;
+        };
+        // A repeated event is for other checks to report.
+        if let Some(header) = resumes_after.filter(|_| first.kv.mod_revision > reached) {
+            tally.evaluated(Check::Header, 1);
+            if first.kv.mod_revision <= header {
+                tally.violation(Check::Header, || {
+                    let why = format!(
+                        "received events up to revision {reached} with revision {header} in the header, then {}",
+                        in_words(first)
+                    );
+                    let title = "A watch response's header ran ahead of its events";
+                    stream.violation(case, response, Some(first), title, &why)
+                });
+            }
+        }
+        // Fragments share their header, and nobody can resume between them.
+        resumes_after = None;
+        if !fragment {
+            let is_near = told.revision.saturating_sub(reached) <= ETCD_BATCH_REVISIONS;
+            resumes_after = is_near.then_some(told.revision);
+            reached = reached.max(last.kv.mod_revision);
+        }
+    }
 }
 
 /// Filter, and nothing older than the beginning.

@@ -1,6 +1,6 @@
 //! What a watcher is promised.
 //!
-//! The nine checks of etcd's robustness tests, by their names, and five of our own. Some read a stream
+//! The nine checks of etcd's robustness tests, by their names, and six of our own. Some read a stream
 //! alone ([`alone`]); the others hold it against the claimed log ([`against_log`]), which other
 //! watchers and the writers have made.
 //!
@@ -20,6 +20,7 @@
 //! | future | nothing older than where the stream begins (etcd #20221) |
 //! | fragments | a response in parts comes whole, and only if parts were asked for |
 //! | edge | a deletion at the revision of a compaction is not lost (etcd #19179) |
+//! | header | no event comes after a response whose header covers it, unless the watcher is far behind |
 
 mod against_log;
 mod alone;
@@ -50,10 +51,11 @@ pub enum Check {
     Future,
     Fragments,
     Edge,
+    Header,
 }
 
 impl Check {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Reliable,
         Self::Resumable,
         Self::Atomic,
@@ -68,6 +70,7 @@ impl Check {
         Self::Future,
         Self::Fragments,
         Self::Edge,
+        Self::Header,
     ];
 
     pub fn name(self) -> &'static str {
@@ -86,6 +89,7 @@ impl Check {
             Self::Future => "watch-future",
             Self::Fragments => "watch-fragments",
             Self::Edge => "watch-edge",
+            Self::Header => "watch-header",
         }
     }
 
@@ -113,6 +117,9 @@ impl Check {
                 "Responses are fragmented only on request and are never interrupted."
             }
             Self::Edge => "A delete event at the compaction revision is still delivered.",
+            Self::Header => {
+                "A watcher that resumes after the revision in a response's header misses no event."
+            }
         }
     }
 }
@@ -120,8 +127,8 @@ impl Check {
 /// What the checks of all streams come to.
 #[derive(Debug, Default)]
 struct Tally {
-    evaluated: [u64; 14],
-    violations: [Vec<Violation>; 14],
+    evaluated: [u64; Check::ALL.len()],
+    violations: [Vec<Violation>; Check::ALL.len()],
 }
 
 impl Tally {

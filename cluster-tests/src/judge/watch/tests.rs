@@ -274,3 +274,21 @@ fn parts_that_were_not_asked_for_fail() {
     });
     assert_eq!(parts, ["watch-fragments"]);
 }
+
+#[test]
+fn a_header_that_covers_the_next_event_fails() {
+    let with_header = |ahead: i64, fragment: bool| {
+        spoiled(|one| {
+            told(one)[5].revision = told(one)[6].revision + ahead;
+            if let Tidings::Events { fragment: it, .. } = &mut told(one)[5].what {
+                *it = fragment;
+            }
+        })
+    };
+    assert_eq!(with_header(0, false), ["watch-header"]);
+    assert_eq!(with_header(900, false), ["watch-header"]);
+    // Up to just before the next event, between fragments, and as in etcd for a watcher that is far behind.
+    for (ahead, fragment) in [(-1, false), (0, true), (1000, false)] {
+        assert_eq!(with_header(ahead, fragment), [] as [String; 0]);
+    }
+}

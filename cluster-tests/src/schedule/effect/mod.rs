@@ -1,7 +1,7 @@
 //! What a fault makes of the world at a moment: a pure function of its roles and the time since it
 //! struck.
 
-use super::fault::{Fault, Midway, Scope, Shape, Trouble};
+use super::fault::{Fault, Midway, Scope, Shape, Trouble, Who};
 use super::roles::Roles;
 use crate::cluster::link_state::{Cut, LinkState, LinkStates};
 use crate::cluster::topology::Topology;
@@ -101,7 +101,10 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
         Fault::Swizzle => world.links = swizzle(roles, elapsed_ms, length_ms),
         Fault::Degrade { scope, quality } => world.links = degrade(*scope, quality, roles),
         Fault::Kill { who } => {
-            for node in roles.who(*who) {
+            // One follower returns a second early. Together they could elect a new leader, which would hide what the old
+            // one does when its quorum returns.
+            let returns_early = *who == Who::Followers && elapsed_ms + 1000 >= length_ms;
+            for node in roles.who(*who).into_iter().skip(returns_early.into()) {
                 world.strike(node, Life::Down);
             }
         }

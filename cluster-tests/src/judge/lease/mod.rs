@@ -8,6 +8,11 @@
 //!   gives every lease its whole time again, as etcd does, so time counts from the last change of
 //!   leadership too, and from the end of a fault under which nothing could be decided.
 //! - *Not again*: what was gone, or revoked, does not come back.
+//! - *Expires* ([`expiry`]): the part of "not late" that every store must keep, in a quiet period.
+//! - *Outage* ([`outage`]): time without a quorum does not use up a lease.
+
+pub mod expiry;
+pub mod outage;
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
@@ -17,6 +22,7 @@ use crate::schedule::fault::Fault;
 use crate::schedule::nemesis;
 use crate::workload::Workload;
 use rustc_hash::FxHashMap;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 pub const EARLY: &str = "lease-early";
@@ -31,6 +37,8 @@ const SECOND: u64 = 1_000_000;
 const GRACE: u64 = 4 * SECOND;
 /// An unanswered renewal may reach the leader so much later than its client gave up.
 const STRAY: u64 = 3 * SECOND;
+/// A longer time without an acknowledged write is a stall. It may have been a lost quorum, which restarts leases.
+const STALL: u64 = SECOND;
 const SHOWN: usize = 3;
 
 #[derive(Default)]
@@ -49,8 +57,29 @@ struct Lease<'a> {
     looks: Vec<(u64, u64, bool, usize)>,
 }
 
+impl Lease<'_> {
+    /// The latest time at which it may have been renewed, and the last acknowledged renewal.
+    fn last_renewal(&self) -> Option<(u64, usize)> {
+        let (_, answered, number) = self.renewed.iter().max_by_key(|it| it.1)?;
+        Some((self.maybe.max(*answered), *number))
+    }
+}
+
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     let leases = leases(case);
+    let extensions = extensions(case, &leases);
+    let mut findings = lifetimes(case, &leases, &extensions);
+    findings.push(expiry::judge(case, &leases, &extensions));
+    findings.push(outage::judge(case, &leases, &extensions));
+    findings
+}
+
+/// Not early, not late, not again.
+fn lifetimes(
+    case: &Case<'_>,
+    leases: &BTreeMap<i64, Lease<'_>>,
+    extensions: &Extensions,
+) -> Vec<Finding> {
     let looks: u64 = leases.values().map(|lease| lease.looks.len() as u64).sum();
     if looks == 0 {
         let why = "no leased key was read";
@@ -60,7 +89,6 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
             Finding::not_applicable(AGAIN, AGAIN_PROMISE, why),
         ];
     }
-    let extensions = extensions(case);
     let (mut early, mut late, mut again) = (Vec::new(), Vec::new(), Vec::new());
     let (mut absent, mut slowest, mut nearest) = (0_u64, 0_u64, u64::MAX);
     for lease in leases.values() {
@@ -74,13 +102,13 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
             }
             let violation = |title, why: &str, by| violation(case, lease, title, why, by, *number);
             if *there {
-                if let Some(limit) = deadline(lease, *asked, &extensions) {
+                if let Some(limit) = deadline(lease, *asked, extensions) {
                     slowest = slowest.max(asked.saturating_sub(limit.saturating_sub(GRACE)));
                     if *asked > limit {
                         let last = lease.renewed.iter().map(|(.., number)| *number).max();
                         let ms = (asked - limit) / 1000;
                         let why = format!("it still existed {ms} ms past its TTL and grace period");
-                        late.push(violation("A key outlived its lease", &why, last));
+                        late.push((ms, violation("A key outlived its lease", &why, last)));
                     }
                 }
                 let revoked = lease.revoked.and_then(|(_, at, by)| Some((at?, by)));
@@ -112,6 +140,8 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
             }
         }
     }
+    late.sort_by_key(|(ms, _)| Reverse(*ms));
+    let mut late: Vec<Violation> = late.into_iter().map(|it| it.1).collect();
     for violations in [&mut early, &mut late, &mut again] {
         violations.truncate(SHOWN);
     }
@@ -144,13 +174,8 @@ fn by_clock(case: &Case<'_>, length: u64, from: u64, to: u64) -> u64 {
 
 /// When the key must be gone, if it is not renewed after `asked`.
 fn deadline(lease: &Lease<'_>, asked: u64, extensions: &Extensions) -> Option<u64> {
-    let renewed = lease
-        .renewed
-        .iter()
-        .map(|(_, answered, _)| *answered)
-        .max()?;
-    let standing = extensions.standing.iter();
-    let mut latest = renewed.max(lease.maybe);
+    let (mut latest, _) = lease.last_renewal()?;
+    let standing = extensions.standing.iter().chain(&extensions.stalls);
     for (_, ended) in standing.filter(|(began, _)| *began <= asked) {
         // Still lasting: nothing can be demanded.
         if *ended >= asked {
@@ -169,9 +194,24 @@ struct Extensions {
     elections: Vec<u64>,
     /// Faults under which the cluster may stand still.
     standing: Vec<(u64, u64)>,
+    /// Periods longer than [`STALL`] in which no write was acknowledged.
+    stalls: Vec<(u64, u64)>,
+    /// The recorded one, or more if the TTLs suggest so. etcd grants at least one and a half election timeouts.
+    election_timeout: u64,
 }
 
-fn extensions(case: &Case<'_>) -> Extensions {
+fn stalls(case: &Case<'_>) -> Vec<(u64, u64)> {
+    let operations = case.recording.operations.iter();
+    // etcd acknowledges a renewal without a quorum for a while, so only transactions count.
+    let writes =
+        operations.filter(|it| matches!(it.call, Call::Txn(_)) && it.is_acknowledged_write());
+    let mut times: Vec<u64> = writes.map(|it| it.completed).chain([0, u64::MAX]).collect();
+    times.sort_unstable();
+    let gaps = times.iter().copied().zip(times.iter().copied().skip(1));
+    gaps.filter(|(from, to)| to - from > STALL).collect()
+}
+
+fn extensions(case: &Case<'_>, leases: &BTreeMap<i64, Lease<'_>>) -> Extensions {
     let mut first: FxHashMap<u64, u64> = FxHashMap::default();
     let led = case
         .recording
@@ -191,7 +231,11 @@ fn extensions(case: &Case<'_>) -> Extensions {
         nemesis::find(&window.nemesis).is_none_or(|one| one.expects.serves_within.is_none())
     });
     let patience = case.recording.election_timeout_us() * 3;
+    let ttls = leases.values().map(|lease| lease.ttl);
+    let ttl_min = ttls.filter(|ttl| *ttl > 0).min().unwrap_or(0);
     Extensions {
+        stalls: stalls(case),
+        election_timeout: case.recording.election_timeout_us().max(ttl_min * 2 / 3),
         elections: first.into_values().collect(),
         standing: standing
             .map(|window| (window.began, window.ended + patience))
@@ -283,13 +327,51 @@ mod tests {
     use crate::history::call::Txn;
     use crate::history::recording::Recording;
     use crate::history::timeline::Window;
+    use crate::judge::cause::Cause;
     use crate::judge::finding::Verdict;
-    use crate::judge::model_store::ModelStore;
+    use crate::judge::model_store::{ModelStore, finding, header_of};
     use crate::schedule::fault::Who;
 
     /// A lease of ten seconds, renewed once after three; its end after so many, a look after so many.
     fn judged(ends: Option<u64>, look: u64, revoke: bool, back: bool) -> Vec<String> {
         failed_in(&told(ends, look, revoke, back))
+    }
+
+    /// Other clients write every 200 ms.
+    fn serve_until(store: &mut ModelStore, ms: u64) {
+        while store.now < ms * 1000 {
+            store.now = (store.now + SECOND / 5).min(ms * 1000);
+            store.put("probe.0", "probe/0", &store.now.to_string());
+        }
+    }
+
+    /// Grants a lease whose ID is its TTL, with the key `lease/TTL`.
+    fn grant(store: &mut ModelStore, ttl: i64) {
+        store.call("lease.0", Call::Grant { id: ttl, ttl });
+        let then = vec![Act::Put {
+            key: format!("lease/{ttl}"),
+            value: ttl.to_string(),
+            lease: ttl,
+        }];
+        let txn = Txn {
+            then,
+            ..Txn::default()
+        };
+        store.call("lease.0", Call::Txn(txn));
+    }
+
+    fn window(nemesis: &str, fault: Fault, began: u64, ended: u64) -> Window {
+        Window {
+            step: 0,
+            nemesis: nemesis.to_owned(),
+            fault,
+            text: String::new(),
+            began: began * SECOND,
+            ended: ended * SECOND,
+            leader: None,
+            struck: vec![1],
+            skipped: None,
+        }
     }
 
     fn failed_in(recording: &Recording) -> Vec<String> {
@@ -316,13 +398,13 @@ mod tests {
             );
         };
         put(&mut store);
-        store.now = 3 * SECOND;
+        serve_until(&mut store, 3000);
         store.call("lease.0", Call::KeepAlive { id: 7 });
         if revoke {
             store.call("lease.0", Call::Revoke { id: 7 });
         }
         if let Some(ends) = ends {
-            store.now = ends * SECOND;
+            serve_until(&mut store, ends * 1000);
             store.expire(7);
             store.get("lease.0", "lease/a");
         }
@@ -340,8 +422,9 @@ mod tests {
                 }),
             );
         }
-        store.now = look * SECOND;
+        serve_until(&mut store, look * 1000);
         store.get("lease.0", "lease/a");
+        store.put("probe.0", "probe/0", "last");
         store.end()
     }
 
@@ -363,21 +446,12 @@ mod tests {
     fn a_fast_clock_ends_a_lease_earlier_by_as_much() {
         let mut recording = told(Some(12), 20, false, false);
         let mut run_by = |rate_per_mille| {
-            recording.windows = vec![Window {
-                step: 0,
-                nemesis: "clock-rate".to_owned(),
-                fault: Fault::Clock {
-                    who: Who::Leader,
-                    offset_ms: 0,
-                    rate_per_mille,
-                },
-                text: String::new(),
-                began: 5 * SECOND,
-                ended: 20 * SECOND,
-                leader: None,
-                struck: vec![1],
-                skipped: None,
-            }];
+            let fault = Fault::Clock {
+                who: Who::Leader,
+                offset_ms: 0,
+                rate_per_mille,
+            };
+            recording.windows = vec![window("clock-rate", fault, 5, 20)];
             failed_in(&recording)
         };
         assert_eq!(run_by(200), [] as [String; 0]);
@@ -388,6 +462,84 @@ mod tests {
     #[test]
     fn too_late_fails() {
         assert_eq!(judged(None, 18, false, false), [LATE]);
+    }
+
+    /// A lease of 2 s whose key is read every second until `seconds`, and is always there.
+    fn immortal(seconds: u64, stalls_at: Option<u64>) -> Recording {
+        let mut store = ModelStore::new();
+        grant(&mut store, 2);
+        for second in 1..=seconds {
+            if stalls_at == Some(second) {
+                store.now += 3 * SECOND / 2;
+            }
+            serve_until(&mut store, second * 1000);
+            store.get("lease.0", "lease/2");
+        }
+        store.put("probe.0", "probe/0", "last");
+        store.end()
+    }
+
+    #[test]
+    fn a_lease_that_outlives_a_quiet_period_breaks_a_promise_with_its_longest_overrun() {
+        let found = finding(judge, expiry::EXPIRES, &immortal(10, None));
+        assert!(found.is_broken_promise() && Cause::of(&found).is_promise());
+        assert_eq!(found.violations.len(), 1, "one for each lease");
+        assert!(found.explanation().contains("7999 ms"), "{found:?}");
+        let found = finding(judge, expiry::EXPIRES, &immortal(5, None));
+        assert_eq!(found.verdict, Verdict::Passed);
+        assert_eq!(found.margin.unwrap(), "longest overrun 2999 of 4333 ms");
+    }
+
+    #[test]
+    fn a_stall_a_fault_or_an_election_gives_a_lease_its_time_again() {
+        let stalled = immortal(10, Some(5));
+        let mut faulty = immortal(10, None);
+        let pause = Fault::Pause { who: Who::Follower };
+        faulty.windows = vec![window("pause-follower", pause, 4, 5)];
+        let mut elected = immortal(10, None);
+        let halfway = elected.operations.len() / 2;
+        header_of(&mut elected, halfway).term += 1;
+        for recording in [stalled, faulty, elected] {
+            let found = finding(judge, expiry::EXPIRES, &recording);
+            assert_eq!(found.verdict, Verdict::Passed, "{found:?}");
+        }
+    }
+
+    /// Leases of 2 and 6 s are granted at second 1. Nothing is served from then until second 10, and the lease of `ttl` is
+    /// gone at `gone_ms`.
+    fn after_outage(who: Who, ttl: i64, gone_ms: u64) -> Verdict {
+        let mut store = ModelStore::new();
+        serve_until(&mut store, 1000);
+        grant(&mut store, 2);
+        grant(&mut store, 6);
+        store.now = 10 * SECOND - SECOND / 5;
+        serve_until(&mut store, gone_ms);
+        store.expire(ttl);
+        for key in ["lease/2", "lease/6"] {
+            store.get("lease.0", key);
+        }
+        let mut recording = store.end();
+        recording.windows = vec![window("kill", Fault::Kill { who }, 1, 9)];
+        finding(judge, outage::OUTAGE, &recording).verdict
+    }
+
+    #[test]
+    fn a_lease_that_is_revoked_when_the_quorum_returns_fails() {
+        for who in [Who::Followers, Who::All] {
+            assert_eq!(after_outage(who, 6, 10_100), Verdict::Failed);
+        }
+    }
+
+    #[test]
+    fn a_lease_can_be_paused_or_restarted_by_an_outage_or_expire_before_it_is_noticed() {
+        for (ttl, gone_ms) in [(6, 15_000), (6, 17_000), (2, 10_100)] {
+            assert_eq!(after_outage(Who::Followers, ttl, gone_ms), Verdict::Passed);
+        }
+    }
+
+    #[test]
+    fn a_stall_with_a_live_majority_is_no_outage() {
+        assert_eq!(after_outage(Who::One, 6, 10_100), Verdict::NotApplicable);
     }
 
     #[test]
