@@ -40,6 +40,9 @@ pub enum Canary {
     /// resumes in between has half a transaction (etcd's robustness property "atomic"). Seen by
     /// whoever watches two keys of a transaction.
     TxnNotAtomicInWatch,
+    /// A watch response's header has the store's revision at the time of sending, so a client that resumes after it
+    /// skips events. Seen when a watcher catches up while clients write.
+    WatchHeaderAhead,
     /// The pair before an event is read as it is now, not as it was then. Seen by a watcher with
     /// `prev_kv`, which etcd's robustness tests hold against the history too.
     PrevKvOfLatest,
@@ -54,6 +57,9 @@ pub enum Canary {
     /// took (etcd issue 15247: a leader of the past did so). Seen as soon as a lease is kept alive for
     /// longer than its time.
     LeaseExpiryByLocalClock,
+    /// The lease clock keeps running while the leader has no quorum, so leases are revoked when the quorum returns. Seen
+    /// when the followers are down for longer than a TTL, and the leader keeps its term.
+    LeaseClockIgnoresOutage,
     /// openraft's `enable_leader_restore`: a leader that comes back at once leads on in its old term,
     /// and answers reads before it has applied what it acknowledged before. Seen when the leader is
     /// killed and restarted within an election timeout.
@@ -134,6 +140,7 @@ mod choice {
         ("watch-over-snapshot-gap", Canary::WatchOverSnapshotGap),
         ("watch-duplicate-on-resume", Canary::WatchDuplicateOnResume),
         ("txn-not-atomic-in-watch", Canary::TxnNotAtomicInWatch),
+        ("watch-header-ahead", Canary::WatchHeaderAhead),
         ("prev-kv-of-latest", Canary::PrevKvOfLatest),
         ("compaction-loses-delete", Canary::CompactionLosesDelete),
         (
@@ -143,6 +150,10 @@ mod choice {
         (
             "lease-expiry-by-local-clock",
             Canary::LeaseExpiryByLocalClock,
+        ),
+        (
+            "lease-clock-ignores-outage",
+            Canary::LeaseClockIgnoresOutage,
         ),
         ("leader-restore-on", Canary::LeaderRestoreOn),
         ("apply-order-swapped", Canary::ApplyOrderSwapped),

@@ -94,6 +94,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &["kill-one"],
     ),
     hunt("txn-not-atomic-in-watch", &[Workload::Watch], &["kill-one"]),
+    hunt("watch-header-ahead", &[Workload::Watch], &["kill-one"]),
     hunt("prev-kv-of-latest", &[Workload::Watch], &["kill-one"]),
     hunt(
         "compaction-loses-delete",
@@ -114,6 +115,12 @@ pub(crate) const HUNTS: &[Hunt] = &[
         "lease-expiry-by-local-clock",
         &[Workload::Lease],
         &["isolate-follower"],
+    ),
+    // The leader keeps its term through this fault.
+    hunt(
+        "lease-clock-ignores-outage",
+        &[Workload::Lease],
+        &["kill-followers"],
     ),
     // All come back at once, and the leader before anybody else stands for election.
     hunt("leader-restore-on", &[Workload::Register], &["kill-all"]),

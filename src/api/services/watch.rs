@@ -288,6 +288,10 @@ impl Session {
         with_previous: bool,
         revision: Revision,
     ) -> Result<(), Gone> {
+        let revision = match planted(Canary::WatchHeaderAhead) {
+            true => self.call.node().replica.revision(),
+            false => revision,
+        };
         let mut head = self.head(id, revision);
         let mut fragment = false;
         if let Some(watcher) = self.watchers.get_mut(&id) {

@@ -1,5 +1,6 @@
 //! What the leader knows of the time of leases, for as long as its term lasts.
 
+use crate::canary::{Canary, planted};
 use crate::lease::{Ended, LeaseClock, LeaseTime, Left, Renewal};
 use crate::mvcc::{LeaseChange, Store};
 use crate::node::NodeMeters;
@@ -176,7 +177,8 @@ impl Keeper {
             return Err(NotLeading);
         };
         // No rounds run without leases, so the first lease must not find the time stopped.
-        if present.clock.is_empty() {
+        // Planted: the time never stops.
+        if present.clock.is_empty() || planted(Canary::LeaseClockIgnoresOutage) {
             present.time.confirm(real);
         }
         let now = present.time.at(real);
