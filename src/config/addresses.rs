@@ -65,7 +65,7 @@ impl Addresses {
             }
         }
         given.notes.extend(outdated.map(|error| {
-            format!("ignoring --initial-cluster because this member already has data: {error}")
+            format!("--initial-cluster is out of date, which is harmless because this member has data: {error}")
         }));
         let listening = Listening {
             client: &listen_client,

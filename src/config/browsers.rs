@@ -1,4 +1,4 @@
-//! `--cors`, `--host-whitelist`, `--ui`: what browsers may do.
+//! `--cors`, `--host-whitelist`, `--enable-grpc-gateway`, `--ui`: what browsers may do.
 
 use super::error::ConfigError;
 use super::given::Given;
@@ -18,9 +18,19 @@ pub enum UiMode {
 /// etcd's word for everybody, and its default.
 const EVERYBODY: &str = "*";
 
+pub(super) fn has_gateway(given: &Given) -> bool {
+    given.is_on("enable-grpc-gateway", true)
+}
+
 pub(super) fn ui(given: &Given) -> Result<UiMode, ConfigError> {
-    match given.text_or("ui", "read").trim() {
+    let default = if has_gateway(given) { "read" } else { "off" };
+    match given.text_or("ui", default).trim() {
         "off" => Ok(UiMode::Off),
+        mode @ ("read" | "write") if !has_gateway(given) => Err(ConfigError::invalid(
+            "ui",
+            mode,
+            "the web page needs the JSON gateway, which --enable-grpc-gateway=false turns off",
+        )),
         "read" => Ok(UiMode::Read),
         "write" => Ok(UiMode::Write),
         other => Err(ConfigError::invalid(

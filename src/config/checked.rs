@@ -113,6 +113,7 @@ pub(super) fn config(
         auth_token: auth_token::auth_token(given)?,
         auth_token_ttl: auth_token_ttl(given)?,
         bcrypt_cost: bcrypt_cost(given)?,
+        grpc_gateway: browsers::has_gateway(given),
         ui: browsers::ui(given)?,
         cors: browsers::cors(given)?,
         host_whitelist: browsers::host_whitelist(given),

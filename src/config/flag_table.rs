@@ -31,9 +31,6 @@ pub(super) enum Kind {
     /// Changes nothing here, and why: taken with every value, and told in the log if that is not the
     /// default.
     Idle(&'static str),
-    /// These values say what is so here anyway. Any other would be a lie, and is refused for this
-    /// reason.
-    Only(&'static [&'static str], &'static str),
     /// An older name of this flag.
     Older(&'static str),
 }
@@ -67,19 +64,6 @@ const fn idle(name: &'static str, form: Form, default: &'static str, why: &'stat
     }
 }
 
-/// The first of `values` is etcd's default.
-const fn only(
-    name: &'static str,
-    form: Form,
-    values: &'static [&'static str],
-    why: &'static str,
-) -> Flag {
-    Flag {
-        kind: Kind::Only(values, why),
-        ..works(name, form, values[0], "")
-    }
-}
-
 const fn older(name: &'static str, form: Form, now: &'static str) -> Flag {
     Flag {
         kind: Kind::Older(now),
@@ -94,8 +78,6 @@ const fn own(name: &'static str, variable: &'static str) -> Flag {
         ..works(name, Form::Text, "", "")
     }
 }
-
-const ON: &[&str] = &["true"];
 
 const BBOLT: &str = "Quorate does not use bbolt";
 const CLEANS: &str = "files are removed as soon as they are no longer needed";
@@ -140,7 +122,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     works("grpc-keepalive-timeout", Duration, "20s", "time to wait for the answer to a ping before closing the connection; 0 disables"),
     idle("socket-reuse-port", Switch, "false", "ports are never shared between processes"),
     idle("socket-reuse-address", Switch, "false", "an address in TIME_WAIT can always be reused"),
-    only("enable-grpc-gateway", Switch, ON, "the JSON gateway is always enabled"),
+    works("enable-grpc-gateway", Switch, "true", "serve the JSON gateway at /v3, which the web page needs too"),
     idle("raft-read-timeout", Duration, "5s", TIMERS),
     idle("raft-write-timeout", Duration, "5s", TIMERS),
     works("feature-gates", List, "", "etcd feature gates, such as InitialCorruptCheck=true"),
@@ -336,9 +318,6 @@ impl Flag {
             Kind::Works => Ok(Accepted::Setting(self.name, value)),
             Kind::Idle(_) if self.is_default(&value) => Ok(Accepted::Nothing),
             Kind::Idle(why) => Ok(note(why)),
-            Kind::Only(values, _) if values.contains(&value.as_str()) => Ok(Accepted::Nothing),
-            // Without the value: it may be a secret.
-            Kind::Only(_, why) => Err(ConfigError::new(format!("{said} is not supported: {why}"))),
             Kind::Older(now) => match find(now) {
                 Some(flag) => flag.accept(said, value),
                 None => Ok(Accepted::Nothing),

@@ -159,6 +159,8 @@ pub struct Config {
     pub auth_token_ttl: Duration,
     /// How slow the hashes of new passwords are.
     pub bcrypt_cost: u32,
+    /// Whether the JSON gateway is served at `/v3`.
+    pub grpc_gateway: bool,
     /// The page at `/ui`.
     pub ui: UiMode,
     /// The origins whose pages may call this member, as `http://host:port`; none for every origin.

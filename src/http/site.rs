@@ -39,7 +39,7 @@ struct Inner {
     livez: Checks,
     readyz: Checks,
     service: EtcdService,
-    gateway: Gateway,
+    gateway: Option<Gateway>,
     access: Access,
     ui: Option<Ui>,
 }
@@ -48,6 +48,7 @@ impl Site {
     /// # Errors
     /// If this build is not whole.
     pub fn new(node: Arc<Node>, service: EtcdService, config: &Config) -> anyhow::Result<Self> {
+        let gateway = config.grpc_gateway.then(|| Gateway::new(service.clone()));
         Ok(Self {
             inner: Arc::new(Inner {
                 access: Access::new(config.cors.clone(), config.host_whitelist.clone()),
@@ -55,7 +56,7 @@ impl Site {
                 health: Health::new(node, config.request_timeout()),
                 livez: Checks::livez(),
                 readyz: Checks::readyz(),
-                gateway: Gateway::new(service.clone())?,
+                gateway: gateway.transpose()?,
                 service,
             }),
             part: Part::Clients,
@@ -122,8 +123,10 @@ impl Inner {
             Some(rest) => format!("/v3/{rest}"),
             None => path.to_owned(),
         };
-        if path.starts_with("/v3/") {
-            return self.gateway.answer(&path, request).await;
+        if let Some(gateway) = &self.gateway
+            && path.starts_with("/v3/")
+        {
+            return gateway.answer(&path, request).await;
         }
         if path == "/version" {
             return version(request.method());

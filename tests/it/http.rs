@@ -1,6 +1,7 @@
 //! Plain HTTP on the client port, over HTTP/1.1 and HTTP/2.
 
 use crate::common::http::{Answer, ask};
+use crate::common::process::Server;
 use crate::common::{Cluster, eventually};
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode, Version};
@@ -145,6 +146,16 @@ async fn a_call_as_json_is_the_call() {
             txn["responses"][0]["response_range"]["kvs"][0]["key"],
             "Zm9v"
         );
+    }
+}
+
+#[test]
+fn turning_the_gateway_off_leaves_grpc_and_health() {
+    let server = Server::started(&["--enable-grpc-gateway=false"]);
+    server.says(&["put", "a", "1"]);
+    for (path, status) in [("/health", 200), ("/v3/kv/range", 404), ("/ui/", 404)] {
+        let page = server.page(path);
+        assert!(page.starts_with(&format!("HTTP/1.1 {status}")), "{page}");
     }
 }
 

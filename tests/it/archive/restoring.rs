@@ -1,6 +1,7 @@
 //! Which moment a restore arrives at, and what it says about a damaged archive.
 
 use super::{Archive, QUICK, between, caught_up, shows, succeeded};
+use crate::common::eventually;
 use crate::common::process::{PATIENCE, Place, Server, failure, serve};
 use futures_util::future::join_all;
 use quorate::client::Client;
@@ -254,6 +255,12 @@ async fn a_volume_that_was_rolled_back_begins_a_new_line() {
         member.becomes_ready();
         caught_up(&member).await;
         if key == "abandoned" {
+            // A member that has just restarted can report no lag before it has compared its log with the bucket.
+            eventually("the upload of the abandoned key", async || {
+                let report = archive.try_restore(&[]).stdout;
+                report.starts_with(b"restored revision 6 ").then_some(())
+            })
+            .await;
             member.kill();
             std::fs::remove_dir_all(&now).unwrap();
             std::fs::rename(&then, &now).unwrap();
