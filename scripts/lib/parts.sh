@@ -193,9 +193,10 @@ part_etcd-tests() {
     setup_etcd_tests
     if [ -z "$LONG" ]; then
         etcd_tests common '^TestAuth'
+        etcd_tests e2e '^TestReproduce20340$'
     else
         etcd_tests common .
-        etcd_tests e2e '^Test(Auth|Connection|Ctl|Curl|Range|V3)'
+        etcd_tests e2e '^Test(Auth|Connection|Ctl|Curl|Range|Reproduce20340|V3)'
     fi
 }
 
