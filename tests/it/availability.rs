@@ -1,7 +1,7 @@
 //! No client waits for a member that cannot serve it. `scripts/test sick-member` shows the same with other people's clients.
 
 use crate::common::auth::{get, of, put};
-use crate::common::process::{Server, serve};
+use crate::common::process::{PATIENCE, Server, serve};
 use crate::common::{Cluster, eventually, http};
 use futures_util::FutureExt;
 use quorate::client::NOT_SERVING;
@@ -14,8 +14,12 @@ use quorate::proto::etcdserverpb::{
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status};
+
+const SETTINGS: u8 = 4;
+const GOAWAY: u8 = 7;
 
 async fn refuses_writes(cluster: &Cluster, number: usize) {
     eventually("a refusal", async || {
@@ -40,9 +44,15 @@ async fn knock(cluster: &Cluster, number: usize, settings: &[u8]) -> Stream {
     stream
 }
 
-async fn is_greeted(stream: &mut Stream) {
-    let frame = eventually("the greeting", async || stream.read_u32().await.ok()).await;
-    assert_eq!(frame & 0xff, 4, "SETTINGS");
+/// Returns the frame's type.
+async fn next_frame(stream: &mut Stream) -> u8 {
+    let read = async {
+        let head = stream.read_u32().await?;
+        let mut rest = vec![0; (head >> 8) as usize + 5];
+        stream.read_exact(&mut rest).await?;
+        std::io::Result::Ok(head.to_be_bytes()[3])
+    };
+    timeout(PATIENCE, read).await.unwrap().unwrap()
 }
 
 /// Fills the disk of the first member, and waits until another one leads.
@@ -161,7 +171,8 @@ async fn a_restarted_member_greets_only_the_go_client_before_it_reaches_a_quorum
     cluster.start(0);
     // Java's library turns off server push.
     let mut held = knock(&cluster, 0, &[0, 2, 0, 0, 0, 0]).await;
-    is_greeted(&mut knock(&cluster, 0, &[]).await).await;
+    let mut go = knock(&cluster, 0, &[]).await;
+    assert_eq!(next_frame(&mut go).await, SETTINGS);
     let read = eventually("a serializable read", async || {
         cluster.get(0, "a", true).await
     });
@@ -186,8 +197,34 @@ async fn a_restarted_member_greets_only_the_go_client_before_it_reaches_a_quorum
         "neither greeted nor closed"
     );
     cluster.cuts.heal();
-    is_greeted(&mut held).await;
+    assert_eq!(next_frame(&mut held).await, SETTINGS);
     assert_eq!(cluster.get(0, "a", false).await.as_deref(), Some("1"));
+}
+
+#[tokio::test]
+async fn a_restarted_member_makes_the_go_client_reconnect_after_a_refused_call() {
+    let mut cluster = Cluster::started(3);
+    cluster.put(0, "a", "1").await;
+    cluster.stop(0);
+    cluster.cuts.cut_off(0);
+    cluster.start(0);
+    let mut go = knock(&cluster, 0, &[]).await;
+    while next_frame(&mut go).await != SETTINGS {}
+    let fields = [
+        (":method", "POST"),
+        (":scheme", "http"),
+        (":path", "/etcdserverpb.KV/Range"),
+        (":authority", "#initially=[a:2379;b:2379]"),
+        ("content-type", "application/grpc"),
+    ];
+    let text = |text: &str| [&[text.len().try_into().unwrap()], text.as_bytes()].concat();
+    let block = fields.map(|(name, value)| [vec![0], text(name), text(value)].concat());
+    let (block, message) = (block.concat(), b"\0\0\0\0\x03\x0a\x01a");
+    let headers = [0, 0, block.len().try_into().unwrap(), 1, 4, 0, 0, 0, 1];
+    let data = [0, 0, 8, 0, 1, 0, 0, 0, 1];
+    let call = [&headers[..], &block, &data, message].concat();
+    go.write_all(&call).await.unwrap();
+    while next_frame(&mut go).await != GOAWAY {}
 }
 
 #[tokio::test]
@@ -223,6 +260,18 @@ async fn the_leader_checks_who_makes_a_relayed_call() {
     fill_first_disk(&cluster).await;
     // The full member never learns of this token.
     let root = cluster.token(0, "root").await;
+    let status = cluster
+        .maintenance(0)
+        .status(of(&root, StatusRequest {}))
+        .await;
+    assert!(
+        status
+            .unwrap()
+            .get_ref()
+            .errors
+            .concat()
+            .contains("no space")
+    );
     cluster.kv(0).put(of(&root, put("a", "1"))).await.unwrap();
     let mut forged = Request::new(put("a", "2"));
     let name = MetadataValue::from_bytes(b"root");

@@ -141,7 +141,7 @@ fn a_member_with_data_ignores_an_outdated_initial_cluster() {
     server.text(&["put", "k", "v"]);
     let cluster = format!("--initial-cluster=old={}", server.place.peer_url);
     server.give_way_to(serve(), &["--name=new", &cluster]);
-    server.says_in_its_log("--initial-cluster is out of date");
+    server.says_in_its_log("--initial-cluster doesn't match");
     server.becomes_ready();
     assert_eq!(server.text(&["get", "k"]), "k\nv\n");
 }

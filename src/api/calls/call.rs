@@ -128,6 +128,6 @@ impl Call {
 }
 
 /// An address without its port.
-pub(super) fn host(remote: &str) -> &str {
+pub(in crate::api) fn host(remote: &str) -> &str {
     remote.rsplit_once(':').map_or(remote, |(host, _)| host)
 }

@@ -26,6 +26,6 @@ mod streamed;
 mod unary;
 mod writers;
 
-pub(super) use call::Call;
+pub(super) use call::{Call, host};
 pub use service::{EtcdService, Limits};
 pub(super) use writers::WINDOW_SECONDS;

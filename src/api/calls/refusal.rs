@@ -1,95 +1,119 @@
 //! How long a member that cannot serve waits before it says so.
 //!
 //! etcd's Go client repeats a refused call on its next endpoint, a hundred times at most. If another member serves, the call
-//! never comes back, so the first refusal should be immediate. If it does come back, no member serves, and quick refusals would
-//! use up the retries in seconds. So each refusal waits half as long as that call has been refused already.
+//! never comes back, so the refusal should be immediate. If it does come back, no member serves, and quick refusals would use
+//! up the retries in seconds. So a call is held for as long as it has been refused already, up to the request timeout, which is
+//! how long etcd holds it.
+//!
+//! Nothing marks a retry as one. We take a call for a retry if it closely follows a refusal, with the same request and the same
+//! deadline. A busy loop can look like that too, so any refused call that stays away makes all refusals quick again.
 
 use super::service::EtcdService;
 use crate::api::messages::status::Library;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// The delay for all other calls and streams. It keeps a client that retries in a loop from spinning.
 pub(super) const FIXED_DELAY: Duration = Duration::from_millis(50);
-/// A retry arrives within this time, plus the time that other members hold it. The client's own backoff is 25 ms.
+/// A retry arrives within this time after the refusal. The client's own backoff is 25 ms.
 const RETRY_GAP: Duration = Duration::from_millis(200);
-/// The delays of a call with a long deadline grow until this many retries would reach that deadline. That leaves most
-/// retries for members that don't recognize the call, because others held it for longer than [`RETRY_GAP`].
-const RETRIES: u32 = 16;
-/// The number of refused calls that one connection remembers.
-const CALLS_MAX: usize = 16_384;
-const PRUNE_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of refusals that one connection remembers.
+const REFUSALS_MAX: usize = 16_384;
 
-/// The recently refused calls of one connection, by a hash of the request and the client's deadline.
-///
-/// A retry has the same deadline as the first attempt, and a new call has a later one. Without a deadline, only the gap tells
-/// them apart.
-#[derive(Default)]
-pub(super) struct RefusedCalls {
-    calls: BTreeMap<(u64, Option<Instant>), Refused>,
-    pruned: Option<Instant>,
+/// One arrival of a call. The order puts the attempts of one request next to each other, by deadline.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Attempt {
+    /// A hash of the path and the message.
+    request: u64,
+    deadline: Option<Instant>,
+    arrived: Instant,
+    /// When the call's first attempt arrived.
+    since: Instant,
 }
 
-struct Refused {
-    since: Instant,
-    /// A call that arrives later than this is a new one.
-    expires: Instant,
-    delay_max: Duration,
+/// The refused calls of one connection that might come back.
+#[derive(Default)]
+pub(super) struct RefusedCalls {
+    /// With the number of calls that look alike.
+    expected: BTreeMap<Attempt, usize>,
+    /// When each one is overdue, in order.
+    due: VecDeque<(Instant, Attempt)>,
+    /// When a refused call last stayed away.
+    served_elsewhere: Option<Instant>,
 }
 
 impl RefusedCalls {
-    /// Notes a refusal, and returns how long to hold it back. `left` is the time until the client's deadline.
-    fn delay(
+    /// Returns the attempt, and how long the client has been trying without finding a member that serves.
+    fn arrive(
         &mut self,
-        hash: u64,
+        request: u64,
         left: Option<Duration>,
-        request_timeout: Duration,
         now: Instant,
-    ) -> Duration {
-        if self.pruned.is_none_or(|at| now >= at + PRUNE_INTERVAL) {
-            self.calls.retain(|_, call| call.expires >= now);
-            self.pruned = Some(now);
+    ) -> (Attempt, Duration) {
+        while let Some((due, attempt)) = self.due.pop_front_if(|(due, _)| *due < now) {
+            if self.take(attempt) && attempt.deadline.is_none_or(|deadline| deadline > due) {
+                self.served_elsewhere = Some(due);
+            }
         }
-        let key = (hash, left.and_then(|left| now.checked_add(left)));
-        let earlier = self.first_attempt(key, now);
-        if let Some(call) = earlier.and_then(|key| self.calls.get_mut(&key)) {
-            let delay = ((now - call.since) / 2).min(call.delay_max);
-            // The client can try up to three more members in between, each with a slightly longer delay.
-            call.expires = now + delay * 16 + RETRY_GAP;
-            return delay;
-        }
-        if self.calls.len() >= CALLS_MAX {
-            return FIXED_DELAY;
-        }
-        let call = Refused {
+        let mut attempt = Attempt {
+            request,
+            deadline: left.and_then(|left| now.checked_add(left)),
+            arrived: now,
             since: now,
-            expires: now + RETRY_GAP,
-            delay_max: request_timeout.max(left.unwrap_or_default() / RETRIES),
         };
-        self.calls.insert(key, call);
-        Duration::ZERO
+        if let Some((difference, earlier)) = self.closest(attempt) {
+            // Our estimate of a deadline varies with the network's delay. A new call's differs by the whole interval.
+            let interval = now - earlier.arrived;
+            let is_retry = difference <= interval / 2;
+            if is_retry {
+                attempt.since = earlier.since;
+            }
+            // After a short interval we can't be sure, so the earlier call must not count as one that stayed away.
+            if is_retry || interval < RETRY_GAP {
+                self.take(earlier);
+            }
+        }
+        let since = self.served_elsewhere.unwrap_or(attempt.since);
+        (attempt, now - since.max(attempt.since))
     }
 
-    /// Finds the call that this one repeats.
-    fn first_attempt(
-        &self,
-        key: (u64, Option<Instant>),
-        now: Instant,
-    ) -> Option<(u64, Option<Instant>)> {
-        let (before, after) = (self.calls.range(..key), self.calls.range(key..));
+    /// The expected call with the same request and the closest deadline, and the difference between the deadlines.
+    fn closest(&self, attempt: Attempt) -> Option<(Duration, Attempt)> {
+        let (before, after) = (
+            self.expected.range(..attempt),
+            self.expected.range(attempt..),
+        );
         let neighbors = before.rev().take(1).chain(after.take(1));
-        let mut matches = neighbors.filter(|((hash, deadline), call)| {
-            let has_same_deadline = match (*deadline, key.1) {
-                // Our estimate of a deadline varies with the network's delay. A new call's differs by the whole age.
-                (Some(a), Some(b)) => a.max(b) - a.min(b) <= (now - call.since) / 2,
-                (a, b) => a == b,
-            };
-            *hash == key.0 && has_same_deadline && call.expires >= now
-        });
-        matches.next().map(|(key, _)| *key)
+        let same_request = neighbors.filter(|(other, _)| other.request == attempt.request);
+        let differences =
+            same_request.filter_map(|(other, _)| match (other.deadline, attempt.deadline) {
+                (Some(a), Some(b)) => Some((a.max(b) - a.min(b), *other)),
+                (None, None) => Some((Duration::ZERO, *other)),
+                _ => None,
+            });
+        differences.min()
+    }
+
+    /// Returns whether the call was still expected.
+    fn take(&mut self, attempt: Attempt) -> bool {
+        let count = self.expected.remove(&attempt).unwrap_or(0);
+        if count > 1 {
+            self.expected.insert(attempt, count - 1);
+        }
+        count > 0
+    }
+
+    fn refuse(&mut self, attempt: Attempt, now: Instant) {
+        if self.due.len() == REFUSALS_MAX
+            && let Some((_, oldest)) = self.due.pop_front()
+        {
+            self.take(oldest);
+        }
+        *self.expected.entry(attempt).or_default() += 1;
+        self.due.push_back((now + RETRY_GAP, attempt));
     }
 }
 
@@ -105,20 +129,18 @@ impl EtcdService {
         if library != Library::Go {
             return sleep(FIXED_DELAY).await;
         }
-        let (inner, now) = (&self.inner, Instant::now());
-        let hash = xxh3_64_with_seed(message, xxh3_64(path.as_bytes()));
-        let limit = inner.limits.request_timeout;
-        let delay = inner.refused.lock().delay(hash, left, limit, now);
-        if delay.is_zero() {
-            return;
+        let inner = &self.inner;
+        let request = xxh3_64_with_seed(message, xxh3_64(path.as_bytes()));
+        let (attempt, age) = inner.refused.lock().arrive(request, left, Instant::now());
+        if !age.is_zero() {
+            let delay = age.min(inner.limits.request_timeout);
+            tokio::select! {
+                // After any change the retry has a new chance.
+                _ = timeout(delay, inner.node.availability.changes()) => {}
+                () = inner.node.streams_end() => {}
+            }
         }
-        // After any change the retry has a new chance.
-        let availability = &inner.node.availability;
-        let changes = timeout(delay, availability.changes());
-        tokio::select! {
-            _ = changes => {}
-            () = inner.node.streams_end() => {}
-        }
+        inner.refused.lock().refuse(attempt, Instant::now());
     }
 }
 
@@ -130,57 +152,79 @@ mod tests {
     const BACKOFF: Duration = Duration::from_millis(25);
     const HOUR: Duration = Duration::from_secs(3600);
 
-    /// How long a hundred attempts take if `members` refuse them in turn.
-    fn time_to_give_up(members: usize, deadline: Option<Duration>) -> Duration {
-        let mut members: Vec<_> = (0..members).map(|_| RefusedCalls::default()).collect();
-        let (start, count) = (Instant::now(), members.len());
-        let mut spent = Duration::ZERO;
+    /// Returns how long the call was held.
+    fn refuse(
+        calls: &mut RefusedCalls,
+        request: u64,
+        left: Option<Duration>,
+        now: Instant,
+    ) -> Duration {
+        let (attempt, age) = calls.arrive(request, left, now);
+        calls.refuse(attempt, now + age.min(LIMIT));
+        age.min(LIMIT)
+    }
+
+    /// How long a hundred attempts take if `count` members refuse them in turn.
+    fn time_to_give_up(count: usize, deadline: Option<Duration>) -> Duration {
+        let mut members: Vec<_> = (0..count).map(|_| RefusedCalls::default()).collect();
+        let (start, mut spent) = (Instant::now(), Duration::ZERO);
         for attempt in 0..100 {
-            let left = deadline.map(|deadline| deadline.saturating_sub(spent));
-            if left == Some(Duration::ZERO) {
-                break;
-            }
-            let latency = Duration::from_millis(attempt as u64 * 7 % 5);
-            let delay = members[attempt % count].delay(1, left, LIMIT, start + spent + latency);
-            spent += latency + delay + BACKOFF;
+            let left = deadline.map(|deadline| deadline - spent);
+            spent += Duration::from_millis(attempt as u64 * 7 % 5);
+            spent += refuse(&mut members[attempt % count], 1, left, start + spent) + BACKOFF;
         }
         spent
     }
 
     #[test]
-    fn a_hundred_retries_last_until_the_deadline() {
-        for members in 1..=4 {
-            for deadline in [Duration::from_secs(70), HOUR, HOUR * 24] {
-                let spent = time_to_give_up(members, Some(deadline));
-                assert!(spent >= deadline, "{members} members: {spent:?}");
+    fn a_hundred_retries_last_for_minutes() {
+        for (members, minutes) in [(1, 10), (2, 4), (3, 2)] {
+            for deadline in [None, Some(HOUR)] {
+                let spent = time_to_give_up(members, deadline);
+                assert!(
+                    spent.as_secs() >= minutes * 60,
+                    "{members} members: {spent:?}"
+                );
             }
         }
     }
 
     #[test]
-    fn a_hundred_retries_without_a_deadline_last_for_minutes() {
-        for members in 1..=4 {
-            let spent = time_to_give_up(members, None);
-            assert!(
-                spent >= Duration::from_secs(240),
-                "{members} members: {spent:?}"
-            );
+    fn new_calls_are_refused_at_once() {
+        let start = Instant::now();
+        let at = |number| start + Duration::from_millis(number * 10);
+        let [mut deadlines, mut requests, mut polls] = [(); 3].map(|()| RefusedCalls::default());
+        for number in 0..1000 {
+            let delays = [
+                refuse(&mut deadlines, 0, Some(HOUR), at(number)),
+                refuse(&mut requests, number, None, at(number)),
+                refuse(&mut polls, 0, None, at(number * 30)),
+            ];
+            assert_eq!(delays, [Duration::ZERO; 3]);
+        }
+        assert!(requests.expected.len() <= 21, "old calls are forgotten");
+    }
+
+    #[test]
+    fn a_busy_loop_is_not_held_while_other_calls_stay_away() {
+        let (mut calls, mut now) = (RefusedCalls::default(), Instant::now());
+        for number in 1..1000 {
+            refuse(&mut calls, number, None, now);
+            let delay = refuse(&mut calls, 0, None, now);
+            assert!(delay <= RETRY_GAP, "held for {delay:?}");
+            now += delay + BACKOFF;
         }
     }
 
     #[test]
-    fn calls_that_another_member_serves_are_refused_at_once() {
-        let (mut calls, start) = (RefusedCalls::default(), Instant::now());
-        for number in 0..1000 {
-            let now = start + Duration::from_millis(number * 10);
-            let same_request = calls.delay(u64::MAX, Some(HOUR), LIMIT, now);
-            let other_request = calls.delay(number, None, LIMIT, now);
-            assert_eq!([same_request, other_request], [Duration::ZERO; 2]);
+    fn a_call_that_reaches_its_deadline_does_not_shorten_the_other_delays() {
+        let (mut calls, mut now) = (RefusedCalls::default(), Instant::now());
+        let mut delay = Duration::ZERO;
+        for number in 1..20 {
+            refuse(&mut calls, number, Some(BACKOFF), now);
+            delay = refuse(&mut calls, 0, None, now);
+            now += delay + BACKOFF;
         }
-        for number in 20..30 {
-            let poll = calls.delay(0, None, LIMIT, start + Duration::from_secs(number));
-            assert_eq!(poll, Duration::ZERO);
-        }
-        assert_eq!(calls.calls.len(), 1, "old calls are forgotten");
+        assert_eq!(delay, LIMIT);
     }
 }

@@ -42,6 +42,7 @@ const CLIENT_HEADERS: [&str; 5] = [
 const HEADER_BYTES_MAX: usize = 12 << 10;
 
 pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// A cheap call that changes nothing, and that only users with the root role can make.
 const WRITERS: &str = "/quorate.v1.Insight/Writers";
 
@@ -75,23 +76,25 @@ impl EtcdService {
         !self.inner.is_operator && self.inner.node.availability.is_frozen()
     }
 
-    /// Whether a member that [is frozen](Self::is_frozen) can answer this unary call itself.
+    /// Whether a member that [is frozen](Self::is_frozen) can answer this unary call itself. `local` is its own verdict.
     pub(super) async fn check_while_frozen(
         &self,
+        local: Result<(), Status>,
         rpc: &Rpc,
         headers: &HeaderMap,
     ) -> Result<(), Status> {
         if !is_local(rpc.path) || headers.contains_key(RELAYED_FOR) {
             return Err(status::disk_full());
         }
-        // Status shows no more than the metrics, which need no login, and it must work without a leader.
-        if rpc.rule != Rule::Root {
-            return Ok(());
-        }
-        match self.relay_unary(WRITERS, headers, &Bytes::new()).await {
-            Err(status) if status::keeps_out(&status) || self.is_guarded() => Err(status),
-            Ok(_) | Err(_) => Ok(()),
-        }
+        let probe = match (rpc.rule, local) {
+            (Rule::Root, _) => WRITERS,
+            // Status shows no more than the metrics, which need no login, and it must work without a leader.
+            (_, Ok(())) => return Ok(()),
+            // The token or the user can be newer than this member's state.
+            (_, Err(_)) => STATUS,
+        };
+        let confirmed = self.relay_unary(probe, headers, &Bytes::new()).await;
+        confirmed.map(drop)
     }
 
     /// Answers the calls that other members relay, until it is dropped.

@@ -52,11 +52,11 @@ impl EtcdService {
                 };
                 let mut record = received.begin_record(&bytes);
                 let is_frozen = received.service.is_frozen();
-                let let_in = match let_in {
-                    Ok(()) if is_frozen => {
-                        Box::pin(received.service.check_while_frozen(rpc, &headers)).await
+                let let_in = match is_frozen {
+                    true => {
+                        Box::pin(received.service.check_while_frozen(let_in, rpc, &headers)).await
                     }
-                    let_in => let_in,
+                    false => let_in,
                 };
                 let answer = match let_in.and_then(|()| decode(bytes.clone())) {
                     Ok(asked) => call(received.clone(), asked).await,

@@ -5,18 +5,22 @@
 //! minutes. A client that sends a request without waiting has chosen this member already, and gets an answer.
 //!
 //! A member that finds no leader cannot tell whether the others are down too. If they are, `etcdctl` must be able to read and
-//! back up its data. So it lets in the Go client, the only one that takes every refused call to another member.
+//! back up its data. So it lets in the Go client, the only one that takes every refused call to another member. After
+//! such a call the client must reconnect, and waits longer each time. That costs nothing if it has another member, and saves
+//! its retries if it has none.
 
 use super::http_fallback::{ForClient, HttpClient, HttpFallback};
 use super::protocol_detection::Opening;
-use crate::api::calls::EtcdService;
+use crate::api::calls::{EtcdService, host};
 use crate::config::Keepalive;
 use crate::types::HAS_ALTERNATIVES;
 use http::Request;
+use parking_lot::Mutex;
+use std::collections::VecDeque;
 use std::future::{Future, pending};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Most starts are over by then. Until then requests wait, so that a script can use a member right after launching it.
@@ -25,6 +29,13 @@ const QUICK_START: Duration = Duration::from_secs(2);
 /// A client that can reach another member has connected to it by then, so a short-lived one never uses this member. It is well
 /// below etcdctl's dial timeout of two seconds.
 const HEAD_START: Duration = Duration::from_millis(500);
+
+/// gRPC for Go gives up on a connection after 20 s.
+const HOLD_MAX: Duration = Duration::from_secs(15);
+/// A client that was sent away reconnects within this time.
+const RECONNECT: Duration = Duration::from_secs(2);
+/// The number of reconnections that a gate expects at once.
+const RECONNECTIONS_MAX: usize = 1024;
 
 /// Which gRPC libraries a port greets.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -64,9 +75,17 @@ impl Port {
 pub struct Gate {
     state: watch::Sender<State>,
     created: Instant,
+    sent_away: Arc<Mutex<VecDeque<SentAway>>>,
     /// `--max-concurrent-streams`
     pub(super) streams_max: Option<u32>,
     pub(super) keepalive: Option<Keepalive>,
+}
+
+/// A client that is about to reconnect. The next connection from its host is taken for it.
+struct SentAway {
+    host: String,
+    at: Instant,
+    hold: Duration,
 }
 
 struct State {
@@ -82,6 +101,7 @@ impl Gate {
                 admission: Admission::None,
             }),
             created: Instant::now(),
+            sent_away: Arc::default(),
             streams_max,
             keepalive: Some(Keepalive::default()),
         }
@@ -112,25 +132,45 @@ impl Gate {
         }
     }
 
-    /// Waits until an HTTP/2 client can be greeted. Returns true if it was let in by [`Admission::GoOnly`].
-    pub(super) async fn greets(&self, opening: &mut Opening) -> bool {
-        let mut may_be_go = true;
+    /// Waits until an HTTP/2 client can be greeted. If [`Admission::GoOnly`] let it in, returns how long it was held.
+    pub(super) async fn greets(&self, opening: &mut Opening, host: &str) -> Option<Duration> {
+        let (hold, mut may_be_go) = (self.hold_for(host), true);
         loop {
             let admits_go = async {
                 self.becomes(Admission::GoOnly).await;
-                sleep(HEAD_START).await;
+                sleep(hold).await;
                 self.becomes(Admission::GoOnly).await;
             };
             tokio::select! {
                 biased;
-                () = self.becomes(Admission::All) => return false,
-                () = opening.first_request() => return false,
+                () = self.becomes(Admission::All) => return None,
+                () = opening.first_request() => return None,
                 () = admits_go, if may_be_go => {}
             }
             may_be_go = opening.looks_like_go();
             if may_be_go {
-                return true;
+                return Some(hold);
             }
+        }
+    }
+
+    fn hold_for(&self, host: &str) -> Duration {
+        let mut sent_away = self.sent_away.lock();
+        sent_away.retain(|client| client.at.elapsed() < RECONNECT);
+        let position = sent_away.iter().position(|client| client.host == host);
+        let client = position.and_then(|position| sent_away.remove(position));
+        client.map_or(HEAD_START, |client| client.hold)
+    }
+
+    /// Notes that a client must reconnect, and will wait twice as long as it did before.
+    pub(super) fn send_away(&self, host: &str, held: Duration) {
+        let mut sent_away = self.sent_away.lock();
+        if sent_away.len() < RECONNECTIONS_MAX {
+            sent_away.push_back(SentAway {
+                host: host.to_owned(),
+                at: Instant::now(),
+                hold: HOLD_MAX.min(held * 2),
+            });
         }
     }
 }
@@ -142,6 +182,8 @@ pub(super) struct Entrance {
     open: OnceLock<Port>,
     /// Before the gate is open. It is kept because a connection's service remembers the calls that it refused.
     early: OnceLock<Port>,
+    /// Notified when a call could not be served.
+    pub(super) refused: Notify,
 }
 
 impl Entrance {
@@ -151,7 +193,12 @@ impl Entrance {
             client,
             open: OnceLock::new(),
             early: OnceLock::new(),
+            refused: Notify::new(),
         }
+    }
+
+    pub(super) fn host(&self) -> &str {
+        host(&self.client.address)
     }
 
     /// What answers this request.

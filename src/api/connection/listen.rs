@@ -5,7 +5,7 @@ use crate::api::connection::http_fallback::{self, HttpClient};
 use crate::api::connection::protocol_detection::{self, Opening, Protocol};
 use crate::api::connection::serving_threads::ServingThreads;
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
-use crate::api::messages::status::RefuseStream;
+use crate::api::messages::status::{Library, Unserved};
 use crate::env::write_buffer::buffered;
 use crate::env::{Listener, Stream};
 use http_body_util::Either;
@@ -154,22 +154,26 @@ async fn serve_http2(
     entrance: Arc<Entrance>,
     stop: &mut watch::Receiver<bool>,
 ) -> hyper::Result<()> {
-    let gate = entrance.gate.clone();
-    let is_early = tokio::select! {
+    let (gate, host) = (&entrance.gate, entrance.host());
+    let held = tokio::select! {
         biased;
-        is_early = gate.greets(&mut opening) => is_early,
+        held = gate.greets(&mut opening, host) => held,
         () = stopped(stop) => return Ok(()),
     };
     let (streams_max, keepalive) = (gate.streams_max, gate.keepalive);
+    let for_calls = entrance.clone();
     let service = service_fn(move |request| {
-        let entrance = entrance.clone();
+        let entrance = for_calls.clone();
         async move {
             let port = entrance.port(&request).await;
             Ok(match port.grpc {
                 Some(service) if http_fallback::is_call(&request) => {
                     let response = service.answer(request).await;
-                    if response.extensions().get::<RefuseStream>().is_some() {
-                        return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                    if let Some(&Unserved(library)) = response.extensions().get() {
+                        entrance.refused.notify_one();
+                        if library == Library::JavaOrNode {
+                            return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                        }
                     }
                     response.map(Either::Left)
                 }
@@ -195,7 +199,8 @@ async fn serve_http2(
         ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)) => return ended,
         () = stopped(stop) => {}
         // The member has found a leader, and catching up can take long. The client reconnects, and waits at the gate.
-        () = gate.becomes(Admission::None), if is_early => {}
+        () = gate.becomes(Admission::None), if held.is_some() => {}
+        () = entrance.refused.notified(), if held.is_some() => gate.send_away(host, held.unwrap_or_default()),
     }
     connection.as_mut().graceful_shutdown();
     poll_fn(|context| buffer.turn(connection.as_mut(), context)).await

@@ -75,16 +75,18 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
 
 impl Opening {
     /// Whether the settings that [`Self::first_request`] has read are those of gRPC for Go. The libraries for Java, C++, Python
-    /// and .NET turn off server push there, and Go's doesn't mention it.
+    /// and .NET turn off server push there, and Node's states the default window size. Go's does neither.
     pub(in crate::api) fn looks_like_go(&self) -> bool {
         const ENABLE_PUSH: [u8; 2] = [0, 2];
+        const DEFAULT_WINDOW: [u8; 6] = [0, 4, 0, 0, 0xff, 0xff];
         const SETTING_BYTES: usize = 6;
         let frame = self.ready.get(PREFACE.len()..).unwrap_or_default();
         let head = FrameHead::parse(frame).filter(|head| head.kind == SETTINGS);
         head.and_then(|head| head.payload(frame))
             .is_some_and(|settings| {
                 let mut settings = settings.chunks(SETTING_BYTES);
-                !settings.any(|setting| setting.starts_with(&ENABLE_PUSH))
+                !settings
+                    .any(|setting| setting.starts_with(&ENABLE_PUSH) || setting == DEFAULT_WINDOW)
             })
     }
 

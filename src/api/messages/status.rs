@@ -231,15 +231,16 @@ pub(in crate::api) fn is_unserved(status: &Status) -> bool {
     is_disk_full(status) || status.message().starts_with(NOT_SERVING)
 }
 
-/// Marks a response that is to be sent as HTTP/2's `REFUSED_STREAM`.
-#[derive(Clone)]
-pub(in crate::api) struct RefuseStream;
+/// Marks the response to a call that this member could not serve.
+#[derive(Clone, Copy)]
+pub(in crate::api) struct Unserved(pub(in crate::api) Library);
 
 /// The gRPC libraries that retry a refused write if the refusal has the right form.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::api) enum Library {
     Go,
-    Java,
+    /// They retry once after HTTP/2's `REFUSED_STREAM`.
+    JavaOrNode,
     Other,
 }
 
@@ -248,7 +249,9 @@ impl Library {
         let agent = headers.get(USER_AGENT).map(|agent| agent.to_str());
         match agent {
             Some(Ok(agent)) if agent.contains("grpc-go/") => Self::Go,
-            Some(Ok(agent)) if agent.contains("grpc-java") => Self::Java,
+            Some(Ok(agent)) if agent.contains("grpc-java") || agent.contains("grpc-node-js") => {
+                Self::JavaOrNode
+            }
             _ => Self::Other,
         }
     }
@@ -259,7 +262,7 @@ impl Library {
             // `isSafeRetryMutableRPC` in etcd's client compares with this text. `REFUSED_STREAM` is retried only once, and
             // under load that retry can come back to this member.
             Self::Go => Status::unavailable("there is no connection available"),
-            Self::Java | Self::Other => status,
+            Self::JavaOrNode | Self::Other => status,
         }
     }
 }
@@ -272,9 +275,7 @@ pub fn refusal_for(headers: &HeaderMap, status: Status) -> Response<ReplyBody> {
     }
     let library = Library::of(headers);
     let mut response = framing::refuse(&library.unserved(status));
-    if library == Library::Java {
-        response.extensions_mut().insert(RefuseStream);
-    }
+    response.extensions_mut().insert(Unserved(library));
     response
 }
 

@@ -70,7 +70,7 @@ fn text(voters: usize, silent: &[String], is_pod: bool) -> String {
          resumes as soon as a majority is back. {first_step}. If they are gone for good: back up \
          this member (`quorate snapshot save`), stop all remaining members, and start the one \
          with the highest revision with --force-new-cluster (if that flag is still set, first \
-         start it once without). It keeps all its data and becomes the only member, and you can \
+         start it once without the flag). It keeps all its data and becomes the only member, and you can \
          then add new ones. Alternatively, create a new cluster from the backup (`quorate \
          snapshot restore`)",
         silent.len(),

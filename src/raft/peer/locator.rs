@@ -127,7 +127,7 @@ impl Locator {
                     registered = registered.join(","),
                     advertised = advertised.join(","),
                     "this member is not at its registered peer URLs, and is announcing its new ones; \
-                     run `quorate member update` once there is a quorum. If all members have \
+                     run `quorate member update` once there is a quorum. If all running members have \
                      moved, list their new URLs in --initial-cluster"
                 );
                 pins.set_moved_to(advertised);
