@@ -118,7 +118,7 @@ async fn a_time_brings_back_keys_users_leases_and_the_times_of_revisions() {
     .to_owned();
     let time_of_k2 =
         chrono::NaiveDateTime::parse_from_str(&time_of_k2, "%Y%m%dT%H%M%S%.3fZ").unwrap();
-    let since = crate::common::eventually("the times to be read", async || {
+    let since = eventually("the times to be read", async || {
         let flags = [
             "diff",
             "--prefix",
@@ -197,7 +197,7 @@ async fn two_clusters_on_one_url_keep_their_own_lines() {
     caught_up(&second).await;
     let overlap = chrono::Utc::now() + chrono::TimeDelta::seconds(3);
     // Lines that overlap by less could be one cluster whose members' clocks differ.
-    crate::common::eventually("the lines to overlap", async || {
+    eventually("the lines to overlap", async || {
         first.text(&["put", "first", "v"]);
         (chrono::Utc::now() > overlap).then_some(())
     })
