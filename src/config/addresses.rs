@@ -65,7 +65,7 @@ impl Addresses {
             }
         }
         given.notes.extend(outdated.map(|error| {
-            format!("--initial-cluster doesn't match this member; continuing because it has data: {error}")
+            format!("--initial-cluster doesn't match this member; continuing because it already has data: {error}")
         }));
         let listening = Listening {
             client: &listen_client,

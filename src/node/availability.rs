@@ -7,7 +7,9 @@ use super::NodeError;
 use super::barrier::Barrier;
 use super::replica::Replica;
 use crate::config::request_timeout;
+use crate::raft::Room;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
@@ -65,6 +67,8 @@ pub struct AvailabilityWatch {
     pub(super) barrier: Barrier,
     state: watch::Sender<Availability>,
     relayed: watch::Sender<Relayed>,
+    /// It has been `Relaying` since it last served.
+    has_relayed: AtomicBool,
     recovered: watch::Receiver<bool>,
 }
 
@@ -85,6 +89,7 @@ impl AvailabilityWatch {
             barrier,
             state: watch::Sender::new(Starting),
             relayed: watch::Sender::default(),
+            has_relayed: AtomicBool::new(false),
             recovered,
         };
         (Arc::new(availability), recovery)
@@ -100,6 +105,9 @@ impl AvailabilityWatch {
             };
             if now.has_started() {
                 tracing::info!(from = ?now, to = ?next, "availability changed");
+            }
+            if next != CutOff {
+                self.has_relayed.store(next == Relaying, Ordering::Relaxed);
             }
             self.state.send_replace(next);
         }
@@ -192,10 +200,17 @@ impl AvailabilityWatch {
         }
     }
 
-    /// Whether this member's users and permissions must not be trusted, because it takes no log entries while the others do.
+    /// Whether this member's users and permissions must not be trusted, because a full disk made it miss log entries.
     /// That includes whether authentication is on at all, as long as there is a leader to ask.
     pub fn is_frozen(&self) -> bool {
-        self.now() == Relaying || (self.replica.is_on_standby() && self.replica.is_guarded())
+        let was_on_standby = match self.now() {
+            Serving => return false,
+            Relaying => return true,
+            CutOff => self.has_relayed.load(Ordering::Relaxed) || self.replica.is_on_standby(),
+            // Before the restart, the disk was probably full too.
+            Starting | Stranded => self.replica.consensus.room() != Room::Enough,
+        };
+        was_on_standby && self.replica.is_guarded()
     }
 
     /// The check before anything that needs a quorum. After an error nothing was done, so another member can be asked.

@@ -134,12 +134,13 @@ async fn a_member_with_a_full_disk_rejects_a_user_that_was_deleted_since() {
     backup(&cluster, unrelayable).await.unwrap_err();
 
     cluster.cuts.cut_off(0);
-    eventually("the loss of the leader", async || {
+    // Without the others it leaves standby, because a quorum would need it.
+    eventually("the end of the standby", async || {
         let status = cluster
             .maintenance(0)
             .status(of(&root, StatusRequest {}))
             .await;
-        (status.unwrap().into_inner().leader == 0).then_some(())
+        (status.unwrap().into_inner().errors == ["etcdserver: no leader"]).then_some(())
     })
     .await;
     let failures = local_failures(&cluster, Some(&user)).await;
