@@ -86,7 +86,7 @@ impl Fields {
         self.field(name, go::quote(value.as_bytes()));
     }
 
-    /// Of a member or a cluster.
+    /// Prints the ID of a member or a cluster.
     fn id(&mut self, name: &str, id: u64) {
         match self.hex {
             true => self.field(name, format_args!("{id:x}")),

@@ -19,7 +19,7 @@ const SEARCH: &str = "search a.test b.test c.test corp.test";
 
 #[derive(Clone, Copy)]
 enum Reply {
-    /// After so many milliseconds. Server N says that `db.corp.test` is 10.0.0.N, and knows no other name.
+    /// Answers after this delay in milliseconds. Server N says that `db.corp.test` is 10.0.0.N, and knows no other name.
     After(u64),
     /// Every name is `::N`.
     Ipv6,
