@@ -1,5 +1,5 @@
-//! Lets the simulator's binary show its symbols: crates that look one up at run time, as getrandom does,
-//! then find the simulator's and not libc's.
+//! Exports the simulator binary's symbols, so that crates which look one up at run time, as getrandom does, find the
+//! simulator's instead of libc's.
 #![allow(clippy::print_stdout, reason = "how a build script talks to cargo")]
 
 fn main() {

@@ -8,8 +8,8 @@ make_chart() {
     cp -R packaging/chart "$work/etcd"
     rm -rf "$work/etcd/ci"
     sed -i "s|^appVersion: .*|appVersion: \"$VERSION\"|" "$work/etcd/Chart.yaml"
-    # The image lies where packaging/addresses says.
-    sed -i "s|<images>|$IMAGES|" "$work/etcd/values.yaml" "$work/etcd/templates/_helpers.tpl"
+    # The chart must ask for the name that image.sh gives the image.
+    sed -i "s|<images>|$(image_path)|" "$work/etcd/values.yaml" "$work/etcd/templates/_helpers.tpl"
     chmod -R u=rwX,go=rX "$work/etcd"
     archive "$work" etcd "$DIST/etcd-$version.tgz"
 }

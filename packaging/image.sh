@@ -14,6 +14,11 @@ make_image() {
         -cf "$out" blobs index.json manifest.json oci-layout
 }
 
+# The part of the image's name before /etcd. The placeholder in packaging/addresses is not a valid name.
+image_path() {
+    if [[ "$IMAGES" = '<'* ]]; then echo quorate; else echo "$IMAGES"; fi
+}
+
 fill_root() {
     local root="$1" name
     mkdir -p "$root"/{etc/ssl/certs,tmp,run,usr/local/bin,usr/share/doc/quorate,var/etcd,var/lib/etcd} \
@@ -58,8 +63,7 @@ blob() {
 describe_image() {
     local layout="$1" layer="$2" work="$STAGE/image" contents packed config manifest name
     # What it is called once it was loaded from the file.
-    name="$IMAGES/etcd"
-    [[ "$IMAGES" != '<'* ]] || name=quorate/etcd
+    name="$(image_path)/etcd"
     contents="$(sha256sum < "$layer")"
     gzip -n9 "$layer"
     packed="$(blob "$layout" "$layer.gz")"

@@ -1,4 +1,4 @@
-"""Derives src/kubernetes/fields.txt and its fixtures from Kubernetes' published Go modules.
+"""Derives src/ctl/kubernetes/fields.txt and its fixtures from Kubernetes' published Go modules.
 
 For a new release of Kubernetes, add it to RELEASES and run `python3 packaging/kubernetes_fields.py`. It needs Go.
 
@@ -18,13 +18,19 @@ ROOT = Path(__file__).resolve().parent.parent
 # Newest first. Old releases stay, because an object keeps its fields until it is written again.
 RELEASES = ["0.37.2", "0.36.6", "0.35.4", "0.34.3", "0.33.4", "0.32.9", "0.31.14", "0.30.14"]
 MODULES = ["api", "apimachinery", "apiextensions-apiserver", "kube-aggregator"]
-# These have a JSON form of their own, which src/kubernetes/protobuf.rs knows.
+# These only add the numbers of retired fields.
+OLD_RELEASES = ["0.29.15", "0.28.15", "0.27.4", "0.26.9", "0.25.4", "0.24.3"]
+OLD_RELEASES += ["0.23.16", "0.22.5", "0.21.1", "0.20.6", "0.17.5"]
+OLD_MODULES = ["api", "apimachinery"]
+# Retired before Kubernetes 1.17, the first release with a module version: `initializers` and `fields`.
+OLDEST_FIELDS = [("meta.k8s.io/v1 ObjectMeta", 16), ("meta.k8s.io/v1 ManagedFieldsEntry", 5)]
+# These have a JSON form of their own, which src/ctl/kubernetes/protobuf.rs knows.
 SPECIAL = {"Time", "MicroTime", "Duration", "Quantity", "IntOrString", "RawExtension", "FieldsV1", "JSON"}
 SCALARS = {"string", "bytes", "bool", "int32", "int64", "double"}
 
 HEADER = """\
 # The fields of Kubernetes' objects. Written by packaging/kubernetes_fields.py, from k8s.io v{} to v{}.
-# A message is `API_VERSION NAME`. A field is `NUMBER JSON_NAME TYPE FLAGS`; see src/kubernetes/schema.rs.
+# A message is `API_VERSION NAME`. A field is `NUMBER JSON_NAME TYPE FLAGS`; see src/ctl/kubernetes/schema.rs.
 """
 
 
@@ -84,7 +90,7 @@ def field(proto_name: str, label: str, proto_type: str, comments: str, go: tuple
 def messages(release: str) -> Iterator[tuple[str, Message]]:
     """Every message of a release, under the name `API_VERSION NAME`."""
     packages = {}
-    for module in MODULES:
+    for module in MODULES if release in RELEASES else OLD_MODULES:
         for proto in sorted(download(module, release).rglob("generated.proto")):
             name = re.search(r"^package (.*);", proto.read_text(), re.M)
             version = api_version(proto.parent)
@@ -119,6 +125,21 @@ def merged() -> dict[str, Message]:
     return table
 
 
+def add_retired(table: dict[str, Message]) -> None:
+    """Adds the fields that only old releases wrote. An object keeps them until it is written again."""
+    retired = set(OLDEST_FIELDS)
+    for release in OLD_RELEASES:
+        old = dict(messages(release))
+        for name in old.keys() & table.keys():
+            retired |= {(name, number) for number in old[name]}
+            # A field's message can be replaced with one that has another name and fewer fields.
+            for number in old[name].keys() & table[name].keys():
+                then, now = old[name][number].type, table[name][number].type
+                retired |= {(now, inner) for inner in old.get(then, {}) if now in table}
+    for name, number in retired:
+        table[name].setdefault(number, Field("-", "", "retired", False, False, ()))
+
+
 def lines(table: dict[str, Message]) -> Iterator[str]:
     for name, fields in sorted(table.items()):
         version = name.split()[0]
@@ -129,18 +150,21 @@ def lines(table: dict[str, Message]) -> Iterator[str]:
             yield " ".join(["", str(number), one.name, one.shape + written, *flags])
 
 
-def pack_fixtures(archive: Path) -> None:
+def pack_fixtures(archive: Path, releases: list[str], modules: list[str], patterns: list[str]) -> None:
     """Each release's own test data: every kind with all fields set, as protobuf and as YAML."""
     with tarfile.open(archive, "w:xz", format=tarfile.GNU_FORMAT, preset=9) as tar:
-        for release in RELEASES:
-            files = [file for module in MODULES for file in download(module, release).glob("**/testdata/HEAD/*")]
-            for file in sorted(file for file in files if file.suffix in {".pb", ".yaml"}):
+        for release in releases:
+            files = [file for module in modules for file in download(module, release).glob("**/testdata/HEAD/*")]
+            for file in sorted(file for file in files if any(map(file.match, patterns))):
                 entry = tarfile.TarInfo(f"1.{release.split('.')[1]}/{file.name}")
                 entry.size = file.stat().st_size
                 tar.addfile(entry, io.BytesIO(file.read_bytes()))
 
 
 if __name__ == "__main__":
-    text = HEADER.format(RELEASES[-1], RELEASES[0]) + "".join(line + "\n" for line in lines(merged()))
-    (ROOT / "src/kubernetes/fields.txt").write_text(text)
-    pack_fixtures(ROOT / "tests/data/kubernetes/fixtures.tar.xz")
+    all_fields = merged()
+    add_retired(all_fields)
+    text = HEADER.format(RELEASES[-1], RELEASES[0]) + "".join(line + "\n" for line in lines(all_fields))
+    (ROOT / "src/ctl/kubernetes/fields.txt").write_text(text)
+    pack_fixtures(ROOT / "tests/data/kubernetes/fixtures.tar.xz", RELEASES, MODULES, ["*.pb", "*.yaml"])
+    pack_fixtures(ROOT / "tests/data/kubernetes/old_fixtures.tar.xz", OLD_RELEASES, ["api"], ["*.v1.*.pb"])

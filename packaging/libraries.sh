@@ -4,7 +4,7 @@
 # crates CARGO_OPTION...: a line for each crate that is compiled in: name, version, licence, with tabs between.
 crates() {
     cargo tree --locked "$@" --edges normal --target "$(rust_target)" --prefix none --no-dedupe \
-        --format $'{p}\t{l}' | sed -E 's/^([^ ]+) v([^ \t]+)[^\t]*/\1\t\2/' | LC_ALL=C sort -u | grep -vE '^$|^(quorate(-proto|-rig)?|cluster-tests)'$'\t'
+        --format $'{p}\t{l}' | sed -E 's/^([^ ]+) v([^ \t]+)[^\t]*/\1\t\2/' | LC_ALL=C sort -u | grep -vE '^$|^(quorate(-[a-z]+)?|cluster-tests)'$'\t'
 }
 
 # The texts of all licences, each once, with the names of those that it is for.
@@ -31,7 +31,7 @@ notices() {
 
 licences_of() {
     local source="${CARGO_HOME:-$HOME/.cargo}"/registry/src
-    find "$source"/*/"$1-$2" patches/"$1" -maxdepth 2 -type f \
+    find "$source"/*/"$1-$2" src/"$1" -maxdepth 2 -type f \
         \( -iname 'LICEN[CS]E*' -o -iname 'COPYING*' -o -iname 'NOTICE*' \) ! -name '*.rs' 2> /dev/null | LC_ALL=C sort
 }
 

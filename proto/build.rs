@@ -3,13 +3,13 @@
 //! Every `bytes` field is a `bytes::Bytes`, so a value travels from the socket to the log without a copy.
 //!
 //! The client services get no generated server, because one costs each request four boxes and two 8 KiB buffers.
-//! `src/api/dispatch.rs` routes their calls instead.
+//! `src/server/api/dispatch.rs` routes their calls instead.
 
 use std::env;
 use std::io::Result;
 use std::path::PathBuf;
 
-/// What clients speak.
+/// The client protocols.
 const CLIENT_PROTOS: &[&str] = &[
     "mvccpb/kv.proto",
     "authpb/auth.proto",
@@ -21,7 +21,7 @@ const CLIENT_PROTOS: &[&str] = &[
     "quorate.proto",
 ];
 
-/// What members speak among themselves.
+/// The protocol between members.
 const PEER_PROTOS: &[&str] = &["peer.proto"];
 
 fn main() -> Result<()> {

@@ -1,9 +1,9 @@
-//! The binary: what it does is [`quorate::program`]'s.
+//! The `quorate` binary. It only calls [`quorate::program`].
 
 use std::process::ExitCode;
 use tikv_jemallocator::Jemalloc;
 
-/// RocksDB's C++ too: it takes malloc's place. A tenth of the CPU of a put (docs/performance.md).
+/// jemalloc also replaces `malloc` for RocksDB's C++ code. It saves a tenth of a put's CPU time (docs/performance.md).
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 

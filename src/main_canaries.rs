@@ -7,7 +7,7 @@ use tikv_jemallocator::Jemalloc;
 static ALLOCATOR: Jemalloc = Jemalloc;
 
 fn main() -> ExitCode {
-    match quorate::canary::plant_from_environment() {
+    match quorate_base::canary::plant_from_environment() {
         Ok(()) => quorate::program::run(),
         Err(error) => quorate::program::fail(&error.to_string(), 2),
     }

@@ -1,29 +1,40 @@
-//! Floor 10: picks the program by its name and first word, and nothing more. All that a binary's `main`
-//! calls.
+//! Chooses which program to run, based on the executable's name and the first argument.
 
-use crate::config::{self, Start};
-use crate::container::{self, Member, Script};
-use crate::env::process::end_with;
-use crate::env::{Env, user};
-use crate::node::data_dir::Contents;
-use crate::{canary, ctl, dev, server, telemetry};
+use quorate_base::config::{self, Start};
+use quorate_base::env::process::exit_with_parent;
+use quorate_base::env::{Env, user};
+use quorate_base::{canary, commit, telemetry};
+use quorate_container::{self as container, MemberSettings, Script};
+use quorate_ctl as ctl;
+use quorate_dev as dev;
+use quorate_node::data_dir::Contents;
+use quorate_server as server;
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::path::Path;
 use std::process::ExitCode;
 
 const USAGE: &str = "\
+Examples:
+
+  quorate dev
+  quorate put greeting hello
+  quorate get greeting
+
 Usage:
 
   quorate dev [-- COMMAND]             run a local three-member cluster for experiments or tests
   quorate serve [flags]                start a member (see: quorate serve --help)
   quorate get|put|del|txn|compaction   read and write
+  quorate ls [PREFIX]                  list keys, one level at a time
+  quorate shell                        run commands interactively, with history and completion
   quorate history|diff|revert          inspect and undo past changes
   quorate past get|diff|changes|restore   the same for Kubernetes objects, in any etcd or snapshot
   quorate watch                        stream events, or run a command for each
   quorate lease grant|revoke|timetolive|list|keep-alive
   quorate lock|elect                   hold a lock or leadership, optionally while a command runs
   quorate status                       show the status of the endpoints
+  quorate doctor                       say what is wrong with the cluster, and what to do
   quorate endpoint status|health|hashkv
   quorate member list|add|remove|update|promote
   quorate auth enable|disable|status
@@ -34,17 +45,19 @@ Usage:
   quorate snapshot save                save a backup
   quorate snapshot restore|status      restore or verify a Quorate or etcd backup, offline
   quorate snapshot hashkv              hash the keys in a backup, like endpoint hashkv
-  quorate archive list|verify          show or test what `serve --archive` wrote to a bucket
+  quorate archive list|verify|base     show or test the bucket of `serve --archive`, or ask for a new base
   quorate adopt --from ENDPOINTS       follow another cluster until its clients move over
   quorate check perf                   measure the cluster's performance
   quorate completion bash|zsh|fish     print a shell completion script
 
+`quorate help COMMAND` shows examples and options.
 When invoked as `etcd`, `etcdctl` or `etcdutl`, it accepts that program's command line.
 When invoked as `kubectl-past`, it is the plugin `kubectl past`.
 ";
 
-/// The whole process: its command line and environment in, its exit code out.
+/// Runs the program with this process's arguments and environment, and returns its exit code.
 pub fn run() -> ExitCode {
+    commit::set(option_env!("QUORATE_COMMIT"));
     let words: Vec<OsString> = std::env::args_os().collect();
     match words.split_first() {
         Some((program, arguments)) => start(name(program), arguments.to_vec()),
@@ -67,18 +80,31 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
         (_, Some("past")) => ctl::run_past("quorate past", &arguments[1..], &Env::real()),
         (_, Some("archive")) => ctl::run_archive(&arguments[1..], &Env::real()),
         (_, Some("data")) => ctl::run_data(&arguments[1..], &Env::real()),
-        _ if let Some(words) = ctl::about_files(&arguments) => ctl::run_data(&words, &Env::real()),
+        _ if let Some(words) = ctl::as_data_arguments(&arguments) => {
+            ctl::run_data(&words, &Env::real())
+        }
+        _ if let Some(words) = ctl::with_command_first(&arguments) => start(program, words),
         ("etcdctl", _) => ctl::run(&arguments, &Env::real()),
         (_, Some("serve")) => serve(arguments.split_off(1)),
         (_, Some("dev")) => dev::run(arguments.split_off(1), &Env::real()),
         (_, Some(dev::MEMBER)) => {
-            match word(1).and_then(|parent| parent.parse().ok()).map(end_with) {
+            match word(1)
+                .and_then(|parent| parent.parse().ok())
+                .map(exit_with_parent)
+            {
                 Some(Ok(())) => serve(arguments.split_off(2)),
                 _ => fail(
                     "this command is internal to `quorate dev`, which is not running",
                     1,
                 ),
             }
+        }
+        (_, Some("help")) if let Some(command) = word(1).filter(|it| !it.starts_with('-')) => {
+            // Pass on nothing but names, so that asking for help never runs a command.
+            let below =
+                word(2).filter(|it| !it.starts_with('-') && !matches!(command, "dev" | "serve"));
+            let words = [Some(command), below, Some("--help")].into_iter().flatten();
+            start("quorate", words.map(OsString::from).collect())
         }
         (_, Some("help" | "-h" | "--help")) => print(USAGE),
         (name, _) if let Some(script) = Script::by_name(name) => run_script(script, arguments),
@@ -88,7 +114,7 @@ fn start(program: &str, mut arguments: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// Becomes what the words behind the entry point of a container name.
+/// Runs the command that was passed to a container's entry point.
 fn pass_on(words: &[OsString]) -> ExitCode {
     let program = name(&words[0]);
     if matches!(
@@ -98,7 +124,7 @@ fn pass_on(words: &[OsString]) -> ExitCode {
     {
         return start(program, words[1..].to_vec());
     }
-    let error = user::become_program(words);
+    let error = user::exec_program(words);
     fail(
         &format!(
             "cannot start {:?}: {error} (this image has no shell)",
@@ -118,14 +144,15 @@ fn run_script(script: Script, arguments: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// A variable that is not Unicode is nobody's option; etcd's are.
+/// Skips variables that aren't valid Unicode, because none of them can be one of etcd's options.
 fn environment() -> Vec<(String, String)> {
     let all = std::env::vars_os();
     all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
 }
 
-/// Whether a start would restart a member. A directory that is unusable counts too, so that the start reports why.
+/// Whether the data directory already holds a member. An unusable directory counts too, so that startup reports what is
+/// wrong with it.
 fn has_member(data_dir: &Path) -> bool {
     matches!(
         Contents::of(data_dir, Env::real().disk.as_ref()),
@@ -141,7 +168,7 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         Err(word) => return fail(&format!("argument {word:?} is not valid UTF-8"), 2),
     };
     let mut environment = environment();
-    let mut member = match Member::read(&arguments, &environment, &Env::real()) {
+    let mut member = match MemberSettings::read(&arguments, &environment, &Env::real()) {
         Ok(member) => member,
         Err(error) => return fail(&error, 1),
     };
@@ -156,8 +183,9 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         Start::Serve(config) => *config,
         Start::Print(text) => return print(&text),
     };
+    let mut warnings = command_line.warnings;
     if let Some(member) = &member {
-        member.complete(&mut config);
+        warnings.extend(member.complete(&mut config));
         if let Err(error) = container::give_up_root(&config.data_dir) {
             return fail(&error, 1);
         }
@@ -168,7 +196,14 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         Err(error) => return fail(&format!("cannot start logging: {error:#}"), 1),
     };
     end_on_panic();
-    for warning in command_line.warnings.into_iter().chain(canary::note()) {
+    tracing::info!(
+        version = config::QUORATE_VERSION,
+        commit = commit::get(),
+        etcd_version = config::ETCD_VERSION,
+        name = config.name,
+        "starting Quorate"
+    );
+    for warning in warnings.into_iter().chain(canary::note()) {
         tracing::warn!("{warning}");
     }
     let snapshot = member.and_then(|member| member.snapshot);
@@ -178,8 +213,8 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
     }
 }
 
-/// A task that panicked would leave a member behind that answers and no longer keeps its promises:
-/// the process ends instead, and whoever supervises it starts it again.
+/// Aborts the process on any panic, so that its supervisor restarts it. A member that has lost a task would keep
+/// responding without upholding its guarantees.
 fn end_on_panic() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -189,14 +224,14 @@ fn end_on_panic() {
 }
 
 fn print(text: &str) -> ExitCode {
-    // A reader that is gone, as in `quorate help | head -1`, has read enough.
+    // Ignore a closed pipe, as in `quorate help | head -1`.
     std::io::stdout()
         .write_all(text.as_bytes())
         .unwrap_or_default();
     ExitCode::SUCCESS
 }
 
-/// Ends the program with one sentence.
+/// Prints an error message to stderr, and returns `code` as the exit code.
 pub fn fail(sentence: &str, code: u8) -> ExitCode {
     std::io::stderr()
         .write_all(format!("quorate: {sentence}\n").as_bytes())

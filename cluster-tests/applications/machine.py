@@ -2,6 +2,7 @@
 
 import http.client
 import os
+import re
 import subprocess
 import time
 from collections.abc import Callable
@@ -9,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 # Only a hang takes this long, even on a busy machine.
-PATIENCE_SECONDS = 120
+TIMEOUT_SECONDS = 120
 
 
 class Machine:
@@ -43,23 +44,27 @@ class Machine:
             assert process.poll() is None, f"{name} exited with status {process.returncode}"
 
     def wait_for(self, what: str, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not condition():
             self.check_running()
             assert time.monotonic() < deadline, f"timed out waiting for {what}"
             time.sleep(0.2)
 
-    def repeat(self, *command: str) -> str:
-        """Runs a command until it succeeds, because a busy machine can cause an election at any time."""
-        deadline = time.monotonic() + PATIENCE_SECONDS
+    def repeat(self, *command: str, transient: str = "") -> str:
+        """Runs a command until it succeeds, because a busy machine can cause an election at any time.
+
+        An error that doesn't match the pattern `transient` fails the test.
+        """
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while (done := self.attempt(*command)).returncode != 0:
+            assert re.search(transient, done.stderr), f"{' '.join(command)}\n{done.stderr[-2000:]}"
             assert time.monotonic() < deadline, f"{' '.join(command)} keeps failing\n{done.stderr[-2000:]}"
             time.sleep(0.2)
         return done.stdout
 
     def http_status(self, port: int, path: str) -> int | None:
         """The status of a GET request, or None if nothing listens on the port."""
-        connection = http.client.HTTPConnection(self.ip, port, timeout=PATIENCE_SECONDS)
+        connection = http.client.HTTPConnection(self.ip, port, timeout=TIMEOUT_SECONDS)
         try:
             connection.request("GET", path)
             response = connection.getresponse()

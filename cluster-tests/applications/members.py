@@ -12,6 +12,8 @@ from machine import Machine
 
 HERE = Path(__file__).resolve().parent
 NUMBERS = (1, 2, 3)
+# What etcdctl prints while the cluster elects a leader.
+TRANSIENT = "code = (Unavailable|DeadlineExceeded)|context deadline exceeded|proposal dropped"
 
 
 class Members:
@@ -61,6 +63,6 @@ class Members:
     def etcdctl(self, *arguments: str) -> dict[str, Any]:
         endpoints = ",".join(self.endpoints[number - 1] for number in self.alive)
         response: dict[str, Any] = json.loads(
-            self.machine.repeat("etcdctl", "--endpoints", endpoints, "-w", "json", *arguments)
+            self.machine.repeat("etcdctl", "--endpoints", endpoints, "-w", "json", *arguments, transient=TRANSIENT)
         )
         return response

@@ -97,6 +97,7 @@ class Patroni(Application):
         Patroni often wins a lost leader key back, so the key's creation is the only reliable sign that its lease expired.
         """
         keys = self.members.etcdctl("get", f"/service/{SCOPE}/leader").get("kvs", [])
+        assert keys, "there is no leader key"
         return {
             "leader key created at": [key["create_revision"] for key in keys],
             "server started at": self.sql(FIRST, "select pg_postmaster_start_time()"),

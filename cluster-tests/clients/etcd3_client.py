@@ -17,7 +17,7 @@ import etcd3
 import etcd3.events
 
 # An answer that has not come by then does not come.
-PATIENCE = 20
+TIMEOUT = 20
 
 
 def check(what, got, wanted):
@@ -27,7 +27,7 @@ def check(what, got, wanted):
 
 def eventually(what, condition):
     """Polls: what expires, expires some time after its time."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not condition():
         if time.monotonic() > deadline:
             raise AssertionError(f"never: {what}")
@@ -108,7 +108,7 @@ def watches(here, there, prefix):
     there.delete(prefix + "a")
     events = []
     while len(events) < 4:
-        response = heard.get(timeout=PATIENCE)
+        response = heard.get(timeout=TIMEOUT)
         if isinstance(response, Exception):
             raise response
         events += response.events
@@ -122,11 +122,11 @@ def watches(here, there, prefix):
     here.cancel_watch(watch_id)
     once = queue.Queue()
     thread = threading.Thread(
-        target=lambda: once.put(here.watch_once(prefix + "c", timeout=PATIENCE, start_revision=first)))
+        target=lambda: once.put(here.watch_once(prefix + "c", timeout=TIMEOUT, start_revision=first)))
     thread.start()
     there.put(prefix + "c", "4")
     thread.join()
-    check("once", once.get(timeout=PATIENCE).value, b"4")
+    check("once", once.get(timeout=TIMEOUT).value, b"4")
 
 
 def leases(here, there, prefix):
@@ -153,11 +153,11 @@ def locks(here, there, prefix):
     check("held", first.is_acquired(), True)
     check("not twice", second.acquire(timeout=0.2), False)
     waits = queue.Queue()
-    thread = threading.Thread(target=lambda: waits.put(second.acquire(timeout=PATIENCE)))
+    thread = threading.Thread(target=lambda: waits.put(second.acquire(timeout=TIMEOUT)))
     thread.start()
     check("released", first.release(), True)
     thread.join()
-    check("handed on", waits.get(timeout=PATIENCE), True)
+    check("handed on", waits.get(timeout=TIMEOUT), True)
     check("held by the other", (first.is_acquired(), second.is_acquired()), (False, True))
     with_statement = here.lock(prefix + "with", ttl=60)
     with with_statement:
@@ -191,7 +191,7 @@ def main(endpoints):
     clients = []
     for endpoint in endpoints:
         host, port = endpoint.rsplit(":", 1)
-        clients.append(etcd3.client(host=host, port=int(port), timeout=PATIENCE))
+        clients.append(etcd3.client(host=host, port=int(port), timeout=TIMEOUT))
     failed = 0
     for number, here in enumerate(clients):
         there = clients[(number + 1) % len(clients)]

@@ -6,15 +6,20 @@ import os
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
 Json = dict[str, Any]
 # Only a hang takes this long, even on a busy machine.
-PATIENCE_SECONDS = 600
+TIMEOUT_SECONDS = 600
 PKI = "/etc/kubernetes/pki"
 ENCRYPTION = "/etc/kubernetes/encryption.yaml"
+BEGUN = time.monotonic()
+
+
+def say(text: str) -> None:
+    print(f"{time.monotonic() - BEGUN:4.0f} s  {text}", flush=True)
 
 
 class Node:
@@ -31,13 +36,34 @@ class Node:
             shell, input=stdin, env=self.environment, cwd=self.root, capture_output=True, encoding="utf-8", check=False
         )
 
+    def attend(self, command: str, meanwhile: Callable[[], object]) -> tuple[int, str]:
+        """Runs a line that might wait for the work of `meanwhile`. Returns its exit status and its output."""
+        shell, output = ["bash", "-o", "pipefail", "-c", command], self.root / "command.log"
+        with output.open("w") as log:
+            process = subprocess.Popen(
+                shell, stdin=subprocess.DEVNULL, env=self.environment, cwd=self.root, stdout=log, stderr=log
+            )
+
+        def has_ended() -> bool:
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(0.5)
+                return True
+            meanwhile()
+            return False
+
+        try:
+            self.wait_for(command, has_ended)
+        finally:
+            process.kill()
+        return process.wait(), output.read_text(encoding="utf-8")
+
     def run(self, command: str, stdin: str = "") -> str:
         done = self.attempt(command, stdin)
         assert done.returncode == 0, f"{command}\n{done.stderr[-3000:]}"
         return done.stdout
 
     def wait_for(self, what: str, condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + PATIENCE_SECONDS
+        deadline = time.monotonic() + TIMEOUT_SECONDS
         while not condition():
             for name, process in self.processes.items():
                 assert process.poll() is None, f"{name} exited; see {self.root}/{name}.log"
@@ -48,6 +74,10 @@ class Node:
         client = f"{self.pki}/apiserver-etcd-client"
         tls = f"--cacert={self.pki}/etcd/ca.crt --cert={client}.crt --key={client}.key"
         return self.run(f"etcdctl --endpoints=https://{self.ip}:2379 --command-timeout=5m --dial-timeout=5m {tls} {arguments}")
+
+    def compact(self) -> None:
+        revision = json.loads(self.etcdctl("put compacted yes -w json"))["header"]["revision"]
+        self.etcdctl(f"compact {revision}")
 
     def start(self) -> None:
         self.write_certificates()

@@ -3,6 +3,7 @@
 Usage: story.py DIRECTORY IP. The programs come from the PATH; see scripts/lib/past.sh.
 """
 
+import base64
 import json
 import re
 import signal
@@ -13,17 +14,13 @@ from contextlib import ExitStack
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
+import advice
 import shop
-from node import Json, Node
+from node import Json, Node, say
 
 # Objects by `Kind/name`.
 State = dict[str, Json]
-BEGUN = time.monotonic()
 CLAIM_WITH_LOST_DISK = "PersistentVolumeClaim/cache"
-
-
-def say(text: str) -> None:
-    print(f"{time.monotonic() - BEGUN:4.0f} s  {text}", flush=True)
 
 
 def comparable(item: Json) -> Json:
@@ -41,7 +38,6 @@ def comparable(item: Json) -> Json:
             copy["metadata"]["labels"].pop(name, None)
     annotations = copy["metadata"].setdefault("annotations", {})
     for name in [
-        "kubectl.kubernetes.io/last-applied-configuration",
         "deployment.kubernetes.io/revision",
         # A restored claim names its volume, so the controller has no choice to make.
         "pv.kubernetes.io/bound-by-controller",
@@ -82,6 +78,8 @@ class Story:
         say(f"kubectl past {arguments}  ({time.monotonic() - begun:.1f} s)\n" + "".join(text.splitlines(True)[:40]))
         assert (done.returncode == 0) == succeeds
         assert shop.PASSWORD not in text
+        # A Secret's data is in base64. Only whole groups of three bytes are encoded the same way whatever follows them.
+        assert base64.b64encode(shop.PASSWORD.encode()).decode()[: len(shop.PASSWORD) // 3 * 4] not in text
         return text
 
     def listed(self, scope: str, flags: str) -> list[Json]:
@@ -178,15 +176,17 @@ class Story:
         expect(self.past("changes cm/pricing -n shop"), "^deploy/web-0 uses it")
         undo = self.past("changes svc/web -n shop").split("To undo the last change: ")[1]
         expect(undo, "--host-root")
-        self.run(undo)
+        undone = self.node.attempt(f"{undo.splitlines()[0]} > restored.yaml")
+        assert undone.returncode == 0, undone.stderr
+        for command in advice.commands(undone.stderr):
+            advice.follow(self.node, command)
         assert "gold" not in self.run("kubectl get svc/web -n shop -o yaml")
 
     def restore(self, arguments: str) -> str:
         """Runs the commands of the report, and returns it."""
         report = self.past(f"restore {arguments} > restored.yaml")
-        commands = report.split("then run:\n")[1].replace("FILE", "restored.yaml").splitlines()
-        for command in commands:
-            (self.node.attempt if command.endswith("are expected") else self.run)(command)
+        for command in advice.commands(report):
+            advice.follow(self.node, command)
         say("Applied.")
         return report
 
@@ -196,11 +196,11 @@ class Story:
         self.run("kubectl wait --for=delete pv/scratch --timeout=10m")
         say("The namespace is deleted.")
         if from_snapshot:
-            revision = json.loads(self.node.etcdctl("get any -w json"))["header"]["revision"]
-            self.node.etcdctl(f"compact {revision}")
+            self.node.compact()
             expect(self.past("restore ns/shop", succeeds=False), "ns/shop", "--file")
-            self.past("restore ns/shop --file before.db --live > /dev/null")
-        report = self.restore("ns/shop --show-secrets" + " --file before.db" * from_snapshot)
+            # A snapshot alone cannot show that a disk was destroyed later.
+            expect(self.past("restore ns/shop --file before.db > /dev/null"), "pvc/cache .*--live")
+        report = self.restore("ns/shop --show-secrets" + " --file before.db --live" * from_snapshot)
         expect(report, "pvc/cache gets an empty disk")
         found = self.state()
         self.node.write("expected.json", json.dumps(expected, indent=1, sort_keys=True))

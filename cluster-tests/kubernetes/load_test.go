@@ -233,7 +233,7 @@ func TestLoad(t *testing.T) {
 		}()
 	}
 	work.Add(1)
-	var lists atomic.Int64
+	var lists, wrongLists atomic.Int64
 	go func() {
 		defer work.Done()
 		for time.Now().Before(end) {
@@ -245,10 +245,11 @@ func TestLoad(t *testing.T) {
 			if err != nil {
 				errs.add("list", err)
 			} else if len(l.Items) != objects {
+				wrongLists.Add(1)
 				errs.add("list", fmt.Errorf("%d objects of %d", len(l.Items), objects))
 			}
 			for next, n := "", 0; ; {
-				l, err := res.List(ctx, metav1.ListOptions{Limit: 300, Continue: next})
+				l, err := res.List(ctx, metav1.ListOptions{Limit: int64(objects/3 + 1), Continue: next})
 				if err != nil {
 					errs.add("paged list", err)
 					break
@@ -256,6 +257,7 @@ func TestLoad(t *testing.T) {
 				n += len(l.Items)
 				if next = l.GetContinue(); next == "" {
 					if n != objects {
+						wrongLists.Add(1)
 						errs.add("paged list", fmt.Errorf("%d objects of %d", n, objects))
 					}
 					break
@@ -319,5 +321,11 @@ func TestLoad(t *testing.T) {
 	}
 	if lost+extra+backwards.Load()+int64(behind) > 0 || len(final.Items) != objects {
 		t.Error("not consistent")
+	}
+	if wrongLists.Load() > 0 {
+		t.Errorf("%d lists had the wrong number of objects", wrongLists.Load())
+	}
+	if updates.Load() == 0 {
+		t.Error("no update was acknowledged")
 	}
 }

@@ -1,24 +1,21 @@
-//! Whose calls they are.
+//! Attaches auth tokens to calls.
 //!
-//! Where a cluster asks for users, the laboratory is one who may do everything: its watchers, probes and samplers need
-//! not know. As with [`crate::dial`], that holds for the whole process, and so for one cluster at a time.
+//! If auth is enabled, the test harness acts as root by default, so its watchers, probes and samplers can ignore auth.
+//! As with [`crate::dial`], the default is process-wide, so it works for one cluster at a time.
 
 use parking_lot::Mutex;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::{Request, Status};
 
-/// Everybody's token who has none of his own.
-static EVERYBODY: Mutex<Option<Token>> = Mutex::new(None);
+/// The default token, for callers without their own.
+static DEFAULT_TOKEN: Mutex<Option<Token>> = Mutex::new(None);
 
 type Token = MetadataValue<Ascii>;
 
-/// From here on whoever has no token of his own has this one; `None`: none again.
-///
-/// # Errors
-/// It cannot stand in a request.
-pub fn everybody_is(token: Option<&str>) -> Result<(), Status> {
-    *EVERYBODY.lock() = token.map(read).transpose()?;
+/// Sets the default token. `None` clears it.
+pub fn set_default_token(token: Option<&str>) -> Result<(), Status> {
+    *DEFAULT_TOKEN.lock() = token.map(read).transpose()?;
     Ok(())
 }
 
@@ -27,15 +24,13 @@ fn read(token: &str) -> Result<Token, Status> {
     token.parse().map_err(|_| why())
 }
 
-/// Says with every call whose it is.
+/// An interceptor that adds the caller's token to every call.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     token: Option<Token>,
 }
 
 impl Caller {
-    /// # Errors
-    /// As [`everybody_is`].
     pub fn with_token(token: &str) -> Result<Self, Status> {
         let token = Some(read(token)?);
         Ok(Self { token })
@@ -44,7 +39,7 @@ impl Caller {
 
 impl Interceptor for Caller {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        let token = self.token.clone().or_else(|| EVERYBODY.lock().clone());
+        let token = self.token.clone().or_else(|| DEFAULT_TOKEN.lock().clone());
         if let Some(token) = token {
             request.metadata_mut().insert("token", token);
         }

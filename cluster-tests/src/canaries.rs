@@ -1,10 +1,11 @@
-//! Planted bugs, one after the other, until a judge catches each: the laboratory's own test.
+//! Tests the test harness itself: plants one bug at a time, and checks that a judge catches it.
 //!
-//! `quorate-canaries` is Quorate with the bug that `QUORATE_CANARY` names (`src/canary.rs` of the
-//! product says what each is, and which incident it repeats). Each gets the clients and the faults
-//! under which it can show, and so many seeds. One that no judge catches is a hole in the laboratory.
-//! The first run is of the same binary with nothing planted, under all of that together: it must pass,
-//! or being caught means nothing. With `--sim` the hunt is in the simulation ([`crate::sim::hunt`]).
+//! `quorate-canaries` is Quorate with the bug that `QUORATE_CANARY` names. The product's `src/base/canary.rs` describes
+//! each bug and the incident it reproduces. Each bug gets the workloads and faults that can expose it, and a number of
+//! seeds. A bug that no judge catches is a gap in the tests.
+//!
+//! The first run is a control: the same binary with no bug, under all those workloads and faults. It must pass, or
+//! catching a bug proves nothing. With `--sim`, the runs use the simulation ([`crate::sim::hunt`]).
 
 use crate::history::recording::Recording;
 use crate::judge::finding::{Finding, Verdict};
@@ -20,17 +21,19 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-/// How a canary is looked for.
+/// The workloads and faults that expose a canary.
 #[derive(Debug)]
 pub(crate) struct Hunt {
     pub(crate) canary: &'static str,
     workloads: &'static [Workload],
     nemeses: &'static [&'static str],
     seconds: u64,
-    /// Operations a second.
+    /// Operations per second.
     rate: u32,
-    /// Only the simulation has a bucket, and a judge for it.
+    /// Whether the hunt needs the archive. Only the simulation has a bucket and a judge for the archive.
     needs_archive: bool,
+    /// Whether the hunt plays life stories, which have no workloads or faults to choose.
+    pub(crate) is_life_story: bool,
 }
 
 const fn hunt(
@@ -45,6 +48,19 @@ const fn hunt(
         seconds: 20,
         rate: 400,
         needs_archive: false,
+        is_life_story: false,
+    }
+}
+
+/// A hunt with a low operation rate, for long-lasting faults where a high rate would only slow down the run.
+const fn light_hunt(
+    canary: &'static str,
+    workloads: &'static [Workload],
+    nemeses: &'static [&'static str],
+) -> Hunt {
+    Hunt {
+        rate: 50,
+        ..hunt(canary, workloads, nemeses)
     }
 }
 
@@ -56,19 +72,27 @@ const fn archive_hunt(canary: &'static str, nemeses: &'static [&'static str]) ->
     }
 }
 
-/// As many operations a second as are worth their processor time in a simulation.
+const fn life_story_hunt(canary: &'static str) -> Hunt {
+    Hunt {
+        needs_archive: true,
+        is_life_story: true,
+        ..hunt(canary, &[], &[])
+    }
+}
+
+/// The highest operation rate that is worth its CPU time in a simulation.
 const SIMULATED_RATE: u32 = 400;
 
 pub(crate) const HUNTS: &[Hunt] = &[
-    // Shows when a client reads from another member than the one that took the write.
+    // This bug appears when a client reads from a different member than it wrote to.
     hunt("stale-read", &[Workload::Register], &["isolate-follower"]),
-    // A leader that is cut off, or wakes up, and still answers.
+    // A leader keeps serving reads after it is isolated or resumes from a pause.
     hunt(
         "lease-read-without-bound",
         &[Workload::Register],
         &["isolate-leader", "pause-leader"],
     ),
-    // It shows if no member is lucky enough to keep all.
+    // This bug appears only if every member loses some unsynced writes.
     Hunt {
         seconds: 30,
         ..hunt(
@@ -77,9 +101,9 @@ pub(crate) const HUNTS: &[Hunt] = &[
             &["power-cut"],
         )
     },
-    // Those who come back remember an older term.
+    // Restarted members report an older term.
     hunt("vote-not-durable", &[Workload::Register], &["kill-all"]),
-    // Long enough that the follower needs a snapshot, under watchers who stay with it.
+    // The rate is high enough that the follower needs a snapshot while its watchers stay connected.
     Hunt {
         rate: 2000,
         ..hunt(
@@ -101,8 +125,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Compaction],
         &["kill-one"],
     ),
-    // Snapshots and compactions flush the state: after some of them a member that was killed has
-    // something to go on from.
+    // Snapshots and compactions flush the state, so a killed member has saved state to resume from.
     Hunt {
         seconds: 30,
         ..hunt(
@@ -122,9 +145,9 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Lease],
         &["kill-followers"],
     ),
-    // All come back at once, and the leader before anybody else stands for election.
+    // All members restart at once, and the leader is back before another member campaigns.
     hunt("leader-restore-on", &[Workload::Register], &["kill-all"]),
-    // Only what comes in one batch can change places in it.
+    // Only commands in the same batch can be swapped, so the rate is high.
     Hunt {
         rate: 2000,
         ..hunt(
@@ -133,13 +156,13 @@ pub(crate) const HUNTS: &[Hunt] = &[
             &["isolate-follower"],
         )
     },
-    // Ranges are deleted there.
+    // This workload deletes ranges.
     hunt(
         "non-deterministic-apply",
         &[Workload::Watch],
         &["isolate-follower"],
     ),
-    // A batch that is with the leader when its link goes.
+    // This bug appears only if the link fails after a batch has reached the leader.
     Hunt {
         seconds: 30,
         rate: 2000,
@@ -149,14 +172,14 @@ pub(crate) const HUNTS: &[Hunt] = &[
             &["flapping", "flapping-leader", "kill-leader"],
         )
     },
-    // A follower that stands still for a moment takes what waited at its door by rights that are over.
+    // A lagging follower checks commands against outdated permissions before it forwards them.
     hunt(
         "rights-at-door-only",
         &[Workload::Users],
-        &["cpu", "pause-follower"],
+        &["slow-sync-follower"],
     ),
     hunt("token-outlives-user", &[Workload::Users], &["kill-one"]),
-    // Long enough that the follower needs a snapshot.
+    // The rate is high enough that the follower needs a snapshot.
     Hunt {
         rate: 2000,
         ..hunt(
@@ -165,42 +188,58 @@ pub(crate) const HUNTS: &[Hunt] = &[
             &["isolate-follower"],
         )
     },
-    // A leader that is cut off still appends to its log for a moment.
+    // A leader that is partitioned still appends to its log for a moment.
     archive_hunt("archive-uncommitted", &["isolate-leader"]),
     archive_hunt("archive-skips-at-takeover", &["kill-leader"]),
-    // It shows in the cluster that is restored after the run.
+    // This bug appears in the cluster that is restored after the run.
     archive_hunt("archive-line-reused", &["kill-one"]),
+    life_story_hunt("archive-stop-skips-rest"),
+    life_story_hunt("archive-trusts-listing"),
+    light_hunt("slow-is-dead", &[Workload::Register], &["slow-sync-all"]),
+    light_hunt(
+        "unreachable-leader-stays",
+        &[Workload::Register],
+        &["closed-port-leader"],
+    ),
+    light_hunt(
+        "stale-after-relay",
+        &[Workload::Serializable, Workload::Register],
+        &["lost-packets-follower"],
+    ),
 ];
 
-/// What is asked for.
+/// The command-line arguments of `canaries`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
-    /// Only these (default: all, and the control).
+    /// Run only these canaries (default: all canaries, and a control run with no bug).
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
-    /// So many seeds each, at most (default: 4; in the simulation 25).
+    /// The maximum number of seeds to try per canary (default: 4, or 25 with --sim).
     #[arg(long)]
     pub seeds: Option<u64>,
-    /// The first of them.
+    /// The first seed to try.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// In the simulation: needs quorate-sim, and no cluster.
+    /// Run in the simulator instead of on a real cluster. Requires quorate-sim.
     #[arg(long)]
     pub sim: bool,
-    /// Simulated, of each seed.
+    /// The simulated time for each seed.
     #[arg(long, default_value = "20s", value_parser = command::duration, requires = "sim")]
     pub time: Duration,
-    /// Simulations at a time.
+    /// The number of simulations to run in parallel.
     #[arg(long, default_value_t = 2, requires = "sim")]
     pub jobs: usize,
-    /// Clients and faults as the seed draws them, not each canary's own.
+    /// Choose workloads and faults randomly from the seed, instead of using each canary's own.
     #[arg(long, requires = "sim")]
     pub swarm: bool,
 }
 
 impl Hunt {
-    /// Its clients and faults, for the simulator's command line.
-    pub(crate) fn wishes(&self) -> Vec<String> {
+    /// The simulator's flags for this hunt's workloads and faults.
+    pub(crate) fn sim_arguments(&self) -> Vec<String> {
+        if self.is_life_story {
+            return vec!["--life-story".to_owned()];
+        }
         let workloads: Vec<&str> = self.workloads.iter().map(|it| it.name()).collect();
         let pairs = [
             ("--workload", workloads.join(",")),
@@ -219,28 +258,25 @@ impl Arguments {
     }
 }
 
-/// What became of one.
+/// The result for one canary.
 struct Row {
     canary: &'static str,
     outcome: Outcome,
-    /// All its runs together.
+    /// The total time of all its runs.
     took: Duration,
     seed: u64,
     again: String,
 }
 
 enum Outcome {
-    /// By these judges; when the first violation shows, in seconds of the run, if it says.
+    /// The judges that caught it, and the time of the first violation in seconds, if known.
     Caught(Vec<String>, Option<f64>),
-    /// The control: nothing was planted, nothing was found.
+    /// The control run found nothing.
     Clean,
     Missed,
 }
 
-/// Runs the control and every canary; true if the one passed and all of the others were caught.
-///
-/// # Errors
-/// There is no `quorate-canaries`, or it knows other canaries than this file.
+/// Runs the control and every canary. Returns true if the control passed and every canary was caught.
 pub async fn run(arguments: &Arguments) -> Result<bool> {
     if arguments.sim {
         let hunt = sim::hunt::Hunt {
@@ -282,7 +318,7 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
     Ok(rows.iter().all(Row::is_well))
 }
 
-/// Whether a binary has the canaries that are hunted here, and there is one of every name in `only`.
+/// Checks that the binary's canaries match the hunts, and that every name in `only` exists.
 pub(crate) fn known_to(binary: &BTreeSet<String>, only: &[String]) -> Result<()> {
     let ours: BTreeSet<String> = HUNTS.iter().map(|hunt| hunt.canary.to_owned()).collect();
     ensure!(
@@ -295,7 +331,7 @@ pub(crate) fn known_to(binary: &BTreeSet<String>, only: &[String]) -> Result<()>
     Ok(())
 }
 
-/// The names that the binary itself gives when it is asked for one that it does not have.
+/// Lists a binary's canaries, from the error that it prints for an unknown name.
 pub(crate) fn canaries_of(binary: &Path) -> Result<BTreeSet<String>> {
     let output = Command::new(binary)
         .arg("--version")
@@ -309,7 +345,7 @@ pub(crate) fn canaries_of(binary: &Path) -> Result<BTreeSet<String>> {
     Ok(names.split_whitespace().map(str::to_owned).collect())
 }
 
-/// All hunts at once, with nothing to be found.
+/// Runs the workloads and faults of all hunts together, with no bug planted.
 async fn control(seed: u64) -> Result<Row> {
     let workloads: BTreeSet<Workload> = HUNTS.iter().flat_map(|it| it.workloads).copied().collect();
     let nemeses: BTreeSet<&str> = HUNTS.iter().flat_map(|it| it.nemeses).copied().collect();
@@ -332,7 +368,7 @@ async fn control(seed: u64) -> Result<Row> {
     })
 }
 
-/// Runs until it is caught, or the seeds are used up.
+/// Tries seeds until the canary is caught or the seeds run out.
 async fn hunt_down(hunt: &Hunt, wanted: &Arguments) -> Result<Row> {
     let begun = Instant::now();
     let mut row = Row {
@@ -364,7 +400,7 @@ async fn hunt_down(hunt: &Hunt, wanted: &Arguments) -> Result<Row> {
     Ok(row)
 }
 
-/// Three members of our own, as `run` has them by default.
+/// The default arguments of `run`: three Quorate members.
 fn of_quorate(seed: u64) -> command::Arguments {
     command::Arguments {
         cluster: Kind::Quorate,
@@ -384,7 +420,7 @@ fn of_quorate(seed: u64) -> command::Arguments {
     }
 }
 
-/// One run, recorded and judged: what was found, if anything was.
+/// Records and judges one run. Returns the failure that was found, if any.
 async fn one_run(name: &str, arguments: &command::Arguments) -> Result<(Plan, Option<Outcome>)> {
     let plan = command::plan(arguments)?;
     println!("{}", plan.schedule);
@@ -393,7 +429,7 @@ async fn one_run(name: &str, arguments: &command::Arguments) -> Result<(Plan, Op
     recording.save(&dir, false)?;
     let judged = tokio::task::block_in_place(|| verdict::conclude(&recording, &dir, None))?;
     verdict::print(&recording, &judged);
-    // With nothing planted a judge that cannot decide is as bad as one that finds something.
+    // In the control run, an undecided judge counts as a failure too.
     let counts = match arguments.canary.as_deref() {
         Some("") => Verdict::fails_run,
         _ => Verdict::is_violation,
@@ -403,7 +439,8 @@ async fn one_run(name: &str, arguments: &command::Arguments) -> Result<(Plan, Op
     Ok((plan, outcome))
 }
 
-/// Who caught it; trouble of the run itself, a member that does not come back, counts too.
+/// Returns the judges that caught the bug. An error in the run itself, such as a member that doesn't restart, also
+/// counts.
 fn found(
     findings: &[Finding],
     recording: &Recording,
@@ -438,7 +475,7 @@ impl Row {
         }
     }
 
-    /// Of the table.
+    /// Formats a row of the table.
     fn line(&self) -> String {
         let (judges, shown) = match &self.outcome {
             Outcome::Caught(judges, shown) => {
@@ -459,7 +496,7 @@ mod tests {
     use crate::schedule::nemesis;
 
     #[test]
-    fn every_canary_has_one_hunt_and_its_faults_exist() {
+    fn every_canary_has_one_hunt_with_valid_fault_names() {
         let mut seen = BTreeSet::new();
         for hunt in HUNTS {
             assert!(seen.insert(hunt.canary), "{} twice", hunt.canary);
@@ -470,13 +507,14 @@ mod tests {
                 nemesis: hunt.nemeses.iter().map(|it| (*it).to_owned()).collect(),
                 ..of_quorate(1)
             };
-            assert!(!command::plan(&arguments).unwrap().schedule.steps.is_empty());
+            let has_faults = || !command::plan(&arguments).unwrap().schedule.steps.is_empty();
+            assert!(hunt.is_life_story || has_faults());
         }
         assert!(seen.len() >= 12);
     }
 
     #[test]
-    fn trouble_catches_where_no_judge_does() {
+    fn a_run_error_counts_as_catching_the_canary_even_if_no_judge_fails() {
         let mut recording = Recording::default();
         let passed = Finding::passed("watch-unique", "", 1, "");
         let failed = |verdict| verdict == Verdict::Failed;

@@ -1,22 +1,21 @@
 //! The one place that opens channels to members.
 //!
-//! By default a channel is a TCP connection. A simulation sets its own dialler, once for the whole process;
-//! clients, watchers and probes need not know. So one process holds at most one simulation.
+//! By default a channel is a TCP connection. A simulation sets its own dialer once for the whole process, so clients,
+//! watchers and probes need no changes. A process can therefore run at most one simulation.
 
 use anyhow::{Result, ensure};
 use std::sync::OnceLock;
 use tonic::transport::{Channel, Endpoint};
 
-/// Opens a channel that dials when first used, and again after every loss of the connection.
+/// Opens a channel that connects on first use and reconnects automatically.
 pub type Dialler = Box<dyn Fn(&Endpoint) -> Channel + Send + Sync>;
 
-/// Without one: TCP.
+/// If unset, channels use TCP.
 static DIALLER: OnceLock<Dialler> = OnceLock::new();
 
-/// From here on this process opens its channels so. Channels that are open already stay what they are.
+/// Makes this process open new channels with `dialler`. Existing channels are unaffected.
 ///
-/// # Errors
-/// There is a dialler already.
+/// A process can set it only once.
 pub fn through(dialler: Dialler) -> Result<()> {
     ensure!(
         DIALLER.set(dialler).is_ok(),
@@ -25,7 +24,7 @@ pub fn through(dialler: Dialler) -> Result<()> {
     Ok(())
 }
 
-/// A channel that dials when first used, and again after every loss of the connection.
+/// Opens a channel that connects on first use and reconnects automatically.
 pub fn lazily(endpoint: &Endpoint) -> Channel {
     match DIALLER.get() {
         None => endpoint.connect_lazy(),

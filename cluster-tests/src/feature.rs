@@ -1,6 +1,7 @@
 //! The parts of etcd's API that a store may lack.
 
-/// [`crate::trial::features`] finds out which ones work. Workloads and judges do without the others.
+/// A part of etcd's API. [`crate::trial::features`] detects which features a store supports. Workloads and judges skip
+/// the unsupported ones.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, serde::Serialize, serde::Deserialize,
 )]
@@ -56,7 +57,7 @@ impl Feature {
         value.map(|it| it.get_name().to_owned()).unwrap_or_default()
     }
 
-    /// Why something is not asked of a store that `lacks` these, if it `needs` one of them.
+    /// Returns the reason to skip a check that `needs` a feature which the store `lacks`.
     pub fn excuse(needs: &[Self], lacks: &[Self]) -> Option<String> {
         let missing = needs.iter().filter(|feature| lacks.contains(feature));
         let names: Vec<String> = missing.map(|feature| feature.name()).collect();

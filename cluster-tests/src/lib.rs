@@ -1,29 +1,29 @@
-//! The partition laboratory: clusters of real processes with real disks, links that can be cut,
-//! histories and the judges that read them.
+//! The fault-testing harness: clusters of real processes with real disks, network partitions, recorded histories and
+//! the judges that check them.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | [`trial`] | `quorate-lab judge`: everything below, pointed at any store |
-//! | [`cluster`] | a cluster as a run sees it: real processes, a simulation, or only endpoints |
-//! | [`supervisor`] | a member's system calls on its files: listed, delayed, failed, and taken back |
-//! | [`door`] [`dial`] [`caller`] | a client of one member, without hidden retries; its channel; its token |
-//! | [`observe`] [`wait`] | what a member says about itself; polling until a deadline |
+//! | [`trial`] | `quorate-lab judge`, which applies everything below to any store |
+//! | [`cluster`] | the cluster under test: real processes, a simulation, or only endpoints |
+//! | [`supervisor`] | intercepts a member's file system calls to list, delay, fail or undo them |
+//! | [`member_client`] [`dial`] [`caller`] | a client without hidden retries, its channel and its token |
+//! | [`observe`] [`wait`] | a member's status, and polling with a deadline |
 //! | [`feature`] | the parts of the API that a store may lack |
-//! | [`raw`] | calls whose request is bytes |
-//! | [`schedule`] | which faults, when, as data; what each makes of the world |
+//! | [`raw`] | calls with raw bytes as the request |
+//! | [`schedule`] | fault schedules as data, and the effect of each fault |
 //! | [`workload`] | what the clients do |
-//! | [`history`] | a run as data: requests, answers, what happened to the cluster |
-//! | [`judge`] | what a run must not show |
-//! | [`run`] | a cluster, clients and faults together; the judges and the report after |
-//! | [`list`] | which faults, workloads, judges and stories there are |
-//! | [`canaries`] | planted bugs, until a judge catches each |
-//! | [`report`] | what a run looks like: one page that opens offline, the sentence, the matrix |
-//! | [`script`] | stories of partitions: readable transcripts with recorded output |
-//! | [`shrink`] | the smallest list that still fails |
-//! | [`sim`] | the same in one thread: network, clock and disk simulated |
-//! | [`stress`] | hostile input, watchers that do not read, leases by the thousand, fsyncs counted |
-//! | [`compare`] | the same to Quorate and to a real etcd: requests, watches, HTTP, command lines, traps |
-//! | [`mod@bench`] | the same load on Quorate and on etcd, in turn |
+//! | [`history`] | a run as data: requests, responses and cluster events |
+//! | [`judge`] | the checks of a recorded run |
+//! | [`run`] | runs a cluster with clients and faults, then judges it and writes the report |
+//! | [`list`] | lists the faults, workloads, judges and scripted scenarios |
+//! | [`canaries`] | planted bugs that the judges must catch |
+//! | [`report`] | a run's offline HTML page, its summary and the matrix |
+//! | [`script`] | scripted partition scenarios, as readable transcripts with recorded output |
+//! | [`shrink`] | finds the smallest list that still fails |
+//! | [`sim`] | runs on one thread with a simulated network, clock and disk |
+//! | [`stress`] | hostile input, stalled watchers, thousands of leases and fsync counts |
+//! | [`compare`] | compares Quorate with a real etcd: requests, watches, HTTP, command lines, traps |
+//! | [`mod@bench`] | runs the same load on Quorate and etcd in turn |
 #![allow(clippy::print_stdout, reason = "the laboratory talks to a terminal")]
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
@@ -35,11 +35,11 @@ pub mod canaries;
 pub mod cluster;
 pub mod compare;
 pub mod dial;
-pub mod door;
 pub mod feature;
 pub mod history;
 pub mod judge;
 pub mod list;
+pub mod member_client;
 pub mod metrics;
 pub mod observe;
 pub mod raw;

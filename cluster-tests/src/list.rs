@@ -1,5 +1,5 @@
-//! `cluster-tests list`: which faults, workloads, judges and stories there are. Each is described by the code
-//! that it is made of, so the list is always complete.
+//! `cluster-tests list`: the faults, workloads, judges and scripted scenarios. The descriptions come from the code
+//! itself, so the list is always complete.
 
 use crate::feature::Feature;
 use crate::history::recording::Recording;
@@ -12,13 +12,10 @@ use rand::rngs::StdRng;
 use std::fmt::Write as _;
 use std::path::Path;
 
-/// A name and what it stands for.
+/// A name and its description.
 type Entry = (String, String);
 
-/// The whole list, with the stories in this directory.
-///
-/// # Errors
-/// The stories cannot be read.
+/// Formats the whole list, including the scripts in `home`.
 pub fn text(home: Option<&Path>) -> Result<String> {
     let mut text = String::new();
     let mut sections = vec![
@@ -28,7 +25,7 @@ pub fn text(home: Option<&Path>) -> Result<String> {
         ("Judges of a run with faults", judges()),
     ];
     if let Some(home) = home {
-        sections.push(("Stories (cluster-tests/scripts/*.script)", stories(home)?));
+        sections.push(("Stories (cluster-tests/golden/*.script)", stories(home)?));
     }
     for (title, entries) in sections {
         let width = entries.iter().map(|(name, _)| name.len()).max();
@@ -55,12 +52,18 @@ fn faults() -> Vec<Entry> {
     CATALOGUE.iter().map(describe).chain([combined]).collect()
 }
 
-/// What must hold under a fault, and where there can be such a one.
+/// Describes what must hold under a fault, and which clusters support it.
 fn conditions(nemesis: &Nemesis) -> String {
     let mut conditions = vec![match nemesis.expects.serves_within {
         Some(timeouts) => format!("serves within {timeouts} election timeouts"),
-        None => "safety".to_owned(),
+        None => format!(
+            "safety only: {}",
+            nemesis.expects.excuse.unwrap_or_default()
+        ),
     }];
+    if nemesis.expects.keeps_clients {
+        conditions.push("keeps its clients".to_owned());
+    }
     if let Some(most) = nemesis.expects.elections_max {
         conditions.push(format!("at most {most} elections"));
     }
@@ -81,7 +84,7 @@ fn described<T: clap::ValueEnum>() -> Vec<Entry> {
     T::value_variants().iter().filter_map(describe).collect()
 }
 
-/// Every judge says what it holds, also of a run in which nothing happened.
+/// Collects each judge's guarantee, which it reports even for an empty run.
 fn judges() -> Vec<Entry> {
     let findings = judge(&Recording::default()).into_iter();
     findings
@@ -89,7 +92,7 @@ fn judges() -> Vec<Entry> {
         .collect()
 }
 
-/// The first line of a story says what it is about.
+/// Lists the scripts. The first line of each is its description.
 fn stories(home: &Path) -> Result<Vec<Entry>> {
     let mut stories = Vec::new();
     for entry in home
@@ -116,8 +119,8 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn everything_is_listed_once_and_described() {
-        let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts");
+    fn every_list_entry_appears_once_with_a_description() {
+        let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
         for (entries, at_least) in [
             (faults(), CATALOGUE.len() + 1),
             (described::<Workload>(), Workload::ALL.len()),

@@ -1,4 +1,4 @@
-//! `cluster-tests`: what the scripts call.
+//! `cluster-tests`, the program that the scripts call.
 #![allow(clippy::print_stdout, reason = "it talks to a terminal")]
 
 use anyhow::{Context as _, Result};
@@ -9,18 +9,18 @@ use cluster_tests::compare::differential::generate::Area;
 use cluster_tests::compare::differential::{self, Plan};
 use cluster_tests::compare::{ctl, gateway, traps};
 use cluster_tests::run::{command, matrix, moving};
-use cluster_tests::stress::{self, Story};
+use cluster_tests::stress::{self, StressScenario};
 use cluster_tests::{canaries, list, quiet_on_a_closed_pipe, script, sim};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use tikv_jemallocator::Jemalloc;
 
-/// As the product's: a client that allocates slowly makes every server look slow.
+/// The same allocator as the product's, because a client that allocates slowly makes every server look slow.
 #[global_allocator]
 static ALLOCATOR: Jemalloc = Jemalloc;
 
-/// The partition laboratory.
+/// Tests Quorate clusters under network partitions and other faults.
 #[derive(Parser)]
 #[command(name = "cluster-tests", arg_required_else_help = true)]
 struct Arguments {
@@ -30,94 +30,96 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Quorate and etcd under the same load, in turn.
+    /// Benchmark Quorate and etcd in turn under the same load.
     Bench(BenchArguments),
-    /// The server that does nothing, which the bench measures its client with.
+    /// Run a no-op server, which the benchmark uses to measure its own client's overhead.
     #[command(hide = true)]
     EmptyHandler { address: String },
-    /// The same requests to Quorate and to a real etcd; every answer compared.
+    /// Send the same requests to Quorate and to a real etcd, and compare every response.
     Differential {
         #[arg(long, default_value_t = 20_000)]
         requests: usize,
-        /// Repeats a run (default: a random one).
+        /// The random seed, to reproduce an earlier run (default: a random seed).
         #[arg(long)]
         seed: Option<u64>,
-        /// What is compared with etcd.
+        /// The server to compare with etcd.
         #[arg(long, value_enum, default_value = "quorate")]
         subject: Program,
-        /// Only these services, and the KV service.
+        /// Test only these services, in addition to the KV service.
         #[arg(long, value_enum, value_delimiter = ',')]
         areas: Vec<Area>,
-        /// How long a run that failed may be shortened.
+        /// The maximum number of seconds to spend shrinking a failed run.
         #[arg(long, default_value_t = 300)]
         shrink_seconds: u64,
-        /// Where the data goes; in memory it is quicker, and nothing here is about disks.
+        /// The directory for the servers' data. An in-memory file system is faster, and this test doesn't depend on
+        /// disks.
         #[arg(long, default_value = "target/faults")]
         dir: PathBuf,
     },
-    /// The traps of the etcd API, on a real etcd and on Quorate.
+    /// Check known pitfalls of the etcd API on a real etcd and on Quorate.
     Traps {
-        /// Only on this server.
+        /// Run only on this server.
         #[arg(long, value_enum)]
         program: Option<Program>,
-        /// Only these, by number.
+        /// Run only the traps with these numbers.
         #[arg(long, value_delimiter = ',')]
         only: Vec<u32>,
         /// Write etcd's responses to cluster-tests/src/compare/traps/answers.txt.
         #[arg(long, conflicts_with_all = ["program", "only"])]
         record: bool,
     },
-    /// The JSON gateway beside a real etcd's.
+    /// Compare Quorate's JSON gateway with a real etcd's.
     Gateway,
-    /// The same command lines to our client and to etcdctl, each against its own etcd.
+    /// Run the same commands with our client and with etcdctl, each against its own etcd, and compare the output.
     Ctl {
-        /// Only what is about users, with our client on this server.
+        /// Compare only the commands for users and roles, with our client connected to this server.
         #[arg(long, value_enum)]
         users_of: Option<Program>,
     },
-    /// Clients at work while links are cut and members die; judges; a report.
+    /// Run client workloads while partitioning and killing members, then judge the history and write a report.
     Run {
         #[command(flatten)]
         arguments: command::Arguments,
-        /// Every fault that applies, one run each; a matrix.
+        /// Run once for each applicable fault, and write a matrix of the results.
         #[arg(long, conflicts_with_all = ["schedule", "time", "nemesis"])]
         all: bool,
-        /// Of --all.
-        #[arg(long, default_value = "20m", value_parser = command::duration)]
+        /// The time budget for --all.
+        #[arg(long, default_value = "40m", value_parser = command::duration)]
         budget: Duration,
     },
-    /// Clients that move from an etcd to Quorate and back, by `quorate adopt`, while members are killed.
+    /// Migrate clients from etcd to Quorate and back with `quorate adopt`, while killing members.
     Move(moving::Arguments),
-    /// Show which faults, workloads, judges and stories there are.
+    /// List the available faults, workloads, judges and scripted scenarios.
     List,
     /// Judge a recorded run again.
     Check {
         dir: PathBuf,
-        /// The other run of a comparison.
+        /// The directory of a control run to compare this run with.
         #[arg(long)]
         control: Option<PathBuf>,
     },
-    /// Plant bugs, one after the other, until a judge catches each: needs quorate-canaries.
+    /// Plant bugs one at a time, and check that a judge catches each. Requires quorate-canaries.
     Canaries(canaries::Arguments),
-    /// Tell written stories, and compare with what is recorded.
+    /// Run scripted scenarios, and compare their output with the recorded output.
     Script(script::command::Arguments),
-    /// The same in simulated time: seeds, each a cluster, clients and faults of its own, exact.
+    /// Run deterministic simulations. Each seed determines its own cluster, clients and faults.
     Sim(sim::command::Arguments),
-    /// Hostile input, watchers that do not read, leases by the thousand, fsyncs counted.
+    /// Run stress tests: hostile input, watchers that don't read, thousands of leases, and fsync counts.
     ///
-    /// Kills, power cuts, snapshots and changes of members are nemeses of `run`, and what a Kubernetes
-    /// control plane does is a workload of it.
+    /// Use `run` for kills, power failures, snapshots and membership changes, and for the workload that imitates a
+    /// Kubernetes control plane.
     Faults {
-        /// Repeats a run (default: a random one).
+        /// The random seed, to reproduce an earlier run (default: a random seed).
         #[arg(long)]
         seed: Option<u64>,
-        /// Only these stories.
+        /// Run only these scenarios.
         #[arg(long, value_enum, value_delimiter = ',')]
-        only: Vec<Story>,
-        /// On which server; etcd shows that fsync and hostile ask no more than it does.
+        only: Vec<StressScenario>,
+        /// The server to test. Running on etcd shows that the fsync and hostile scenarios require no more than etcd
+        /// provides.
         #[arg(long, value_enum, default_value = "quorate")]
         program: Program,
-        /// How many live while others end.
+        /// The number of leases that stay alive while other leases expire.
         #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(i64).range(0..200_000))]
         leases: i64,
     },
@@ -125,27 +127,27 @@ enum Command {
 
 #[derive(clap::Args)]
 struct BenchArguments {
-    /// What Quorate is compared with.
+    /// The server to compare Quorate with.
     #[arg(long, value_enum, default_value = "etcd")]
     peer: Peer,
-    /// Another etcd than the one on the path.
+    /// The etcd binary to use instead of the one on the PATH.
     #[arg(long)]
     peer_bin: Option<PathBuf>,
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Of each load.
+    /// How many seconds to run each load.
     #[arg(long, default_value_t = 5)]
     seconds: u64,
-    /// Three minutes: one round of the loads that are soon told.
+    /// Run one round of only the short scenarios, which takes about three minutes.
     #[arg(long, conflicts_with_all = ["rounds", "seconds"])]
     quick: bool,
-    /// Only these.
+    /// Run only these scenarios.
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<Scenario>,
-    /// Of the scenario `load` only those, by call and clients: put:64, get:256.
+    /// In the `load` scenario, run only these loads, given as CALL:CLIENTS (for example put:64,get:256).
     #[arg(long, value_delimiter = ',')]
     loads: Vec<String>,
-    /// Where the table goes.
+    /// The directory for the table of results.
     #[arg(long, default_value = "target/bench")]
     dir: PathBuf,
 }
@@ -190,7 +192,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// What a run that did not pass is to the shell.
+/// Turns a failed run into an error, which sets the exit code.
 fn passed(passed: bool) -> Result<()> {
     anyhow::ensure!(passed, "the run did not pass");
     Ok(())
@@ -233,7 +235,7 @@ fn run(arguments: Arguments) -> Result<()> {
                 "{}",
                 list::text(Some(Path::new(concat!(
                     env!("CARGO_MANIFEST_DIR"),
-                    "/scripts"
+                    "/golden"
                 ))))?
             );
             Ok(())
@@ -290,22 +292,24 @@ fn run(arguments: Arguments) -> Result<()> {
                 program,
                 seed: seed.unwrap_or_else(random_seed),
                 leases,
-                dir: "target/faults".into(),
+                // Use one directory per server, because the suite runs these tests on Quorate and on etcd at the same
+                // time.
+                dir: format!("target/faults/{program}").into(),
             };
             let all = only.is_empty();
-            let stories = if all { &Story::ALL[..] } else { &only };
+            let stories = if all { &StressScenario::ALL[..] } else { &only };
             runtime.block_on(Box::pin(stress::run(&plan, stories)))
         }
     }
 }
 
-/// The client shares the machine with the servers that it measures.
+/// A single-threaded runtime, because the client shares the machine with the servers that it measures.
 fn one_thread() -> Result<tokio::runtime::Runtime> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_all().build().context("start the runtime")
 }
 
-/// Short enough to be typed again.
+/// A seed that is short enough to retype.
 fn random_seed() -> u64 {
     rand::random_range(0..1_000_000)
 }

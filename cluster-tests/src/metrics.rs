@@ -1,14 +1,11 @@
-//! What a server counts.
+//! Reads a server's metrics.
 
 use anyhow::{Context, Result};
 use std::str::FromStr;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// From a server's metrics page, by the smallest HTTP client there is.
-///
-/// # Errors
-/// The server does not answer, or does not count that.
+/// Reads one metric from a server's `/metrics` page, with a minimal HTTP client.
 pub async fn metric(address: &str, name: &str) -> Result<u64> {
     let stream = TcpStream::connect(address)
         .await
@@ -17,15 +14,12 @@ pub async fn metric(address: &str, name: &str) -> Result<u64> {
 }
 
 /// As [`metric`], over a connection that is already open.
-///
-/// # Errors
-/// The server does not answer, or does not count that.
 pub async fn metric_over<T: FromStr>(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     address: &str,
     name: &str,
 ) -> Result<T> {
-    // HTTP/1.0: no chunks, and the connection ends with the page.
+    // With HTTP/1.0 there is no chunking, and the server closes the connection after the page.
     let request = format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n");
     stream
         .write_all(request.as_bytes())

@@ -1,9 +1,9 @@
-//! What a member says of itself, for judges: Quorate's inspect call, or any etcd's status.
+//! A member's status for the judges, from Quorate's `Inspect` call or etcd's `Status`.
 //!
-//! The judges run on a real etcd too; that is how they are known to be right.
+//! The judges also run against a real etcd, which validates them.
 
 use crate::dial;
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use anyhow::{Context, Result};
 use quorate_proto::etcdserverpb::{HashKvRequest, StatusResponse};
 use quorate_proto::peer::peer_client::PeerClient;
@@ -13,43 +13,43 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-/// How long a member may take to speak of itself; a hash is a scan.
-pub const PATIENCE: Duration = Duration::from_secs(10);
-/// For those who look often: who does not answer within this time stands still.
-pub const GLANCE: Duration = Duration::from_millis(250);
+/// How long a status request can take. Computing the hash requires a full scan.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout for frequent polling. A member that takes longer counts as stalled.
+pub const POLL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// One member at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct Observation {
     pub member_id: u64,
     pub term: u64,
-    /// That term is the newest entry's that it has applied, and its own may be higher: etcd tells no
-    /// other (`EtcdServer.setTerm`).
+    /// Whether `term` is the term of the last applied entry, in which case the member's current term may be higher.
+    /// etcd reports only that term (`EtcdServer.setTerm`).
     pub term_lags: bool,
-    /// The leader it names; 0 for none.
+    /// The leader according to this member, or 0 for none.
     pub leader: u64,
     pub role: String,
-    /// Whether it has no vote.
+    /// Whether the member is a learner.
     pub learner: bool,
-    /// Members that vote, where the member tells.
+    /// The voters, if the member reports them.
     pub voters: Vec<u64>,
-    /// etcd does not tell what is not committed: as `committed_index`.
+    /// Equals `committed_index` for etcd, which doesn't report uncommitted entries.
     pub last_log_index: u64,
     pub committed_index: u64,
     pub applied_index: u64,
-    /// Of the last snapshot; 0 where it does not say, as the next.
+    /// The index of the last snapshot. This and `purged_index` are 0 if not reported.
     pub snapshot_index: u64,
     pub purged_index: u64,
     pub revision: i64,
-    /// Bytes; 0 where it does not say.
+    /// The size in bytes, or 0 if not reported.
     pub db_size: u64,
-    /// Fsyncs of its log since it started; 0 where it does not say (etcd's are in its metrics).
+    /// Log fsyncs since startup, or 0 if not reported. etcd has them in its metrics.
     pub log_fsyncs: u64,
     pub snapshots_installed: u64,
     pub fingerprint: Option<Fingerprint>,
 }
 
-/// The state at a position: equal positions must have equal hashes.
+/// A hash of the state at a position. Members at the same position must have the same hash.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Fingerprint {
     /// Applied log index (Quorate), or revision (etcd).
@@ -78,19 +78,16 @@ impl Observation {
     }
 }
 
-/// Looks at one member again and again, over connections that stay.
+/// Polls one member over persistent connections.
 #[derive(Debug)]
 pub struct Observer {
     inspect: Option<PeerClient<Channel>>,
-    door: Door,
+    client: MemberClient,
 }
 
 impl Observer {
-    /// Dials when first used, and again after every loss of a connection. `inspected_at`: where a
-    /// Quorate listens for peers; without, the member is asked what any etcd is.
-    ///
-    /// # Errors
-    /// A URL is not one.
+    /// Creates an observer that connects on first use and reconnects automatically. `inspected_at` is a Quorate
+    /// member's peer URL. Without it, only etcd's API is used.
     pub fn new(client_url: &str, inspected_at: Option<&str>) -> Result<Self> {
         let inspect = match inspected_at {
             None => None,
@@ -102,18 +99,17 @@ impl Observer {
         };
         Ok(Self {
             inspect,
-            door: Door::open(client_url, PATIENCE)?,
+            client: MemberClient::open(client_url, STATUS_TIMEOUT)?,
         })
     }
 
-    /// What the member says of itself. Its hash costs a scan.
-    ///
-    /// # Errors
-    /// It does not answer within `limit`.
-    pub async fn look(&mut self, with_hash: bool, limit: Duration) -> Result<Observation> {
+    /// Fetches the member's status. The hash requires a full scan.
+    pub async fn observe(&mut self, with_hash: bool, limit: Duration) -> Result<Observation> {
         let answer = match &mut self.inspect {
-            Some(inspect) => timeout(limit, from_inspect(inspect, &mut self.door, with_hash)).await,
-            None => timeout(limit, from_status(&mut self.door, with_hash)).await,
+            Some(inspect) => {
+                timeout(limit, from_inspect(inspect, &mut self.client, with_hash)).await
+            }
+            None => timeout(limit, from_status(&mut self.client, with_hash)).await,
         };
         answer.with_context(|| format!("no answer within {limit:?}"))?
     }
@@ -121,12 +117,14 @@ impl Observer {
 
 async fn from_inspect(
     inspect: &mut PeerClient<Channel>,
-    door: &mut Door,
+    client: &mut MemberClient,
     with_hash: bool,
 ) -> Result<Observation> {
     let index = |position: Option<Position>| position.map_or(0, |position| position.index);
-    let (answer, status) =
-        tokio::join!(inspect.inspect(InspectRequest { with_hash }), door.status(),);
+    let (answer, status) = tokio::join!(
+        inspect.inspect(InspectRequest { with_hash }),
+        client.status(),
+    );
     let answer: InspectResponse = answer.context("inspect")?.into_inner();
     let fingerprint = answer.hashed_at.map(|at| Fingerprint {
         at: at.index,
@@ -146,7 +144,7 @@ async fn from_inspect(
         snapshot_index: index(answer.snapshot),
         purged_index: index(answer.purged),
         revision: answer.revision,
-        // The peers' port may answer before the clients' does.
+        // The peer port may respond before the client port does.
         db_size: status.map_or(0, |status| db_size(&status)),
         log_fsyncs: answer.log_fsyncs,
         snapshots_installed: answer.snapshots_installed,
@@ -154,11 +152,11 @@ async fn from_inspect(
     })
 }
 
-async fn from_status(door: &mut Door, with_hash: bool) -> Result<Observation> {
-    let status = match door.status().await {
+async fn from_status(client: &mut MemberClient, with_hash: bool) -> Result<Observation> {
+    let status = match client.status().await {
         // A store without Status reports no roles, so any member that answers a read is treated as the leader.
         Err(refusal) if refusal.code() == tonic::Code::Unimplemented => {
-            let (revision, _) = door.get("/health").await?;
+            let (revision, _) = client.get("/health").await?;
             let role = "leader".to_owned();
             return Ok(Observation {
                 role,
@@ -170,7 +168,7 @@ async fn from_status(door: &mut Door, with_hash: bool) -> Result<Observation> {
     };
     let header = status.header.unwrap_or_default();
     let fingerprint = if with_hash {
-        let answer = door
+        let answer = client
             .maintenance
             .hash_kv(HashKvRequest { revision: 0 })
             .await;

@@ -1,4 +1,4 @@
-//! Calls whose request is bytes, not a message: what no generated client would send.
+//! Calls with raw bytes as the request, for sending requests that a generated client cannot produce.
 
 use bytes::{Buf, BufMut, Bytes};
 use std::time::Duration;
@@ -8,18 +8,12 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Status};
 
-/// Sends `message` as it is to `path` ("/package.Service/Method") and returns the answer's bytes.
-///
-/// # Errors
-/// What the server or the way to it says.
+/// Sends `message` unchanged to `path` ("/package.Service/Method") and returns the response's bytes.
 pub async fn call(channel: Channel, path: &'static str, message: Bytes) -> Result<Bytes, Status> {
     call_as(channel, path, message, &[]).await
 }
 
-/// As [`call`], with numbers as metadata.
-///
-/// # Errors
-/// As [`call`].
+/// Like [`call`], but also sends metadata with numeric values.
 pub async fn call_as(
     channel: Channel,
     path: &'static str,
@@ -38,16 +32,13 @@ pub async fn call_as(
     Ok(grpc.unary(request, path, RawCodec).await?.into_inner())
 }
 
-/// Whether a server said this: not the client's own timeout, nor a connection that broke.
-pub fn is_said(status: &Status) -> bool {
+/// Whether the status came from the server, rather than from a client timeout or a broken connection.
+pub fn is_from_server(status: &Status) -> bool {
     std::error::Error::source(status).is_none()
         && !matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded)
 }
 
-/// A channel of its own to `address`.
-///
-/// # Errors
-/// It cannot be dialled.
+/// Opens a new channel to `address`.
 pub async fn dial(address: &str) -> anyhow::Result<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{address}"))?;
     Ok(endpoint
@@ -57,7 +48,7 @@ pub async fn dial(address: &str) -> anyhow::Result<Channel> {
         .await?)
 }
 
-/// A protobuf field of bytes: tag, length, content.
+/// Encodes a length-delimited protobuf field: tag, length, content.
 pub fn field(number: u32, content: &[u8]) -> Vec<u8> {
     let mut bytes = varint(u64::from(number) << 3 | 2);
     bytes.extend(varint(content.len() as u64));
@@ -65,7 +56,7 @@ pub fn field(number: u32, content: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A protobuf field that is a number.
+/// Encodes a varint protobuf field.
 pub fn number(number: u32, value: u64) -> Vec<u8> {
     let mut bytes = varint(u64::from(number) << 3);
     bytes.extend(varint(value));

@@ -1,24 +1,24 @@
-//! The smallest list that still fails: delta debugging (Zeller and Hildebrandt 2002).
+//! Finds the smallest list that still fails, by delta debugging (Zeller and Hildebrandt 2002).
 //!
-//! Parts are left out, large ones first and single items last; what still fails without a part goes on without
-//! it. At the end no single item can be left out.
+//! It removes large parts first and single items last, and keeps each removal after which the list still fails. In the
+//! result, no single item can be removed.
 
 use anyhow::Result;
 
-/// A list that becomes smaller, one try after the other.
+/// The state of a shrinking search.
 #[derive(Debug)]
 pub struct Shrinking<T> {
     items: Vec<T>,
-    /// How many items are left out at once; 0: nothing more is tried.
+    /// How many items each attempt removes. 0 means that the search is over.
     part: usize,
-    /// Where the part begins.
+    /// The index of the first item that the next attempt removes.
     at: usize,
-    /// This round has left something out.
+    /// Whether this pass has removed anything.
     shrank: bool,
 }
 
 impl<T: Clone> Shrinking<T> {
-    /// `part`: how many items the first try leaves out.
+    /// `part` is how many items the first attempt removes.
     pub fn new(items: Vec<T>, part: usize) -> Self {
         Self {
             items,
@@ -28,10 +28,11 @@ impl<T: Clone> Shrinking<T> {
         }
     }
 
-    /// The next smaller list to try: [`Shrinking::accept`] or [`Shrinking::reject`] it. None: this is the end.
+    /// Returns the next smaller list to try, or `None` when done. Follow it with [`Shrinking::accept`] or
+    /// [`Shrinking::reject`].
     pub fn candidate(&mut self) -> Option<Vec<T>> {
         while self.at >= self.items.len() {
-            // Single items as often as that helps: leaving out one may make another needless.
+            // Repeat the single-item pass while it helps, because removing one item can make another unnecessary.
             if self.part > 1 || !self.shrank {
                 self.part /= 2;
             }
@@ -45,18 +46,18 @@ impl<T: Clone> Shrinking<T> {
         (self.part > 0).then(|| before.chain(after).cloned().collect())
     }
 
-    /// What the candidate lacks.
+    /// The items that the candidate omits.
     pub fn left_out(&self) -> impl Iterator<Item = &T> {
         self.items.iter().skip(self.at).take(self.part)
     }
 
-    /// The candidate still fails: it goes on with that.
+    /// Continues from the candidate, which still fails.
     pub fn accept(&mut self, candidate: Vec<T>) {
         self.items = candidate;
         self.shrank = true;
     }
 
-    /// The candidate does not fail: its part is needed.
+    /// Keeps the omitted part, because the candidate doesn't fail without it.
     pub fn reject(&mut self) {
         self.at += self.part;
     }
@@ -67,10 +68,7 @@ impl<T: Clone> Shrinking<T> {
     }
 }
 
-/// Leaves out as many of `items`, which fail, as it can.
-///
-/// # Errors
-/// Those of `fails`.
+/// Removes as many items as possible from a failing list.
 pub async fn shrink<T: Clone>(
     items: Vec<T>,
     mut fails: impl AsyncFnMut(&[T]) -> Result<bool>,
@@ -92,7 +90,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_needed_is_left() {
+    async fn shrinking_keeps_only_the_necessary_items() {
         for needed in [vec![], vec![0], vec![3, 17], vec![5, 6, 7, 19]] {
             let fails = async |some: &[u32]| Ok(needed.iter().all(|one| some.contains(one)));
             assert_eq!(shrink((0..20).collect(), fails).await.unwrap(), needed);

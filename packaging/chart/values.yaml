@@ -39,6 +39,7 @@ auth:
     # Requires clients to authenticate, and creates the root user.
     create: true
     # If empty, generated on first install. Set it if you use `helm template` or Argo CD, which cannot read the generated one.
+    # Existing data keeps its own password. To change that, see "The root password" in docs/helm-chart.md.
     rootPassword: ""
     existingSecret: ""
     existingSecretPasswordKey: etcd-root-password
@@ -63,6 +64,7 @@ auth:
     certKeyFilename: key.pem
     # Defaults to ca.crt if client certificates are required.
     caFilename: ""
+  # Choose these at the first install. To change them later, see "Turn on peer TLS" in docs/helm-chart.md.
   peer:
     secureTransport: false
     useAutoTLS: false
@@ -78,7 +80,7 @@ initialClusterToken: etcd-cluster-k8s
 logLevel: info
 # New: writes an audit log to the pod's log, with one JSON line per request.
 auditLog: false
-# New: takes over the etcd data on the volumes. Scale the etcd pods to 0 first: see docs/installing.md.
+# New: takes over the etcd data on the volumes. Scale the etcd pods to 0 first: see docs/helm-chart.md.
 takeOverEtcd: false
 
 # A configuration file in etcd's format. If set, all etcd settings come from it.
@@ -89,6 +91,7 @@ extraEnvVarsCM: ""
 extraEnvVarsSecret: ""
 command: []
 args: []
+# Unless you set preStop, a stopping pod keeps serving for 3 s while the Service drops it (Kubernetes 1.30 or newer).
 lifecycleHooks: {}
 
 containerPorts:
@@ -191,7 +194,7 @@ hostAliases: []
 priorityClassName: ""
 schedulerName: ""
 runtimeClassName: ""
-# A member takes at most 25 s to finish its requests and hand over leadership.
+# A member takes at most 25 s to finish its requests and hand over leadership. Below 28 s, the pause before that is left out.
 terminationGracePeriodSeconds: 30
 podManagementPolicy: Parallel
 updateStrategy:
@@ -261,6 +264,12 @@ archive:
   existingSecret: ""
   # Gets credentials from the cloud's instance metadata service.
   machineRole: false
+  # If all members start without data, they restore the archive and serve.
+  autoRestore: false
+  encryption:
+    # A Secret with an age key file, for both the members and the proof. Keep a copy outside this Kubernetes cluster.
+    existingSecret: ""
+    keyFilename: key.txt
   # For both the members and the proof: AWS_REGION, say, or the shared volume of a file:/// URL.
   extraEnvVars: []
   extraVolumes: []

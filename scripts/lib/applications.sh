@@ -45,11 +45,3 @@ applications_story() {
     PATH="$APPLICATIONS/python/bin:$ETCD:$APPLICATIONS/conda/bin:$PATH" GRPC_ENABLE_FORK_SUPPORT=0 on_its_own_localhost \
         python3 -B "$APPLICATIONS_SOURCE/story.py" "$directory" "$QUORATE_CLUSTER_IP" "$1" "$program"
 }
-
-check_applications_python() (
-    set -e
-    cd packaging
-    "$CHART_TOOLS/bin/ruff" format --config pyproject.toml --check "$APPLICATIONS_SOURCE"
-    "$CHART_TOOLS/bin/ruff" check --config pyproject.toml --config "src = ['$APPLICATIONS_SOURCE']" "$APPLICATIONS_SOURCE"
-    "$CHART_TOOLS/bin/mypy" "$APPLICATIONS_SOURCE"
-)

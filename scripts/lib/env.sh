@@ -9,7 +9,8 @@ TARGET="${CARGO_TARGET_DIR:-$ROOT/target}"
 TOOLS="$QUORATE_CACHE/tools"
 export PATH="$PATH:$TOOLS/usr/bin"
 LAB="$TARGET/debug/cluster-tests"
-OPTIMIZED_LAB="$TARGET/release/cluster-tests"
+OPTIMIZED="$TARGET/release"
+OPTIMIZED_LAB="$OPTIMIZED/cluster-tests"
 LOCAL="$ROOT/scripts/lib/cluster"
 
 say() { printf '==> %s\n' "$*" >&2; }

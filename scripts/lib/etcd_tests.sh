@@ -31,6 +31,6 @@ etcd_tests() (
     "$ETCD_TESTS/$1.test" -bin-dir "$programs" -test.v -test.timeout 60m -test.run "$2" -test.skip "$differences" \
         > "$log" 2>&1 || failed=$?
     printf '%s: %d passed\n' "$1" "$(grep -c '^--- PASS' "$log")"
-    grep -E '^ *--- FAIL|^panic:' "$log" || true
+    grep -E '^ *--- (FAIL|SKIP)|^panic:' "$log" || true
     [ "$failed" = 0 ] && grep -q '^--- PASS' "$log"
 )

@@ -36,6 +36,6 @@ judge_quorate() {
     local store=(sh -c '"$0" serve "$@"; exit' "$SHIPPED")
     judged 0 --require leases,users --time 30s ${LONG:+--thorough --control etcd} -- "${store[@]}"
     reported '[.findings[] | select(.judge | startswith("crash-")) | select(.verdict == "passed")] | length >= 5'
-    says 'kept all' "$SHIPPED_LAB" check "$SMOKE_DIR"/report/faults-*
+    says 'passed all' "$SHIPPED_LAB" check "$SMOKE_DIR"/report/faults-*
     [ -z "$LONG" ] || judged 0 --only crash-snapshot --behind 1500 -- "$SHIPPED" serve --snapshot-count 50
 }

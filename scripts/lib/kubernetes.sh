@@ -48,7 +48,7 @@ kubernetes_test() (
     failed=0
     "$KUBERNETES/$1.test" -test.v "${@:3}" > "$log" 2>&1 || failed=$?
     printf '%s: %d passed\n' "$1" "$(grep -c '^--- PASS' "$log")"
-    grep -E '^--- FAIL|^panic:' "$log" || true
+    grep -E '^--- FAIL|^ *--- SKIP|^panic:' "$log" || true
     [ "$failed" = 0 ] && grep -q '^--- PASS' "$log"
 )
 

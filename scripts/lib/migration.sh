@@ -39,7 +39,9 @@ serves() {
     return 1
 }
 
-stop() { kill "$SERVER" && wait "$SERVER" || true; }
+# The server must still be running. etcd ends by the signal, so its exit status is ignored.
+stop() { kill "$SERVER" && { wait "$SERVER" || true; }; }
+stop_quorate() { kill "$SERVER" && wait "$SERVER"; }
 
 # So many keys in steps of a hundred, from NUMBER on: VALUE for each.
 fill() {
@@ -90,14 +92,14 @@ smoke_migration() (
     expected="$(hash_kv "$AT")"
     etcdctl --endpoints "$AT" $ROOT_USER snapshot save old.db > /dev/null
     stop
-    expect "what is told of the file" "$("$ETCD/etcdutl" snapshot status old.db -w json)" \
-        "$("$quorate" snapshot status old.db -w json)"
+    wanted="$("$ETCD/etcdutl" snapshot status old.db -w json)"
+    expect "what is told of the file" "$wanted" "$("$quorate" snapshot status old.db -w json)"
 
     # etcdutl writes into the file that it hashes.
     cp old.db hashed.db
     for revision in 0 35 40 50; do
-        expect "the hash at revision $revision" "$("$ETCD/etcdutl" hashkv hashed.db --rev "$revision")" \
-            "$("$quorate" snapshot hashkv old.db --rev "$revision")"
+        wanted="$("$ETCD/etcdutl" hashkv hashed.db --rev "$revision")"
+        expect "the hash at revision $revision" "$wanted" "$("$quorate" snapshot hashkv old.db --rev "$revision")"
     done
 
     "$quorate" snapshot restore old.db --data-dir new.quorate | tee restored
@@ -105,10 +107,7 @@ smoke_migration() (
     start_quorate new.quorate 23790
     expect "HashKV of Quorate" "$expected" "$(hash_kv "$AT")"
     expect "ann reads" $'n/00500\nthird500' "$(etcdctl --endpoints "$AT" --user ann:annpw get n/00500)"
-    if etcdctl --endpoints "$AT" --user ann:annpw put n/00500 x 2> /dev/null; then
-        printf 'ann may write\n'
-        exit 1
-    fi
+    says 'permission denied' sh -c '! "$@" 2>&1' - etcdctl --endpoints "$AT" --user ann:annpw put n/00500 x
     says 'leased' etcdctl --endpoints "$AT" $ROOT_USER get leased
     # It lives on, and its history grows.
     fill 2000 500 fourth
@@ -118,9 +117,9 @@ smoke_migration() (
     # The stock client, as in everybody's jobs.
     etcdctl --endpoints "$AT" $ROOT_USER snapshot save back.db > /dev/null
     "$quorate" --endpoints "$AT" $ROOT_USER snapshot save own.db > /dev/null
-    stop
-    expect "what is told of the way back" "$("$ETCD/etcdutl" snapshot status back.db -w json)" \
-        "$("$quorate" snapshot status back.db -w json)"
+    stop_quorate
+    wanted="$("$ETCD/etcdutl" snapshot status back.db -w json)"
+    expect "what is told of the way back" "$wanted" "$("$quorate" snapshot status back.db -w json)"
 
     "$ETCD/etcdutl" snapshot restore back.db --data-dir back.etcd > /dev/null 2>&1
     start_etcd back.etcd 23790

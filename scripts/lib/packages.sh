@@ -115,8 +115,10 @@ smoke_install() (
     env PATH="$SMOKE_DIR/busybox" PREFIX="$SMOKE_DIR/alpine" sh "$FROM/install.sh"
     diff -r "$prefix" "$SMOKE_DIR/alpine"
     sh "$FROM/install.sh" quorate-lab
-    says 'kept all' "$prefix/bin/quorate-lab" judge --only features --report "$SMOKE_DIR/judged" -- "$prefix/bin/etcd"
-    ! grep -qa 'rocksdb::' "$prefix/bin/quorate-lab" || expect "RocksDB in quorate-lab" no yes
+    says 'passed all' "$prefix/bin/quorate-lab" judge --only features --report "$SMOKE_DIR/judged" -- "$prefix/bin/etcd"
+    # The programs are stripped, but the mangled names of C++ types remain.
+    grep -qa N7rocksdb "$prefix/bin/quorate" || expect "RocksDB in quorate" yes no
+    ! grep -qa N7rocksdb "$prefix/bin/quorate-lab" || expect "RocksDB in quorate-lab" no yes
     # An archive that is not the one of the release installs nothing.
     cp -r "$SMOKE_DIR/dist" "$SMOKE_DIR/changed"
     printf x >> "$(ls "$SMOKE_DIR"/changed/quorate-v*.tar.gz)"
@@ -179,8 +181,9 @@ smoke_debian() (
 
     settings="$(cat "$root/etc/default/etcd")"
     in_debian sh -c 'dpkg --install /tmp/quorate-etcd_*.deb' < /dev/null
-    in_debian systemd-analyze --man=no verify /lib/systemd/system/{quorate,etcd}.service \
-        /lib/systemd/system/quorate-archive-verify.{service,timer}
+    # It exits with 0 after a warning, such as one about a misspelled setting.
+    says_nothing "systemd's warnings" in_debian sh -c '"$@" 2>&1' - systemd-analyze --man=no verify \
+        /lib/systemd/system/{quorate,etcd}.service /lib/systemd/system/quorate-archive-verify.{service,timer}
     in_debian id etcd
     in_debian sh -c 'dpkg --install /tmp/quorate_*.deb /tmp/quorate-etcd_*.deb'
     in_debian dpkg --purge quorate-etcd quorate
@@ -260,43 +263,23 @@ smoke_container() (
         done
         says OK inside /usr/local/bin/etcdctl --user root:s3cret put greeting hello
         printf 'from the image to the first put as %s: %d s\n' "$user" $((SECONDS - begun))
-        if inside etcdctl put greeting nobody 2> /dev/null; then
-            printf 'somebody without a password was let in\n'
-            exit 1
-        fi
+        says 'user name is empty' sh -c '! "$@" 2>&1' - runc exec "quorate-smoke-$name" etcdctl put greeting nobody
         says 'Snapshot saved' inside /opt/bitnami/scripts/etcd/snapshot.sh
         ls "$SMOKE_DIR/image/$name"/volume/db-*
-        ! grep -q s3cret "$SMOKE_DIR/image/$name/log"
+        says 'ready to serve client requests' cat "$SMOKE_DIR/image/$name/log"
+        ! grep -q s3cret "$SMOKE_DIR/image/$name/log" || expect "the root password in the log" no yes
     done
     # Nobody stays root there.
     expect "whose the data are" 1001 "$(stat -c %u "$SMOKE_DIR/image/root/volume/data")"
 )
 
-# Helm, and what packaging/requirements.txt names.
-CHART_TOOLS="$QUORATE_CACHE/chart-tools"
 HELM_VERSION=v4.3.2
-setup_chart_tools() (
-    set -e
-    if ! cmp -s packaging/requirements.txt "$CHART_TOOLS/requirements.txt"; then
-        need_python
-        # What is there stays: Helm is.
-        python3 -m venv "$CHART_TOOLS"
-        "$CHART_TOOLS/bin/pip" install -q --disable-pip-version-check --retries 2 -r packaging/requirements.txt
-        cp packaging/requirements.txt "$CHART_TOOLS/"
-    fi
+setup_helm() {
     [ ! -x "$CHART_TOOLS/bin/helm" ] || return 0
     command -v go > /dev/null || skip "no Go here to build Helm with"
     say "building Helm $HELM_VERSION, once: nine minutes of processor time"
     GOBIN="$CHART_TOOLS/bin" go install "helm.sh/helm/v4/cmd/helm@$HELM_VERSION"
-)
-
-check_packaging_python() (
-    set -e
-    cd packaging
-    "$CHART_TOOLS/bin/ruff" format --check .
-    "$CHART_TOOLS/bin/ruff" check .
-    "$CHART_TOOLS/bin/mypy" .
-)
+}
 
 # The image's files and settings around an empty program: whoever starts it mounts one over that.
 make_hollow_image() (
@@ -313,18 +296,17 @@ make_hollow_image() (
     make_image
 )
 
-# What the chart renders, as processes: packaging/try_chart.py. Their namespaces need no root.
+# What the chart renders, as processes: tests/chart/try_chart.py. Their namespaces need no root.
 play_chart() {
     local within=(unshare --user --map-root-user --net --mount --pid --fork --kill-child --mount-proc) story
     "${within[@]}" true || skip "this kernel gives nobody namespaces, in which the chart's pods could run"
     need ip iproute2
     need jq
-    build_cluster
     make_hollow_image
     for story in users peers released; do
         [ "$story" != released ] || setup_released
         printf '\n%s\n' "$story"
-        "${within[@]}" "$CHART_TOOLS/bin/python" -B packaging/try_chart.py --helm "$CHART_TOOLS/bin/helm" \
+        "${within[@]}" "$CHART_TOOLS/bin/python" -B tests/chart/try_chart.py --helm "$CHART_TOOLS/bin/helm" \
             --chart packaging/chart --image "$SMOKE_DIR/image" --program "$TARGET/debug/quorate" --released "$RELEASED" \
             --logs "$SMOKE_DIR" "$story"
     done

@@ -1,105 +1,35 @@
-# Sourced by scripts/test: the parts of the suite. Each has a one-line description and a function.
+# Sourced by scripts/test: the parts of the suite, by tier. runner.sh explains how they run.
 # shellcheck shell=bash
 
-# The exit status of a part that this machine cannot run, as automake has it.
-SKIPPED=77
-declare -A ABOUT
-PARTS=()
-part() { PARTS+=("$1"); ABOUT[$1]="$2"; }
-is_part() { [ -n "${ABOUT[$1]:-}" ]; }
-list_parts() { local name; for name in "${PARTS[@]}"; do printf '%-13s %s\n' "$name" "${ABOUT[$name]}"; done; }
-skip() { printf 'skipped: %s\n' "$*"; exit "$SKIPPED"; }
-needs_etcd() { [ -x "$ETCD/etcd" ] || skip "no $(basename "$ETCD") here to compare with: it is built with Go"; }
-needs_old_etcdctl() { [ -x "$OLD_ETCDCTL" ] || skip "no etcdctl of Debian's here"; }
+needs_go() { command -v go > /dev/null || skip "no Go here to build $1 with"; }
+needs_etcd() { [ -x "$ETCD/etcd" ] || needs_go "$(basename "$ETCD")"; setup_etcd; }
+needs_old_etcdctl() { [ -x "$OLD_ETCDCTL" ] || command -v apt-get > /dev/null || skip "no etcdctl of Debian's here"; setup_old_etcdctl; }
+needs_old_etcd() { [ -x "$OLD_ETCD" ] || command -v apt-get > /dev/null || skip "no etcd 3.4 of Debian's here"; setup_old_etcd; }
 
-part format "checks formatting with rustfmt"
-part_format() { cargo fmt --all --check; }
-
-part build "compiles the server, the laboratory and all tests"
-part_build() {
-    build
-    cargo test --locked --workspace --features quorate/canaries --no-run
-}
-
-part lints "runs clippy, with and without the planted bugs, and checks rustdoc's links"
-part_lints() {
-    cargo clippy --locked --workspace --all-targets --features quorate/canaries -- -D warnings
-    cargo clippy --locked --workspace --bin quorate -- -D warnings
-    cargo clippy --locked --workspace --bin quorate-lab --no-default-features -- -D warnings
-    # The essays of modules point at private items: what is documented is the whole house.
-    RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
-        cargo doc --locked --workspace --no-deps --document-private-items
-}
-
-# What `cargo test` would run, a line each: where, and the program. To be asked for before compilers work on other things:
-# cargo would wait for them, and they take a processor only when nobody else wants it.
-test_programs() {
-    local log="$LOGS/test-programs.txt" program
-    cargo test --locked --workspace --features quorate/canaries --no-run > "$log" 2>&1 || {
-        tail -n 25 "$log" >&2
-        return 1
-    }
-    sed -nE 's/^ *Executable .*\((.*)\)$/\1/p' "$log" | while read -r program; do
-        case "$program" in
-            */cluster_tests-*) printf 'cluster-tests ' ;;
-            */quorate_rig-*) printf 'rig ' ;;
-            *) printf '. ' ;;
-        esac
-        realpath "$program"
-    done
-}
-
-part tests "runs the unit and integration tests, like cargo test"
-part_tests() {
-    local directory program outcome=0
-    while read -r directory program; do
-        printf 'Running %s\n' "$program"
-        # The harness tells how long a test took only if it believes that it is a nightly one.
-        (cd "$directory" && RUSTC_BOOTSTRAP=1 RUST_TEST_THREADS=3 "$program" -Z unstable-options --report-time < /dev/null) ||
-            outcome=1
-    done <<< "$TEST_PROGRAMS"
-    return "$outcome"
-}
-
-part optimised "compiles the release binaries and the simulator"
-part_optimised() {
-    build_release
-    build_lab_release
-    build_simulation
-}
-
-part simulation "runs clusters in simulated time with many seeds, and checks that a seed reproduces its run"
-part_simulation() {
-    local seed budget=60s
-    [ -z "$LONG" ] || budget=60m
-    build_simulation
-    "$TARGET/release/quorate-sim" self-test
-    "$OPTIMIZED_LAB" sim --seeds 0..10 --time 15s --repeat 2
-    # These found a mistake of Quorate's.
-    for seed in 37 149 422 434; do
-        "$OPTIMIZED_LAB" sim --seed "$seed"
-    done
-    # An hour each, 80 ms apart: one way where the flags allow it, there and back with the defaults.
-    "$TARGET/release/quorate-sim" distance --round-trip-ms 160 -- --heartbeat-interval=100 --election-timeout=1000
-    "$TARGET/release/quorate-sim" distance --round-trip-ms 160 -- --election-timeout=3000
-    "$TARGET/release/quorate-sim" distance --round-trip-ms 80
-    "$OPTIMIZED_LAB" sim --seeds 100.. --budget "$budget"
-}
-
-part bugs "checks that the simulation catches every planted bug"
-part_bugs() {
-    build_simulation
-    "$OPTIMIZED_LAB" canaries --sim
-}
-
-part stories "replays the partition scenarios in cluster-tests/scripts"
-part_stories() { "$LAB" script cluster-tests/scripts/*.script; }
-
-# Other work shares the machine with these runs: an answer may take so many times as long. The simulation, whose time is its
-# own, holds the bounds themselves.
+# On a shared machine a response may take this many times as long. The simulation, which has its own time, checks the bounds.
 BUSY=(--patience 5)
 
-part partition "checks a cluster under load through partitions, kills, pauses and power cuts"
+# rust_tests ARGUMENT...: most tests wait for a cluster, so two run on each processor. With more, members miss their timeouts.
+rust_tests() {
+    # The test programs print each test's duration only with this variable. Cargo must not see it, or it would rebuild.
+    cargo test --locked --workspace --features quorate/canaries --no-fail-fast \
+        --config 'target."cfg(all())".runner = ["env", "RUSTC_BOOTSTRAP=1"]' \
+        -- -Z unstable-options --report-time --test-threads "${RUST_TEST_THREADS:-$((2 * $(nproc)))}" "$@"
+}
+
+# The first tier: one debug build, and no program but Debian's.
+
+part format first alone "checks formatting with rustfmt"
+part_format() { cargo fmt --all --check; }
+
+part build first alone "compiles the server, the laboratory and all tests"
+part_build() { build --tests; }
+
+part tests first alone "runs the unit and integration tests, like cargo test"
+prepare_tests() { need openssl; need xz xz-utils; }
+part_tests() { rust_tests; }
+
+part partition first alone "checks a cluster under load through partitions, kills, pauses and power cuts"
 part_partition() {
     if [ -z "$LONG" ]; then
         "$LAB" run "${BUSY[@]}" --time 45s --nemesis isolate-leader,kill-leader,pause-leader,power-cut \
@@ -110,134 +40,170 @@ part_partition() {
     fi
 }
 
-part control "runs the fault checks on a real etcd, to rule out false alarms"
-part_control() {
-    needs_etcd
-    "$LAB" run "${BUSY[@]}" --cluster etcd --time 45s --nemesis kill-one,kill-leader,kill-all \
-        --report target/partition/control
-    "$LAB" faults --program etcd
+part seeds first alone "simulates a few clusters with faults, and a few that are lost and restored"
+part_seeds() {
+    "$LAB" sim --seeds 0..4 --time 5s --nodes 3 --rate 50
+    "$LAB" sim --seeds 4..7 --life-story
 }
 
-part demo "runs scripts/demo"
+part stories first shared "replays the partition scenarios in cluster-tests/golden"
+part_stories() { "$LAB" script cluster-tests/golden/*.script; }
+
+part demo first shared "runs scripts/demo"
+prepare_demo() { need curl; }
 part_demo() { "$LOCAL" demo; }
 
-part cluster "runs every command of scripts/cluster"
+part cluster first shared "runs every command of scripts/cluster"
+prepare_cluster() { need curl; }
 part_cluster() { smoke_cluster; }
 
-part etcdctl "runs etcd's own etcdctl against etcd and Quorate"
-part_etcdctl() { needs_etcd; smoke_etcdctl; }
+# The CI tier.
 
-part old-etcdctl "runs Debian's etcdctl 3.4 against Quorate"
-part_old-etcdctl() { needs_old_etcdctl; smoke_old_etcdctl; }
-
-part faults "tests malformed input, idle watchers, many leases, undo with watchers, and fsync before every reply"
-part_faults() { "$LAB" faults; }
-
-part ctl "compares the output of Quorate's client with etcdctl 3.4"
-part_ctl() { needs_etcd; needs_old_etcdctl; ETCDCTL_BIN="$OLD_ETCDCTL" "$LAB" ctl; }
-
-part traps "tests the API's edge cases on Quorate and etcd"
-part_traps() {
-    needs_etcd
-    "$LAB" traps
+part lints ci alone "runs clippy, rustdoc, shellcheck, go vet, ruff and mypy, and checks the dependencies of the crates"
+part_lints() {
+    lint_shell
+    lint_dependencies
+    lint_python
+    lint_rust
+    needs_go "the Go clients"
+    lint_go
 }
 
-part ui "type-checks and lints the web page, and tests it in a browser"
-part_ui() {
-    (setup_ui) || skip "no Node 20 or no browser here"
+part bench-faults ci shared "tests how scripts/bench faults computes its figures"
+part_bench-faults() { needs_go "the benchmark"; (cd cluster-tests/clients/go && go test ./faults); }
+
+part simulation ci alone "runs clusters in simulated time with many seeds, and checks that a seed reproduces its run"
+prepare_simulation() { build_optimized; }
+part_simulation() {
+    local seed
+    "$OPTIMIZED/quorate-sim" self-test
+    "$OPTIMIZED_LAB" sim --seeds 0..10 --time 15s --repeat 2
+    # These found a mistake of Quorate's.
+    for seed in 37 149 422 434 1121; do
+        "$OPTIMIZED_LAB" sim --seed "$seed"
+    done
+    "$OPTIMIZED_LAB" sim --seed 3 --time 20s --workload serializable,register --nemesis lost-packets-follower --rate 50
+    "$OPTIMIZED_LAB" sim --seeds 0..6 --life-story --repeat 2
+    "$OPTIMIZED_LAB" sim --seeds 6..50 --life-story
+    [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000.. --budget 60m
+    [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000.. --life-story --budget 10m
+}
+
+part bugs ci alone "checks that the simulation catches every planted bug"
+prepare_bugs() { build_optimized; }
+part_bugs() { "$OPTIMIZED_LAB" canaries --sim; }
+
+part ignored-tests ci alone "runs the Rust tests that are slow, or need etcd, an S3 server or a released program"
+prepare_ignored-tests() {
+    needs_etcd
+    needs_old_etcd
+    [ -x "$VERSITYGW/versitygw" ] || needs_go versitygw
+    setup_versitygw
+    setup_released
+}
+part_ignored-tests() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored; }
+
+part upgrade ci alone "runs a rolling upgrade from earlier builds under load"
+prepare_upgrade() { build_optimized; }
+part_upgrade() {
+    local commit
+    for commit in "${RELEASED_COMMITS[@]}"; do
+        setup_released "$commit"
+        "$OPTIMIZED_LAB" run "${BUSY[@]}" --upgrade-from "$RELEASED" --nemesis rolling-restart --time 40s \
+            --report "target/partition/upgrade-$commit"
+    done
+}
+
+part ui ci shared "type-checks and lints the web page, and tests it in a browser"
+prepare_ui() {
+    node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' || skip "no Node 20 here, which the page's tests need"
+    setup_ui
     ui_checks
-    ui_stories
+    build_optimized
+}
+part_ui() { ui_stories "$OPTIMIZED/quorate"; }
+
+part applications ci shared "runs etcd's grpc-proxy, CoreDNS, grpcio, Patroni and Traefik through a killed leader and a lost quorum"
+prepare_applications() { needs_etcd; setup_applications; }
+part_applications() {
+    [ -z "$LONG" ] || applications_story etcd
+    applications_story quorate
 }
 
-part sick-member "checks that etcdctl, quorate, the Go client and jetcd see no errors while one member is unhealthy"
-part_sick-member() { needs_etcd; sick_member; }
-
-part python "tests Quorate with the Python client etcd3"
-part_python() {
-    setup_python
-    [ -z "$LONG" ] || python_client etcd
-    python_client quorate
-}
-
-part crate "runs the tests and examples of the etcd-client crate against Quorate"
-part_crate() {
-    build_peer
-    [ -z "$LONG" ] || peer_tests etcd
-    peer_tests quorate
-}
-
-part kubernetes "runs Kubernetes' storage tests, then its API server while a member is killed"
-part_kubernetes() {
-    setup_kubernetes
-    if [ -z "$LONG" ]; then
-        kubernetes_storage '^Test(Create|GuaranteedUpdate|GetListNonRecursive|Watch|LeaseManager)'
-        kubernetes_load 20
-    else
-        kubernetes_storage
-        kubernetes_api
-        kubernetes_load 180
-    fi
-}
-
-part past "deletes a namespace on a real Kubernetes control plane, and restores it with kubectl past"
-part_past() {
-    needs_etcd
-    setup_control_plane
-    past_story etcd
-    [ -z "$LONG" ] || past_story quorate
-}
-
-part etcd-tests "runs etcd's own end-to-end tests against Quorate"
-part_etcd-tests() {
-    needs_etcd
-    setup_etcd_tests
-    if [ -z "$LONG" ]; then
-        etcd_tests common '^TestAuth'
-        etcd_tests e2e '^TestReproduce20340$'
-    else
-        etcd_tests common .
-        etcd_tests e2e '^Test(Auth|Connection|Ctl|Curl|Range|Reproduce20340|V3)'
-    fi
-}
-
-part gateway "compares the JSON gateway with etcd's"
-part_gateway() { needs_etcd; "$LAB" gateway; }
-
-part differential "sends the same random requests to etcd and Quorate, also as several users, and compares every response"
+part differential ci shared "sends the same random requests to etcd and Quorate, also as several users, and compares every response"
+prepare_differential() { needs_etcd; build_optimized; }
 part_differential() {
-    needs_etcd
     local requests=20000
     [ -z "$LONG" ] || requests=100000
-    "$LAB" differential --requests "$requests" --dir "$(memory_dir)"
+    "$OPTIMIZED_LAB" differential --requests "$requests" --dir "$(memory_dir)"
     # A run of its own: once a cluster asks who calls, it refuses whatever else is compared.
-    "$LAB" differential --areas users --requests "$((requests / 40))" --dir "$(memory_dir)"
+    "$OPTIMIZED_LAB" differential --areas users --requests "$((requests / 40))" --dir "$(memory_dir)"
 }
 
-part migration "migrates from etcd and back with snapshots, and live from etcd 3.4; compares revisions and HashKV"
+part faults ci shared "tests malformed input, idle watchers, many leases, undo with watchers, and fsync before every reply"
+prepare_faults() { build_optimized; }
+part_faults() { "$OPTIMIZED_LAB" faults; }
+
+part ctl ci shared "compares the output of Quorate's client with etcdctl 3.4"
+prepare_ctl() { needs_etcd; needs_old_etcdctl; build_optimized; }
+part_ctl() { ETCDCTL_BIN="$OLD_ETCDCTL" "$OPTIMIZED_LAB" ctl; }
+
+part traps ci shared "tests the API's edge cases on Quorate and etcd"
+prepare_traps() { needs_etcd; build_optimized; }
+part_traps() { "$OPTIMIZED_LAB" traps; }
+
+part control ci shared "runs the fault checks on a real etcd, to rule out false alarms"
+prepare_control() { needs_etcd; build_optimized; }
+part_control() {
+    "$OPTIMIZED_LAB" run "${BUSY[@]}" --cluster etcd --time 45s --nemesis kill-one,kill-leader,kill-all \
+        --report target/partition/control
+    "$OPTIMIZED_LAB" faults --program etcd
+}
+
+part migration ci shared "migrates from etcd and back with snapshots, and live from etcd 3.4; compares revisions and HashKV"
+prepare_migration() { needs_etcd; needs_old_etcd; need curl; }
 part_migration() {
-    needs_etcd
     smoke_migration
     smoke_leased_key_adopted
-    [ -x "$OLD_ETCD" ] || skip "no etcd 3.4 of Debian's here"
     smoke_old_etcd_left
 }
 
-part adoption "moves clients from etcd to Quorate and back while members are killed, and checks their history"
-part_adoption() {
-    needs_etcd
-    # A program without optimisations follows hardly as quickly as its clients write.
-    build_release
-    QUORATE_BIN="$SHIPPED" "$LAB" move "${BUSY[@]}" --report target/partition/adoption
+part etcdctl ci shared "runs etcd's own etcdctl against etcd and Quorate"
+prepare_etcdctl() { needs_etcd; need curl; }
+part_etcdctl() { smoke_etcdctl; }
+
+part old-etcdctl ci shared "runs Debian's etcdctl 3.4 against Quorate"
+prepare_old-etcdctl() { needs_old_etcdctl; need curl; }
+part_old-etcdctl() { smoke_old_etcdctl; }
+
+part gateway ci shared "compares the JSON gateway with etcd's"
+prepare_gateway() { needs_etcd; build_optimized; }
+part_gateway() { "$OPTIMIZED_LAB" gateway; }
+
+# The full tier.
+
+part soak full alone "simulates hours between distant members, and as many seeds as fit in a minute"
+prepare_soak() { build_optimized; }
+part_soak() {
+    # An hour each, 80 ms apart: one way where the flags allow it, there and back with the defaults.
+    "$OPTIMIZED/quorate-sim" distance --round-trip-ms 160 -- --heartbeat-interval=100 --election-timeout=1000
+    "$OPTIMIZED/quorate-sim" distance --round-trip-ms 160 -- --election-timeout=3000
+    "$OPTIMIZED/quorate-sim" distance --round-trip-ms 80
+    "$OPTIMIZED/quorate-sim" distance --round-trip-ms 1000 --seconds 60
+    "$OPTIMIZED_LAB" sim --seeds 100.. --budget 60s
 }
 
-part upgrade "runs a rolling upgrade from earlier builds under load"
-part_upgrade() {
-    local commit
-    for commit in d5ad30e 3b66a21; do
-        setup_released "$commit"
-        "$LAB" run "${BUSY[@]}" --upgrade-from "$RELEASED" --nemesis rolling-restart --time 40s \
-            --report "target/partition/upgrade-$commit"
-    done
+part sick-member full alone "checks that etcdctl, quorate, the Go client and jetcd see no errors while one member is unhealthy"
+part_sick-member() { needs_etcd; sick_member; }
+
+part doctor full alone "checks that quorate doctor names the cause first, in every situation of docs/faults.md"
+prepare_doctor() { needs_etcd; build_optimized; }
+part_doctor() { QUORATE_BIN="$OPTIMIZED/quorate" scripts/bench faults --store quorate --doctor --jobs 8; }
+
+part optimised full alone "compiles the release binaries"
+part_optimised() {
+    build_release
+    build_lab_release
 }
 
 # Nothing of what only the canaries' build has is in the shipped binary: not a name, not the variable
@@ -253,9 +219,10 @@ shipped_lacks_bugs() (
     fi
     expect "the version with a canary asked for" "$version" \
         "$(QUORATE_CANARY=stale-read "$shipped" --version)"
-    names="$(sed -nE 's/^ *\(?"([a-z-]+)",( Canary::.*)?$/\1/p' "$ROOT/src/canary.rs")"
-    expect "the names in src/canary.rs" "$(grep -c 'Canary::[A-Z].*),$\|^            Canary::[A-Z].*,$' "$ROOT/src/canary.rs")" \
+    names="$(sed -nE 's/^ *\(?"([a-z-]+)",( Canary::.*)?$/\1/p' "$ROOT/src/base/canary.rs")"
+    expect "the names in src/base/canary.rs" "$(grep -c 'Canary::[A-Z].*),$\|^            Canary::[A-Z].*,$' "$ROOT/src/base/canary.rs")" \
         "$(wc -w <<< "$names")"
+    [ -n "$names" ] || die "found no planted bugs in src/base/canary.rs"
     for word in QUORATE_CANARY $names; do
         if grep -qaF -- "$word" "$shipped"; then
             printf '%s is in %s\n' "$word" "$shipped"
@@ -264,14 +231,14 @@ shipped_lacks_bugs() (
     done
 )
 
-part shipped "checks that the release binary has no planted bugs, and runs the demo with it"
+part shipped full alone "checks that the release binary has no planted bugs, and runs the demo with it"
 part_shipped() {
     build_release
     shipped_lacks_bugs "$SHIPPED"
     QUORATE_BIN="$SHIPPED" "$LOCAL" demo
 }
 
-part judge "tests quorate-lab: its exit codes, a store that doesn't sync, and Quorate killed at each system call"
+part judge full alone "tests quorate-lab: its exit codes, a store that doesn't sync, and Quorate killed at each system call"
 part_judge() {
     needs_etcd
     need jq
@@ -282,7 +249,7 @@ part_judge() {
     judge_quorate
 }
 
-part names "tests the release binary's name resolution on Debian 13: /etc/hosts, DNS and IPv6"
+part names full alone "tests the release binary's name resolution on Debian 13: /etc/hosts, DNS and IPv6"
 part_names() {
     [ "$(id -u)" = 0 ] || skip "a chroot needs root"
     unshare --mount --net --pid --fork true || skip "namespaces are not available"
@@ -291,7 +258,15 @@ part_names() {
     smoke_names "$SHIPPED"
 }
 
-part packages "checks that a release packs reproducibly, is signed, and can be installed, started and removed"
+part adoption full alone "moves clients from etcd to Quorate and back while members are killed, and checks their history"
+part_adoption() {
+    needs_etcd
+    # A program without optimisations follows hardly as quickly as its clients write.
+    build_release
+    QUORATE_BIN="$SHIPPED" "$LAB" move "${BUSY[@]}" --report target/partition/adoption
+}
+
+part packages full alone "checks that a release packs reproducibly, is signed, and can be installed, started and removed"
 part_packages() {
     smoke_release
     smoke_check
@@ -305,28 +280,82 @@ part_packages() {
     smoke_cosign
 }
 
-part arm64 "tests the arm64 release under emulation; runs only by name or with --long"
+part chart full alone "lints and validates the Helm chart, then scales and upgrades its pods (as processes) under load"
+part_chart() {
+    setup_python_tools
+    setup_helm
+    "$CHART_TOOLS/bin/python" -B tests/chart/check_chart.py "$CHART_TOOLS/bin/helm" packaging/chart
+    play_chart
+}
+
+part nodes full alone "runs kubeadm and the Helm chart on real Kubernetes nodes, through upgrades, losses and recoveries"
+part_nodes() {
+    local scenarios
+    read -ra scenarios <<< "${SCENARIOS:-}"
+    needs_nodes
+    setup_nodes
+    needs_etcd
+    [ -x "$VERSITYGW/versitygw" ] || needs_go versitygw
+    setup_versitygw
+    # With a debug build, Kubernetes' own controllers time out.
+    [ -n "${QUORATE_BIN:-}" ] || build_release
+    pack_releases "${QUORATE_BIN:-$SHIPPED}"
+    nodes_story "${scenarios[@]}"
+}
+
+part kubernetes full alone "runs Kubernetes' storage tests, then its API server while a member is killed"
+part_kubernetes() {
+    setup_kubernetes
+    if [ -z "$LONG" ]; then
+        kubernetes_storage '^Test(Create|GuaranteedUpdate|GetListNonRecursive|Watch|LeaseMaxObjectCount)'
+        kubernetes_load 20
+    else
+        kubernetes_storage
+        kubernetes_api
+        kubernetes_load 180
+    fi
+}
+
+part past full shared "undoes accidents on a real Kubernetes control plane with kubectl past"
+prepare_past() { needs_etcd; need openssl; need python3; setup_control_plane; setup_helm; setup_released e75ffdd; }
+part_past() {
+    on_control_plane story etcd
+    [ -z "$LONG" ] || on_control_plane story quorate
+    past_round_trips
+}
+
+part crate full shared "runs the tests and examples of the etcd-client crate against Quorate"
+prepare_crate() { needs_etcd; need curl; build_peer; }
+part_crate() {
+    [ -z "$LONG" ] || peer_tests etcd
+    peer_tests quorate
+}
+
+part etcd-tests full shared "runs etcd's own end-to-end tests against Quorate"
+prepare_etcd-tests() { needs_etcd; setup_etcd_tests; }
+part_etcd-tests() {
+    if [ -z "$LONG" ]; then
+        etcd_tests common '^TestAuth'
+        etcd_tests e2e '^TestReproduce20340$'
+    else
+        etcd_tests common .
+        etcd_tests e2e '^Test(Auth|Connection|Ctl|Curl|Range|Reproduce20340|V3)'
+    fi
+}
+
+part python full shared "tests Quorate with the Python client etcd3"
+prepare_python() { [ -z "$LONG" ] || needs_etcd; need curl; setup_python; }
+part_python() {
+    [ -z "$LONG" ] || python_client etcd
+    python_client quorate
+}
+
+# Only with --long, or by name: a second release build takes half an hour of CPU time.
+
+part arm64 long alone "tests the arm64 release under emulation"
 part_arm64() {
     [ "$(uname -m)" = x86_64 ] || skip "this machine runs the other parts on arm64 itself"
     arm64_release
     arm64_machines
     arm64_mixed_cluster
-}
-
-part chart "lints and validates the Helm chart, then scales and upgrades its pods (as processes) under load"
-part_chart() {
-    setup_chart_tools
-    check_packaging_python
-    check_past_python
-    check_applications_python
-    "$CHART_TOOLS/bin/python" -B packaging/check_chart.py "$CHART_TOOLS/bin/helm" packaging/chart
-    play_chart
-}
-
-part applications "runs etcd's grpc-proxy, CoreDNS, grpcio, Patroni and Traefik through a killed leader and a lost quorum"
-part_applications() {
-    needs_etcd
-    setup_applications
-    [ -z "$LONG" ] || applications_story etcd
-    applications_story quorate
 }

@@ -19,24 +19,28 @@ build_control_plane() {
         && cp "$CONTROL_PLANE_SOURCE/go.mod" "$CONTROL_PLANE/"
 }
 
-# past_story etcd|quorate: the store that Kubernetes runs on. The logs of all processes stay in $SMOKE_DIR.
-past_story() {
-    local node="$SMOKE_DIR/$1" store="$ETCD/etcd"
-    [ "$1" = etcd ] || store="$TARGET/debug/quorate"
-    need openssl
-    need python3
+# on_control_plane SCRIPT etcd|quorate [ARGUMENT...]: runs a script that starts Kubernetes on that store. The logs of all
+# processes stay in $SMOKE_DIR.
+on_control_plane() {
+    local node="$SMOKE_DIR/$1-$2" store="$ETCD/etcd"
+    [ "$2" = etcd ] || store="$TARGET/debug/quorate"
     rm -rf "$node"
     mkdir -p "$node/bin"
     ln -s "$store" "$node/bin/etcd"
     ln -s "$TARGET/debug/quorate" "$node/bin/kubectl-past"
-    say "Kubernetes on $1"
-    PATH="$node/bin:$CONTROL_PLANE:$PATH" python3 -B "$CONTROL_PLANE_SOURCE/story.py" "$node" "$QUORATE_CLUSTER_IP"
+    ln -s "$CHART_TOOLS/bin/helm" "$node/bin/helm"
+    say "$1.py, with Kubernetes on $2"
+    PATH="$node/bin:$CONTROL_PLANE:$PATH" python3 -B "$CONTROL_PLANE_SOURCE/$1.py" "$node" "$QUORATE_CLUSTER_IP" "${@:3}"
 }
 
-check_past_python() (
-    set -e
-    cd packaging
-    "$CHART_TOOLS/bin/ruff" format --config pyproject.toml --check "$CONTROL_PLANE_SOURCE"
-    "$CHART_TOOLS/bin/ruff" check --config pyproject.toml "$CONTROL_PLANE_SOURCE"
-    "$CHART_TOOLS/bin/mypy" "$CONTROL_PLANE_SOURCE"
-)
+# Six seeds in a row cover every kind of accident.
+past_round_trips() {
+    # This release loses an operator's password with its namespace, which shows that a round trip can fail.
+    setup_released e75ffdd
+    if [ -z "$LONG" ]; then
+        on_control_plane round_trip etcd {0..5} --faulty "$RELEASED" 6
+    else
+        on_control_plane round_trip etcd {0..47} --faulty "$RELEASED" 48
+        on_control_plane round_trip quorate {49..60}
+    fi
+}

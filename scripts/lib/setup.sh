@@ -134,21 +134,6 @@ setup_old_etcd() {
     unpack_debian etcd-server "$TOOLS/server"
 }
 
-# A program of an earlier release: those lie beside the checkout on machines of the project.
-# setup_released [COMMIT] unpacks one as $RELEASED.
-RELEASED="$QUORATE_CACHE/released-d5ad30e"
-setup_released() {
-    local commit="${1:-d5ad30e}"
-    RELEASED="$QUORATE_CACHE/released-$commit"
-    local packed="$ROOT/../shared/data/released/$commit/quorate-$(uname -m).xz"
-    [ ! -x "$RELEASED" ] || return 0
-    [ -f "$packed" ] || skip "the released program is not here: $packed"
-    mkdir -p "$QUORATE_CACHE"
-    xz -dc "$packed" > "$RELEASED.part"
-    chmod +x "$RELEASED.part"
-    mv "$RELEASED.part" "$RELEASED"
-}
-
 # nft, for the tests that filter packets. Unpacked with its libraries, which it is started with.
 setup_nft() {
     PATH="$PATH:/usr/sbin:/sbin" command -v nft > /dev/null && return
@@ -173,12 +158,12 @@ END
     nft --version > /dev/null || die "the unpacked nft does not run"
 }
 
-# Programs are built with the bugs in them that can be planted (src/canary.rs), so that the laboratory can test itself;
+# Programs are built with the bugs in them that can be planted (src/base/canary.rs), so that the laboratory can test itself;
 # with none planted they are the product. The features of the whole workspace are asked for, whatever is built of it, or
 # else dependencies would be compiled again.
 build() {
     setup_build
-    cargo build --locked --workspace --features quorate/canaries --bins
+    cargo build --locked --workspace --features quorate/canaries --bins "$@"
 }
 
 # Only what scripts/cluster and scripts/demo need.
@@ -187,12 +172,17 @@ build_cluster() {
     cargo build --locked --workspace --features quorate/canaries --bin quorate
 }
 
-# The simulation computes for a long time: ten times as fast with optimisations. A few of them are enough, and
-# what did not change since the last time is not compiled again.
-build_simulation() {
+OWN_CRATES=(base client container ctl dev node raft server store)
+
+# The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more
+# load. A few optimizations are enough for our own crates, and what did not change since the last time is not compiled again.
+build_optimized() {
+    local crate light=()
     setup_build
-    CARGO_INCREMENTAL=1 cargo build --release --locked --workspace --features quorate/canaries \
-        --bin quorate-sim --bin cluster-tests --config profile.release.package.quorate.opt-level=1
+    for crate in "${OWN_CRATES[@]}"; do
+        light+=(--config "profile.release.package.quorate-$crate.opt-level=1")
+    done
+    CARGO_INCREMENTAL=1 cargo build --release --locked --workspace --features quorate/canaries --bins "${light[@]}"
 }
 
 # The programs that ship are static, with glibc and libstdc++ inside. They are at $SHIPPED and $SHIPPED_LAB afterward.
@@ -221,11 +211,17 @@ build_static() {
         archives+=" \"$("$(cxx)" -print-file-name="lib$name.a")\""
     done
     printf 'GROUP(%s )\n' "$archives" > "$library/libstdc++.a"
+    # Each codegen unit has its own copy of the generic code that it uses. With 16 per crate, the program is a fifth larger.
+    local units=()
+    for name in "${OWN_CRATES[@]}" proto; do
+        units+=(--config "profile.release.package.quorate-$name.codegen-units=1")
+    done
     # Without --target, the flags would also apply to procedural macros, which cannot be static. Paths and dates of the build
     # must not show in the program. A panic ends the process anyway (src/program.rs), so the unwinding code is left out.
     SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
+        QUORATE_COMMIT="$(git describe --always --dirty --abbrev=12 --exclude '*' 2> /dev/null || true)" \
         RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
-        cargo build --release --locked --workspace --target "$(rust_target)" "$@"
+        cargo build --release --locked --workspace --target "$(rust_target)" "${units[@]}" "$@"
 }
 
 # jemalloc works with pages up to the size that it is compiled for. arm64 kernels use 4, 16 or 64 KiB.

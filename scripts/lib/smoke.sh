@@ -26,6 +26,13 @@ says() {
     return 1
 }
 
+# says_nothing WHAT COMMAND...: it succeeds and prints nothing. With `expect`, a command that failed would pass too.
+says_nothing() {
+    local text
+    text="$("${@:2}")" || { printf '%s: %s failed\n%s\n' "$1" "${*:2}" "$text"; return 1; }
+    expect "$1" "" "$text"
+}
+
 # Every command of scripts/cluster once; afterwards no process is left.
 smoke_cluster() (
     set -e
@@ -49,6 +56,12 @@ smoke_cluster() (
     smoke restart 3
     smoke up
     pids="$pids $(smoke status | awk '$1 ~ /^n[0-9]+$/ { print $2 }')"
+    # A plain `up` has written nothing. With --load, the open page sees writes.
+    keys() { "$TARGET/debug/quorate" --endpoints "$(smoke_endpoint 1)" --command-timeout 60s get --prefix --keys-only "$1"; }
+    says_nothing "keys without --load" keys ''
+    smoke up --load
+    says_nothing "the load's keys before the page is open" keys load/
+    grep -q '"acknowledged":[1-9]' <(curl -q --silent --no-buffer --noproxy '*' --max-time 60 "http://$QUORATE_CLUSTER_IP:22378/ui/api/live")
     smoke logs 1 -n 5 > /dev/null
     smoke down
     for pid in $pids; do
@@ -87,7 +100,7 @@ get $key
 EOF
 )"
     expect del 1 "$(ctl del "$key")"
-    expect "get of nothing" "" "$(ctl get "$key")"
+    says_nothing "get of nothing" ctl get "$key"
     local revision
     revision="$(ctl get "$key" -w json | sed -E 's/.*"revision":([0-9]+).*/\1/')"
     expect compaction "compacted revision $revision" "$(ctl compaction "$revision")"
@@ -116,7 +129,7 @@ etcdctl_leases() {
     says "^$lease$" ctl lease list
     expect "keep-alive" "lease $lease keepalived with TTL(600)" "$(ctl lease keep-alive --once "$lease")"
     expect "revoke" "lease $lease revoked" "$(ctl lease revoke "$lease")"
-    expect "a key whose lease was revoked" "" "$(ctl get "$key")"
+    says_nothing "a key whose lease was revoked" ctl get "$key"
     says 'requested lease not found' ctl_fails put --lease="$lease" "$key" late
     says "^lease $lease already expired$" ctl lease timetolive "$lease"
 }
@@ -160,14 +173,14 @@ eventually_lines() {
 # A lock is held while a command runs, which learns its key and its revision; a leader is elected.
 etcdctl_locks() {
     # shellcheck disable=SC2016
-    says "^$key-lock/[0-9a-f]* [0-9]*$" ctl lock "$key-lock" -- \
+    says "^$key-lock/[0-9a-f]\+ [1-9][0-9]*$" ctl lock "$key-lock" -- \
         sh -c 'echo "$ETCD_LOCK_KEY $ETCD_LOCK_REV"'
-    expect "the lock is let go" "" "$(ctl get --prefix "$key-lock")"
+    says_nothing "the lock is let go" ctl get --prefix "$key-lock"
     says "^proposal$" until_it_said 2 elect "$key-election" proposal
 }
 
 etcdctl_maintenance() {
-    expect "alarm list" "" "$(ctl alarm list)"
+    says_nothing "alarm list" ctl alarm list
     # Since 3.6 with the revision that was hashed.
     says "^$at, [0-9]*\(, [0-9]*\)\?$" ctl endpoint hashkv
     says 'Finished defragmenting etcd member' ctl defrag

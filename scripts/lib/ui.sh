@@ -25,12 +25,14 @@ setup_ui() {
 ui_checks() { (cd "$UI" && npm run types && npm run lint); }
 
 # The stories play in `quorate dev`, which says in QUORATE_PAGE where its page is; those of states that a healthy cluster does
-# not have, before a cluster that is played (tests/ui/server.js). Without `dev` all of them do.
+# not have, before a cluster that is played (tests/ui/server.js). ui_stories PROGRAM
 ui_stories() {
-    local within=()
-    ! "$TARGET/debug/quorate" dev --help > /dev/null 2>&1 || within=("$TARGET/debug/quorate" dev --no-open --)
+    local report="$SMOKE_DIR/stories.txt"
+    mkdir -p "$SMOKE_DIR"
     # `dev` keeps its own variables from a command.
-    (cd "$UI" && "${within[@]}" env PATH="$UI_PATH" QUORATE_BIN="$TARGET/debug/quorate" npm run stories)
+    (cd "$UI" && "$1" dev --no-open -- env PATH="$UI_PATH" QUORATE_BIN="$1" npm run stories) | tee "$report"
+    # Node exits with 0 when tests are skipped.
+    grep -q ' skipped 0' "$report" || skip "some of the page's tests did not run; the reasons are above"
 }
 
 # ui_picture FILE: the page of a real `quorate dev` a moment after the leader was killed, for the README.

@@ -1,23 +1,23 @@
-//! The unary calls, and which of them can be repeated.
+//! The unary calls, and which of them can be retried.
 
 use super::error::ClientError;
 use super::retry::{Client, Repeat};
-use crate::proto::adoption::adoption_client::AdoptionClient;
-use crate::proto::etcdserverpb::auth_client::AuthClient;
-use crate::proto::etcdserverpb::cluster_client::ClusterClient;
-use crate::proto::etcdserverpb::kv_client::KvClient;
-use crate::proto::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use crate::proto::etcdserverpb::{
+use quorate_proto::adoption::adoption_client::AdoptionClient;
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb::cluster_client::ClusterClient;
+use quorate_proto::etcdserverpb::kv_client::KvClient;
+use quorate_proto::etcdserverpb::lease_client::LeaseClient;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{
     self, LeaseLeasesRequest, LeaseLeasesResponse, RangeRequest, RangeResponse,
 };
-use crate::proto::quorate::insight_client::InsightClient;
-use crate::proto::quorate::{TimesRequest, TimesResponse};
-use crate::proto::{adoption, quorate};
+use quorate_proto::quorate::insight_client::InsightClient;
+use quorate_proto::quorate::{TimesRequest, TimesResponse};
+use quorate_proto::{adoption, quorate};
 use tonic::Response;
 use tonic::transport::Channel;
 
-/// For one service: a function that creates its gRPC client, and a method of [`Client`] for each call.
+/// Defines a function that creates a service's gRPC client, and a method of [`Client`] for each of its calls.
 macro_rules! calls {
     (
         $service:ident: $grpc:ident in $package:ident;
@@ -93,9 +93,11 @@ calls! {
     role_revoke_permission(AuthRoleRevokePermissionRequest) -> AuthRoleRevokePermissionResponse, UnlessSent;
 }
 
-// etcd doesn't have the last two services.
+// The next two services are Quorate extensions that etcd doesn't have.
 calls! {
     insight: InsightClient in quorate;
+    /// One page of the keys and folders directly under a prefix, from the member's own state.
+    children(ChildrenRequest) -> ChildrenResponse, WhileUnavailable;
     /// Changes of a range, newest first.
     changes(ChangesRequest) -> ChangesResponse, WhileUnavailable;
     /// Mass deletions in a range, newest first.
@@ -104,6 +106,10 @@ calls! {
     diff(DiffRequest) -> DiffResponse, WhileUnavailable;
     /// A range at an earlier revision, even a compacted one if the cluster retains it for undo.
     past(PastRequest) -> PastResponse, WhileUnavailable;
+    /// What is wrong with the cluster, as one member sees it.
+    diagnose(DiagnoseRequest) -> DiagnoseResponse, WhileUnavailable;
+    /// The material for a bug report, from all members that one member can reach.
+    bundle(BundleRequest) -> BundleResponse, WhileUnavailable;
 }
 
 calls! {
@@ -113,7 +119,8 @@ calls! {
 }
 
 impl Client {
-    /// Like [`Self::range`], but streamed, so the member doesn't hold the whole response in memory. Never repeated.
+    /// Like [`Self::range`], but streamed, so the member doesn't hold the whole response in memory. Retried like a
+    /// write.
     pub async fn range_stream(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
         self.call(Repeat::UnlessSent, request, |channel, request| async move {
             let mut messages = kv(channel).range_stream(request).await?.into_inner();
@@ -122,7 +129,7 @@ impl Client {
                 let part = message.range_response.unwrap_or_default();
                 let mut kvs = std::mem::take(&mut whole.kvs);
                 kvs.extend(part.kvs);
-                // The last message has the other fields.
+                // All fields other than `kvs` come from the last message.
                 whole = RangeResponse { kvs, ..part };
             }
             Ok(Response::new(whole))

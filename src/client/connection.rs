@@ -2,11 +2,11 @@
 
 use super::endpoint::address;
 use super::error::{ClientError, ENDPOINT};
-use crate::env::Network;
-use crate::env::network::without_security;
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use quorate_base::env::Network;
+use quorate_base::env::network::without_security;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +19,14 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// One endpoint and the channel to it, if there is one.
 pub(super) struct Connection {
-    address: String,
+    pub(super) address: String,
     network: Arc<dyn Network>,
     dial_timeout: Duration,
     channel: Mutex<Option<Channel>>,
 }
 
 impl Connection {
-    /// `endpoint` is whatever [`address`] takes; what it does not take cannot be dialled, and says so then.
+    /// `endpoint` is in any form that [`address`] accepts. An invalid one is only reported when it is dialed.
     pub(super) fn new(network: Arc<dyn Network>, endpoint: &str, dial_timeout: Duration) -> Self {
         Self {
             address: address(endpoint).unwrap_or_else(|_| endpoint.to_owned()),
@@ -36,12 +36,12 @@ impl Connection {
         }
     }
 
-    /// An error here means that nothing was sent.
+    /// Returns the channel, and dials first if needed. An error means that nothing was sent.
     pub(super) async fn channel(&self) -> Result<Channel, String> {
         if let Some(channel) = self.channel.lock().clone() {
             return Ok(channel);
         }
-        // The authority that the calls name; a socket has none.
+        // The HTTP/2 authority for requests. A Unix socket has none, so use a placeholder.
         let place = without_security(&self.address).unwrap_or(&self.address);
         let authority = match place.starts_with("unix:") {
             true => "localhost",
@@ -69,7 +69,7 @@ impl Connection {
         Ok(channel)
     }
 
-    /// What it answered, for the caller: [`ClientError::endpoint`] tells where it came from.
+    /// Converts an error status for the caller, and tags it so that [`ClientError::endpoint`] returns this endpoint.
     pub(super) fn refusal(&self, mut status: Status) -> ClientError {
         if let Ok(address) = self.address.parse() {
             status.metadata_mut().insert(ENDPOINT, address);
@@ -77,7 +77,7 @@ impl Connection {
         status.into()
     }
 
-    /// Forgets the channel, so that the next call dials.
+    /// Drops the channel, so that the next call dials again.
     pub(super) fn forget(&self) {
         *self.channel.lock() = None;
     }

@@ -1,26 +1,26 @@
 //! A user's password or token, and the token that calls currently carry.
 
 use super::error::ClientError;
-use crate::proto::etcdserverpb::AuthenticateRequest;
 use parking_lot::Mutex;
+use quorate_proto::etcdserverpb::AuthenticateRequest;
 use std::fmt;
 use std::sync::Arc;
 use tonic::Request;
 use tonic::metadata::{Ascii, MetadataValue};
 
-/// Where a token stands among a call's metadata.
+/// The metadata key for the token.
 const TOKEN: &str = "token";
 
-/// A user, by password or by a token of his. Clones share what a member gave for it: several clients of one
-/// user cost one check of the password.
+/// A user's password or token. Clones share the token that a member issued, so several clients of one user need only
+/// one password check.
 #[derive(Clone)]
 pub struct Credentials(Arc<Shared>);
 
 struct Shared {
     proof: Proof,
-    /// What the calls say; `None` before a member was asked.
+    /// The token that calls carry. `None` until the next login.
     identity: Mutex<Option<Identity>>,
-    /// One asks, the others wait for what it is given.
+    /// Held during a login, so that concurrent callers wait for its token.
     asking: tokio::sync::Mutex<()>,
 }
 
@@ -29,7 +29,7 @@ enum Proof {
         name: String,
         password: String,
     },
-    /// Signed elsewhere, so that nobody here gets another one.
+    /// An externally issued token, which the client can't renew.
     Token,
 }
 
@@ -38,17 +38,14 @@ enum Proof {
 pub(super) struct Identity(pub(super) Option<MetadataValue<Ascii>>);
 
 impl Credentials {
-    /// Nothing for a name is nobody, and so is one without a password, as for etcd's client.
+    /// Returns `None` if the name or the password is empty. etcd's client treats that as having no credentials, too.
     pub fn password(name: impl Into<String>, password: impl Into<String>) -> Option<Self> {
         let (name, password) = (name.into(), password.into());
         let is_somebody = !name.is_empty() && !password.is_empty();
         is_somebody.then(|| Self::new(Proof::Password { name, password }, None))
     }
 
-    /// A token that somebody else made, such as a JWT. It is sent as it is, and never replaced.
-    ///
-    /// # Errors
-    /// It cannot stand in a request.
+    /// Uses an externally issued token, such as a JWT. It is sent unchanged and never replaced.
     pub fn token(token: &str) -> Result<Self, &'static str> {
         let token = token
             .parse()
@@ -56,8 +53,9 @@ impl Credentials {
         Ok(Self::new(Proof::Token, Some(Identity(Some(token)))))
     }
 
-    /// `None` for a token.
-    pub(crate) fn user_name(&self) -> Option<&str> {
+    /// The user name, or `None` if the credentials are an externally issued token.
+    #[doc(hidden)]
+    pub fn user_name(&self) -> Option<&str> {
         match &self.0.proof {
             Proof::Password { name, .. } => Some(name),
             Proof::Token => None,
@@ -97,7 +95,8 @@ impl Credentials {
         Ok(identity)
     }
 
-    /// Makes the next call log in again, unless another call already has. Returns `false` if there is no password.
+    /// Discards a rejected token so that the next call logs in again, unless another call has already replaced it.
+    /// Returns `false` if there is no password to log in with.
     pub(super) fn replace(&self, refused: &Identity) -> bool {
         let has_password = matches!(self.0.proof, Proof::Password { .. });
         if has_password {
@@ -107,7 +106,7 @@ impl Credentials {
     }
 }
 
-/// The name alone: secrets do not get into logs.
+/// Shows only the user name, so that secrets stay out of logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0.proof {

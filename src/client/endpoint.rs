@@ -1,14 +1,11 @@
-//! Endpoints as people type them.
+//! Parses endpoints as users write them.
 
-use crate::env::network::{secure_address, without_security};
 use http::Uri;
+use quorate_base::env::network::{secure_address, without_security};
 
-/// Where to dial an endpoint: `host:port`, or `unix:` and the path of a socket. `http://` may be there or
-/// not, in any case; without a host it is this machine. `https` and `unixs` are marked as [`secure_address`] does, for a
-/// network that speaks TLS.
-///
-/// # Errors
-/// Why it cannot be dialled at all.
+/// Converts an endpoint to the address to dial: `host:port`, or `unix:` and a socket path. The `http://` prefix is
+/// optional and case-insensitive, and a missing host means localhost. `https` and `unixs` addresses are marked with
+/// [`secure_address`], so that the network uses TLS.
 pub fn address(endpoint: &str) -> Result<String, &'static str> {
     let endpoint = endpoint.trim();
     if let Some(place) = without_security(endpoint) {
@@ -17,7 +14,7 @@ pub fn address(endpoint: &str) -> Result<String, &'static str> {
     }
     let (scheme, rest) = match endpoint.split_once("://") {
         Some((scheme, rest)) => (scheme.to_ascii_lowercase(), rest),
-        // As gRPC writes sockets.
+        // gRPC's syntax for Unix sockets has no slashes.
         None => match endpoint.split_once(':') {
             Some((scheme @ ("unix" | "unixs"), rest)) => (scheme.to_owned(), rest),
             _ => ("http".to_owned(), endpoint),
@@ -33,7 +30,7 @@ pub fn address(endpoint: &str) -> Result<String, &'static str> {
     }
 }
 
-/// The same endpoint, which is reached by TLS if it `is_secure` and has no scheme that says how.
+/// Adds `https://` to an endpoint without a scheme if `is_secure` is set.
 pub fn with_scheme(endpoint: &str, is_secure: bool) -> String {
     let endpoint = endpoint.trim();
     let is_bare = !endpoint.contains("://") && !endpoint.starts_with("unix");
@@ -65,7 +62,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn an_endpoint_may_be_written_in_many_ways() {
+    fn endpoint_parser_accepts_only_supported_syntaxes() {
         for (typed, dialled) in [
             ("a:1", "a:1"),
             (" http://a:1\n", "a:1"),
@@ -77,7 +74,7 @@ mod tests {
             ("unix:///run/etcd.sock", "unix:/run/etcd.sock"),
             ("unix:/run/etcd.sock", "unix:/run/etcd.sock"),
             ("unix:etcd.sock", "unix:etcd.sock"),
-            // What etcd's own tests call a socket.
+            // etcd's own tests name their sockets like this.
             ("unix://localhost:1", "unix:localhost:1"),
         ] {
             assert_eq!(address(typed).as_deref(), Ok(dialled), "{typed}");
@@ -107,9 +104,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_typed_is_an_address_or_a_reason(typed in "\\PC{0,12}|[a-z:/@.\\[\\]0-9 ]{0,16}") {
+        fn endpoint_parsing_is_idempotent(typed in "\\PC{0,12}|[a-z:/@.\\[\\]0-9 ]{0,16}") {
             if let Ok(dialled) = address(&typed) {
-                // An address is an endpoint too, and the same one.
+                // Parsing is idempotent.
                 prop_assert_eq!(address(&dialled), Ok(dialled.clone()));
                 prop_assert!(dialled.contains(':'));
             }

@@ -8,9 +8,9 @@ pub(super) const ENDPOINT: &str = "endpoint";
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// An error from the member or from the transport.
-    #[error("{}", .0.message())]
+    #[error("{}", message(.0))]
     Status(#[source] Box<Status>),
-    /// The text is Go's, because people search for it.
+    /// The message is the same as the Go client's, because users search for that text.
     #[error("context deadline exceeded")]
     TimedOut,
     /// The member cancelled a watch, for this reason.
@@ -40,6 +40,16 @@ impl ClientError {
 impl From<Status> for ClientError {
     fn from(status: Status) -> Self {
         Self::Status(Box::new(status))
+    }
+}
+
+/// The text of a status. It is never empty.
+fn message(status: &Status) -> String {
+    match (status.message(), status.code()) {
+        ("", Code::Unimplemented) => "this port does not serve the client API. It is probably a peer port (2380 by default), \
+                                      so use the member's client port (2379 by default)".to_owned(),
+        ("", code) => format!("the server returned the gRPC status {code:?} without a message"),
+        (text, _) => text.to_owned(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Renews a lease, once or for as long as it lives.
+//! Renews a lease, once or continuously.
 
 use super::calls::lease;
 use super::connection::Connection;
@@ -6,21 +6,22 @@ use super::credentials::Identity;
 use super::error::{ClientError, is_from_member};
 use super::retry::{Client, Repeat};
 use super::watch::require_leader;
-use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
-use crate::types::LeaseId;
+use quorate_base::types::LeaseId;
+use quorate_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
-/// Before a stream is opened again; etcd's client waits as long.
+/// The delay before reopening a stream. Matches etcd's client.
 const REOPEN_AFTER: Duration = Duration::from_millis(500);
-/// Until the first answer says how long the lease lives, beyond the time to dial.
+/// The timeout for the first response, which is needed because the TTL isn't known until then. The dial timeout is
+/// added to it.
 const FIRST_ANSWER_MAX: Duration = Duration::from_secs(1);
 
 impl Client {
-    /// One renewal. A lease that is gone is an error, in etcd's words.
+    /// Renews a lease once. Fails with etcd's error if the lease doesn't exist.
     pub async fn lease_keep_alive_once(
         &self,
         id: LeaseId,
@@ -45,17 +46,17 @@ impl Client {
     }
 }
 
-/// Keeps one lease alive for as long as [`KeepAlive::next`] is awaited: a third of its life after
-/// each answer it asks again, and a member that says nothing is left for the next one.
+/// Keeps one lease alive for as long as [`KeepAlive::next`] is awaited. It sends a renewal a third of the TTL after
+/// each response, and fails over to the next member if one doesn't respond.
 pub struct KeepAlive<'c> {
     client: &'c Client,
     id: LeaseId,
     open: Option<Open<'c>>,
-    /// When to ask again.
+    /// When the next renewal is due.
     due: Instant,
-    /// How long an answer may take before another member is asked.
+    /// How long to wait for a response before trying another member.
     answer_max: Duration,
-    /// The lease is taken for dead then, if nothing else is heard.
+    /// When the lease counts as expired, unless a response arrives first.
     deadline: Instant,
     refusal: Option<ClientError>,
 }
@@ -65,7 +66,7 @@ struct Open<'c> {
     identity: Identity,
     questions: mpsc::Sender<LeaseKeepAliveRequest>,
     answers: Streaming<LeaseKeepAliveResponse>,
-    /// A question is on its way.
+    /// Whether a request is waiting for its response.
     is_asked: bool,
 }
 
@@ -83,13 +84,19 @@ impl<'c> KeepAlive<'c> {
         }
     }
 
-    /// Why a member renews it no more, if that is how it ended: the lease itself may live on.
+    /// The error, if renewal stopped because a member rejected it. The lease itself may still exist.
     pub fn refusal(&self) -> Option<&ClientError> {
         self.refusal.as_ref()
     }
 
-    /// The next answer. `None`: the lease expired or was revoked, or no server answered for as long
-    /// as it lives. May be dropped and called again.
+    /// Whether renewal stopped because no member responded in time. The lease itself may still exist.
+    #[doc(hidden)]
+    pub fn has_timed_out(&self) -> bool {
+        Instant::now() >= self.deadline
+    }
+
+    /// Returns the next response. Returns `None` if the lease expired or was revoked, a member rejected the renewal, or
+    /// no member responded within the TTL. Cancel safe.
     pub async fn next(&mut self) -> Option<LeaseKeepAliveResponse> {
         let deadline = self.deadline;
         let answer = tokio::time::timeout_at(deadline, self.answer()).await;
@@ -114,7 +121,7 @@ impl<'c> KeepAlive<'c> {
                     return None;
                 }
                 Ok(Ok(None)) | Err(_) => {
-                    // A silent server may be at the end of a dead link.
+                    // The connection to an unresponsive member may be dead.
                     if let Some(open) = self.open.take() {
                         open.connection.forget();
                     }
@@ -124,7 +131,8 @@ impl<'c> KeepAlive<'c> {
         }
     }
 
-    /// `None` if the stream is of no use any more; an error if another one would be neither.
+    /// Sends a renewal and waits for the response. Returns `None` if the stream is broken, and an error if a new stream
+    /// wouldn't help.
     async fn ask(&mut self) -> Result<Option<LeaseKeepAliveResponse>, ClientError> {
         let question = LeaseKeepAliveRequest { id: self.id };
         let open = match &mut self.open {
@@ -150,7 +158,7 @@ impl<'c> KeepAlive<'c> {
     }
 }
 
-/// A stream on which the first question is asked.
+/// Opens a stream and sends the first request on it.
 async fn open(
     client: &Client,
     question: LeaseKeepAliveRequest,
@@ -172,7 +180,7 @@ async fn open(
     }
 }
 
-/// `None` if another stream may do better.
+/// Handles a stream's error. Returns `Ok(None)` if reopening the stream might succeed.
 fn judge<T>(
     client: &Client,
     status: Status,
@@ -182,7 +190,7 @@ fn judge<T>(
     let is_refusal = matches!(
         status.code(),
         Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument
-    );
+    ) || (status.code() == Code::Unimplemented && client.endpoint_count() == 1);
     if !is_from_member(&status) {
         connection.forget();
     } else if !client.has_another(identity, status.message()) && is_refusal {

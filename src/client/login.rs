@@ -1,14 +1,14 @@
 //! Gets a token, and a new one when a member rejects it.
 //!
-//! A member issues a token for a name and a password. The token becomes invalid when the user is deleted or the password
-//! changes, and in etcd also when the member that issued it stops. A member that rejects a token hasn't executed anything
-//! yet, so the client logs in again and repeats the call, even a write.
+//! A member issues a token for a name and a password. The token becomes invalid when the user is deleted or the
+//! password changes, and in etcd also when the member that issued it stops. A member that rejects a token hasn't
+//! executed anything yet, so the client logs in again and repeats the call, even a write.
 
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
 use super::retry::{Client, READ_TRIES_MAX, Repeat};
-use crate::proto::etcdserverpb::AuthenticateRequest;
-use crate::proto::etcdserverpb::auth_client::AuthClient;
+use quorate_proto::etcdserverpb::AuthenticateRequest;
+use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -32,14 +32,11 @@ impl Client {
     }
 
     /// Logs in now instead of at the first call. Succeeds without credentials, and while authentication is off.
-    ///
-    /// # Errors
-    /// No member responded, or the name or the password is wrong.
     pub async fn authenticate(&self) -> Result<(), ClientError> {
         self.identity().await.map(drop)
     }
 
-    /// For streams, which have no deadline: keeps trying as long as the caller waits.
+    /// Gets the token for a stream. Streams have no deadline, so this keeps trying for as long as the caller waits.
     pub(super) async fn wait_for_identity(&self) -> Result<Identity, ClientError> {
         loop {
             match self.identity().await {
@@ -49,7 +46,7 @@ impl Client {
         }
     }
 
-    /// The token for the next call, within a call's timeout.
+    /// Gets the token for the next call, logging in if needed. Gives up after the call timeout.
     async fn identity(&self) -> Result<Identity, ClientError> {
         let deadline = self.deadline();
         let asked = tokio::time::timeout_at(deadline, self.identity_by(deadline));
@@ -92,12 +89,14 @@ impl Client {
         }
     }
 
-    /// Whether a rejected call can be repeated, because the next attempt will identify the caller differently.
+    /// Whether a rejected call can be retried, because the next attempt will identify the caller differently.
     pub(super) fn has_another(&self, refused: &Identity, why: &str) -> bool {
         match &self.credentials {
-            // A caller with a certificate merely raced with a change of users or roles.
+            // Without credentials, the caller is identified by its certificate. This error then only means that the
+            // call raced with a change to users or roles, so it can be retried.
             None => why.ends_with(OLD_REVISION),
-            // Authentication was off at login. Until the client has a token, members see its certificate's user.
+            // Authentication was off at login, so the client has no token and the member checked its certificate's user
+            // instead. Log in again to get a token.
             Some(_) if refused.0.is_none() && why.ends_with(DENIED) => self.replaces(refused),
             Some(_) => is_about_token(why) && self.replaces(refused),
         }
@@ -130,7 +129,7 @@ impl Client {
                         && refusals < READ_TRIES_MAX
                         && self.has_another(&identity, status.message()) =>
                 {
-                    // Members don't apply a change at the same moment.
+                    // Back off, because members apply an auth change at slightly different times.
                     if refusals > 1 {
                         self.pause().await;
                     }
@@ -142,7 +141,8 @@ impl Client {
     }
 }
 
-/// A watch's cancel reason has the error at its end.
+/// Whether a new token can fix this error. Only the suffix is compared, because a watch's cancel reason has a prefix
+/// before the error text.
 fn is_about_token(why: &str) -> bool {
     ABOUT_THE_TOKEN.iter().any(|text| why.ends_with(text))
 }

@@ -1,10 +1,10 @@
-//! The client and its rules of repetition.
+//! The client and its retry rules.
 
 use super::connection::Connection;
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
-use crate::env::Network;
-use crate::types::{DISK_FULL, HAS_ALTERNATIVES, NOT_SERVING};
+use quorate_base::env::Network;
+use quorate_base::types::{DISK_FULL, HAS_ALTERNATIVES, NOT_SERVING};
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -14,14 +14,15 @@ use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
-/// Between two rounds over all endpoints; etcd's clients wait as long.
+/// The pause between two rounds over all endpoints. Matches etcd's client.
 const BACKOFF: Duration = Duration::from_millis(25);
-/// etcd's clients give a read up after as many tries.
+/// Maximum attempts for a read. Matches etcd's client.
 pub(super) const READ_TRIES_MAX: usize = 100;
-/// A call that members keep refusing ends this long before its deadline, so that it reports their reason and not a timeout.
+/// A call that members keep rejecting gives up this long before its deadline, so that it reports their error instead of
+/// a timeout.
 const LAST_TRY: Duration = Duration::from_secs(1);
 
-/// etcd's refusals that come before anything is done, and that are about one member only.
+/// etcd errors that concern only one member, and that it returns before executing anything.
 const REFUSED_BY_MEMBER: [&str; 3] = [
     NO_LEADER,
     "etcdserver: too many requests",
@@ -32,26 +33,29 @@ pub(super) const NO_LEADER: &str = "etcdserver: no leader";
 /// Talks to a cluster through any of its members.
 pub struct Client {
     connections: Vec<Connection>,
-    /// Where the next call begins.
+    /// The endpoint that the next call tries first.
     next: AtomicUsize,
-    /// If set, every unary call begins here instead.
+    /// If set, every unary call tries this endpoint first instead.
     preferred: parking_lot::Mutex<Option<usize>>,
     dial_timeout: Duration,
     timeout: Duration,
     pub(super) credentials: Option<Credentials>,
+    observer: Option<Observer>,
 }
 
-/// What may be said twice is what etcd's own client says twice.
+type Observer = Box<dyn Fn(&str, &str) + Send + Sync>;
+
+/// When a call can be retried. The calls are classified as in etcd's own client.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Repeat {
-    /// A read, or what may as well happen twice: again if the member could not answer.
+    /// For reads and other calls that are safe to repeat: retry while members are unavailable.
     WhileUnavailable,
-    /// A write: again only if it was never sent, or to somebody who did not serve.
+    /// For writes: retry only if the request was never sent, or a member rejected it without executing it.
     UnlessSent,
 }
 
 impl Client {
-    /// `endpoints` must not be empty. `timeout` is for a whole call with all its tries.
+    /// `endpoints` must not be empty. `timeout` covers a whole call, including its retries.
     pub fn new(
         network: &Arc<dyn Network>,
         endpoints: &[String],
@@ -70,12 +74,32 @@ impl Client {
             dial_timeout,
             timeout,
             credentials: None,
+            observer: None,
         }
     }
 
     /// Makes unary calls try the endpoint at `index` first, instead of each endpoint in turn.
-    pub(crate) fn prefer(&self, index: usize) {
+    #[doc(hidden)]
+    pub fn prefer(&self, index: usize) {
         *self.preferred.lock() = Some(index);
+    }
+
+    /// Calls `observer` with the address and the reason whenever a member is unavailable. The client retries such calls, so
+    /// the caller may only see a timeout.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_observer(mut self, observer: impl Fn(&str, &str) + Send + Sync + 'static) -> Self {
+        self.observer = Some(Box::new(observer));
+        self
+    }
+
+    pub(super) fn observe(&self, connection: &Connection, status: &Status) {
+        if let Some(observer) = &self.observer
+            && status.code() == Code::Unavailable
+            && is_from_member(status)
+        {
+            observer(&connection.address, status.message());
+        }
     }
 
     pub(super) fn endpoint_count(&self) -> usize {
@@ -86,12 +110,12 @@ impl Client {
         self.dial_timeout
     }
 
-    /// Of a call that begins now.
+    /// The deadline of a call that starts now.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.timeout
     }
 
-    /// Between two tries of what is tried for ever.
+    /// Waits between two attempts of an operation that is retried indefinitely.
     pub(super) async fn pause(&self) {
         tokio::time::sleep(BACKOFF).await;
     }
@@ -113,8 +137,7 @@ impl Client {
             .unwrap_or(Err(ClientError::TimedOut))
     }
 
-    /// A member to open a stream on: the next one that can be dialled, sought for as long as the
-    /// caller waits.
+    /// Connects to the next reachable member, in order to open a stream. Keeps trying for as long as the caller waits.
     pub(super) async fn reach(&self) -> (&Connection, Channel) {
         let first = self.next.fetch_add(1, Ordering::Relaxed);
         for attempt in 0_usize.. {
@@ -130,7 +153,7 @@ impl Client {
         unreachable!("the attempts do not end")
     }
 
-    /// Goes round the endpoints until one answers.
+    /// Tries the endpoints in turn until the call succeeds or can't be retried.
     pub(super) async fn tries<Q, A, Answering>(
         &self,
         repeat: Repeat,
@@ -152,7 +175,7 @@ impl Client {
             }
             let connection =
                 &self.connections[first.wrapping_add(attempt) % self.connections.len()];
-            // Not dialled is not sent: whatever it is, the next endpoint may try.
+            // If dialing fails, nothing was sent, so any call can move to the next endpoint.
             let Ok(channel) = connection.channel().await else {
                 continue;
             };
@@ -168,16 +191,18 @@ impl Client {
                 Err(status) if was_never_sent(&status) => connection.forget(),
                 Err(status) => {
                     sent += 1;
+                    self.observe(connection, &status);
                     if !is_from_member(&status) {
                         connection.forget();
                     }
-                    // However the transport puts it.
+                    // Past the deadline, report a timeout no matter which error the transport returned.
                     if Instant::now() >= deadline {
                         return Err(ClientError::TimedOut);
                     }
                     let text = status.message();
                     let is_unserved = text.starts_with(NOT_SERVING) || text == DISK_FULL;
-                    // Members refuse quickly, so the limit alone would end the call long before its deadline.
+                    // A member that isn't serving rejects calls quickly, so the attempt limit alone would end the call
+                    // long before its deadline. Keep retrying until shortly before the deadline instead.
                     let has_tries_left = sent < READ_TRIES_MAX
                         || (is_unserved && Instant::now() + LAST_TRY < deadline);
                     let is_harmless = is_unserved || repeat == Repeat::WhileUnavailable;
@@ -194,8 +219,8 @@ impl Client {
     }
 }
 
-/// Whether a connection ended before it took the request, as one does whose certificate was refused a moment after all seemed
-/// agreed.
+/// Whether the connection failed before it accepted the request. This happens, for example, when the server rejects the
+/// client's certificate just after the TLS handshake appeared to succeed.
 fn was_never_sent(status: &Status) -> bool {
     let first = std::error::Error::source(status);
     let mut sources = std::iter::successors(first, |error| error.source());

@@ -1,9 +1,9 @@
-//! Holding a lock or an office: a lease that is kept alive, and a place in a queue of keys.
+//! Locks and elections, built from a lease that is kept alive and a queue of keys.
 //!
-//! Locks and elections are the same recipe, etcd's: each contender puts a key
-//! `<name>/<lease in hexadecimal>` under its lease, and whose key is the oldest under the name
-//! holds. The others wait for the one before them. A contender that dies loses its lease, and with
-//! it its key. A lock's queue in which lease 1f holds and two wait:
+//! Both use etcd's recipe. Each contender puts the key `<name>/<lease in hexadecimal>`, attached to its lease. The
+//! contender with the oldest key under the name holds the lock, and each of the others waits for its predecessor. A
+//! contender that dies loses its lease, and with it its key. In this queue, lease 1f holds the lock and two contenders
+//! wait:
 //!
 //! ```text
 //! jobs/1f  created at 7
@@ -11,27 +11,27 @@
 //! jobs/22  created at 12    watches jobs/3a
 //! ```
 //!
-//! A former holder may not know yet that it lost its lease. The revision at which a holder's
-//! key was created, or at which it learnt that it holds, is greater than that of every holder
-//! before: a store that refuses a smaller one than it has seen is safe (the fencing token).
+//! A former holder may not know yet that it has lost its lease. To guard against that, use a fencing token: the create
+//! revision of the holder's key, or the revision at which it learned that it holds the lock. Either is greater than
+//! that of every earlier holder, so a resource is safe if it rejects tokens lower than the highest it has seen.
 
 use super::error::ClientError;
 use super::lease::KeepAlive;
 use super::retry::Client;
 use super::watch::Watch;
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::{
+use bytes::Bytes;
+use quorate_base::types::{HexId, LeaseId, Revision, prefix_end};
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{
     Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
     RangeResponse, RequestOp, ResponseOp, TxnRequest, WatchCreateRequest,
 };
-use crate::proto::mvccpb::event::EventType;
-use crate::types::{HexId, LeaseId, Revision, prefix_end};
-use bytes::Bytes;
+use quorate_proto::mvccpb::event::EventType;
 
-/// A lease that lives as long as [`Session::expired`] is awaited.
+/// A lease that is kept alive while [`Session::expired`] is awaited.
 pub struct Session<'c> {
     client: &'c Client,
     lease: LeaseId,
@@ -52,13 +52,12 @@ impl<'c> Session<'c> {
         })
     }
 
-    /// Keeps the lease alive; returns when that is no longer possible. May be dropped and called
-    /// again.
+    /// Keeps the lease alive, and returns when that is no longer possible. Cancel safe.
     pub async fn expired(&mut self) {
         while self.keep_alive.next().await.is_some() {}
     }
 
-    /// Gives the lease back, and every key under it.
+    /// Revokes the lease, which deletes all keys attached to it.
     pub async fn end(self) -> Result<(), ClientError> {
         let request = LeaseRevokeRequest { id: self.lease };
         self.client.lease_revoke(request).await?;
@@ -66,14 +65,14 @@ impl<'c> Session<'c> {
     }
 }
 
-/// A key among those of other contenders.
+/// A contender's key in the queue of a lock or an election.
 pub struct Place<'c> {
     client: &'c Client,
-    /// What every contender's key begins with.
+    /// The prefix of all contenders' keys.
     prefix: Bytes,
     pub key: Bytes,
     pub create_revision: Revision,
-    /// The store's revision when it was known that the place is the first.
+    /// The store's revision at which this key was found to be first in the queue.
     pub held_since: Revision,
     is_first: bool,
 }
@@ -99,7 +98,7 @@ impl<'c> Place<'c> {
             ..RangeRequest::default()
         });
         let first = || Request::RequestRange(by_age(&prefix, SortOrder::Ascend));
-        // The session may have this place already.
+        // The session may already be in the queue.
         let request = TxnRequest {
             compare: vec![created_at(&key, 0)],
             success: vec![operation(put), operation(first())],
@@ -126,8 +125,8 @@ impl<'c> Place<'c> {
         })
     }
 
-    /// Waits until no older key is under the prefix. A member that is lost meanwhile, or has no
-    /// leader, is left for another one.
+    /// Waits until there is no older key under the prefix. Fails over if the member becomes unreachable or has no
+    /// leader. Returns an error if this contender's own key is gone by then.
     pub async fn wait_turn(&mut self) -> Result<(), ClientError> {
         while !self.is_first {
             match self.wait_for_next().await {
@@ -139,15 +138,25 @@ impl<'c> Place<'c> {
         Ok(())
     }
 
-    /// Waits for the end of the youngest of the older keys.
+    /// Waits until the preceding key in the queue is deleted.
     async fn wait_for_next(&mut self) -> Result<(), ClientError> {
         let response = self.client.range(RangeRequest {
-            max_create_revision: self.create_revision - 1,
+            max_create_revision: self.create_revision,
+            limit: 2,
             ..by_age(&self.prefix, SortOrder::Descend)
         });
         let response = response.await?;
         let revision = response.header.map_or(0, |header| header.revision);
-        let Some(before) = response.kvs.into_iter().next() else {
+        let mut queue = response.kvs.into_iter();
+        // If this contender's own key is gone, it must fail. Otherwise both it and the next contender would believe
+        // that they hold the lock. The error text is etcd's.
+        if queue
+            .next()
+            .is_none_or(|own| own.key != self.key || own.create_revision != self.create_revision)
+        {
+            return Err(tonic::Status::unknown("mutex: session is expired").into());
+        }
+        let Some(before) = queue.next() else {
             self.held_since = revision;
             self.is_first = true;
             return Ok(());
@@ -164,7 +173,7 @@ impl<'c> Place<'c> {
                 .events
                 .iter()
                 .any(|event| event.r#type() == EventType::Delete);
-            // What was compacted away is looked at again.
+            // If a compaction canceled the watch, read the queue again.
             if is_gone || answer.canceled {
                 break;
             }
@@ -172,7 +181,7 @@ impl<'c> Place<'c> {
         Ok(())
     }
 
-    /// Takes the key out of the queue, if it is still the same.
+    /// Deletes the key, unless it has been deleted or recreated since.
     pub async fn leave(&self) -> Result<(), ClientError> {
         let delete = Request::RequestDeleteRange(DeleteRangeRequest {
             key: self.key.clone(),
@@ -188,7 +197,7 @@ impl<'c> Place<'c> {
     }
 }
 
-/// A range of one key: the oldest or the youngest that begins so.
+/// A request for the oldest or the newest key with this prefix, depending on `order`.
 pub fn by_age(prefix: &Bytes, order: SortOrder) -> RangeRequest {
     RangeRequest {
         key: prefix.clone(),

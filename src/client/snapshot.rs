@@ -1,10 +1,10 @@
-//! Opens the stream of a backup.
+//! Opens a backup stream.
 
 use super::calls::maintenance;
 use super::error::{ClientError, is_from_member};
 use super::retry::{Client, READ_TRIES_MAX};
-use crate::backup::OWN_FORMAT;
-use crate::proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
+use quorate_base::types::OWN_FORMAT;
+use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse};
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Streaming};
 
@@ -32,7 +32,9 @@ impl Client {
             match maintenance(channel).snapshot(request).await {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) if !is_from_member(&status) => connection.forget(),
-                Err(status) if status.code() == Code::Unavailable => {}
+                Err(status) if status.code() == Code::Unavailable => {
+                    self.observe(connection, &status);
+                }
                 Err(status) => {
                     refusals += 1;
                     if refusals == READ_TRIES_MAX || !self.has_another(&identity, status.message())

@@ -1,15 +1,15 @@
-//! A watch that goes on where it was when its member goes away.
+//! A watch that resumes where it left off when it loses its member.
 
 use super::connection::Connection;
 use super::credentials::Identity;
 use super::error::{ClientError, is_from_member, is_passing};
 use super::retry::{Client, NO_LEADER, READ_TRIES_MAX};
-use crate::proto::etcdserverpb::watch_client::WatchClient;
-use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcdserverpb::{
+use quorate_base::types::Revision;
+use quorate_proto::etcdserverpb::watch_client::WatchClient;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{
     WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
-use crate::types::Revision;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -17,24 +17,26 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Request, Status, Streaming};
 
-/// Questions on their way to the member: the creation, and those for progress.
+/// Maximum number of queued requests: the create request and progress requests.
 const QUESTIONS_MAX: usize = 16;
-/// Reports of a missing leader that are this close together count as one outage.
+/// "No leader" errors that arrive within this time of each other count as one outage.
 const SAME_OUTAGE: Duration = Duration::from_secs(120);
-/// The id of an answer that is for every watcher of a stream.
+/// The watch ID of a response that applies to every watcher on a stream.
 const EVERY_WATCHER: i64 = -1;
-/// Until 3.5 an etcd says the same of a token that has ended and of a right that never was.
+/// Up to 3.5, etcd returns this error both for an expired token and for a missing permission.
 const DENIED: &str = "etcdserver: permission denied";
 
-/// One watcher. It asks only members that have a leader, and ends when every endpoint says that it has none.
+/// A single watcher. It only connects to members that have a leader, and fails once every endpoint has reported that it
+/// has no leader.
 pub struct Watch<'c> {
     client: &'c Client,
-    /// Its start revision is where the next stream begins; 0 before the first one.
+    /// The create request for the next stream. Its start revision is updated so that the watch resumes where it left
+    /// off. A start revision of 0 means the current revision.
     request: WatchCreateRequest,
     open: Option<Open<'c>>,
-    /// Fragments whose last one is still to come.
+    /// The fragments received so far of an incomplete response.
     parts: Option<WatchResponse>,
-    /// How often in a row a member did not take the token.
+    /// How many times in a row the watch was rejected.
     refusals: usize,
     /// When members reported that they have no leader.
     leaderless: Vec<Instant>,
@@ -61,8 +63,8 @@ impl<'c> Watch<'c> {
         }
     }
 
-    /// The next answer with events, or one without: progress. What a compaction cancelled is an
-    /// answer too, the last one. `None` when it has ended. May be dropped and called again.
+    /// Returns the next response, which has events or reports progress. If a compaction cancels the watch, that is
+    /// returned as the last response. Returns `None` after the watch has ended. Cancel safe.
     pub async fn next(&mut self) -> Option<Result<WatchResponse, ClientError>> {
         while !self.has_ended {
             let found = match self.receive().await {
@@ -78,19 +80,19 @@ impl<'c> Watch<'c> {
         None
     }
 
-    /// Asks for an answer without events that says how far the watch is.
+    /// Requests a progress notification: a response without events that reports the watch's revision.
     pub fn request_progress(&self) {
         let union = RequestUnion::ProgressRequest(WatchProgressRequest {});
         let question = WatchRequest {
             request_union: Some(union),
         };
-        // Between two streams, or behind too many questions, it cannot be told.
+        // The request is dropped if no stream is open or the queue is full.
         if let Some(open) = &self.open {
             open.questions.try_send(question).unwrap_or_default();
         }
     }
 
-    /// `None`: the stream is lost, the next call opens another one.
+    /// Returns `None` if the stream was lost. The next call opens a new one.
     async fn receive(&mut self) -> Result<Option<WatchResponse>, ClientError> {
         let open = match &mut self.open {
             Some(open) => open,
@@ -120,7 +122,7 @@ impl<'c> Watch<'c> {
         Ok(None)
     }
 
-    /// A stream on which the watcher is asked for.
+    /// Opens a stream and sends the create request on it.
     async fn open(&mut self) -> Result<Open<'c>, ClientError> {
         loop {
             let identity = self.client.wait_for_identity().await?;
@@ -147,7 +149,7 @@ impl<'c> Watch<'c> {
         }
     }
 
-    /// Whether another stream may do better. An error ends the watch.
+    /// Handles a stream's error. Returns `Ok` if a new stream might succeed. An error ends the watch.
     fn judge(
         &mut self,
         status: Status,
@@ -158,6 +160,7 @@ impl<'c> Watch<'c> {
             connection.forget();
             return Ok(());
         }
+        self.client.observe(connection, &status);
         let has_no_leader = status.code() == Code::Unavailable && status.message() == NO_LEADER;
         self.leaderless.retain(|at| at.elapsed() < SAME_OUTAGE);
         self.leaderless.extend(has_no_leader.then(Instant::now));
@@ -168,7 +171,7 @@ impl<'c> Watch<'c> {
         }
     }
 
-    /// Whether the watcher was refused for a token that can be replaced.
+    /// Whether the watch was rejected because of a token that can be replaced.
     fn has_another(&mut self, refused: &Identity, why: &str) -> bool {
         self.refusals += 1;
         let is_perhaps_the_token = self.refusals == 1 && why.ends_with(DENIED);
@@ -177,7 +180,7 @@ impl<'c> Watch<'c> {
                 || is_perhaps_the_token && self.client.replaces(refused))
     }
 
-    /// What an answer means for the next stream, and what of it the caller hears.
+    /// Updates the resume revision from a response, and returns what the caller should see, if anything.
     fn take(&mut self, answer: WatchResponse) -> Option<Result<WatchResponse, ClientError>> {
         let header_revision = answer.header.as_ref().map_or(0, |header| header.revision);
         if answer.canceled && answer.compact_revision == 0 {
@@ -185,7 +188,7 @@ impl<'c> Watch<'c> {
         }
         if answer.created && !answer.canceled {
             self.refusals = 0;
-            // From now on: what comes after the revision at which the watcher was made.
+            // A watch without a start revision resumes after the revision at which it was created.
             self.next_is(header_revision + 1, self.request.start_revision == 0);
             return None;
         }
@@ -203,7 +206,7 @@ impl<'c> Watch<'c> {
         }
         match answer.events.last().and_then(|event| event.kv.as_ref()) {
             Some(kv) => self.next_is(kv.mod_revision + 1, true),
-            // Before 3.5.8 an answer for all watchers may be ahead of this one's events.
+            // Before etcd 3.5.8, a progress notification for all watchers can be ahead of this watcher's events.
             None => self.next_is(header_revision + 1, answer.watch_id != EVERY_WATCHER),
         }
         Some(Ok(answer))
@@ -216,7 +219,7 @@ impl<'c> Watch<'c> {
     }
 }
 
-/// A member without a leader shall say so, rather than be silent.
+/// Makes a member without a leader return an error instead of staying silent.
 pub(super) fn require_leader<T>(mut request: Request<T>) -> Request<T> {
     let metadata = request.metadata_mut();
     metadata.insert("hasleader", MetadataValue::from_static("true"));

@@ -1,24 +1,24 @@
-//! From Bitnami's variables to what a member is told: etcd's variables, and what has no flag.
+//! Translates Bitnami's variables into a member's configuration: etcd's variables, plus settings that have no flag.
 
 use super::variables::Variables;
 use super::{DATA_DIR, scheme_and_port};
-use crate::config::{Config, Secret, StatefulSet, variable_of_field, variables_of_file};
-use crate::env::Env;
+use quorate_base::config::{Config, Secret, StatefulSet, variable_of_field, variables_of_file};
+use quorate_base::env::Env;
 use std::path::PathBuf;
 
-/// Where people mount a configuration file: the name that the image reads, and the one that its manual names.
+/// Paths of a mounted configuration file: the one that Bitnami's image reads, and the one that its manual gives.
 const SETTINGS: &[&str] = &[
     "/opt/bitnami/etcd/conf/etcd.yaml",
     "/opt/bitnami/etcd/conf/etcd.conf.yml",
 ];
 
-/// Defaults that are not etcd's.
+/// Defaults that differ from etcd's.
 const DEFAULTS: &[(&str, &str)] = &[
     ("ETCD_LISTEN_CLIENT_URLS", "http://0.0.0.0:2379"),
     ("ETCD_ADVERTISE_CLIENT_URLS", "http://127.0.0.1:2379"),
 ];
 
-/// For the image's scripts, and no settings of a member.
+/// Variables for the image's scripts, which don't configure the member.
 const OF_SCRIPTS: &[&str] = &[
     "ETCD_CLUSTER_DOMAIN",
     "ETCD_DISABLE_PRESTOP",
@@ -31,25 +31,22 @@ const OF_SCRIPTS: &[&str] = &[
     "ETCD_SNAPSHOT_HISTORY_LIMIT",
 ];
 
-/// Where Kubernetes puts what a pod needs to ask it.
+/// Where Kubernetes mounts a pod's credentials for the API server.
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
-/// What a container asks of its member.
+/// A member's configuration, derived from the container's environment.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Member {
-    /// For [`crate::config::read`].
+pub struct MemberSettings {
+    /// For [`quorate_base::config::read`].
     pub environment: Vec<(String, String)>,
     root_password: Option<Secret>,
     stateful_set: Option<StatefulSet>,
-    /// Restored where there are no data yet.
+    /// A snapshot to restore if there is no data yet.
     pub snapshot: Option<PathBuf>,
 }
 
-impl Member {
-    /// `None`: no contract but etcd's.
-    ///
-    /// # Errors
-    /// One sentence, in the words of its variables.
+impl MemberSettings {
+    /// Returns `None` if the container doesn't expect Bitnami's image.
     pub fn read(
         arguments: &[String],
         environment: &[(String, String)],
@@ -66,16 +63,23 @@ impl Member {
         translate(arguments, variables, settings.unwrap_or_default()).map(Some)
     }
 
-    /// Adds what has no flag.
-    pub fn complete(&self, config: &mut Config) {
+    /// Applies the settings that have no flag. Returns a warning if that overrides a setting.
+    pub fn complete(&self, config: &mut Config) -> Option<String> {
         config.root_password.clone_from(&self.root_password);
-        // A pod of a set finds it by itself.
+        // A StatefulSet's pod finds its cluster through the StatefulSet, so it needs no other discovery.
         config.looks_for_cluster = self.stateful_set.is_none();
         config.stateful_set.clone_from(&self.stateful_set);
-        // Of a configuration file without one; the working folder is not on the volume.
-        if config.data_dir.is_relative() {
-            config.data_dir = PathBuf::from(DATA_DIR);
+        // Replace a relative data directory, because the working directory isn't on the volume. A relative path can
+        // come from a configuration file that sets no data directory.
+        if config.data_dir.is_absolute() {
+            return None;
         }
+        let relative = std::mem::replace(&mut config.data_dir, PathBuf::from(DATA_DIR));
+        Some(format!(
+            "using data directory {DATA_DIR} instead of {}, because a relative path is not on the \
+             container's volume; to choose another directory, give --data-dir an absolute path",
+            relative.display()
+        ))
     }
 }
 
@@ -83,7 +87,7 @@ fn translate(
     arguments: &[String],
     mut variables: Variables,
     settings: Vec<(String, String)>,
-) -> Result<Member, String> {
+) -> Result<MemberSettings, String> {
     let may_be_open = variables.is_yes("ALLOW_NONE_AUTHENTICATION");
     let root_password = variables.take("ETCD_ROOT_PASSWORD").map(Secret);
     if root_password.is_none() && !may_be_open {
@@ -97,14 +101,16 @@ fn translate(
     for name in OF_SCRIPTS {
         variables.take(name);
     }
-    // A mounted file adds to the variables here: there it has always been passed over.
+    // We apply a mounted configuration file in addition to the variables, whereas Bitnami's image has always ignored
+    // it.
     for (variable, value) in settings {
         variables.set(&variable, value);
     }
     for (name, value) in variables.take_all("ETCD_CFG_") {
         match variable_of_field(&field(&name)) {
             Some(variable) => variables.set(&variable, value),
-            // Told in the log, and refused if it is there to keep somebody out.
+            // Pass an unknown variable on unchanged. The configuration parser logs it as unknown, or rejects it if it
+            // is a security setting.
             None => variables.set(&format!("ETCD_CFG_{name}"), value),
         }
     }
@@ -122,14 +128,14 @@ fn translate(
             variables.set(name, *value);
         }
     }
-    // A flag and its variable together are an error. Whoever says a flag means it.
+    // Setting both a flag and its variable is an error, so drop the variable and let the explicit flag win.
     let defaults = DEFAULTS.iter().map(|(name, _)| *name);
     for name in defaults.chain(["ETCD_DATA_DIR"]) {
         if is_said(arguments, name) {
             variables.take(name);
         }
     }
-    Ok(Member {
+    Ok(MemberSettings {
         environment: variables.into_environment(),
         root_password,
         stateful_set,
@@ -137,7 +143,8 @@ fn translate(
     })
 }
 
-/// The set whose size the cluster follows, if a chart has said one. Whoever lists the founders means those.
+/// The stateful set whose size the cluster follows, if the chart names one. An explicit list of initial members takes
+/// precedence.
 fn stateful_set(variables: &mut Variables) -> Result<Option<StatefulSet>, String> {
     let Some(name) = variables.take("QUORATE_STATEFULSET") else {
         return Ok(None);
@@ -173,13 +180,13 @@ fn stateful_set(variables: &mut Variables) -> Result<Option<StatefulSet>, String
 fn snapshot(variables: &mut Variables) -> Result<Option<PathBuf>, String> {
     let is_asked = variables.is_yes("ETCD_START_FROM_SNAPSHOT");
     variables.take("ETCD_START_FROM_SNAPSHOT");
-    let folder = variables.take("ETCD_INIT_SNAPSHOTS_DIR");
+    let directory = variables.take("ETCD_INIT_SNAPSHOTS_DIR");
     let file = variables.take("ETCD_INIT_SNAPSHOT_FILENAME");
     match file {
         _ if !is_asked => Ok(None),
         Some(file) => {
-            let folder = folder.unwrap_or_else(|| "/init-snapshot".to_owned());
-            Ok(Some(PathBuf::from(folder).join(file)))
+            let directory = directory.unwrap_or_else(|| "/init-snapshot".to_owned());
+            Ok(Some(PathBuf::from(directory).join(file)))
         }
         None => Err(
             "ETCD_START_FROM_SNAPSHOT requires a file: set ETCD_INIT_SNAPSHOT_FILENAME".to_owned(),
@@ -187,7 +194,7 @@ fn snapshot(variables: &mut Variables) -> Result<Option<PathBuf>, String> {
     }
 }
 
-/// The field of etcd's configuration file that `ETCD_CFG_…` is written into.
+/// The field in etcd's configuration file that an `ETCD_CFG_…` variable sets.
 fn field(name: &str) -> String {
     const OF_CLIENTS: &[&str] = &[
         "cert-file",
@@ -207,7 +214,8 @@ fn field(name: &str) -> String {
     }
 }
 
-/// `a,b.domain` as `a=http://a:2380,b=http://b.domain:2380`, with the scheme and port of this member's own URL.
+/// Expands `a,b.domain` to `a=http://a:2380,b=http://b.domain:2380`, using the scheme and port of this member's own
+/// URL.
 fn with_urls(hosts: &str, own: &str) -> String {
     let (scheme, port) = scheme_and_port(own);
     let (scheme, port) = (scheme.unwrap_or("http"), port.unwrap_or("2380"));
@@ -222,7 +230,7 @@ fn with_urls(hosts: &str, own: &str) -> String {
     members.collect::<Vec<_>>().join(",")
 }
 
-/// Whether the command line has the flag of a variable.
+/// Whether the command line has the flag that corresponds to a variable.
 fn is_said(arguments: &[String], variable: &str) -> bool {
     let flag = variable.trim_start_matches("ETCD_").to_lowercase();
     let flag = flag.replace('_', "-");
@@ -236,16 +244,16 @@ fn is_said(arguments: &[String], variable: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{Start, read};
+    use quorate_base::config::{Start, read};
 
-    fn member(words: &[&str], variables: &[(&str, &str)]) -> Result<Member, String> {
+    fn member(words: &[&str], variables: &[(&str, &str)]) -> Result<MemberSettings, String> {
         let variables = variables.iter();
         let variables = variables.map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let arguments: Vec<_> = words.iter().map(|word| (*word).to_owned()).collect();
         translate(&arguments, Variables::read(variables).unwrap(), Vec::new())
     }
 
-    /// What the member is told in the end, and what there is to say about it.
+    /// The member's final configuration, and the warnings about it.
     fn config(words: &[&str], variables: &[(&str, &str)]) -> (Config, Vec<String>) {
         let environment = member(words, variables).unwrap().environment;
         let told = read(words.iter().map(|word| (*word).to_owned()), environment).unwrap();
@@ -258,7 +266,7 @@ mod tests {
     const OPEN: (&str, &str) = ("ALLOW_NONE_AUTHENTICATION", "yes");
 
     #[test]
-    fn its_defaults_are_the_images() {
+    fn defaults_match_bitnamis_image() {
         let (config, warnings) = config(&[], &[OPEN, ("ETCD_DATA_DIR", "/elsewhere")]);
         assert_eq!(config.data_dir, PathBuf::from(DATA_DIR));
         assert_eq!(config.listen_client, ["0.0.0.0:2379"]);
@@ -267,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flag_wins_over_a_default() {
+    fn explicit_flag_overrides_a_bitnami_default() {
         let words = [
             "--data-dir=/data",
             "-listen-client-urls",
@@ -279,7 +287,20 @@ mod tests {
     }
 
     #[test]
-    fn a_password_or_none_on_purpose() {
+    fn relative_data_directory_is_replaced_with_a_warning() {
+        let complete = |flag: &str| {
+            let (mut config, _) = config(&[flag], &[OPEN]);
+            let warning = member(&[flag], &[OPEN]).unwrap().complete(&mut config);
+            (config.data_dir, warning)
+        };
+        assert_eq!(complete("--data-dir=/data"), (PathBuf::from("/data"), None));
+        let (used, warning) = complete("--data-dir=mine");
+        assert_eq!(used, PathBuf::from(DATA_DIR));
+        assert!(warning.unwrap().contains("instead of mine"));
+    }
+
+    #[test]
+    fn root_password_is_required_unless_explicitly_waived() {
         for variables in [
             &[][..],
             &[("ALLOW_NONE_AUTHENTICATION", "no")],
@@ -296,9 +317,9 @@ mod tests {
         assert!(!format!("{guarded:?}").contains("s3cret"));
     }
 
-    /// As the chart renders it for the second of three members.
+    /// The environment that the chart renders for the second of three members.
     #[test]
-    fn a_pod_of_bitnamis_chart_is_a_member_of_three() {
+    fn environment_from_bitnamis_chart_configures_a_three_member_cluster() {
         let url = |number: u32, port: u32| {
             format!("http://my-etcd-{number}.my-etcd-headless.default.svc.cluster.local:{port}")
         };
@@ -345,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn the_cluster_follows_a_set_unless_its_founders_are_listed() {
+    fn cluster_follows_the_stateful_set_unless_initial_members_are_listed() {
         let pod = |name: &'static str| {
             [
                 OPEN,
@@ -379,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_the_configuration_file_are_settings_too() {
+    fn etcd_cfg_variables_map_to_etcd_variables() {
         let told = member(
             &[],
             &[
@@ -405,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_alone_get_the_members_own_scheme_and_port() {
+    fn initial_cluster_hosts_without_urls_get_this_members_scheme_and_port() {
         for (hosts, own, expected) in [
             ("a,b", "", "a=http://a:2380,b=http://b:2380"),
             (
@@ -419,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_needs_a_name_and_a_wish() {
+    fn restore_needs_both_the_file_name_and_start_from_snapshot() {
         let named = ("ETCD_INIT_SNAPSHOT_FILENAME", "db");
         let wished = ("ETCD_START_FROM_SNAPSHOT", "yes");
         let snapshot = |variables: &[_]| member(&[], variables).map(|member| member.snapshot);

@@ -1,15 +1,13 @@
-//! Who a member is that was started as root: in Bitnami's image nobody stays that.
+//! Drops root privileges, as Bitnami's image does when it is started as root.
 
-use crate::env::user::User;
+use quorate_base::env::user::User;
 use std::path::Path;
 
-/// `etcd` of the image. OpenShift's random users are in the same group, and may write where it may.
+/// The image's `etcd` user. OpenShift's random users are in the same group, so they can write to the same places.
 const ETCD: User = User { id: 1001, group: 0 };
 
-/// Goes on as the owner of the data; the process is started anew for that. Data that belong to root keep their reader.
-///
-/// # Errors
-/// One sentence, with what to do about it.
+/// Re-executes the process as the owner of the data directory. If root owns the data, the process stays root so that it
+/// can still read it.
 pub fn give_up_root(data_dir: &Path) -> Result<(), String> {
     if !User::of_this_process().is_root() {
         return Ok(());
@@ -21,12 +19,12 @@ pub fn give_up_root(data_dir: &Path) -> Result<(), String> {
         Some(owner) if owner.is_root() => return Ok(()),
         Some(owner) => owner,
         None => {
-            let made = ETCD.make_folder(data_dir);
+            let made = ETCD.create_private_dir(data_dir);
             made.map_err(|error| format!("cannot create {shown} for user {}: {error}", ETCD.id))?;
             ETCD
         }
     };
-    let error = owner.start_again();
+    let error = owner.reexec();
     Err(format!(
         "cannot switch from root to user {}: {error}",
         owner.id

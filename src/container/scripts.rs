@@ -1,28 +1,32 @@
-//! What Bitnami's charts start by the paths of its scripts.
+//! Replacements for the scripts that Bitnami's charts run.
 
 use super::scheme_and_port;
 use super::variables::Variables;
-use crate::ctl;
-use crate::env::Env;
 use chrono::DateTime;
+use quorate_base::env::Env;
+use quorate_ctl as ctl;
 use std::ffi::OsString;
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Script {
-    /// Runs the words behind it.
+    /// Runs its arguments as a command.
     EntryPoint,
-    /// Starts a member, with flags.
+    /// Starts a member with the given flags.
     Run,
     HealthCheck,
     Snapshot,
     PreUpgrade,
 }
 
-/// Clusters are not larger. One whose first members are down has another one among these.
+/// How many pods to try when taking a snapshot. No cluster has more members than this, so a healthy member is found
+/// even if the first pods are down.
 const MEMBERS_MAX: u32 = 9;
+
+const UNVERIFIED: &str = "warning: sending root's password without verifying the member's certificate; \
+                          set ETCD_TRUSTED_CA_FILE or ETCDCTL_CACERT to verify it\n";
 
 impl Script {
     pub fn by_name(name: &str) -> Option<Self> {
@@ -37,10 +41,7 @@ impl Script {
     }
 }
 
-/// Runs a script that is no member.
-///
-/// # Errors
-/// One sentence.
+/// Runs a script that doesn't start a member.
 pub fn run(
     script: Script,
     environment: impl IntoIterator<Item = (String, String)>,
@@ -50,7 +51,8 @@ pub fn run(
     match script {
         Script::HealthCheck => Ok(ctl::run(&health_check(&variables), env)),
         Script::Snapshot => snapshot(&variables, env),
-        // It removed members that the new release would not have. Here only `member remove` does that.
+        // Bitnami's pre-upgrade script removes members that the new release won't have. In Quorate, only
+        // `member remove` does that.
         Script::PreUpgrade | Script::EntryPoint | Script::Run => Ok(ExitCode::SUCCESS),
     }
 }
@@ -62,18 +64,29 @@ fn health_check(variables: &Variables) -> Vec<OsString> {
     command(&["endpoint", "health"], first, variables)
 }
 
-/// The first healthy member's, read again once it is there; then what is too old goes.
+/// Saves a snapshot from the first healthy member, verifies it by reading it back, and then removes old snapshots.
 fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     let kept = variables.get("ETCD_SNAPSHOT_HISTORY_LIMIT").unwrap_or("1");
     let wrong = |_| format!("invalid value {kept:?} for ETCD_SNAPSHOT_HISTORY_LIMIT: not a number");
     let kept: usize = kept.parse().map_err(wrong)?;
-    let folder = PathBuf::from(variables.get("ETCD_SNAPSHOTS_DIR").unwrap_or("/snapshots"));
+    let directory = PathBuf::from(variables.get("ETCD_SNAPSHOTS_DIR").unwrap_or("/snapshots"));
     let name = name_at(env.clock.unix_ms());
-    let path = folder.join(&name);
+    let path = directory.join(&name);
+    let endpoints = endpoints(variables);
+    if variables.get("ETCD_ROOT_PASSWORD").is_some()
+        && endpoints
+            .iter()
+            .any(|endpoint| is_unverified(endpoint, variables))
+    {
+        // The snapshot is still worth taking if stderr is closed.
+        io::stderr()
+            .write_all(UNVERIFIED.as_bytes())
+            .unwrap_or_default();
+    }
     let is_healthy = |endpoint: &String| {
         ctl::run(&command(&["endpoint", "health"], endpoint, variables), env) == ExitCode::SUCCESS
     };
-    let endpoint = endpoints(variables).into_iter().find(is_healthy);
+    let endpoint = endpoints.into_iter().find(is_healthy);
     let endpoint = endpoint.ok_or("no member is healthy")?;
     let shown = path.to_string_lossy();
     let save = ["snapshot", "save", "--format=etcd", &shown];
@@ -83,37 +96,38 @@ fn snapshot(variables: &Variables, env: &Env) -> Result<ExitCode, String> {
     }
     let read = ctl::run_data(&["status".into(), path.clone().into()], env);
     if read == ExitCode::SUCCESS {
-        let removed = remove_old(&folder, &name, kept, env);
+        let removed = remove_old(&directory, &name, kept, env);
         removed.map_err(|error| {
             format!(
                 "cannot remove old snapshots in {}: {error}",
-                folder.display()
+                directory.display()
             )
         })?;
     }
     Ok(read)
 }
 
-/// As Bitnami's image calls them: by the minute, in UTC, so that their order is that of time.
+/// A snapshot's file name, as in Bitnami's image: the time in UTC to the minute, so that names sort chronologically.
 fn name_at(unix_ms: u64) -> String {
     let seconds = i64::try_from(unix_ms / 1000).unwrap_or(i64::MAX);
     let time = DateTime::from_timestamp(seconds, 0).unwrap_or_default();
     time.format("db-%Y-%m-%d_%H-%M").to_string()
 }
 
-fn remove_old(folder: &Path, newest: &str, kept: usize, env: &Env) -> io::Result<()> {
-    let mut names = env.disk.list(folder)?;
-    // What is still being written, and what others keep there, has other names.
+fn remove_old(directory: &Path, newest: &str, kept: usize, env: &Env) -> io::Result<()> {
+    let mut names = env.disk.list(directory)?;
+    // Skip partial snapshots and unrelated files, whose names don't match the pattern.
     names.retain(|name| name != newest && name.len() == newest.len() && name.starts_with("db-"));
     names.sort_unstable();
     names.reverse();
     for name in names.iter().skip(kept) {
-        env.disk.remove_file(&folder.join(name))?;
+        env.disk.remove_file(&directory.join(name))?;
     }
     Ok(())
 }
 
-/// On Kubernetes the pods of the set, by their names, at the port of whatever is advertised; else just that.
+/// The endpoints to try. On Kubernetes, these are the pods of the stateful set, with the advertised port. Elsewhere
+/// they are the advertised URLs.
 fn endpoints(variables: &Variables) -> Vec<String> {
     let advertised = variables.get("ETCD_ADVERTISE_CLIENT_URLS");
     let advertised = advertised.unwrap_or("http://127.0.0.1:2379");
@@ -131,7 +145,7 @@ fn endpoints(variables: &Variables) -> Vec<String> {
     advertised.split(',').map(str::to_owned).collect()
 }
 
-/// The client's command line, with all that the environment knows about getting in.
+/// Builds the client's command line, with the TLS and authentication settings from the environment.
 fn command(words: &[&str], endpoint: &str, variables: &Variables) -> Vec<OsString> {
     let mut all: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
     all.push(format!("--endpoints={endpoint}"));
@@ -145,18 +159,29 @@ fn command(words: &[&str], endpoint: &str, variables: &Variables) -> Vec<OsStrin
             all.push(format!("--{flag}={path}"));
         }
     }
-    // A certificate that the member made, or one of a CA that nobody named: it is asked whether it lives, not who it is.
-    if endpoint.starts_with("https") && variables.get("ETCD_TRUSTED_CA_FILE").is_none() {
+    if is_unverified(endpoint, variables) {
         all.push("--insecure-skip-tls-verify".to_owned());
     }
     if let Some(password) = variables.get("ETCD_ROOT_PASSWORD") {
         all.push("--user=root".to_owned());
         all.push(format!("--password={password}"));
     }
-    let extra = variables.get("ETCD_EXTRA_AUTH_FLAGS").unwrap_or("");
-    let extra = extra.split([',', ';', ' ']).filter(|flag| !flag.is_empty());
-    all.extend(extra.map(str::to_owned));
+    all.extend(extra_flags(variables).map(str::to_owned));
     all.into_iter().map(OsString::from).collect()
+}
+
+fn extra_flags(variables: &Variables) -> impl Iterator<Item = &str> {
+    let extra = variables.get("ETCD_EXTRA_AUTH_FLAGS").unwrap_or("");
+    extra.split([',', ';', ' ']).filter(|flag| !flag.is_empty())
+}
+
+/// Whether the endpoint uses TLS, but no setting names a CA. Its certificate is then self-signed or from an unknown CA,
+/// so it can't be verified.
+fn is_unverified(endpoint: &str, variables: &Variables) -> bool {
+    let has_authority = variables.get("ETCD_TRUSTED_CA_FILE").is_some()
+        || variables.get("ETCDCTL_CACERT").is_some()
+        || extra_flags(variables).any(|flag| flag.starts_with("--cacert"));
+    endpoint.starts_with("https") && !has_authority
 }
 
 #[cfg(test)]
@@ -171,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn the_health_check_asks_the_member_itself_and_may_come_in() {
+    fn health_check_targets_the_local_member_with_its_credentials() {
         let given = variables(&[
             (
                 "ETCD_ADVERTISE_CLIENT_URLS",
@@ -200,7 +225,21 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_are_asked_of_the_pods_of_the_set() {
+    fn certificate_is_verified_if_any_setting_names_a_ca() {
+        for authority in [
+            ("ETCD_TRUSTED_CA_FILE", "/ca.pem"),
+            ("ETCDCTL_CACERT", "/ca.pem"),
+            ("ETCD_EXTRA_AUTH_FLAGS", "--hex --cacert=/ca.pem"),
+            ("ETCD_EXTRA_AUTH_FLAGS", "--cacert /ca.pem"),
+        ] {
+            let words = command(&[], "https://e:2379", &variables(&[authority]));
+            let skips = OsString::from("--insecure-skip-tls-verify");
+            assert!(!words.contains(&skips), "{words:?}");
+        }
+    }
+
+    #[test]
+    fn snapshot_endpoints_are_the_pods_of_the_stateful_set() {
         let pods = endpoints(&variables(&[
             ("MY_STS_NAME", "e"),
             ("ETCD_CLUSTER_DOMAIN", "h.svc"),
@@ -218,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn only_old_snapshots_go() {
+    fn only_old_snapshots_are_removed() {
         let dir = tempfile::tempdir().unwrap();
         let newest = name_at(1_780_000_000_000);
         assert_eq!(newest, "db-2026-05-28_20-26");

@@ -1,10 +1,11 @@
-//! The environment, with what it leaves to files: `X_FILE=/run/secrets/x` is `X` with what stands there.
+//! Environment variables, including those read from files: `X_FILE=/run/secrets/x` sets `X` to the file's content.
 
-use crate::env::settings_file;
+use quorate_base::env::settings_file;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-/// Those that may be in a file. `ETCD_CERT_FILE` itself is the name of one, so the ending alone does not tell.
+/// Variables that can be read from a file. The `_FILE` suffix alone isn't enough to tell, because `ETCD_CERT_FILE` is
+/// an ordinary variable.
 const IN_FILES: &[&str] = &[
     "ALLOW_NONE_AUTHENTICATION",
     "ETCD_ADVERTISE_CLIENT_URLS",
@@ -32,7 +33,7 @@ const IN_FILES: &[&str] = &[
     "ETCD_TRUSTED_CA_FILE",
 ];
 
-/// Where somebody has decided who is let in.
+/// Variables that choose whether authentication is required. Bitnami's image doesn't start unless one of them is set.
 const DECISIONS: &[&str] = &[
     "ALLOW_NONE_AUTHENTICATION",
     "ALLOW_NONE_AUTHENTICATION_FILE",
@@ -40,7 +41,7 @@ const DECISIONS: &[&str] = &[
     "ETCD_ROOT_PASSWORD_FILE",
 ];
 
-/// By name; an empty one is an unset one.
+/// Variables by name. An empty variable counts as unset.
 #[derive(Debug, Default)]
 pub(super) struct Variables(BTreeMap<String, String>);
 
@@ -54,8 +55,7 @@ impl Variables {
         has("QUORATE_IMAGE") && DECISIONS.iter().any(|name| has(name))
     }
 
-    /// # Errors
-    /// One sentence: a file cannot be read. Going on without it might mean to go on without a password.
+    /// An unreadable `_FILE` variable is an error, because ignoring it could start the member without a password.
     pub(super) fn read(
         environment: impl IntoIterator<Item = (String, String)>,
     ) -> Result<Self, String> {
@@ -88,13 +88,13 @@ impl Variables {
         self.0.insert(name.to_owned(), value.into());
     }
 
-    /// As Bitnami's scripts read it.
+    /// Parses a boolean the way Bitnami's scripts do.
     pub(super) fn is_yes(&self, name: &str) -> bool {
         let value = self.get(name).unwrap_or("").to_lowercase();
         matches!(value.as_str(), "yes" | "true" | "1")
     }
 
-    /// Takes out all whose names begin so, and answers the rest of the name and the value.
+    /// Removes all variables with this prefix, and returns their values and their names without the prefix.
     pub(super) fn take_all(&mut self, prefix: &str) -> Vec<(String, String)> {
         let names = self.0.keys().filter(|name| name.starts_with(prefix));
         let names: Vec<String> = names.cloned().collect();
@@ -114,7 +114,7 @@ impl Variables {
 #[allow(clippy::disallowed_methods, reason = "the test writes a file")]
 mod tests {
     use super::*;
-    use crate::env::Env;
+    use quorate_base::env::Env;
 
     fn pairs(words: &[(&str, &str)]) -> Vec<(String, String)> {
         let pairs = words.iter().map(|(name, value)| (*name, *value));
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_container_of_ours_with_a_decision_is_bitnamis() {
+    fn bitnami_mode_needs_our_image_and_an_auth_variable() {
         let image = ("QUORATE_IMAGE", "0.1.0");
         for (environment, expected) in [
             (vec![image, ("ALLOW_NONE_AUTHENTICATION", "yes")], true),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_speaks_for_its_variable_or_nothing_starts() {
+    fn file_variable_takes_its_value_from_a_file_that_must_exist() {
         let dir = tempfile::tempdir().unwrap();
         let secret = dir.path().join("secret");
         let file = Env::real().disk.create(&secret).unwrap();

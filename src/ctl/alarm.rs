@@ -3,10 +3,11 @@
 use super::options::AlarmCommand;
 use super::outcome::{Done, Failure};
 use super::print::Answer;
+use super::roster;
 use super::session::Session;
-use crate::client::{Client, ClientError};
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 
 pub(super) async fn run(session: &Session, command: &AlarmCommand) -> Result<Done, Failure> {
     let (name, arguments) = match command {
@@ -24,6 +25,7 @@ pub(super) async fn run(session: &Session, command: &AlarmCommand) -> Result<Don
         AlarmCommand::List { .. } => list(client).await?,
         AlarmCommand::Disarm { .. } => disarm(client).await?,
     };
+    roster::learn_names(session, client).await;
     session.print(&Answer::Alarms(alarms))
 }
 
@@ -36,8 +38,7 @@ async fn list(client: &Client) -> Result<AlarmResponse, ClientError> {
     client.alarm(request).await
 }
 
-/// Each alarm by itself; the answer is what was disarmed, without a header, as etcd's client
-/// gathers it.
+/// Disarms the alarms one by one. Like etcd's client, it returns the disarmed alarms without a header.
 async fn disarm(client: &Client) -> Result<AlarmResponse, ClientError> {
     let mut disarmed = AlarmResponse::default();
     for alarm in list(client).await?.alarms {

@@ -1,9 +1,12 @@
-//! `quorate archive list` and `verify`, and the part of `snapshot restore` that reads an archive.
+//! The options of `quorate archive`, and the part of `snapshot restore` that reads an archive.
 #![allow(
     rustdoc::broken_intra_doc_links,
     reason = "some comments are help texts"
 )]
 
+use super::archive_base;
+use super::archive_list::{self, Row};
+use super::archive_progress::Meter;
 use super::go;
 use super::invocation::{in_session, runtime};
 use super::options::{Global, Moment, parse, with_environment};
@@ -13,15 +16,18 @@ use super::session::Session;
 use super::signal::Signals;
 use super::usage;
 use super::verify;
-use crate::archive::{Bucket, BucketError, CLOCK_SLACK_MS, Goal, Line};
-use crate::config::{BucketUrl, Config};
-use crate::env::Env;
-use crate::start::from_archive::{self, Reached};
-use crate::start::restore::{Made, make};
-use crate::telemetry::time_text;
-use crate::types::Revision;
 use clap::{Args, Parser, Subcommand};
+use quorate_base::config::{BucketUrl, Config};
+use quorate_base::env::Env;
+use quorate_base::telemetry::time_text;
+use quorate_base::types::Revision;
+use quorate_server::start::from_archive::{self, Reached, RestoreError};
+use quorate_server::start::restore::{Made, make};
+use quorate_store::archive::descent::{self, Timeline};
+use quorate_store::archive::{ArchiveLine, Bucket, CLOCK_SLACK_MS, Goal, Keys, choice};
+use serde_json::json;
 use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 const ABOUT: &str = "Inspects and tests the archive that `serve --archive` writes";
@@ -43,7 +49,24 @@ enum ArchiveCommand {
     ///
     /// If you pass --endpoints, it also compares the result with the running cluster. The outcome is saved in the bucket, where members
     /// read it. Exits with 0 if the restore is proven, 1 if it cannot be tried now, and 2 if the archive is damaged.
-    Verify(Source),
+    Verify {
+        #[command(flatten)]
+        source: Source,
+        #[command(flatten)]
+        key: KeyFile,
+    },
+    /// Asks the leader to upload a new base, and waits for it
+    ///
+    /// The request goes through the bucket, so this needs no access to the cluster. It fails if no base has arrived after ten minutes,
+    /// or after --command-timeout.
+    Base(Source),
+}
+
+#[derive(Args)]
+struct KeyFile {
+    /// A file with the age keys of an encrypted archive [env: QUORATE_ARCHIVE_KEY_FILE]
+    #[arg(long, value_name = "FILE")]
+    archive_key_file: Option<PathBuf>,
 }
 
 #[derive(Args)]
@@ -57,9 +80,9 @@ struct Source {
 
 #[derive(Args)]
 pub(super) struct Access {
-    /// Use only this line of the archive, as `archive list` names it
+    /// Use only this timeline (see `archive list`)
     #[arg(long)]
-    line: Option<Line>,
+    line: Option<ArchiveLine>,
     /// Get the bucket's credentials from the cloud's instance metadata service [env: QUORATE_ARCHIVE_MACHINE_ROLE]
     #[arg(long)]
     archive_machine_role: bool,
@@ -77,9 +100,11 @@ pub(super) struct RestoreFlags {
     entry: Option<u64>,
     #[command(flatten)]
     access: Access,
+    #[command(flatten)]
+    key: KeyFile,
 }
 
-/// For man pages and completions.
+/// The clap definition of `archive`, for man pages and shell completions.
 pub(super) fn described() -> clap::Command {
     ArchiveCommand::augment_subcommands(clap::Command::new("archive")).about(ABOUT)
 }
@@ -96,85 +121,89 @@ pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
         Err(error) => return usage::report(&error),
     };
     let work = async |session: &Session| {
-        let (ArchiveCommand::List(source) | ArchiveCommand::Verify(source)) = &command;
-        let bucket = source.access.open(&source.url, env)?;
+        let unusable = |error: anyhow::Error| Failure::error(format!("{error:#}"));
+        let (ArchiveCommand::List(source)
+        | ArchiveCommand::Verify { source, .. }
+        | ArchiveCommand::Base(source)) = &command;
+        let bucket = source.access.open(&source.url, env).map_err(unusable)?;
         let line = source.access.line;
-        match command {
-            ArchiveCommand::List(_) => list(&bucket, line).await.map_err(unreadable),
-            ArchiveCommand::Verify(_) => {
-                // Dropping the proof removes its temporary directory, which has the cluster's secrets.
+        match &command {
+            ArchiveCommand::List(_) => {
+                list(&bucket, line, session.global.write_out == "json").await
+            }
+            ArchiveCommand::Verify { key, .. } => {
+                key.give_to(&bucket, env).map_err(unusable)?;
+                let bucket = bucket.patient();
+                // Catch signals, so that an interrupted verification is dropped normally. That removes its temporary
+                // directory, which contains the cluster's secrets.
                 let mut signals = Signals::listen()?;
                 tokio::select! {
                     done = Box::pin(verify::run(&bucket, line, has_endpoints.then_some(session), env)) => done,
                     () = signals.next() => Err(Failure::error("interrupted")),
                 }
             }
+            ArchiveCommand::Base(_) => {
+                let limit = session.global.command_timeout;
+                let text = archive_base::run(&bucket.patient(), line, limit, env).await;
+                text.map(Done::text).map_err(|error| failure(&error))
+            }
         }
     };
     in_session(env, global, false, "", work)
 }
 
-fn unreadable(error: BucketError) -> Failure {
-    Failure::error(from_archive::RestoreError::from(error).to_string())
+fn failure(error: &RestoreError) -> Failure {
+    Failure::error(error.to_string())
+}
+
+impl KeyFile {
+    /// Reads the file that the flag or its environment variable names. As with `serve`, an empty variable counts as
+    /// unset.
+    fn give_to(&self, bucket: &Bucket, env: &Env) -> anyhow::Result<()> {
+        let variable = std::env::var_os("QUORATE_ARCHIVE_KEY_FILE").filter(|it| !it.is_empty());
+        if let Some(path) = self
+            .archive_key_file
+            .clone()
+            .or(variable.map(PathBuf::from))
+        {
+            bucket.set_keys(Keys::from_file(&path, env)?);
+        }
+        Ok(())
+    }
 }
 
 impl Access {
-    /// An empty variable is an unset one, as for `serve`.
+    /// Whether the flag or its environment variable is set. As with `serve`, an empty variable counts as unset.
     fn uses_machine_role(&self) -> bool {
         let variable = std::env::var("QUORATE_ARCHIVE_MACHINE_ROLE").unwrap_or_default();
         self.archive_machine_role || go::parse_bool(&variable) == Ok(true)
     }
 
-    fn open(&self, url: &BucketUrl, env: &Env) -> Result<Bucket, Failure> {
+    fn open(&self, url: &BucketUrl, env: &Env) -> anyhow::Result<Bucket> {
         Bucket::open(url, self.uses_machine_role(), env)
-            .map_err(|error| Failure::error(format!("{error:#}")))
     }
 }
 
-async fn list(bucket: &Bucket, wanted: Option<Line>) -> Result<Done, BucketError> {
-    let (mut text, mut previous) = (String::new(), None);
-    for line in bucket
-        .lines()
-        .await?
-        .into_iter()
-        .filter(|it| wanted.is_none_or(|wanted| wanted == *it))
-    {
-        let survey = bucket.survey(line).await?;
-        let size = go::size(survey.bytes.try_into().unwrap_or(i64::MAX));
-        let (bases, objects) = (
-            counted(survey.bases, "base"),
-            counted(survey.objects, "object"),
-        );
-        text += &format!("line {line}: {bases}, {objects}, {size}\n");
-        for stretch in &survey.stretches {
-            if let Some(end) = previous
-                .replace(stretch.to)
-                .filter(|end| end.unix_ms < stretch.from.unix_ms)
-            {
-                text += &format!("  GAP         {end} to {}\n", stretch.from);
-            }
-            text += &format!("  restorable  {} to {}\n", stretch.from, stretch.to);
-        }
-        match (survey.stretches.last(), survey.end) {
-            (None, _) => text += "  not restorable: it has no complete base\n",
-            (Some(last), Some(end)) if end.index > last.to.index => {
-                text += &format!("  GAP         {} to {end}\n", last.to);
-            }
-            _ => {}
-        }
-        text += &match bucket.proofs(line).await?.last() {
-            Some((time, true)) => format!("  proven      {}\n", time_text(*time)),
-            Some((time, false)) => format!("  PROOF FAILED {}\n", time_text(*time)),
-            None => "  never proven: run `quorate archive verify`\n".to_owned(),
-        };
-    }
-    Ok(match text.is_empty() {
-        true => Done::failed(Failure::error(format!(
+async fn list(
+    bucket: &Bucket,
+    wanted: Option<ArchiveLine>,
+    is_json: bool,
+) -> Result<Done, Failure> {
+    let rows = archive_list::read(bucket, wanted).await;
+    let rows = rows.map_err(|error| failure(&error.into()))?;
+    if rows.is_empty() {
+        return Err(Failure::error(format!(
             "there is no archive at {}",
             bucket.url
-        ))),
-        false => Done::text(text),
-    })
+        )));
+    }
+    Ok(Done::text(match is_json {
+        true => {
+            let lines = Vec::from_iter(rows.iter().map(Row::json));
+            format!("{}\n", json!({"lines": lines}))
+        }
+        false => String::from_iter(rows.iter().map(Row::text)),
+    }))
 }
 
 impl RestoreFlags {
@@ -182,7 +211,7 @@ impl RestoreFlags {
         self.at.is_some() || self.entry.is_some() || self.access.line.is_some()
     }
 
-    /// Makes a founder's data directory, and says which moment it has.
+    /// Creates an initial member's data directory, and reports which moment was restored.
     pub(super) fn restore(
         &self,
         url: &BucketUrl,
@@ -206,41 +235,27 @@ impl RestoreFlags {
             (None, None) => Goal::Newest,
         };
         let runtime = runtime()?;
-        let bucket = Bucket::open(url, self.access.uses_machine_role(), env)?;
-        let line = runtime.block_on(from_archive::choose_line(&bucket, self.access.line, goal))?;
-        let fill =
-            |state: &_| Ok(runtime.block_on(from_archive::fill(&bucket, line, goal, state, env))?);
-        let made = make(config, bump, env, fill)?;
-        let mut text = report(goal, &made.what);
-        if self.access.line.is_none() && goal == Goal::Newest {
-            // The data directory is complete, so a failure here must not fail the restore.
-            text += &runtime
-                .block_on(richer_line(&bucket, &made.what))
-                .unwrap_or_default();
-        }
-        Ok(made.map(|_| text))
+        let bucket = self.access.open(url, env)?.patient();
+        self.key.give_to(&bucket, env)?;
+        let meter = Meter::start();
+        let show = |progress| meter.show(progress);
+        let all = runtime.block_on(from_archive::timelines(&bucket, self.access.line))?;
+        let line = runtime.block_on(from_archive::choose_among(&bucket, &all, goal))?;
+        let warning = match (goal, self.access.line) {
+            (Goal::Newest | Goal::Time(_), None) => {
+                runtime.block_on(verify::lost_successor(&bucket, line))?
+            }
+            _ => String::new(),
+        };
+        let fill = |state: &Path| {
+            let fill = from_archive::fill_reporting(&bucket, line, goal, state, env, &show);
+            Ok(runtime.block_on(fill)?)
+        };
+        Ok(make(config, bump, env, fill)?.map(|reached| report(goal, &reached, &all, &warning)))
     }
 }
 
-/// Members that lost their disks can restart empty, and then the newest line is empty too.
-async fn richer_line(bucket: &Bucket, reached: &Reached) -> anyhow::Result<String> {
-    let lines = bucket.lines().await?;
-    let Some(&earlier) = lines.range(..reached.line).next_back() else {
-        return Ok(String::new());
-    };
-    let span = bucket
-        .span(earlier)
-        .await?
-        .filter(|span| span.to.revision > reached.point.revision);
-    Ok(span.map_or_else(String::new, |span| {
-        format!(
-            "warning: the previous line got further, to {}. If the cluster has since restarted empty, restore with --line {earlier}\n",
-            span.to
-        )
-    }))
-}
-
-fn report(goal: Goal, reached: &Reached) -> String {
+fn report(goal: Goal, reached: &Reached, all: &[Timeline], warning: &str) -> String {
     let Reached { line, point, .. } = reached;
     let mut text = match goal {
         Goal::Newest | Goal::Time(_) => format!("{goal} is revision {}", point.revision),
@@ -275,6 +290,14 @@ fn report(goal: Goal, reached: &Reached) -> String {
     for damage in &reached.damage {
         text += &format!("warning: skipped {damage}\n");
     }
+    if !descent::is_inherited(all, *line, point.revision) {
+        text += &format!(
+            "warning: timeline {line} was replaced, so this state may have changes that a restore undid. The newest \
+             moment is in {}\n",
+            choice::described(descent::current(all))
+        );
+    }
+    text += warning;
     let exact = match reached.exact {
         Goal::Revision(revision) => format!("--at {revision}"),
         _ => format!("--entry {}", point.index),

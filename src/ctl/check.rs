@@ -1,16 +1,16 @@
-//! `check perf`: whether the cluster bears a load for a minute, and how well.
+//! `check perf`: measures how the cluster handles a write load for one minute.
 
 use super::go;
 use super::options::CheckCommand;
-use super::outcome::{Done, Failure, write_out};
+use super::outcome::{Done, Failure, write_out, write_unescaped};
 use super::session::Session;
-use crate::client::{Client, prefix_end};
-use crate::proto::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
-};
-use crate::types::Revision;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorate_base::types::Revision;
+use quorate_client::{Client, prefix_end};
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, RangeRequest,
+};
 use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -20,15 +20,15 @@ use tokio::time::Instant;
 const KEY_BYTES: usize = 256;
 const VALUE_BYTES: usize = 1024;
 const SECONDS: u32 = 60;
-/// For what is done after the load.
-const CLEANING_MAX: Duration = Duration::from_secs(30);
+/// The timeout of each cleanup request after the load.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Below this part of the writes that were asked for, the cluster is too slow.
+/// The cluster fails if it achieves less than this fraction of the requested write rate.
 const THROUGHPUT_MIN: f64 = 0.9;
 const SLOWEST_MAX_SECONDS: f64 = 0.5;
 const DEVIATION_MAX_SECONDS: f64 = 0.1;
 
-/// etcdctl's.
+/// One of etcdctl's load levels.
 #[derive(Clone, Copy)]
 struct Load {
     writes_per_second: u32,
@@ -97,7 +97,7 @@ async fn must_be_empty(session: &Session, prefix: &Bytes) -> Result<(), Failure>
     )))
 }
 
-/// What became of the writes.
+/// The latencies and errors of the writes.
 #[derive(Default)]
 struct Measured {
     took: Duration,
@@ -105,14 +105,14 @@ struct Measured {
     errors: BTreeMap<String, usize>,
 }
 
-/// The load, evenly spread over time: write n is due n steps after the start, and waits if every
-/// client is busy.
+/// Spreads the writes evenly over time. Write N is due N intervals after the start, and is delayed if every client is
+/// busy.
 async fn measure(session: &Session, clients: &[Client], load: Load, prefix: &Bytes) -> Measured {
     let start = Instant::now();
     let end = start + Duration::from_secs(SECONDS.into());
     let step = Duration::from_secs(1) / load.writes_per_second;
     let next = AtomicU32::new(0);
-    // Each with connections of its own, as etcdctl's.
+    // Each client has its own connections, as in etcdctl.
     let writing = join_all(clients.iter().map(|client| async {
         let mut mine = Measured::default();
         loop {
@@ -157,7 +157,7 @@ async fn write_one(session: &Session, client: &Client, prefix: &Bytes, measured:
     }
 }
 
-/// A line that a terminal shows over and over, a second after the other.
+/// Redraws the progress bar every second, if stdout is a terminal.
 async fn show_progress(start: Instant) {
     if !std::io::stdout().is_terminal() {
         return;
@@ -165,12 +165,12 @@ async fn show_progress(start: Instant) {
     for second in 0..=SECONDS {
         tokio::time::sleep_until(start + Duration::from_secs(second.into())).await;
         let line = format!("\r{}", bar(second));
-        write_out(line.as_bytes()).unwrap_or_default();
+        write_unescaped(line.as_bytes()).unwrap_or_default();
     }
     write_out(b"\n").unwrap_or_default();
 }
 
-/// `" 15 / 60 Boooooooooooooooom            !  25.00% 45s"`: etcdctl's.
+/// etcdctl's progress bar: `" 15 / 60 Boooooooooooooooom            !  25.00% 45s"`.
 fn bar(second: u32) -> String {
     let width = usize::try_from(SECONDS).unwrap_or_default();
     let done = usize::try_from(second).unwrap_or_default();
@@ -190,7 +190,7 @@ async fn clean(session: &Session, prefix: &Bytes) -> Result<Revision, Failure> {
         range_end: prefix_end(prefix),
         ..DeleteRangeRequest::default()
     };
-    let client = session.client_with_timeout(&session.global.endpoints, CLEANING_MAX)?;
+    let client = session.client_with_timeout(&session.global.endpoints, CLEANUP_TIMEOUT)?;
     let response = client.delete_range(request).await?;
     Ok(response.header.map_or(0, |header| header.revision))
 }
@@ -201,7 +201,7 @@ async fn compact(session: &Session, revision: Revision) -> Result<(), Failure> {
         revision,
         physical: true,
     };
-    let client = session.client_with_timeout(&session.global.endpoints, CLEANING_MAX)?;
+    let client = session.client_with_timeout(&session.global.endpoints, CLEANUP_TIMEOUT)?;
     client.compact(request).await?;
     write_out(format!("Compacted with revision {revision}\n").as_bytes())
 }
@@ -210,7 +210,8 @@ async fn defragment(session: &Session) -> Result<(), Failure> {
     for endpoint in &session.global.endpoints {
         let quoted = go::quote(endpoint.as_bytes());
         write_out(format!("Defragmenting {quoted}\n").as_bytes())?;
-        let client = session.client_with_timeout(std::slice::from_ref(endpoint), CLEANING_MAX)?;
+        let client =
+            session.client_with_timeout(std::slice::from_ref(endpoint), CLEANUP_TIMEOUT)?;
         client.defragment(DefragmentRequest {}).await?;
         write_out(format!("Defragmented {quoted}\n").as_bytes())?;
     }
@@ -218,7 +219,7 @@ async fn defragment(session: &Session) -> Result<(), Failure> {
 }
 
 impl Measured {
-    /// etcdctl's lines, and whether all is well.
+    /// The report in etcdctl's format, and whether the check passed.
     #[allow(clippy::cast_precision_loss, reason = "counts of a minute's writes")]
     fn verdict(&self, load: Load) -> (String, bool) {
         let mut text = String::new();
@@ -265,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_verdict_is_etcdctls() {
+    fn verdict_matches_etcdctl() {
         let load = Load::parse("small").unwrap();
         let good = Measured {
             took: Duration::from_secs(60),
@@ -300,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bar_is_as_long_at_its_end_as_at_its_start() {
+    fn progress_bar_has_a_constant_width() {
         assert!(bar(0).starts_with("  0 / 60 Bm___"));
         assert!(bar(30).contains("oom__") && bar(30).ends_with("!  50.00% 30s"));
         assert_eq!(bar(0).len(), bar(SECONDS).len());

@@ -1,4 +1,4 @@
-//! `quorate data …`, and etcdutl's command line: work on files, without a cluster.
+//! `quorate data …` and the etcdutl command line, which work on files and need no cluster.
 //!
 //! ```text
 //! quorate snapshot restore FILE …     quorate data restore FILE …     etcdutl snapshot restore FILE …
@@ -13,19 +13,19 @@ use super::archive::RestoreFlags;
 use super::options::{Global, parse};
 use super::outcome::{Done, Failure};
 use super::print::{Format, counted, draw_table};
-use super::usage;
-use crate::backup::Report;
-use crate::backup::Summary;
-use crate::backup::etcd::{HashKv, Imported};
-use crate::config::{
+use super::{terminal, usage};
+use clap::{Args, CommandFactory, Parser, Subcommand};
+use quorate_base::config::{
     self, BucketUrl, Config, ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION, Start,
 };
-use crate::env::Env;
-use crate::node::data_dir::is_etcds;
-use crate::start::from_etcd::Folder;
-use crate::start::restore::{Made, Restore, hash_kv, inspect, make, restore};
-use crate::types::HexId;
-use clap::{Args, CommandFactory, Parser, Subcommand};
+use quorate_base::env::Env;
+use quorate_base::types::HexId;
+use quorate_node::data_dir::is_etcds;
+use quorate_server::start::from_etcd::EtcdDataDir;
+use quorate_server::start::restore::{Made, Restore, hash_kv, inspect, make, restore};
+use quorate_store::backup::Report;
+use quorate_store::backup::Summary;
+use quorate_store::backup::etcd::{HashKv, Imported};
 use std::ffi::OsString;
 use std::io::{IsTerminal, Write};
 use std::path::{Path, PathBuf};
@@ -129,7 +129,7 @@ struct HashKvOptions {
     rev: i64,
 }
 
-/// `snapshot restore` and the like, for those who only read about them.
+/// Adds `snapshot restore`, `status` and `hashkv` to the command, for man pages and completions.
 pub(super) fn described(snapshot: clap::Command) -> clap::Command {
     let command = |name| {
         DataCommand::augment_subcommands(clap::Command::new("data"))
@@ -143,9 +143,9 @@ pub(super) fn described(snapshot: clap::Command) -> clap::Command {
         .mut_subcommand("hashkv", |_| command("hashkv"))
 }
 
-/// The words of `quorate data` that `words` mean, if those are `snapshot restore`, `status` or `hashkv`: they need no
-/// cluster.
-pub fn about_files(words: &[OsString]) -> Option<Vec<OsString>> {
+/// If `words` invoke `snapshot restore`, `status` or `hashkv`, returns the equivalent arguments for `quorate data`.
+/// These commands work on files and need no cluster.
+pub fn as_data_arguments(words: &[OsString]) -> Option<Vec<OsString>> {
     let words = flags_last(words, DataOptions::command);
     let [snapshot, command, ..] = words.as_slice() else {
         return None;
@@ -159,7 +159,7 @@ pub fn about_files(words: &[OsString]) -> Option<Vec<OsString>> {
     (begins("snapshot", snapshot) && is_ours).then(|| words[1..].to_vec())
 }
 
-/// Flags may stand before the command, as in etcd's programs, and belong to it.
+/// Moves leading flags to the end. As in etcd's tools, a command's flags can come before the command.
 fn flags_last(words: &[OsString], command: fn() -> clap::Command) -> Vec<OsString> {
     let is_flag = |word: &OsString| word.as_encoded_bytes().starts_with(b"-");
     if !words.first().is_some_and(is_flag) {
@@ -170,7 +170,8 @@ fn flags_last(words: &[OsString], command: fn() -> clap::Command) -> Vec<OsStrin
     while let [word, after @ ..] = rest
         && let Some(flag) = word.to_str().filter(|word| word.starts_with('-'))
     {
-        let takes_next = !flag.contains('=') && !is_switch(flag, &command) && !after.is_empty();
+        let has_value = flag.contains('=') || (!flag.starts_with("--") && flag.len() > 2);
+        let takes_next = !has_value && !is_switch(flag, &command) && !after.is_empty();
         let (taken, after) = rest.split_at(1 + usize::from(takes_next));
         flags.extend_from_slice(taken);
         rest = after;
@@ -181,9 +182,7 @@ fn flags_last(words: &[OsString], command: fn() -> clap::Command) -> Vec<OsStrin
 fn is_switch(flag: &str, command: &clap::Command) -> bool {
     let is_it = |argument: &clap::Arg| {
         let long = argument.get_long().map(|long| format!("--{long}"));
-        let takes_value = argument
-            .get_num_args()
-            .is_none_or(|number| number.takes_values());
+        let takes_value = argument.get_action().takes_values();
         long.as_deref() == Some(flag) && (!takes_value || argument.is_require_equals_set())
             || flag == "-h"
             || flag == "--help"
@@ -194,7 +193,7 @@ fn is_switch(flag: &str, command: &clap::Command) -> bool {
             .any(|below| is_switch(flag, below))
 }
 
-/// Runs `quorate data …`. `arguments` are those behind `data`.
+/// Runs `quorate data …`. `arguments` are the words after `data`.
 pub fn run_data(arguments: &[OsString], env: &Env) -> ExitCode {
     let words = [OsString::from("quorate snapshot")];
     match parse::<DataOptions>(words.iter().chain(arguments)) {
@@ -203,7 +202,7 @@ pub fn run_data(arguments: &[OsString], env: &Env) -> ExitCode {
     }
 }
 
-/// Runs etcdutl's command line. `arguments` are without the program's name.
+/// Runs etcdutl's command line. `arguments` exclude the program name.
 pub fn run_etcdutl(arguments: &[OsString], env: &Env) -> ExitCode {
     let words = [OsString::from("etcdutl")];
     let arguments = flags_last(arguments, EtcdutlOptions::command);
@@ -244,14 +243,14 @@ fn execute(command: DataCommand, format: &str, env: &Env) -> Result<Done, Failur
 }
 
 fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
-    let is_folder = is_etcds(env.disk.as_ref(), &options.file);
-    if !is_folder && env.disk.list(&options.file).is_ok() {
+    let is_etcd_directory = is_etcds(env.disk.as_ref(), &options.file);
+    if !is_etcd_directory && env.disk.list(&options.file).is_ok() {
         return Err(Failure::error(format!(
             "{} is not an etcd data directory: it has no `member/snap/db`",
             options.file.display()
         )));
     }
-    if !options.wal_dir.is_empty() && !is_folder {
+    if !options.wal_dir.is_empty() && !is_etcd_directory {
         return Err(Failure::bad_arguments(
             "--wal-dir is not supported here: Quorate always stores its log in the data directory",
         ));
@@ -281,8 +280,8 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
         options
             .archive
             .restore(&url, &config, options.bump_revision, env)
-    } else if is_folder {
-        restore_folder(&options, &config, env, &mut report)
+    } else if is_etcd_directory {
+        restore_etcd_directory(&options, &config, env, &mut report)
     } else {
         let plan = Restore {
             config: config.clone(),
@@ -306,22 +305,22 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
     )))
 }
 
-/// Of the data directory of an etcd. Answers what there is to say about it.
-fn restore_folder(
+/// Restores from an etcd data directory, and returns the report to print.
+fn restore_etcd_directory(
     options: &RestoreOptions,
     config: &Config,
     env: &Env,
     report: Report<'_>,
 ) -> anyhow::Result<Made<String>> {
     let wal_dir = Some(Path::new(&options.wal_dir)).filter(|dir| !dir.as_os_str().is_empty());
-    let folder = Folder::open(
+    let etcd_dir = EtcdDataDir::open(
         env.disk.clone(),
         &options.file,
         wal_dir,
         options.leave_v2_keys,
     )?;
     let made = make(config, options.bump_revision, env, |state| {
-        folder.fill(state, report)
+        etcd_dir.fill(state, report)
     })?;
     Ok(made.map(|moved| {
         let mut text = from_etcd(&moved.imported);
@@ -336,7 +335,7 @@ fn restore_folder(
     }))
 }
 
-/// What came from an etcd, and what did not.
+/// Reports what was imported from etcd and what was not.
 fn from_etcd(imported: &Imported) -> String {
     let Imported {
         revision,
@@ -351,10 +350,10 @@ fn from_etcd(imported: &Imported) -> String {
         counted(*keys, "key"),
         counted(contents.leases.len() as u64, "lease")
     );
-    if let Some(rights) = &contents.rights {
-        let users = counted(rights.users().count() as u64, "user");
-        let roles = counted(rights.roles().count() as u64, "role");
-        let state = if rights.is_enabled() { "on" } else { "off" };
+    if let Some(auth) = &contents.auth {
+        let users = counted(auth.users().count() as u64, "user");
+        let roles = counted(auth.roles().count() as u64, "role");
+        let state = if auth.is_enabled() { "on" } else { "off" };
         text.push_str(&format!(
             "restored {users} and {roles}; authentication is still {state}\n"
         ));
@@ -380,22 +379,22 @@ fn from_etcd(imported: &Imported) -> String {
     text
 }
 
-/// How far something is, for somebody who watches.
+/// A progress indicator on stderr, shown only on a terminal.
 struct Progress {
-    is_watched: bool,
+    on_terminal: bool,
     is_shown: bool,
 }
 
 impl Progress {
     fn new() -> Self {
         Self {
-            is_watched: std::io::stderr().is_terminal(),
+            on_terminal: std::io::stderr().is_terminal(),
             is_shown: false,
         }
     }
 
     fn show(&mut self, thousandths: u64) {
-        if self.is_watched {
+        if self.on_terminal {
             self.is_shown = true;
             let (whole, part) = (thousandths / 10, thousandths % 10);
             print_err(&format!("\r{whole}.{part} %"));
@@ -409,14 +408,14 @@ impl Progress {
     }
 }
 
-/// If stderr is closed, nobody watches.
+/// Ignores errors, because progress output is useless if stderr is closed.
 fn print_err(text: &str) {
     std::io::stderr()
         .write_all(text.as_bytes())
         .unwrap_or_default();
 }
 
-/// The member as `serve` would understand the same flags.
+/// Parses the member's flags the way `serve` does.
 fn member(options: &RestoreOptions) -> Result<Config, Failure> {
     let flags = [
         ("--name", &options.name),
@@ -439,7 +438,7 @@ fn member(options: &RestoreOptions) -> Result<Config, Failure> {
     }
 }
 
-/// In etcdutl's formats.
+/// Formats a backup's summary as etcdutl does.
 fn show(summary: &Summary, format: Format) -> Result<String, Failure> {
     let Summary {
         hash,
@@ -455,12 +454,11 @@ fn show(summary: &Summary, format: Format) -> Result<String, Failure> {
         super::go::size(i64::try_from(*bytes).unwrap_or(i64::MAX)),
         version.clone(),
     ];
+    let headings = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"];
     match format {
+        Format::Simple if terminal::is_stdout() => Ok(terminal::columns(headings, [row])),
         Format::Simple => Ok(format!("{}\n", row.join(", "))),
-        Format::Table => Ok(draw_table(
-            ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"],
-            vec![row],
-        )),
+        Format::Table => Ok(draw_table(headings, vec![row])),
         Format::Fields => Ok(format!(
             "\"Hash\" : {hash}\n\"Revision\" : {revision}\n\"Keys\" : {keys}\n\"Size\" : {bytes}\n\
              \"Version\" : {version:?}\n"
@@ -482,12 +480,11 @@ fn show_hash(of: HashKv, format: Format) -> Result<String, Failure> {
         compacted,
     } = of;
     let row = [i64::from(hash), revision, compacted].map(|number| number.to_string());
+    let headings = ["HASH", "HASH REVISION", "COMPACT REVISION"];
     match format {
+        Format::Simple if terminal::is_stdout() => Ok(terminal::columns(headings, [row])),
         Format::Simple => Ok(format!("{}\n", row.join(", "))),
-        Format::Table => Ok(draw_table(
-            ["HASH", "HASH REVISION", "COMPACT REVISION"],
-            vec![row],
-        )),
+        Format::Table => Ok(draw_table(headings, vec![row])),
         Format::Fields => Ok(format!(
             "\"Hash\" : {hash}\n\"Hash revision\" : {revision}\n\"Compact revision\" : {compacted}\n"
         )),
@@ -505,19 +502,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_grammar_is_sound() {
+    fn clap_definitions_are_valid() {
         use clap::CommandFactory;
         DataOptions::command().debug_assert();
         EtcdutlOptions::command().debug_assert();
     }
 
     #[test]
-    fn what_serve_would_refuse_is_refused() {
+    fn restore_rejects_invalid_flags() {
         let options = |words: &[&str]| {
             let words = ["data", "restore", "file"].iter().chain(words);
             match DataOptions::try_parse_from(words).unwrap().command {
                 DataCommand::Restore(options) => *options,
-                _ => panic!("restore was asked for"),
+                _ => panic!("expected the restore command"),
             }
         };
         let config = member(&options(&[])).unwrap();

@@ -9,14 +9,14 @@ use super::outcome::{Done, Failure};
 use super::print::Answer;
 use super::session::Session;
 use super::signal::Signals;
-use crate::client::{Client, Place, Watch, by_age, prefix_end};
-use crate::proto::etcdserverpb::range_request::SortOrder;
-use crate::proto::etcdserverpb::{
+use bytes::Bytes;
+use quorate_client::{Client, ClientError, Place, Watch, by_age, prefix_end};
+use quorate_proto::etcdserverpb::range_request::SortOrder;
+use quorate_proto::etcdserverpb::{
     RangeResponse, ResponseHeader, WatchCreateRequest, WatchResponse,
 };
-use crate::proto::mvccpb::KeyValue;
-use crate::proto::mvccpb::event::EventType;
-use bytes::Bytes;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::mvccpb::event::EventType;
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
@@ -26,7 +26,7 @@ pub(super) async fn run(session: &Session, options: Elect) -> Result<Done, Failu
         mut command,
         listen,
     } = options;
-    // Without the two words before it, what follows `--` is words like others.
+    // If the name or the proposal is missing before `--`, the words after it are ordinary arguments.
     if arguments.len() < 2 {
         arguments.append(&mut command);
     }
@@ -80,7 +80,7 @@ async fn listen_to(session: &Session, name: &OsStr) -> Result<Done, Failure> {
     }
 }
 
-/// Shows each leader, and each of its proposals, until that is no longer possible.
+/// Prints each leader and each of its proposals, until an error occurs.
 async fn observe(session: &Session, prefix: &Bytes) -> Failure {
     loop {
         if let Err(failure) = observe_one(session, prefix).await {
@@ -89,18 +89,21 @@ async fn observe(session: &Session, prefix: &Bytes) -> Failure {
     }
 }
 
-/// From a leader, or its coming, to its end.
+/// Waits for a leader if there is none, then prints its proposals until its key is deleted.
 async fn observe_one(session: &Session, prefix: &Bytes) -> Result<(), Failure> {
-    let lost = || Failure::error("elect: observer lost");
+    let lost = |error: ClientError| {
+        session.advise(format!("the cause was: {error}"));
+        Failure::error("elect: observer lost")
+    };
     let oldest = by_age(prefix, SortOrder::Ascend);
     let client = session.client().await?;
-    let found = client.range(oldest).await.map_err(|_| lost())?;
+    let found = client.range(oldest).await.map_err(lost)?;
     let revision = found.header.map_or(0, |header| header.revision);
     let (header, leader, next) = match found.kvs.first() {
         Some(leader) => (found.header, leader.clone(), revision + 1),
         None => {
             let first = first_put(client, prefix, revision + 1).await;
-            let (header, leader) = first.ok_or_else(lost)?;
+            let (header, leader) = first.map_err(lost)?;
             let header = ResponseHeader {
                 revision: leader.mod_revision,
                 ..header
@@ -123,12 +126,12 @@ async fn observe_one(session: &Session, prefix: &Bytes) -> Result<(), Failure> {
     };
     let mut watch = Watch::new(client, request);
     loop {
-        let answer = next_answer(&mut watch).await.ok_or_else(lost)?;
+        let answer = next_answer(&mut watch).await.map_err(lost)?;
         for event in answer.events {
             if event.r#type() == EventType::Delete {
                 return Ok(());
             }
-            // etcdctl shows the count of the read before.
+            // As in etcdctl, the printed `count` field comes from the earlier read.
             let proposal = RangeResponse {
                 header: answer.header,
                 kvs: event.kv.into_iter().collect(),
@@ -144,7 +147,7 @@ async fn first_put(
     client: &Client,
     prefix: &Bytes,
     start_revision: i64,
-) -> Option<(ResponseHeader, KeyValue)> {
+) -> Result<(ResponseHeader, KeyValue), ClientError> {
     let request = WatchCreateRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
@@ -159,13 +162,17 @@ async fn first_put(
             .into_iter()
             .find(|event| event.r#type() == EventType::Put);
         if let Some(kv) = put.and_then(|event| event.kv) {
-            return Some((answer.header.unwrap_or_default(), kv));
+            return Ok((answer.header.unwrap_or_default(), kv));
         }
     }
 }
 
-/// `None`: the watch is lost.
-async fn next_answer(watch: &mut Watch<'_>) -> Option<WatchResponse> {
-    let answer = watch.next().await?.ok()?;
-    (!answer.canceled).then_some(answer)
+/// Fails if the watch was canceled.
+async fn next_answer(watch: &mut Watch<'_>) -> Result<WatchResponse, ClientError> {
+    let answer = watch
+        .next()
+        .await
+        .transpose()?
+        .filter(|answer| !answer.canceled);
+    answer.ok_or_else(|| ClientError::Canceled("the server canceled the watch".to_owned()))
 }

@@ -1,23 +1,42 @@
-//! `endpoint status|health|hashkv`: each endpoint is asked by itself.
+//! `endpoint status|health|hashkv`, which query each endpoint separately.
 
 use super::options::Cluster;
 use super::outcome::{Done, Failure};
 use super::print::{Answer, EndpointHash, EndpointHealth, EndpointStatus, Format};
 use super::session::Session;
-use crate::client::{Client, ClientError};
-use crate::proto::etcdserverpb::{
-    AlarmRequest, AlarmType, HashKvRequest, MemberListRequest, RangeRequest, StatusRequest,
-};
-use crate::types::Revision;
+use super::{go, roster};
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::time::Instant;
+use quorate_base::types::Revision;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::{
+    AlarmRequest, AlarmType, HashKvRequest, MemberListRequest, MemberListResponse, RangeRequest,
+    StatusRequest, StatusResponse,
+};
+use std::time::Duration;
+use tokio::time::{Instant, timeout};
+
+/// A health check doesn't depend on the member's status, so it waits only this long for it.
+const STATUS_WAIT: Duration = Duration::from_millis(500);
+/// The write that would exceed the quota is rejected, so a full cluster can be this far below it.
+const QUOTA_MARGIN: i64 = 4 << 20;
 
 pub(super) async fn status(session: &Session, options: &Cluster) -> Result<Done, Failure> {
-    let endpoints = endpoints(session, options.cluster).await?;
+    let (endpoints, unconfirmed) = match options.cluster {
+        true => {
+            let (members, error) = roster::list(session, session.client().await?)
+                .await
+                .map_err(|error| unlisted(&error))?;
+            (client_urls(members)?, error.as_ref().map(unlisted))
+        }
+        false => (session.global.endpoints.clone(), None),
+    };
     let clients = each(session, &endpoints).await?;
     let asked = clients.iter().map(|client| client.status(StatusRequest {}));
     let answers = join_all(asked).await;
+    if let Some(reached) = answers.iter().position(Result::is_ok) {
+        roster::learn_names(session, &clients[reached]).await;
+    }
     let mut found = Vec::new();
     let mut stderr = String::new();
     for (endpoint, answer) in endpoints.into_iter().zip(answers) {
@@ -28,7 +47,13 @@ pub(super) async fn status(session: &Session, options: &Cluster) -> Result<Done,
             )),
         }
     }
-    let failure = (!stderr.is_empty()).then(|| Failure::error(""));
+    if session.is_friendly() {
+        let notes = found
+            .iter()
+            .filter_map(|it| space_note(&it.endpoint, &it.status));
+        notes.for_each(|note| session.advise(note));
+    }
+    let failure = unconfirmed.or_else(|| (!stderr.is_empty()).then(Failure::silent));
     let done = session.print(&Answer::EndpointStatus(found))?;
     Ok(Done {
         stderr,
@@ -37,7 +62,7 @@ pub(super) async fn status(session: &Session, options: &Cluster) -> Result<Done,
     })
 }
 
-/// An endpoint is healthy if it answers a linearizable read, even with a refusal of permission, and no alarm is on.
+/// An endpoint is healthy if it responds to a linearizable read, even with "permission denied", and no alarm is active.
 pub(super) async fn health(session: &Session, options: &Cluster) -> Result<Done, Failure> {
     let endpoints = endpoints(session, options.cluster).await?;
     let clients: Result<Vec<_>, _> = endpoints
@@ -52,16 +77,27 @@ pub(super) async fn health(session: &Session, options: &Cluster) -> Result<Done,
             key,
             ..Default::default()
         };
-        let error = match client.range(request).await {
-            Ok(_) => active_alarms(&client).await,
+        let read = match client.range(request).await {
             Err(ClientError::Status(status)) if status.code() == tonic::Code::PermissionDenied => {
-                active_alarms(&client).await
+                Ok(())
             }
+            read => read.map(drop),
+        };
+        let error = match &read {
+            Ok(()) => active_alarms(&client).await,
             Err(error) => Some(error.to_string()),
         };
+        let took = start.elapsed();
+        if read.is_ok()
+            && session.format != Format::Json
+            && let Ok(Ok(status)) = timeout(STATUS_WAIT, client.status(StatusRequest {})).await
+            && let Some(note) = space_note(&endpoint, &status)
+        {
+            session.advise(note);
+        }
         EndpointHealth {
             endpoint,
-            took: start.elapsed(),
+            took,
             error,
         }
     });
@@ -85,7 +121,29 @@ pub(super) async fn health(session: &Session, options: &Cluster) -> Result<Done,
     })
 }
 
-/// In etcdctl's words. Who may not ask for alarms hears of none.
+/// Points out a full disk, which otherwise looks like a healthy member or like a full quota.
+fn space_note(endpoint: &str, status: &StatusResponse) -> Option<String> {
+    let reports = |text: &str| status.errors.iter().any(|error| error.contains(text));
+    if reports("no space left on the disk") {
+        return Some(format!(
+            "the disk of {endpoint} is full. The member only relays requests until you free some space."
+        ));
+    }
+    // Servers without a quota, and older versions of etcd, report 0.
+    if !reports("NOSPACE") || status.db_size_quota <= 0 {
+        return None;
+    }
+    let (used, quota) = (go::size(status.db_size), go::size(status.db_size_quota));
+    Some(match status.db_size < status.db_size_quota - QUOTA_MARGIN {
+        true => format!(
+            "{endpoint} uses only {used} of its {quota} quota, so check the members for a full disk. If they have room, run \
+             `alarm disarm`."
+        ),
+        false => format!("{endpoint} has reached its quota: it uses {used} of {quota}."),
+    })
+}
+
+/// The active alarms in etcdctl's wording. Returns `None` if there are none, or if the caller cannot list them.
 async fn active_alarms(client: &Client) -> Option<String> {
     let answer = client.alarm(AlarmRequest::default()).await.ok()?;
     let names = answer.alarms.iter().map(|alarm| match alarm.alarm() {
@@ -97,7 +155,7 @@ async fn active_alarms(client: &Client) -> Option<String> {
     (!names.is_empty()).then(|| format!("Active Alarm(s): {names}"))
 }
 
-/// A client of each, once it is known who asks.
+/// Authenticates, then returns one client per endpoint.
 async fn each(session: &Session, endpoints: &[String]) -> Result<Vec<Client>, Failure> {
     session.client().await?;
     endpoints
@@ -116,6 +174,9 @@ pub(super) async fn hash_kv(
     let clients = each(session, &endpoints).await?;
     let asked = clients.iter().map(|client| client.hash_kv(request));
     let answers = join_all(asked).await;
+    if let Some(reached) = answers.iter().position(Result::is_ok) {
+        roster::learn_names(session, &clients[reached]).await;
+    }
     let mut found = Vec::new();
     let mut stderr = String::new();
     let mut failure = None;
@@ -138,28 +199,52 @@ pub(super) async fn hash_kv(
     })
 }
 
-/// Those of the command line, or those of the cluster's members.
+/// The endpoints from the command line or, with `of_cluster`, the client URLs of all members.
 pub(super) async fn endpoints(session: &Session, of_cluster: bool) -> Result<Vec<String>, Failure> {
     if !of_cluster {
         return Ok(session.global.endpoints.clone());
     }
     let request = MemberListRequest { linearizable: true };
-    let response = session
-        .client()
-        .await?
-        .member_list(request)
-        .await
-        .map_err(|error| {
-            let what = "failed to fetch endpoints from etcd cluster member list";
-            Failure::error(format!("{what}: {error}"))
-        })?;
+    let response = session.client().await?.member_list(request).await;
+    client_urls(response.map_err(|error| unlisted(&error))?)
+}
+
+fn unlisted(error: &ClientError) -> Failure {
+    let what = "failed to fetch endpoints from etcd cluster member list";
+    Failure::error(format!("{what}: {error}"))
+}
+
+fn client_urls(response: MemberListResponse) -> Result<Vec<String>, Failure> {
     let members = response.members.into_iter();
     let endpoints: Vec<String> = members.flat_map(|member| member.client_ur_ls).collect();
-    // Nothing to ask is no good news.
+    // Fail if there are no endpoints, because a command that checked nothing must not exit successfully.
     match endpoints.is_empty() {
         true => Err(Failure::error(
             "no member has published its client URLs yet",
         )),
         false => Ok(endpoints),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_node::NodeError;
+
+    #[test]
+    fn full_disk_is_distinguished_from_a_full_quota() {
+        let note = |error: &str, db_size| {
+            let status = StatusResponse {
+                errors: vec![error.to_owned()],
+                db_size,
+                db_size_quota: 100 << 20,
+                ..StatusResponse::default()
+            };
+            space_note("a:1", &status).unwrap_or_default()
+        };
+        assert!(note(&NodeError::DiskFull.to_string(), 1).contains("disk of a:1 is full"));
+        assert!(note("alarm:NOSPACE", 1).contains("full disk"));
+        assert!(note("alarm:NOSPACE", 99 << 20).contains("reached its quota"));
+        assert_eq!(note("etcdserver: no leader", 99 << 20), "");
     }
 }

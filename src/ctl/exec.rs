@@ -1,4 +1,4 @@
-//! The command that a watch, a lock or an election runs, and how it ended, in Go's words.
+//! Runs the child command of `watch`, `lock` or `elect`, and reports its failure in Go's wording.
 
 use super::go;
 use std::ffi::{OsStr, OsString};
@@ -8,16 +8,16 @@ use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use tokio::process::Command;
 
-/// A command that did not end well.
+/// The failure of a child command.
 #[derive(Debug)]
 pub(super) struct Ended {
     pub(super) text: String,
-    /// Its own; 255 if a signal ended it; 1 if it never ran.
+    /// The command's exit code, or 255 if a signal killed it, or 1 if it could not start.
     pub(super) code: u8,
 }
 
-/// Runs a command, not an empty one, to its end, with `variables` added to the environment. It has
-/// our stdout and stderr, and no stdin, as in etcdctl.
+/// Runs a non-empty command to completion, with `variables` added to its environment. As in etcdctl, it inherits stdout
+/// and stderr and has no stdin.
 pub(super) async fn run(command: &[OsString], variables: &[(&str, OsString)]) -> Result<(), Ended> {
     let (program, arguments) = match command {
         [program, arguments @ ..] => (program.as_os_str(), arguments),
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn how_a_command_ended_is_told_as_go_tells_it() {
+    async fn exit_status_is_reported_in_go_wording() {
         assert_eq!(end_of(&["true"]).await, Ok(()));
         for (words, text, code) in [
             (&["sh", "-c", "exit $QUORATE_TEST"][..], "exit status 7", 7),

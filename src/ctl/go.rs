@@ -1,13 +1,13 @@
-//! What etcdctl's output owes to Go: quoting, durations, sizes, numbers.
+//! Go's formats for quoting, durations, sizes and numbers, which etcdctl's output uses.
 
-pub(super) use crate::config::{duration_text as duration, parse_duration};
+pub(super) use quorate_base::config::{duration_text as duration, parse_duration};
 
 use std::ffi::OsString;
 use std::iter::Peekable;
 use std::os::unix::ffi::OsStringExt;
 use std::str::Chars;
 
-/// Go's `%q`: the bytes in double quotes; what is no text or cannot be printed is escaped.
+/// Go's `%q`: puts the bytes in double quotes, and escapes invalid UTF-8 and unprintable characters.
 pub(super) fn quote(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -47,19 +47,19 @@ fn push_quoted(text: &mut String, character: char) {
     }
 }
 
-/// Letters, marks, numbers, punctuation, symbols; of the spaces only ASCII's.
+/// Go's printable characters: letters, marks, numbers, punctuation, symbols and the ASCII space.
 fn is_print(character: char) -> bool {
     !character.is_whitespace() && character.escape_debug().next() != Some('\\')
         || is_mark(character)
 }
 
-/// `escape_debug` escapes combining marks, which Go prints.
+/// Whether this is a Unicode combining mark. Rust's `escape_debug` escapes these, but Go prints them as they are.
 fn is_mark(character: char) -> bool {
     matches!(character, '\u{300}'..='\u{36f}' | '\u{1ab0}'..='\u{1aff}' | '\u{fe00}'..='\u{fe0f}')
 }
 
-/// Reads one Go string literal, `"…"` with escapes or `` `…` `` without, from the front.
-/// `None` if there is none.
+/// Parses one Go string literal from the start of the input: `"…"` with escapes, or `` `…` `` without. Returns `None`
+/// if the input doesn't start with one.
 pub(super) fn unquote(characters: &mut Peekable<Chars<'_>>) -> Option<Vec<u8>> {
     let mut bytes = Vec::new();
     let mut utf8 = [0; 4];
@@ -114,7 +114,7 @@ fn push_escape(bytes: &mut Vec<u8>, characters: &mut Peekable<Chars<'_>>) -> Opt
     Some(())
 }
 
-/// go-humanize's `Bytes`: thousands, one decimal below ten.
+/// go-humanize's `Bytes`: powers of 1000, with one decimal for values below ten.
 pub(super) fn size(bytes: i64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     let bytes = u64::try_from(bytes).unwrap_or(0);
@@ -131,16 +131,16 @@ pub(super) fn size(bytes: i64) -> String {
     } else if tenths < 100 {
         format!("{}.{} {}", tenths / 10, tenths % 10, UNITS[unit])
     } else {
-        // Go prints the tenth away with its own rounding: half to even.
+        // Go then rounds to a whole number, half to even.
         let (whole, tenth) = (tenths / 10, tenths % 10);
         let up = tenth > 5 || (tenth == 5 && whole % 2 == 1);
         format!("{} {}", whole + u128::from(up), UNITS[unit])
     }
 }
 
-/// `strconv.ParseBool` and its words.
+/// `strconv.ParseBool`, with Go's error message.
 pub(super) fn parse_bool(text: &str) -> Result<bool, String> {
-    crate::config::parse_bool(text).ok_or_else(|| {
+    quorate_base::config::parse_bool(text).ok_or_else(|| {
         let text = quote(text.as_bytes());
         format!("strconv.ParseBool: parsing {text}: invalid syntax")
     })
@@ -151,7 +151,7 @@ pub(super) fn parse_decimal(text: &str) -> Result<i64, String> {
     parse_int(text, 10)
 }
 
-/// `strconv.ParseInt` and its words.
+/// `strconv.ParseInt`, with Go's error messages.
 pub(super) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
     i64::from_str_radix(text, radix).map_err(|error| {
         let why = match error.kind() {
@@ -167,9 +167,9 @@ pub(super) fn parse_int(text: &str, radix: u32) -> Result<i64, String> {
     })
 }
 
-/// `strconv.ParseUint` of a hexadecimal number, and its words.
+/// `strconv.ParseUint` of a hexadecimal number, with Go's error messages.
 pub(super) fn parse_hexadecimal(text: &str) -> Result<u64, String> {
-    // Rust would take a sign.
+    // Rust would accept a plus sign, but Go doesn't.
     let digits = if text.starts_with('+') { "" } else { text };
     u64::from_str_radix(digits, 16).map_err(|error| {
         let why = match error.kind() {
@@ -183,7 +183,7 @@ pub(super) fn parse_hexadecimal(text: &str) -> Result<u64, String> {
     })
 }
 
-/// An operating system's error in Go's words: `no such file or directory`.
+/// An operating system error in Go's wording: `no such file or directory`.
 pub(super) fn system_error(error: &std::io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -193,14 +193,25 @@ pub(super) fn system_error(error: &std::io::Error) -> String {
     })
 }
 
-/// The words of a line, those with blanks in quotes: `"…"` with Go's escapes, `'…'` as it stands.
-/// `None` if a quote does not end.
+/// Splits a line into words. Quoted words can contain spaces: `"…"` has Go's escapes, and `'…'` is literal. Returns
+/// `None` for an unterminated quote.
 pub(super) fn words(line: &str) -> Option<Vec<OsString>> {
+    split(line, false)
+}
+
+/// Like [`words`], but also rejects a line in which bash would see fewer words. An extra word would turn `del KEY`
+/// into the deletion of a range.
+pub(super) fn unambiguous_words(line: &str) -> Option<Vec<OsString>> {
+    split(line, true)
+}
+
+fn split(line: &str, is_strict: bool) -> Option<Vec<OsString>> {
     let mut words = Vec::new();
     let mut characters = line.chars().peekable();
     while let Some(&first) = characters.peek() {
         if first.is_whitespace() {
-            characters.next();
+            characters.next_if(|it| !is_strict || matches!(it, ' ' | '\t'))?;
+            continue;
         } else if first == '"' {
             words.push(OsString::from_vec(unquote(&mut characters)?));
         } else if first == '\'' {
@@ -218,7 +229,14 @@ pub(super) fn words(line: &str) -> Option<Vec<OsString>> {
             while let Some(character) = characters.next_if(|character| !character.is_whitespace()) {
                 word.push(character);
             }
+            let is_open = |quote| word.matches(quote).count() % 2 == 1;
+            if is_strict && (is_open('"') || is_open('\'') || word.ends_with('\\')) {
+                return None;
+            }
             words.push(word.into());
+        }
+        if is_strict && characters.peek().is_some_and(|it| !it.is_whitespace()) {
+            return None;
         }
     }
     Some(words)
@@ -229,7 +247,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoting_is_gos() {
+    fn partly_quoted_word_is_ambiguous() {
+        for line in [
+            r#"del "app/"x"#,
+            "del 'a''b'",
+            "del a\rls",
+            "del a\u{a0}b",
+            r#"del app/"a b""#,
+            "del app/'a b'",
+            r"del a\ b",
+        ] {
+            assert_eq!(
+                (words(line).unwrap().len(), unambiguous_words(line)),
+                (3, None),
+                "{line}"
+            );
+        }
+        assert_eq!(
+            unambiguous_words(r#"put "it's a" {"b":1}"#).unwrap(),
+            ["put", "it's a", r#"{"b":1}"#]
+        );
+    }
+
+    #[test]
+    fn quoting_matches_go() {
         assert_eq!(
             quote(b"line\nbin\x01\xff\"q\\"),
             r#""line\nbin\x01\xff\"q\\""#
@@ -254,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_are_humane() {
+    fn sizes_match_go_humanize() {
         assert_eq!(size(20480), "20 kB");
         assert_eq!(size(25_000), "25 kB");
         assert_eq!(size(999), "999 B");
@@ -264,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_fail_in_gos_words() {
+    fn number_errors_match_go() {
         assert_eq!(parse_int("-7", 10), Ok(-7));
         assert_eq!(
             parse_int("zz", 16).unwrap_err(),

@@ -1,17 +1,18 @@
-//! What `lock` and `elect` share: queue under a name, then hold it until a signal arrives or a command ends.
+//! The logic that `lock` and `elect` share: queue for a lock or leadership, then hold it until a signal arrives or the
+//! child command exits.
 
 use super::exec;
 use super::outcome::{Done, Failure};
 use super::print::Answer;
 use super::session::Session;
 use super::signal::Signals;
-use crate::client::{self, Place};
-use crate::proto::etcdserverpb::{RangeRequest, RangeResponse};
 use bytes::Bytes;
+use quorate_client::{self as client, Place};
+use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
 
-/// etcd's default for sessions.
+/// The default lease TTL of a session in etcd's client.
 pub(super) const SESSION_TTL_SECONDS: i64 = 60;
 
 /// Environment variables for the command.
@@ -22,7 +23,7 @@ pub(super) struct Claim<'a> {
     pub(super) name: &'a OsStr,
     pub(super) value: Bytes,
     pub(super) ttl_seconds: i64,
-    /// If empty, the key is printed and held until a signal arrives.
+    /// The command to run. If it is empty, the key is printed and held until a signal arrives.
     pub(super) command: &'a [OsString],
     pub(super) variables: fn(&Place<'_>) -> Variables,
     /// The error if the lease expires.
@@ -39,7 +40,7 @@ impl Claim<'_> {
         let mut signals = Signals::listen()?;
         let mut lease = client::Session::begin(session.client().await?, self.ttl_seconds).await?;
         let held = self.hold(session, &mut lease, &mut signals).await;
-        // A lease that cannot be revoked expires.
+        // Ignore errors, because the lease will expire if it can't be revoked.
         lease.end().await.unwrap_or_default();
         held.map(|()| Done::default())
     }

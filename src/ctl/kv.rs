@@ -1,17 +1,21 @@
 //! `get`, `put`, `del`, `compaction`: from options to requests.
 
-use super::go;
 use super::options::{Compaction, Del, Get, Put};
-use super::outcome::{Done, Failure};
+use super::outcome::{Done, Failure, complain};
 use super::print::{Answer, Format};
-use super::session::Session;
-use crate::client::prefix_end;
-use crate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use crate::proto::etcdserverpb::{CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest};
+use super::session::{Session, input};
+use super::{go, terminal};
 use bytes::Bytes;
+use quorate_client::{ClientError, prefix_end};
+use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest,
+};
 use std::ffi::{OsStr, OsString};
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
+use tonic::Code;
 
 const BOTH_RANGES: &str = "`--prefix` and `--from-key` cannot be set at the same time, choose one";
 const TOO_MANY: &str =
@@ -38,9 +42,36 @@ pub(super) async fn get(session: &Session, options: &Get) -> Result<Done, Failur
 }
 
 pub(super) async fn put(session: &Session, options: &Put) -> Result<Done, Failure> {
-    let request = put_request(options)?;
-    let response = session.client().await?.put(request).await?;
-    session.print(&Answer::Put(response))
+    let mut request = put_request(options)?;
+    let client = session.client().await?;
+    let Some(ttl) = options.ttl else {
+        return session.print(&Answer::Put(client.put(request).await?));
+    };
+    let lease = client.lease_grant(LeaseGrantRequest { ttl, id: 0 }).await?;
+    request.lease = lease.id;
+    let response = client.put(request).await;
+    match &response {
+        Ok(_) if lease.ttl > ttl => {
+            session.advise(format!(
+                "the key expires in {}s, which is this cluster's shortest TTL.",
+                lease.ttl
+            ));
+        }
+        Err(error) if is_rejection(error) => {
+            // If this fails too, the lease expires by itself.
+            client
+                .lease_revoke(LeaseRevokeRequest { id: lease.id })
+                .await
+                .unwrap_or_default();
+        }
+        _ => {}
+    }
+    session.print(&Answer::Put(response?))
+}
+
+/// Whether a put certainly had no effect. Otherwise, revoking its lease could delete the key.
+fn is_rejection(error: &ClientError) -> bool {
+    matches!(error, ClientError::Status(status) if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied))
 }
 
 pub(super) async fn del(session: &Session, options: &Del) -> Result<Done, Failure> {
@@ -61,7 +92,7 @@ pub(super) async fn compaction(session: &Session, options: &Compaction) -> Resul
         physical: options.physical,
     };
     session.client().await?.compact(request).await?;
-    // etcdctl says the same whatever the format.
+    // etcdctl prints this line in every output format.
     let stdout = format!("compacted revision {revision}\n").into_bytes();
     Ok(Done::text(stdout))
 }
@@ -80,16 +111,7 @@ pub(super) fn range_request(options: &Get) -> Result<RangeRequest, Failure> {
             "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         ));
     }
-    let serializable = match options.consistency.as_str() {
-        "s" => true,
-        "l" => false,
-        other => {
-            let quoted = go::quote(other.as_bytes());
-            return Err(Failure::bad_feature(format!(
-                "unknown consistency flag {quoted}"
-            )));
-        }
-    };
+    let serializable = is_serializable(&options.consistency)?;
     let end = options.arguments.get(1);
     if end.is_some() && (options.prefix || options.from_key) {
         return Err(Failure::bad_arguments(TOO_MANY));
@@ -118,7 +140,7 @@ pub(super) fn range_request(options: &Get) -> Result<RangeRequest, Failure> {
             )));
         }
     };
-    // Ascending by key is how the server answers anyway; asking for it makes it read everything.
+    // The server returns keys in ascending order anyway, and an explicit sort would make it read the whole range.
     let is_default = order == SortOrder::Ascend && target == SortTarget::Key;
     let order = if is_default { SortOrder::None } else { order };
     let (key, range_end) = range(key, end, options.prefix, options.from_key);
@@ -136,6 +158,18 @@ pub(super) fn range_request(options: &Get) -> Result<RangeRequest, Failure> {
     })
 }
 
+/// Parses `--consistency`.
+pub(super) fn is_serializable(consistency: &str) -> Result<bool, Failure> {
+    match consistency {
+        "s" => Ok(true),
+        "l" => Ok(false),
+        other => Err(Failure::bad_feature(format!(
+            "unknown consistency flag {}",
+            go::quote(other.as_bytes())
+        ))),
+    }
+}
+
 pub(super) fn put_request(options: &Put) -> Result<PutRequest, Failure> {
     let Some(key) = options.arguments.first() else {
         return Err(Failure::bad_arguments(PUT_ARGUMENTS));
@@ -149,6 +183,9 @@ pub(super) fn put_request(options: &Put) -> Result<PutRequest, Failure> {
         }
         Some(value) => bytes_of(value),
         None if options.ignore_value => Bytes::new(),
+        None if input::is_shell() => {
+            return Err(Failure::bad_arguments("put needs a key and a value"));
+        }
         None => from_stdin()?,
     };
     let lease = go::parse_int(&options.lease, 16).map_err(|why| {
@@ -165,6 +202,9 @@ pub(super) fn put_request(options: &Put) -> Result<PutRequest, Failure> {
 }
 
 fn from_stdin() -> Result<Bytes, Failure> {
+    if terminal::is_stderr() && std::io::stdin().is_terminal() {
+        complain("Reading the value from standard input. Press Ctrl-D to finish.");
+    }
     let mut value = Vec::new();
     match std::io::stdin().read_to_end(&mut value) {
         Ok(length) if length > 0 => Ok(value.into()),
@@ -196,12 +236,12 @@ pub(super) fn delete_request(options: &Del) -> Result<DeleteRangeRequest, Failur
     })
 }
 
-/// A word of the command line as it stands: it need not be text.
+/// The raw bytes of an argument, which need not be UTF-8.
 pub(super) fn bytes_of(word: &OsStr) -> Bytes {
     Bytes::copy_from_slice(word.as_bytes())
 }
 
-/// The key and the end of a range; nothing as a prefix, or to start from, is everything.
+/// The key and the range end of a request. An empty key with `prefix` or `from_key` selects all keys.
 pub(super) fn range(
     key: &OsStr,
     end: Option<&OsString>,
@@ -226,7 +266,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_as_a_prefix_is_everything() {
+    fn empty_prefix_selects_all_keys() {
         let all = (Bytes::from("\0"), Bytes::from("\0"));
         let word = OsStr::new;
         assert_eq!(range(word(""), None, true, false), all);

@@ -5,12 +5,12 @@ use super::options::LeaseCommand;
 use super::outcome::{Done, Failure, complain, write_out};
 use super::print::{Answer, Format};
 use super::session::Session;
-use crate::client::{ClientError, KeepAlive};
-use crate::proto::etcdserverpb::{
+use quorate_base::types::LeaseId;
+use quorate_client::{ClientError, KeepAlive};
+use quorate_proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest, LeaseRevokeResponse,
     LeaseTimeToLiveRequest,
 };
-use crate::types::LeaseId;
 
 pub(super) async fn run(session: &Session, command: &LeaseCommand) -> Result<Done, Failure> {
     match command {
@@ -21,7 +21,7 @@ pub(super) async fn run(session: &Session, command: &LeaseCommand) -> Result<Don
         }
         LeaseCommand::List { .. } => {
             let response = session.client().await?.lease_leases().await;
-            session.print(&Answer::Leases(response.map_err(waited)?))
+            session.print(&Answer::Leases(response.map_err(connection_failure)?))
         }
         LeaseCommand::KeepAlive { arguments, once } => {
             let missing = "lease keep-alive command needs lease ID as argument";
@@ -73,15 +73,20 @@ async fn time_to_live(
     let id = lease_id(arguments, missing)?;
     let request = LeaseTimeToLiveRequest { id, keys };
     let response = session.client().await?.lease_time_to_live(request).await;
-    session.print(&Answer::LeaseTimeToLive(response.map_err(waited)?, keys))
+    session.print(&Answer::LeaseTimeToLive(
+        response.map_err(connection_failure)?,
+        keys,
+    ))
 }
 
 async fn keep_alive_once(session: &Session, id: LeaseId) -> Result<Done, Failure> {
     let response = session.client().await?.lease_keep_alive_once(id).await;
-    session.print(&Answer::LeaseKeepAlive(response.map_err(waited)?))
+    session.print(&Answer::LeaseKeepAlive(
+        response.map_err(connection_failure)?,
+    ))
 }
 
-/// Until the lease is gone.
+/// Renews the lease until it expires or is revoked.
 async fn keep_alive(session: &Session, id: LeaseId) -> Result<Done, Failure> {
     let mut keep_alive = KeepAlive::new(session.client().await?, id);
     while let Some(answer) = keep_alive.next().await {
@@ -91,6 +96,8 @@ async fn keep_alive(session: &Session, id: LeaseId) -> Result<Done, Failure> {
         complain(&format!(
             "lease {id:016x} is no longer being renewed: {refusal}"
         ));
+    } else if keep_alive.has_timed_out() {
+        session.advise("no member renewed the lease in time, so it may still exist. Check --endpoints and the cluster's health.");
     }
     if session.format == Format::Simple {
         write_out(format!("lease {id:016x} expired or revoked.\n").as_bytes())?;
@@ -107,8 +114,8 @@ fn lease_id(arguments: &[String], missing: &str) -> Result<LeaseId, Failure> {
     })
 }
 
-/// etcdctl gives these calls no deadline, and an exit code of their own.
+/// etcdctl runs these calls without a deadline, and has a separate exit code for their failures.
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
-fn waited(error: ClientError) -> Failure {
+fn connection_failure(error: ClientError) -> Failure {
     Failure::bad_connection(error.to_string())
 }

@@ -1,8 +1,8 @@
 //! `lock`: holds a lock until a signal, or while a command runs.
 //!
 //! The command's environment has the key, and the revision at which the lock was acquired. That revision is a fencing
-//! token: a store can reject any smaller one than it has seen. If the store is this cluster, a transaction can instead
-//! check the key's create revision:
+//! token: a store can reject any token smaller than the largest it has seen. If the store is this cluster, a
+//! transaction can instead check the key's create revision:
 //!
 //! ```text
 //! quorate lock jobs ./job          # and in job:
@@ -19,8 +19,8 @@ use super::hold::{Claim, SESSION_TTL_SECONDS, Variables};
 use super::options::Lock;
 use super::outcome::{Done, Failure};
 use super::session::Session;
-use crate::client::Place;
 use bytes::Bytes;
+use quorate_client::Place;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 

@@ -1,16 +1,16 @@
 //! `defrag` and `move-leader`.
 
 use super::endpoint::endpoints;
-use super::go;
 use super::options::Defrag;
 use super::outcome::{Done, Failure, complain, write_out};
 use super::print::Answer;
+use super::roster;
 use super::session::Session;
-use crate::proto::etcdserverpb::{
+use quorate_proto::etcdserverpb::{
     DefragmentRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
 };
 
-/// One endpoint after the other: an etcd stands still meanwhile.
+/// Defragments one endpoint at a time, because an etcd member blocks while it defragments.
 pub(super) async fn defrag(session: &Session, options: &Defrag) -> Result<Done, Failure> {
     if !options.data_dir.is_empty() {
         return Err(Failure::bad_arguments(
@@ -41,14 +41,14 @@ pub(super) async fn defrag(session: &Session, options: &Defrag) -> Result<Done, 
     })
 }
 
-/// The leader itself must be among the endpoints.
+/// Transfers leadership. The current leader must be one of the endpoints.
 pub(super) async fn move_leader(session: &Session, arguments: &[String]) -> Result<Done, Failure> {
     let [target] = arguments else {
         return Err(Failure::bad_arguments(
             "move-leader command needs 1 argument",
         ));
     };
-    let target_id = go::parse_hexadecimal(target).map_err(Failure::bad_arguments)?;
+    let target_id = roster::find(session, target, |why| why).await?;
     session.must_print(&Answer::MoveLeader(MoveLeaderResponse::default(), 0, 0))?;
     session.client().await?;
     for endpoint in &session.global.endpoints {
@@ -56,10 +56,12 @@ pub(super) async fn move_leader(session: &Session, arguments: &[String]) -> Resu
         let status = client.status(StatusRequest {}).await?;
         let member = status.header.map_or(0, |header| header.member_id);
         if member == status.leader {
-            let response = client.move_leader(MoveLeaderRequest { target_id }).await?;
+            let response = client.move_leader(MoveLeaderRequest { target_id }).await;
+            let response = roster::explained(session, target, response).await?;
             return session.print(&Answer::MoveLeader(response, member, target_id));
         }
     }
+    session.advise("--endpoints must include the current leader. `status --cluster` shows it.");
     Err(Failure::bad_arguments(format!(
         "no leader endpoint given at [{}]",
         session.global.endpoints.join(" ")

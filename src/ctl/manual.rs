@@ -1,14 +1,14 @@
-//! `completion` and `manual`: what shells and readers are told of the commands, in the commands' own words.
+//! `completion` and `manual`: shell completions and man pages, generated from the clap definitions.
 
 use super::options::Options;
 use super::outcome::Failure;
 use super::{archive, data, kubectl};
-use crate::config::{self, QUORATE_VERSION};
 use clap::{Command, CommandFactory};
 use clap_complete::Shell;
 use clap_mangen::Man;
+use quorate_base::config::{self, QUORATE_VERSION};
 
-/// All commands, those of other programs too, as if clap read them all.
+/// One clap tree with all commands, including those that have their own parser.
 fn everything() -> Command {
     Options::command()
         .mut_subcommand("serve", |_| config::serve_command())
@@ -16,14 +16,14 @@ fn everything() -> Command {
         .mut_subcommand("snapshot", data::described)
 }
 
-/// For who calls the program by `name`.
+/// The completion script for the program name `name`.
 pub(super) fn completion(shell: Shell, name: &str) -> Vec<u8> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut everything(), name, &mut script);
     script
 }
 
-/// A page in the language of `man`: `quorate`, `quorate-get`, `quorate-lease-grant`. Without a name, those of all pages.
+/// Renders a man page, such as `quorate`, `quorate-get` or `quorate-lease-grant`. Without a name, lists all pages.
 pub(super) fn page(name: Option<&str>) -> Result<Vec<u8>, Failure> {
     let mut all = everything().disable_help_subcommand(true);
     all.build();
@@ -46,7 +46,7 @@ pub(super) fn page(name: Option<&str>) -> Result<Vec<u8>, Failure> {
     Ok(text)
 }
 
-/// With the names of the groups that it is in.
+/// The page's name, including its parent commands.
 fn name_of(page: &Command) -> &str {
     page.get_display_name().unwrap_or_else(|| page.get_name())
 }
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_has_a_page_that_tells_its_flags() {
+    fn every_command_has_a_man_page_with_its_flags() {
         let names = text(None);
         for name in names.lines() {
             let page = text(Some(name));
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn shells_complete_by_the_name_that_is_called() {
+    fn completions_use_the_invoked_program_name() {
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
             let script = String::from_utf8(completion(shell, "etcdctl")).unwrap();
             for word in ["etcdctl", "grant-permission", "initial-cluster-token"] {

@@ -1,14 +1,13 @@
 //! `member add|remove|update|promote|list`.
 
-use super::go;
 use super::options::MemberCommand;
 use super::outcome::{Done, Failure};
 use super::print::{Answer, Format};
 use super::session::Session;
-use crate::proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberPromoteRequest,
-    MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest,
-    MemberUpdateResponse,
+use super::{go, kv, roster};
+use quorate_proto::etcdserverpb::{
+    Member, MemberAddRequest, MemberAddResponse, MemberPromoteRequest, MemberPromoteResponse,
+    MemberRemoveRequest, MemberRemoveResponse, MemberUpdateRequest, MemberUpdateResponse,
 };
 
 pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<Done, Failure> {
@@ -19,34 +18,44 @@ pub(super) async fn run(session: &Session, command: &MemberCommand) -> Result<Do
             learner,
         } => add(session, arguments, peer_urls, *learner).await,
         MemberCommand::Remove { arguments } => {
-            let id = member_id(arguments)?;
+            let (typed, id) = member(session, arguments).await?;
             session.must_print(&Answer::MemberRemove(MemberRemoveResponse::default(), id))?;
             let request = MemberRemoveRequest { id };
-            let response = session.client().await?.member_remove(request).await?;
+            let response = session.client().await?.member_remove(request).await;
+            let response = roster::explained(session, typed, response).await?;
             session.print(&Answer::MemberRemove(response, id))
         }
         MemberCommand::Update {
             arguments,
             peer_urls,
         } => {
-            let id = member_id(arguments)?;
+            let (typed, id) = member(session, arguments).await?;
             let peer_ur_ls = urls(peer_urls)?;
             session.must_print(&Answer::MemberUpdate(MemberUpdateResponse::default(), id))?;
             let request = MemberUpdateRequest { id, peer_ur_ls };
-            let response = session.client().await?.member_update(request).await?;
+            let response = session.client().await?.member_update(request).await;
+            let response = roster::explained(session, typed, response).await?;
             session.print(&Answer::MemberUpdate(response, id))
         }
         MemberCommand::Promote { arguments } => {
-            let id = member_id(arguments)?;
+            let (typed, id) = member(session, arguments).await?;
             session.must_print(&Answer::MemberPromote(MemberPromoteResponse::default(), id))?;
             let request = MemberPromoteRequest { id };
-            let response = session.client().await?.member_promote(request).await?;
+            let response = session.client().await?.member_promote(request).await;
+            let response = roster::explained(session, typed, response).await?;
             session.print(&Answer::MemberPromote(response, id))
         }
-        MemberCommand::List { .. } => {
-            let request = MemberListRequest { linearizable: true };
-            let response = session.client().await?.member_list(request).await?;
-            session.print(&Answer::Members(response))
+        MemberCommand::List { consistency, .. } => {
+            let is_local = kv::is_serializable(consistency)?;
+            let client = session.client().await?;
+            let (response, error) = match is_local {
+                true => (client.member_list(roster::LOCAL).await?, None),
+                false => roster::list(session, client).await?,
+            };
+            Ok(Done {
+                failure: error.map(Failure::from),
+                ..session.print(&Answer::Members(response))?
+            })
         }
     }
 }
@@ -78,7 +87,8 @@ async fn add(
     };
     let response = session.client().await?.member_add(request).await?;
     let id = response.member.as_ref().map_or(0, |member| member.id);
-    // To ask for them again may need a majority that waits for the new one to start.
+    // Use the member list from this response. Another request could hang, because the cluster may have no quorum until
+    // the new member starts.
     let members = response.members.clone();
     let mut done = session.print(&Answer::MemberAdd(response))?;
     if session.format == Format::Simple {
@@ -88,7 +98,7 @@ async fn add(
     Ok(done)
 }
 
-/// What the new member is to be started with.
+/// The environment variables to start the new member with.
 fn variables(name: &str, peer_urls: &str, id: u64, members: &[Member]) -> String {
     let of = |member: &Member| {
         let known = if member.id == id { name } else { &member.name };
@@ -108,16 +118,16 @@ fn variables(name: &str, peer_urls: &str, id: u64, members: &[Member]) -> String
     )
 }
 
-fn member_id(arguments: &[String]) -> Result<u64, Failure> {
-    let [id] = arguments else {
+/// The only argument, and the ID of the member that it refers to.
+async fn member<'a>(session: &Session, arguments: &'a [String]) -> Result<(&'a str, u64), Failure> {
+    let [typed] = arguments else {
         return Err(Failure::bad_arguments("member ID is not provided"));
     };
-    go::parse_hexadecimal(id).map_err(|why| {
-        Failure::bad_arguments(format!("bad member ID arg ({why}), expecting ID in Hex"))
-    })
+    let invalid = |why| format!("bad member ID arg ({why}), expecting ID in Hex");
+    Ok((typed, roster::find(session, typed, invalid).await?))
 }
 
-/// Looked at here as in etcd's client, before any server is asked.
+/// Validates peer URLs before sending them, as etcd's client does.
 fn urls(text: &str) -> Result<Vec<String>, Failure> {
     if text.is_empty() {
         return Err(Failure::bad_arguments("member peer urls not provided"));
@@ -158,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peer_urls_are_looked_at_as_in_etcds_client() {
+    fn peer_urls_are_validated_like_etcds_client() {
         for good in ["http://h:1", "https://[::1]:2380", "http://a:1,http://b:2"] {
             assert!(urls(good).is_ok(), "{good}");
         }
@@ -176,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_member_is_told_who_is_there() {
+    fn member_add_prints_the_initial_cluster_variables() {
         let member = |id, name: &str, url: &str| Member {
             id,
             name: name.to_owned(),

@@ -1,7 +1,8 @@
 //! How a command ends: what it prints, and its exit code.
 
-use crate::client::ClientError;
-use std::io::Write;
+use super::{go, terminal};
+use quorate_client::ClientError;
+use std::io::{ErrorKind, Write};
 use std::process::ExitCode;
 
 /// Why a command failed, with etcdctl's exit codes.
@@ -27,7 +28,7 @@ impl Failure {
         Self::new(text, 1)
     }
 
-    /// For the commands that etcdctl runs without a deadline.
+    /// The failure for the commands that etcdctl runs without a deadline, which have their own exit code.
     pub(super) fn bad_connection(text: impl Into<String>) -> Self {
         Self::new(text, 2)
     }
@@ -36,7 +37,7 @@ impl Failure {
         Self::new(text, 5)
     }
 
-    /// The command has already reported the problem, or has no way to.
+    /// A failure without a message, for a command that has already reported the problem or cannot report it.
     pub(super) fn silent() -> Self {
         Self::error("")
     }
@@ -89,7 +90,12 @@ impl Done {
     /// Prints the output, then the failure.
     pub(super) fn finish(self) -> ExitCode {
         // A reader that has closed the pipe, such as `head`, doesn't make the command fail.
-        write_out(&self.stdout).unwrap_or_default();
+        // Other write errors are reported, but as in etcdctl they don't change the exit code.
+        if let Err(unwritten) = write_out(&self.stdout)
+            && !unwritten.text.is_empty()
+        {
+            complain(&format!("Error: {}", unwritten.text));
+        }
         write_err(&self.stderr);
         let Some(failure) = self.failure else {
             return ExitCode::SUCCESS;
@@ -101,17 +107,34 @@ impl Done {
     }
 }
 
-/// Writes to stdout at once. Fails if the reader is gone, which ends commands that would print forever.
+/// Writes to stdout and flushes. Fails if the reader has closed the pipe, which ends commands that would print forever.
+/// On a terminal, control characters are escaped.
 pub(super) fn write_out(bytes: &[u8]) -> Result<(), Failure> {
+    match terminal::is_stdout() {
+        true => write_unescaped(terminal::escaped(bytes).as_bytes()),
+        false => write_unescaped(bytes),
+    }
+}
+
+/// [`write_out`] for text that is meant to control the terminal.
+pub(super) fn write_unescaped(bytes: &[u8]) -> Result<(), Failure> {
     let mut stdout = std::io::stdout();
     stdout
         .write_all(bytes)
         .and_then(|()| stdout.flush())
-        .map_err(|_| Failure::silent())
+        .map_err(|error| match error.kind() {
+            ErrorKind::BrokenPipe => Failure::silent(),
+            _ => Failure::error(format!(
+                "cannot write the output: {}",
+                go::system_error(&error)
+            )),
+        })
 }
 
 /// Writes to stderr. If that fails, there is nowhere to report it.
 pub(super) fn write_err(text: &str) {
+    let escaped = terminal::is_stderr().then(|| terminal::escaped(text.as_bytes()));
+    let text = escaped.as_deref().unwrap_or(text);
     let written = std::io::stderr().write_all(text.as_bytes());
     written.unwrap_or_default();
 }

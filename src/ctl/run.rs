@@ -1,38 +1,92 @@
 //! Dispatch: parse, connect, call, print, exit with etcdctl's code.
 
 use super::invocation::in_session;
-use super::options::{self, Command, EndpointCommand, Options, with_environment};
+use super::options::{self, Command, EndpointCommand, Options, guide, with_environment};
 use super::outcome::{Done, Failure};
 use super::session::Session;
-use super::usage::{self, elsewhere, own_name};
+use super::terminal::own_name;
+use super::usage::{self, elsewhere};
 use super::{
-    adopt, alarm, check, elect, endpoint, kv, lease, lock, maintenance, manual, member, past,
-    snapshot, txn, users, watch,
+    adopt, alarm, check, doctor, elect, endpoint, kv, lease, lock, ls, maintenance, manual, member,
+    past, repl, shell, snapshot, txn, users, watch,
 };
-use crate::config::{ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION};
-use crate::env::Env;
+use clap::CommandFactory;
+use quorate_base::config::{ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION};
+use quorate_base::env::Env;
 use std::ffi::OsString;
 use std::process::ExitCode;
 
-/// Runs one client command to its end. `arguments` are without the program's name.
+/// Runs one client command to completion. `arguments` exclude the program name.
 pub fn run(arguments: &[OsString], env: &Env) -> ExitCode {
     let words = with_environment(arguments, |name| std::env::var_os(name));
     let separator = words.iter().position(|word| word == "--");
     let ends_in_separator = separator.is_some_and(|at| at + 1 == words.len());
-    let options = match options::parse(words) {
-        Ok(options) => options,
+    let (options, matches) = match options::parse_with_matches(&words) {
+        Ok(parsed) => parsed,
         Err(error) => return usage::report(&error),
     };
-    let Options { global, command } = options;
-    let work = async |session: &Session| execute(session, command).await;
+    let Options {
+        global,
+        hex_keys,
+        mut command,
+    } = options;
+    if let Err(failure) = command.check_surplus(false) {
+        return Done::failed(failure).finish();
+    }
+    if hex_keys && let Err(why) = command.decode_hex_keys() {
+        return Done::failed(Failure::bad_arguments(why)).finish();
+    }
+    let flags = shell::connection_flags(arguments);
+    let work = async |session: &Session| {
+        if matches!(command, Command::Shell) {
+            // Commands that are suggested in the shell are run there, so they need no connection flags.
+            session.doctor.get_or_init(|| "quorate doctor".to_owned());
+            let execute =
+                async |session: &Session, command| Box::pin(execute(session, command, "")).await;
+            return Box::pin(repl::run(session, execute)).await;
+        }
+        // `doctor` reports unreachable members itself, and a hint must not suggest the command that just failed.
+        if matches.subcommand_name() == Some("doctor") {
+            session.dial_log.be_quiet();
+        } else {
+            session
+                .doctor
+                .get_or_init(|| format!("quorate doctor{flags}"));
+        }
+        Box::pin(execute(session, command, &flags)).await
+    };
     in_session(env, global, ends_in_separator, "", work)
 }
 
-async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {
+/// If global flags come before a command that has its own parser, returns the arguments with that command in front.
+pub fn with_command_first(arguments: &[OsString]) -> Option<Vec<OsString>> {
+    arguments
+        .first()
+        .filter(|it| it.as_encoded_bytes().starts_with(b"-"))?;
+    let is_separate = |index: &usize| {
+        matches!(
+            arguments[*index].to_str(),
+            Some("archive" | "past" | "data")
+        )
+    };
+    let index = (1..arguments.len()).filter(is_separate).find(|index| {
+        let root = Options::command();
+        let at = guide::position(&root, &arguments[..*index]);
+        at.path.is_empty() && at.arguments.is_empty() && !at.expects_value
+    })?;
+    let mut words = arguments.to_vec();
+    words[..=index].rotate_right(1);
+    Some(words)
+}
+
+/// `flags` are appended to the command that `revert` suggests.
+async fn execute(session: &Session, command: Command, flags: &str) -> Result<Done, Failure> {
     match command {
         Command::Get(options) => kv::get(session, &options).await,
         Command::Put(options) => kv::put(session, &options).await,
         Command::Del(options) => kv::del(session, &options).await,
+        Command::Ls(options) => ls::run(session, &options).await,
+        Command::Shell => Err(Failure::bad_arguments("the shell is already running")),
         Command::Compaction(options) => kv::compaction(session, &options).await,
         Command::Txn(options) => txn::run(session, &options).await,
         Command::Watch(options) => watch::run(session, options).await,
@@ -45,6 +99,7 @@ async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {
             EndpointCommand::Health { .. } => endpoint::health(session, &cluster).await,
             EndpointCommand::Hashkv { rev, .. } => endpoint::hash_kv(session, &cluster, rev).await,
         },
+        Command::Doctor(options) => Box::pin(doctor::run(session, &options, flags)).await,
         Command::Member { command } => member::run(session, &command).await,
         Command::Auth { command } => users::auth::run(session, &command).await,
         Command::User { command } => users::user::run(session, &command).await,
@@ -55,7 +110,7 @@ async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {
         Command::Snapshot { command } => snapshot::run(session, &command).await,
         Command::History(options) => past::history(session, &options).await,
         Command::Diff(options) => past::diff(session, &options).await,
-        Command::Revert(options) => past::revert(session, &options).await,
+        Command::Revert(options) => past::revert(session, &options, flags).await,
         Command::Adopt(options) => Box::pin(adopt::run(session, &options)).await,
         Command::Check { command } => check::run(session, &command).await,
         Command::Serve(_) | Command::Data(_) => Err(elsewhere("`serve` and `data`")),
@@ -65,5 +120,32 @@ async fn execute(session: &Session, command: Command) -> Result<Done, Failure> {
             "etcdctl version: {ETCD_VERSION}\nAPI version: {ETCD_API_VERSION}\n\
              quorate version: {QUORATE_VERSION}\n"
         ))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_command_is_moved_in_front_of_the_flags() {
+        let words = |line: &str| Vec::from_iter(line.split(' ').map(OsString::from));
+        for (line, expected) in [
+            (
+                "--endpoints x archive base",
+                Some("archive --endpoints x base"),
+            ),
+            ("--debug -wjson past get", Some("past --debug -wjson get")),
+            ("--user past data status", Some("data --user past status")),
+            ("--user archive get k", None),
+            ("--hex get archive", None),
+            ("--data-dir data", None),
+        ] {
+            assert_eq!(
+                with_command_first(&words(line)),
+                expected.map(words),
+                "{line}"
+            );
+        }
     }
 }

@@ -1,4 +1,4 @@
-//! Ctrl-C and SIGTERM, for commands that have something to give back.
+//! Handles Ctrl-C and SIGTERM, for commands that must clean up before they exit.
 
 use super::outcome::Failure;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -10,7 +10,7 @@ pub(super) struct Signals {
 }
 
 impl Signals {
-    /// From now on these signals end nothing by themselves.
+    /// Installs the handlers. From then on, these signals no longer terminate the process.
     pub(super) fn listen() -> Result<Self, Failure> {
         let listen = |kind| signal(kind).map_err(|error| Failure::error(error.to_string()));
         Ok(Self {
@@ -20,12 +20,12 @@ impl Signals {
         })
     }
 
-    /// Whether there was one.
+    /// Whether `next` has received a signal.
     pub(super) fn came(&self) -> bool {
         self.came
     }
 
-    /// Returns when one came. May be dropped and called again.
+    /// Waits for a signal. Cancel safe.
     pub(super) async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

@@ -1,26 +1,27 @@
-//! `snapshot save`: a member's backup in a file.
+//! `snapshot save`: downloads a member's backup to a file.
 
 use super::go;
 use super::options::{SnapshotCommand, SnapshotFormat};
 use super::outcome::{Done, Failure};
 use super::session::Session;
-use super::usage::{elsewhere, own_name};
-use crate::backup::begins_as_ours;
-use crate::env::{Disk, DiskFile, Worker};
-use crate::sha256::Sha256;
+use super::terminal::own_name;
+use super::usage::elsewhere;
 use bytes::Bytes;
+use quorate_base::env::{Disk, DiskFile, Worker};
+use quorate_base::sha256::Sha256;
+use quorate_store::backup::begins_as_ours;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What a backup ends with: the SHA-256 of all before.
+/// A backup ends with the SHA-256 of all preceding bytes.
 const TRAILER_BYTES: usize = 32;
 
 pub(super) async fn run(session: &Session, command: &SnapshotCommand) -> Result<Done, Failure> {
     match command {
         SnapshotCommand::Save { arguments, format } => {
-            // Whoever has etcdctl's jobs has etcd's tools to read what they make.
+            // Scripts that call etcdctl probably read their backups with etcd's tools.
             let usual = match own_name().as_str() {
                 "etcdctl" => SnapshotFormat::Etcd,
                 _ => SnapshotFormat::Quorate,
@@ -50,7 +51,7 @@ async fn save(
     }
     let fetching = fetch(session, Path::new(path), format);
     match session.global.command_timeout {
-        // A backup takes as long as it takes, if nothing else is asked for.
+        // A backup has no deadline unless the user sets one.
         None => fetching.await?,
         Some(limit) => tokio::time::timeout(limit, fetching)
             .await
@@ -62,7 +63,7 @@ async fn save(
     Ok(Done::text(stdout))
 }
 
-/// The file has its name once all of it is there and on disk.
+/// Downloads a backup. The file gets its final name only once it is complete and durable.
 pub(super) async fn fetch(
     session: &Session,
     path: &Path,
@@ -74,7 +75,7 @@ pub(super) async fn fetch(
     let disk = Arc::clone(&session.env.disk);
     let opened = {
         let (disk, part) = (Arc::clone(&disk), part.clone());
-        worker.run(move || create_anew(disk.as_ref(), &part)).await
+        worker.run(move || recreate(disk.as_ref(), &part)).await
     };
     let file = opened.map_err(io)?.map_err(|error| {
         let (name, why) = (part.display(), go::system_error(&error));
@@ -97,14 +98,14 @@ pub(super) async fn fetch(
         .map_err(io)?
 }
 
-/// Where it is until then.
+/// The temporary name of the file during the download.
 pub(super) fn part(path: &Path) -> PathBuf {
     let mut part = path.as_os_str().to_owned();
     part.push(".part");
     part.into()
 }
 
-fn create_anew(disk: &dyn Disk, part: &Path) -> std::io::Result<Box<dyn DiskFile>> {
+fn recreate(disk: &dyn Disk, part: &Path) -> std::io::Result<Box<dyn DiskFile>> {
     if disk.exists(part)? {
         disk.remove_file(part)?;
     }
@@ -119,7 +120,7 @@ fn keep(disk: &dyn Disk, part: &Path, path: &Path) -> std::io::Result<()> {
     }
 }
 
-/// All that the member sends, checked and on disk.
+/// Writes the member's stream to `file`, verifies its checksum and syncs it.
 async fn write(
     session: &Session,
     worker: &Worker,
@@ -163,15 +164,15 @@ async fn write(
 }
 
 #[allow(clippy::needless_pass_by_value, reason = "for map_err")]
-fn interrupted(error: crate::client::ClientError) -> Failure {
+fn interrupted(error: quorate_client::ClientError) -> Failure {
     Failure::interrupted(error.to_string())
 }
 
-/// Sums up all but the last bytes, which are the sum.
+/// Verifies a stream whose last bytes are the checksum of the rest.
 #[derive(Default)]
 struct Check {
     sum: Sha256,
-    /// The last ones so far, [`TRAILER_BYTES`] at most.
+    /// The last bytes received so far, at most [`TRAILER_BYTES`].
     tail: Vec<u8>,
 }
 
@@ -206,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_backup_is_checked_however_it_is_cut() {
+    fn checksum_is_verified_for_any_chunk_size() {
         let data: Vec<u8> = (0..200_u8).collect();
         let mut whole = data.clone();
         whole.extend_from_slice(&Sha256::digest(&data));
@@ -215,12 +216,12 @@ mod tests {
             for chunk in whole.chunks(size) {
                 check.add(&Bytes::copy_from_slice(chunk));
             }
-            assert_eq!(check.end(), Ok(()), "in parts of {size}");
+            assert_eq!(check.end(), Ok(()), "in chunks of {size}");
             let mut check = Check::default();
             for chunk in whole[..whole.len() - 1].chunks(size) {
                 check.add(&Bytes::copy_from_slice(chunk));
             }
-            assert!(check.end().is_err(), "cut, in parts of {size}");
+            assert!(check.end().is_err(), "truncated, in chunks of {size}");
         }
         assert!(Check::default().end().is_err());
     }

@@ -1,5 +1,5 @@
-//! `txn`: reads etcdctl's little language from stdin. Comparisons, an empty line, what to do if all
-//! hold, an empty line, what to do if not, an empty line:
+//! `txn`: reads a transaction in etcdctl's syntax from stdin. It has three sections, each ended by an empty line: the
+//! comparisons, the operations on success, and the operations on failure.
 //!
 //! ```text
 //! value("seat") = "free"
@@ -11,15 +11,15 @@
 //!
 //! ```
 
-use super::options::{self, Operation, Txn};
+use super::options::{self, Command, Operation, Txn};
 use super::outcome::{Done, Failure};
 use super::print::Answer;
-use super::session::Session;
+use super::session::{Session, input};
 use super::{go, kv};
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
-use std::io::{BufRead, Write};
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
+use std::io::{BufRead, IsTerminal, Write};
 
 pub(super) async fn run(session: &Session, options: &Txn) -> Result<Done, Failure> {
     if !options.arguments.is_empty() {
@@ -28,7 +28,7 @@ pub(super) async fn run(session: &Session, options: &Txn) -> Result<Done, Failur
         ));
     }
     let prompt = |text: &str| {
-        if options.interactive {
+        if options.interactive || (input::is_shell() && std::io::stdin().is_terminal()) {
             let mut stdout = std::io::stdout();
             stdout
                 .write_all(text.as_bytes())
@@ -36,7 +36,10 @@ pub(super) async fn run(session: &Session, options: &Txn) -> Result<Done, Failur
                 .unwrap_or_default();
         }
     };
-    let request = read(&mut std::io::stdin().lock(), prompt)?;
+    let request = match input::is_shell() {
+        true => read(&mut input::unbuffered(), prompt)?,
+        false => read(&mut std::io::stdin().lock(), prompt)?,
+    };
     let response = session.client().await?.txn(request).await?;
     session.print(&Answer::Txn(response))
 }
@@ -55,7 +58,7 @@ fn read(input: &mut impl BufRead, prompt: impl Fn(&str)) -> Result<TxnRequest, F
     })
 }
 
-/// Lines up to an empty one, which must come.
+/// Parses lines up to an empty one, which is required.
 fn section<T>(
     input: &mut impl BufRead,
     parse: impl Fn(&str) -> Result<T, Failure>,
@@ -109,7 +112,7 @@ fn parse_compare(line: &str) -> Result<Compare, Failure> {
         ),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
-        // Hexadecimal, as `--lease` is.
+        // Hexadecimal, like `--lease`.
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         _ => return Err(malformed(format!(" (unknown target {target})"))),
     };
@@ -125,7 +128,7 @@ fn parse_compare(line: &str) -> Result<Compare, Failure> {
 /// Key, operator, value.
 type Parts = (Vec<u8>, String, Vec<u8>);
 
-/// Go's `Sscanf("%q) %s %q")`. The error is as much as was understood.
+/// Go's `Sscanf("%q) %s %q")`. The error has the parts that were parsed.
 fn parse_parts(text: &str) -> Result<Parts, (Vec<u8>, String)> {
     let mut characters = text.trim_start().chars().peekable();
     let key = go::unquote(&mut characters).ok_or_else(|| (Vec::new(), String::new()))?;
@@ -155,14 +158,31 @@ fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
     let invalid = || Failure::invalid_input(format!("invalid txn request: {line}"));
     let words = go::words(line).ok_or_else(invalid)?;
     if words.len() < 2 {
-        // etcdctl's words, although it is no comparison.
+        // This is etcdctl's message, although the line is not a comparison.
         return Err(Failure::invalid_input(format!(
             "invalid txn compare request: {line}"
         )));
     }
     let request = match options::parse(words).map_err(|_| invalid())? {
-        Operation::Get(options) => Request::RequestRange(kv::range_request(&options)?),
-        Operation::Put(options) => Request::RequestPut(kv::put_request(&options)?),
+        Operation::Get(options) => {
+            let request = kv::range_request(&options)?;
+            Command::Get(options).check_surplus(input::is_shell())?;
+            Request::RequestRange(request)
+        }
+        Operation::Put(options) if options.ttl.is_some() => {
+            return Err(Failure::invalid_input(
+                "--ttl doesn't work in a transaction. Use `lease grant` and --lease",
+            ));
+        }
+        // The value can't come from stdin, because the transaction does.
+        Operation::Put(options) if options.arguments.len() == 1 && !options.ignore_value => {
+            return Err(Failure::bad_arguments("put needs a key and a value"));
+        }
+        Operation::Put(options) => {
+            let request = kv::put_request(&options)?;
+            Command::Put(options).check_surplus(input::is_shell())?;
+            Request::RequestPut(request)
+        }
         Operation::Del(options) => Request::RequestDeleteRange(kv::delete_request(&options)?),
     };
     Ok(RequestOp {
@@ -207,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_in_etcdctls_words() {
+    fn syntax_errors_match_etcdctl() {
         for (text, expected) in [
             ("", "EOF"),
             ("\n\n", "EOF"),

@@ -1,12 +1,12 @@
 //! Help, and the errors for a command line that cannot be parsed.
 
-use super::options;
+use super::options::guide::SEPARATE;
 use super::outcome::{Done, Failure};
+use super::terminal::own_name;
 use clap::error::{ContextKind, ErrorKind};
-use std::path::Path;
 use std::process::ExitCode;
 
-/// The error for commands that have their own parser but reached the client's.
+/// The error for a command that has its own parser, but was passed to the client's parser.
 pub(super) fn elsewhere(commands: &str) -> Failure {
     Failure::error(format!(
         "{commands} must be spelled out and come before any flags"
@@ -15,6 +15,10 @@ pub(super) fn elsewhere(commands: &str) -> Failure {
 
 /// Prints the help or the error that clap returned instead of options.
 pub(super) fn report(error: &clap::Error) -> ExitCode {
+    outcome(error).finish()
+}
+
+pub(super) fn outcome(error: &clap::Error) -> Done {
     // Like etcdctl, print help for a group without a subcommand.
     let is_help = matches!(
         error.kind(),
@@ -22,17 +26,20 @@ pub(super) fn report(error: &clap::Error) -> ExitCode {
             | ErrorKind::DisplayVersion
             | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
     );
-    match is_help {
-        true => Done::text(error.to_string()).finish(),
-        false => Done::failed(Failure::error(error_text(error))).finish(),
+    if is_help {
+        return Done::text(error.to_string());
     }
-}
-
-/// The name that the program was started under, such as `etcdctl` for a link.
-pub(super) fn own_name() -> String {
-    let path = std::env::args_os().next().unwrap_or_default();
-    let name = Path::new(&path).file_name().unwrap_or_default();
-    name.to_string_lossy().into_owned()
+    let hint = error
+        .get(ContextKind::SuggestedArg)
+        .map(|flag| format!("\nHint: did you mean {flag}?"));
+    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    let is_negative = argument.is_some_and(|it| it.parse::<i64>().is_ok_and(i64::is_negative));
+    let hint = hint.or_else(|| {
+        is_negative.then(|| "\nHint: put -- before an argument that begins with a dash.".to_owned())
+    });
+    Done::failed(Failure::error(
+        error_text(error) + &hint.unwrap_or_default(),
+    ))
 }
 
 /// A parse error on one line, in etcdctl's wording if it has one.
@@ -45,13 +52,16 @@ pub(super) fn error_text(error: &clap::Error) -> String {
                 let first = letters.chars().next().unwrap_or_default();
                 format!("unknown shorthand flag: '{first}' in {argument}")
             }
-            _ => format!("unknown flag: {argument}"),
+            Some(_) => format!("unknown flag: {argument}"),
+            None => format!("unexpected argument {argument:?}"),
         },
         ErrorKind::InvalidSubcommand => {
             let command = context(ContextKind::InvalidSubcommand).unwrap_or_default();
-            // The command may exist, but in another parser.
-            let hint = options::nearest_command(&command).filter(|name| *name != command);
-            let hint = hint.map(|name| format!(". Did you mean {name:?}?"));
+            let meant = context(ContextKind::SuggestedCommand);
+            if SEPARATE.contains(&command.as_str()) && meant == Some(format!("{command:?}")) {
+                return elsewhere(&format!("`quorate {command}`")).text;
+            }
+            let hint = meant.map(|names| format!(". Did you mean {names}?"));
             format!(
                 "unknown command {command:?} for {:?}{}",
                 own_name(),

@@ -1,73 +1,88 @@
 //! `quorate archive verify`: proves that the archive can be restored, by restoring it.
 
+use super::archive_progress::Meter;
 use super::outcome::{Done, Failure};
 use super::print::counted;
 use super::session::Session;
-use crate::archive::{Bucket, CLOCK_SLACK_MS, Goal, Line, names};
-use crate::env::{Env, disk};
-use crate::mvcc::KeyCensus;
-use crate::mvcc::hash::hash_kv::{Abandoned, hash_kv};
-use crate::proto::etcdserverpb::{
+use anyhow::{Context, anyhow};
+use quorate_base::env::{Env, disk};
+use quorate_base::types::ClusterId;
+use quorate_proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, RangeRequest, ResponseHeader, StatusRequest,
 };
-use crate::start::from_archive::{self, RestoreError};
-use anyhow::{Context, anyhow};
-use serde_json::json;
+use quorate_server::start::from_archive::{self, Gap, RestoreError};
+use quorate_store::archive::descent::{self, Timeline};
+use quorate_store::archive::requests::Reason;
+use quorate_store::archive::{ArchiveLine, Bucket, BucketError, Goal, choice, names};
+use quorate_store::mvcc::KeyCensus;
+use quorate_store::mvcc::hash::hash_kv::{Abandoned, hash_kv};
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// The exit code for a damaged archive. Every other failure has 1.
+/// The exit code for a damaged archive. All other failures exit with 1.
 const DAMAGED: u8 = 2;
 /// How long the archive gets to catch up with the cluster, unless `--command-timeout` says otherwise.
 const WAIT: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(500);
-/// A compaction between two calls makes their answers useless.
-const ASKS_MAX: usize = 3;
+/// The maximum number of attempts per endpoint. A retry is needed if a compaction happens between two of the calls,
+/// because their responses are then inconsistent.
+const ATTEMPTS_MAX: usize = 3;
 
-/// What the running cluster had at an entry.
-struct Living {
+/// The running cluster's state at one log entry.
+struct ClusterState {
     applied: u64,
-    /// Its newest revision, read after that entry was applied.
+    /// A header with the cluster's newest revision, read after that log entry was applied.
     header: ResponseHeader,
     hash: HashKvResponse,
 }
 
+/// A successful restore.
+struct Proof {
+    text: String,
+    /// Gaps that a later base has bridged. The moments within them still can't be restored.
+    gaps: Vec<Gap>,
+}
+
 pub(super) async fn run(
     bucket: &Bucket,
-    line: Option<Line>,
+    wanted: Option<ArchiveLine>,
     cluster: Option<&Session>,
     env: &Env,
 ) -> Result<Done, Failure> {
     let impossible = |error: RestoreError| Failure::error(error.to_string());
-    let line = current_line(bucket, line).await.map_err(impossible)?;
-    let living = match cluster {
+    let all = from_archive::timelines(bucket, wanted).await;
+    let all = all.map_err(impossible)?;
+    let (line, outcome) = match cluster {
         Some(session) => {
             let limit = session.global.command_timeout.unwrap_or(WAIT);
-            let living = ask(session, limit).await.map_err(|failure| Failure {
-                code: 1,
-                text: format!("cannot compare with the cluster: {}", failure.text),
-                ..failure
-            })?;
-            wait_for(bucket, line, living.applied, limit)
+            let cluster_state = read_cluster_state(session, limit)
                 .await
-                .map_err(impossible)?;
-            Some(living)
+                .map_err(|failure| Failure {
+                    code: 1,
+                    text: format!("cannot compare with the cluster: {}", failure.text),
+                    ..failure
+                })?;
+            let proven = prove_cluster(bucket, &all, &cluster_state, limit, env);
+            Box::pin(proven).await.map_err(impossible)?
         }
-        None => None,
+        None => {
+            let line = newest_line(bucket, &all).await.map_err(impossible)?;
+            (line, Box::pin(prove(bucket, line, None, env)).await)
+        }
     };
-    let outcome = match prove(bucket, line, living.as_ref(), env).await {
+    let outcome = match outcome {
         Err(error @ RestoreError::Impossible(_)) => return Err(impossible(error)),
         outcome => outcome.map_err(|damage| damage.to_string()),
     };
-    let (Ok(text) | Err(text)) = &outcome;
-    let record = json!({"proven": outcome.is_ok(), "compared": living.is_some(), "result": text});
-    let path = names::proof(line, env.clock.unix_ms(), outcome.is_ok());
-    let saved = bucket.put(&path, format!("{record}\n").into()).await;
+    let lost = lost_successor(bucket, line).await.map_err(impossible)?;
+    let saved = save(bucket, line, &outcome, cluster.is_some(), env).await;
     let unsaved = saved
         .err()
         .map(|error| format!("cannot save the outcome in the bucket: {error}"));
     Ok(match outcome {
-        Ok(text) => Done {
+        Ok(Proof { text, gaps }) => Done {
+            stderr: warnings(line, &gaps, &all) + lost.as_str(),
             failure: unsaved.map(Failure::error),
             ..Done::text(format!("proven: {text}\n"))
         },
@@ -78,21 +93,169 @@ pub(super) async fn run(
     })
 }
 
-/// Proving an earlier line would hide that the cluster's current one cannot be restored.
-async fn current_line(bucket: &Bucket, wanted: Option<Line>) -> Result<Line, RestoreError> {
-    let line = from_archive::choose_line(bucket, wanted, Goal::Newest).await?;
-    let newest = bucket.lines().await?.pop_last();
-    if let Some(newest) = newest.filter(|newest| wanted.is_none() && *newest != line)
-        && let Some(span) = bucket.span(line).await?
-        && span.to.unix_ms < newest.started_ms + CLOCK_SLACK_MS
+/// Chooses as a restore does, but accepts a timeline that has lost its bases, so that its proof fails.
+async fn newest_line(bucket: &Bucket, all: &[Timeline]) -> Result<ArchiveLine, RestoreError> {
+    let current = descent::current(all);
+    if let [only] = current[..]
+        && only.first_base.is_none()
+        && bucket.last_proof(only.line).await?.is_some()
     {
-        return Err(anyhow!("the current line, {newest}, has no complete base yet").into());
+        return Ok(only.line);
     }
-    Ok(line)
+    from_archive::choose_among(bucket, all, Goal::Newest).await
 }
 
-/// Asks the first member that responds, because its answers must fit together.
-async fn ask(session: &Session, limit: Duration) -> Result<Living, Failure> {
+/// A warning if a later timeline was deleted, or else an empty text. It is no error, because operators delete unwanted
+/// timelines on purpose.
+pub(super) async fn lost_successor(
+    bucket: &Bucket,
+    line: ArchiveLine,
+) -> Result<String, RestoreError> {
+    Ok(match bucket.has_lost_successor(line).await? {
+        true => format!(
+            "warning: a later timeline followed timeline {line}, but it was deleted from the bucket, so its changes are missing\n"
+        ),
+        false => String::new(),
+    })
+}
+
+/// Fails if the timeline has no base. Its first base may still be on its way, unless a proof shows that it had one.
+async fn check_has_base(bucket: &Bucket, line: ArchiveLine) -> Result<(), RestoreError> {
+    if bucket.newest_base(line).await?.is_some() {
+        return Ok(());
+    }
+    Err(match bucket.last_proof(line).await? {
+        Some(_) => RestoreError::Damaged(format!("every base of timeline {line} is missing")),
+        None => anyhow!(
+            "timeline {line} has no complete base yet. If none is being uploaded, run `quorate archive base`"
+        )
+        .into(),
+    })
+}
+
+/// What a successful proof of `line` doesn't cover.
+fn warnings(line: ArchiveLine, gaps: &[Gap], all: &[Timeline]) -> String {
+    let mut text = String::from_iter(gaps.iter().map(|gap| {
+        format!("warning: the newest moment is proven, but an earlier gap remains: {gap}\n")
+    }));
+    let mut others = descent::current(all);
+    others.retain(|it| it.line != line);
+    if !others.is_empty() {
+        text += &format!(
+            "warning: restore this cluster with --line {line}, because another timeline could also be the current one: {}\n",
+            choice::described(others)
+        );
+    }
+    text
+}
+
+/// Saves the outcome for the members to read. After a failure, it also asks for a new base.
+async fn save(
+    bucket: &Bucket,
+    line: ArchiveLine,
+    outcome: &Result<Proof, String>,
+    is_compared: bool,
+    env: &Env,
+) -> Result<(), BucketError> {
+    let (Ok(Proof { text, .. }) | Err(text)) = outcome;
+    let gaps = match outcome {
+        Ok(proof) => proof.gaps.clone(),
+        Err(_) => from_archive::gaps(&bucket.survey(line).await?),
+    };
+    let gaps = Vec::from_iter(gaps.iter().map(|gap| gap.before.index));
+    let record = json!({"proven": outcome.is_ok(), "compared": is_compared, "result": text, "gaps_after": gaps});
+    // Read the position first, so that a base that answers the proof also answers the request.
+    let damaged = match outcome {
+        Ok(_) => None,
+        Err(_) => bucket.timeline(line).await?,
+    };
+    let path = names::proof(line, env.clock.unix_ms(), outcome.is_ok());
+    bucket.put(&path, format!("{record}\n").into()).await?;
+    if let Some(timeline) = damaged {
+        let random = env.randomness.next_u64();
+        bucket
+            .request_base(&timeline, Reason::FailedProof, random)
+            .await?;
+    }
+    Ok(())
+}
+
+/// Finds the timeline that the cluster writes, and verifies it. `all` must have been read before the cluster's state.
+async fn prove_cluster(
+    bucket: &Bucket,
+    all: &[Timeline],
+    cluster_state: &ClusterState,
+    limit: Duration,
+    env: &Env,
+) -> Result<(ArchiveLine, Result<Proof, RestoreError>), RestoreError> {
+    let ResponseHeader {
+        cluster_id,
+        revision,
+        ..
+    } = cluster_state.header;
+    let mut own = Vec::new();
+    for timeline in all.iter().filter(|it| !it.is_false_start(all)) {
+        if writer(bucket, timeline)
+            .await?
+            .is_none_or(|id| id == cluster_id)
+        {
+            own.push(timeline);
+        }
+    }
+    // A cluster that was restored or restarted empty can have its predecessor's ID, so prefer the latest timeline.
+    let mut ranked = own.clone();
+    ranked.sort_by_key(|timeline| {
+        let is_followed = |it: &&Timeline| it.relation_to_ended(timeline).is_some();
+        let is_plausible = timeline.end.revision <= revision;
+        (
+            !own.iter().any(is_followed),
+            is_plausible,
+            timeline.written_ms,
+        )
+    });
+    let Some(likeliest) = ranked.pop() else {
+        return Err(match all {
+            [] => anyhow!("the archive has no complete base yet, or this is the wrong URL"),
+            _ => anyhow!(
+                "the cluster at --endpoints is not the one that writes {}",
+                choice::described(all)
+            ),
+        }
+        .into());
+    };
+    let attempt = async |line: ArchiveLine, limit: Duration| {
+        wait_for(bucket, line, cluster_state.applied, limit).await?;
+        Box::pin(prove(bucket, line, Some(cluster_state), env)).await
+    };
+    let outcome = attempt(likeliest.line, limit).await;
+    if outcome.is_err() {
+        // A drill can have the same ID too. Only a match counts here, because a mismatch says nothing about a timeline
+        // that another cluster wrote.
+        ranked.retain(|it| it.has_data() && it.end.revision <= revision);
+        for other in ranked.into_iter().rev() {
+            if let Ok(proof) = attempt(other.line, Duration::ZERO).await {
+                return Ok((other.line, Ok(proof)));
+            }
+        }
+    }
+    Ok((likeliest.line, outcome))
+}
+
+/// The ID of the cluster that writes a timeline, if the bucket shows it.
+async fn writer(bucket: &Bucket, timeline: &Timeline) -> Result<Option<ClusterId>, BucketError> {
+    Ok(match (&timeline.origin, timeline.last_log) {
+        (Some(origin), _) => Some(origin.cluster),
+        (None, Some(name)) => bucket
+            .log(timeline.line, name)
+            .await?
+            .ok()
+            .map(|it| it.cluster),
+        (None, None) => None,
+    })
+}
+
+/// Sends all calls to the first member that responds, because the responses must be consistent with each other.
+async fn read_cluster_state(session: &Session, limit: Duration) -> Result<ClusterState, Failure> {
     let mut failure =
         Failure::error("the cluster keeps compacting, so its hash cannot be compared");
     for endpoint in &session.global.endpoints {
@@ -101,10 +264,11 @@ async fn ask(session: &Session, limit: Duration) -> Result<Living, Failure> {
             continue;
         }
         let client = session.client_with_timeout(std::slice::from_ref(endpoint), limit)?;
-        for _ in 0..ASKS_MAX {
+        for _ in 0..ATTEMPTS_MAX {
             let hash = client.hash_kv(HashKvRequest { revision: 0 }).await?;
             let applied = client.status(StatusRequest {}).await?.raft_applied_index;
-            // A compaction changes the hash of a revision, and makes this read fail.
+            // Detect a concurrent compaction, which would change the revision's hash. Such a compaction makes this read
+            // fail.
             let oldest = RangeRequest {
                 key: "\0".into(),
                 revision: hash.compact_revision.max(1),
@@ -114,7 +278,7 @@ async fn ask(session: &Session, limit: Duration) -> Result<Living, Failure> {
             match client.range(oldest).await {
                 Ok(read) => {
                     let header = read.header.unwrap_or_default();
-                    return Ok(Living {
+                    return Ok(ClusterState {
                         applied,
                         header,
                         hash,
@@ -129,62 +293,100 @@ async fn ask(session: &Session, limit: Duration) -> Result<Living, Failure> {
 
 async fn wait_for(
     bucket: &Bucket,
-    line: Line,
+    line: ArchiveLine,
     index: u64,
     limit: Duration,
 ) -> Result<(), RestoreError> {
     let deadline = Instant::now() + limit;
-    while Instant::now() < deadline {
+    loop {
         if let Some(&chapter) = bucket.chapters(line).await?.last()
             && !bucket.logs(line, chapter, index).await?.is_empty()
         {
             return Ok(());
         }
+        if Instant::now() >= deadline {
+            return Err(anyhow!(
+                "timeline {line} has not reached the cluster's entry {index} after {limit:?}: is this the cluster that writes it?"
+            )
+            .into());
+        }
         sleep(POLL).await;
     }
-    Err(anyhow!("line {line} has not reached the cluster's entry {index} after {limit:?}: is this the cluster that writes it?").into())
+}
+
+/// Fails if the timeline has a gap, unless a base has bridged it and the last proof has reported it. So every gap fails
+/// one proof, but not all the proofs until retention passes it. Returns the gaps that remain.
+async fn known_gaps(bucket: &Bucket, line: ArchiveLine) -> Result<Vec<Gap>, RestoreError> {
+    // The leader can delete old chapters while the bucket is being listed. So report missing objects only if a second
+    // listing also has some missing.
+    if from_archive::gaps(&bucket.survey(line).await?).is_empty() {
+        return Ok(Vec::new());
+    }
+    let gaps = from_archive::gaps(&bucket.survey(line).await?);
+    let reported = reported_gaps(bucket, line).await?;
+    let is_new = |gap: &&Gap| gap.after.is_none() || !reported.contains(&gap.before.index);
+    let new = Vec::from_iter(gaps.iter().filter(is_new).map(Gap::to_string));
+    match new.is_empty() {
+        true => Ok(gaps),
+        false => Err(RestoreError::Damaged(new.join("; "))),
+    }
+}
+
+/// The entries after which the last proof found a gap.
+async fn reported_gaps(bucket: &Bucket, line: ArchiveLine) -> Result<Vec<u64>, BucketError> {
+    let Some((proof, _)) = bucket.last_proof(line).await? else {
+        return Ok(Vec::new());
+    };
+    let path = format!("{}/{}", names::proofs(line), proof.name());
+    let bytes = bucket.get(&path).await?.unwrap_or_default();
+    let record = serde_json::from_slice::<Value>(&bytes).unwrap_or_default();
+    let entries = record["gaps_after"].as_array().into_iter().flatten();
+    Ok(entries.filter_map(Value::as_u64).collect())
 }
 
 async fn prove(
     bucket: &Bucket,
-    line: Line,
-    living: Option<&Living>,
+    line: ArchiveLine,
+    cluster_state: Option<&ClusterState>,
     env: &Env,
-) -> Result<String, RestoreError> {
-    // The leader can delete old chapters during a listing, so a hole must show twice.
-    if from_archive::first_hole(&bucket.survey(line).await?).is_some()
-        && let Some(hole) = from_archive::first_hole(&bucket.survey(line).await?)
-    {
-        return Err(RestoreError::Damaged(hole));
-    }
+) -> Result<Proof, RestoreError> {
+    let meter = Meter::start();
+    check_has_base(bucket, line).await?;
+    let gaps = known_gaps(bucket, line).await?;
     let dir = disk::private_temporary_dir().context("cannot create a directory in TMPDIR")?;
     let state = dir.path().join("state");
     env.disk.create_dir_all(&state)?;
-    let goal = living.map_or(Goal::Newest, |living| Goal::Entry(living.applied));
-    let (machine, reached) = from_archive::rebuild(bucket, line, goal, &state, env).await?;
+    let goal = cluster_state.map_or(Goal::Newest, |cluster_state| {
+        Goal::Entry(cluster_state.applied)
+    });
+    let show = |progress| meter.show(progress);
+    let (machine, reached) =
+        from_archive::rebuild_reporting(bucket, line, goal, &state, env, &show).await?;
     if !reached.damage.is_empty() {
         return Err(RestoreError::Damaged(reached.damage.join("; ")));
     }
     let store = machine.store();
-    // The marks matched, so the archive is true to the cluster that wrote it.
-    if let Some(Living { header, hash, .. }) = living
+    // The checkpoints matched, so the archive agrees with the cluster that wrote it. A mismatch here therefore means
+    // that the endpoints belong to a different cluster.
+    if let Some(ClusterState { header, hash, .. }) = cluster_state
         && (reached.cluster.is_some_and(|id| id != header.cluster_id)
             || !(hash.hash_revision..=header.revision).contains(&store.revision())
             || hash.compact_revision.max(0) != store.compact_revision().max(0))
     {
-        return Err(
-            anyhow!("the cluster at --endpoints is not the one that writes line {line}").into(),
-        );
+        return Err(anyhow!(
+            "the cluster at --endpoints is not the one that writes timeline {line}"
+        )
+        .into());
     }
     let damaged = |error: &dyn std::fmt::Display| {
         RestoreError::Damaged(format!("the restored state cannot be read: {error}"))
     };
     KeyCensus::take(&store, || true).map_err(|error| damaged(&error))?;
     let view = store.view().map_err(|error| damaged(&error))?;
-    let revision = living
-        .map_or(0, |living| living.hash.hash_revision)
+    let revision = cluster_state
+        .map_or(0, |cluster_state| cluster_state.hash.hash_revision)
         .min(view.revision());
-    // The newest revision can be the compacted one, and then only 0 names it.
+    // If the newest revision is also the compaction revision, its hash can only be requested as revision 0.
     let revision = if revision == view.revision() {
         0
     } else {
@@ -192,7 +394,7 @@ async fn prove(
     };
     let hash = hash_kv(&view, revision, &Abandoned::default()).map_err(|error| damaged(&error))?;
     let hash = hash.context("hashing was interrupted")?;
-    let compared = match living.map(|living| living.hash.hash) {
+    let compared = match cluster_state.map(|cluster_state| cluster_state.hash.hash) {
         Some(theirs) if theirs != hash.hash => {
             let (revision, own) = (hash.revision, hash.hash);
             let text = format!(
@@ -203,12 +405,13 @@ async fn prove(
         Some(_) => ", as in the cluster",
         None => "",
     };
-    Ok(format!(
+    let text = format!(
         "restored {} of line {line}: {}, {} matched; HashKV at revision {} is {}{compared}",
         reached.point,
         counted(store.keys(), "key"),
         counted(reached.marks, "checkpoint"),
         hash.revision,
         hash.hash
-    ))
+    );
+    Ok(Proof { text, gaps })
 }

@@ -7,10 +7,10 @@ use super::print::Answer;
 use super::session::Session;
 use super::usage;
 use super::{exec, go};
-use crate::client::Watch;
-use crate::proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_client::Watch;
+use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchResponse};
 use std::ffi::{OsStr, OsString};
 use std::io::BufRead;
 use std::os::unix::ffi::OsStrExt;
@@ -20,19 +20,19 @@ const BAD_NUMBER: &str = "bad number of arguments";
 const BAD_NUMBER_ENVIRONMENT: &str = "bad number of arguments (found conflicting environment key)";
 const BAD_NUMBER_SEPARATOR: &str = "bad number of arguments (found separator --, but no commands)";
 
-/// Lines of the interactive mode that were read and not yet understood.
+/// The maximum number of interactive lines that are read but not yet parsed.
 const LINES_MAX: usize = 16;
-/// Requests for progress that a watch has not passed on yet.
+/// The maximum number of progress requests queued for a watch.
 const PROGRESS_MAX: usize = 16;
 
 /// What is watched, and what is run for each event.
 #[derive(Debug, PartialEq)]
-struct Plan {
+struct WatchSpec {
     request: WatchCreateRequest,
     command: Vec<OsString>,
 }
 
-/// Key and end of the range from the environment, where there is a key.
+/// The key and range end from the environment, if a key is set there.
 type FromEnvironment = Option<(OsString, Option<OsString>)>;
 
 pub(super) async fn run(session: &Session, options: Options) -> Result<Done, Failure> {
@@ -66,8 +66,8 @@ fn environment(variable: impl Fn(&str) -> Option<OsString>) -> Result<FromEnviro
     }
 }
 
-/// Words of more than a key and an end are ignored, with the end, as in etcdctl.
-fn plan(options: Options, from_environment: FromEnvironment) -> Result<Plan, &'static str> {
+/// As in etcdctl, with more than two arguments only the key is used.
+fn plan(options: Options, from_environment: FromEnvironment) -> Result<WatchSpec, &'static str> {
     let words: Vec<OsString> = from_environment
         .into_iter()
         .flat_map(|(key, end)| [Some(key), end])
@@ -83,14 +83,14 @@ fn plan(options: Options, from_environment: FromEnvironment) -> Result<Plan, &'s
         [key, ..] => (key, None),
     };
     let (key, range_end) = range(key, end, options.prefix, false);
-    Ok(Plan {
+    Ok(WatchSpec {
         request: WatchCreateRequest {
             key,
             range_end,
             start_revision: options.rev,
             prev_kv: options.prev_kv,
             progress_notify: options.progress_notify,
-            // The member need not make one message of what does not fit one.
+            // Let the member split responses that are too large for one message.
             fragment: true,
             ..WatchCreateRequest::default()
         },
@@ -98,10 +98,10 @@ fn plan(options: Options, from_environment: FromEnvironment) -> Result<Plan, &'s
     })
 }
 
-/// One watch to its end. Whatever comes from `progress` is passed on.
+/// Runs one watch until it ends, and forwards the progress requests from `progress`.
 async fn follow(
     session: &Session,
-    plan: &Plan,
+    plan: &WatchSpec,
     mut progress: broadcast::Receiver<()>,
 ) -> Result<(), Failure> {
     let mut watch = Watch::new(session.client().await?, plan.request.clone());
@@ -115,7 +115,7 @@ async fn follow(
         };
         match answer {
             None => return Ok(()),
-            Some(Ok(answer)) => tell(session, &plan.command, answer).await?,
+            Some(Ok(answer)) => handle_response(session, &plan.command, answer).await?,
             Some(Err(error)) => {
                 complain(&format!("watch was canceled ({error})"));
                 let end = WatchResponse {
@@ -128,7 +128,7 @@ async fn follow(
     }
 }
 
-async fn tell(
+async fn handle_response(
     session: &Session,
     command: &[OsString],
     answer: WatchResponse,
@@ -169,14 +169,14 @@ async fn tell(
 
 /// What a line of the interactive mode asks for.
 #[derive(Debug, PartialEq)]
-enum Line {
-    Watch(Box<Plan>),
+enum InputLine {
+    Watch(Box<WatchSpec>),
     Progress,
-    /// Complained of, and the next line read.
-    Wrong(String),
+    /// An invalid line. Its error is printed, and reading continues.
+    Invalid(String),
 }
 
-/// Reads lines until there are no more, which is a failure, or until a line or a watch fails.
+/// Runs the interactive mode until a line or a watch fails, or stdin ends, which also counts as a failure.
 async fn interact(session: &Session, from_environment: FromEnvironment) -> Failure {
     let mut lines = match lines(session) {
         Ok(lines) => lines,
@@ -195,20 +195,20 @@ async fn interact(session: &Session, from_environment: FromEnvironment) -> Failu
         let Some(line) = line else {
             return Failure::invalid_input("Error reading watch request line: EOF");
         };
-        match understand(&line, &from_environment) {
-            Ok(Line::Watch(plan)) => {
+        match parse_line(&line, &from_environment) {
+            Ok(InputLine::Watch(plan)) => {
                 let progress = progress.subscribe();
                 watches.push(async move { follow(session, &plan, progress).await });
             }
-            // Without a watch there is no listener.
-            Ok(Line::Progress) => drop(progress.send(())),
-            Ok(Line::Wrong(text)) => complain(&text),
+            // Sending fails if no watch is running, which is fine.
+            Ok(InputLine::Progress) => drop(progress.send(())),
+            Ok(InputLine::Invalid(text)) => complain(&text),
             Err(failure) => return failure,
         }
     }
 }
 
-/// The lines of stdin, read on a thread of their own: reading blocks.
+/// Reads the lines of stdin on a separate thread, because reading blocks.
 fn lines(session: &Session) -> Result<mpsc::Receiver<String>, Failure> {
     let (sender, receiver) = mpsc::channel(LINES_MAX);
     let read = move || {
@@ -227,28 +227,28 @@ fn lines(session: &Session) -> Result<mpsc::Receiver<String>, Failure> {
         }
     };
     let started = session.env.threads.spawn("stdin", Box::new(read));
-    // It may wait for a line for ever, and ends with the process.
+    // The thread can block on stdin forever, so it is never joined and ends with the process.
     started.map_err(|error| Failure::error(error.to_string()))?;
     Ok(receiver)
 }
 
-fn understand(line: &str, from_environment: &FromEnvironment) -> Result<Line, Failure> {
+fn parse_line(line: &str, from_environment: &FromEnvironment) -> Result<InputLine, Failure> {
     let words = go::words(line).ok_or_else(|| Failure::invalid_input("unexpected EOF"))?;
     let Some(first) = words.first() else {
         let text = format!("Invalid command: {line} (watch and progress supported)");
-        return Ok(Line::Wrong(text));
+        return Ok(InputLine::Invalid(text));
     };
     if first == "progress" {
-        return Ok(Line::Progress);
+        return Ok(InputLine::Progress);
     }
     if first != "watch" {
         let text = format!("Invalid command {line} (only support watch)");
-        return Ok(Line::Wrong(text));
+        return Ok(InputLine::Invalid(text));
     }
     let words = words.get(1..).unwrap_or_default();
     if words.is_empty() && from_environment.is_none() {
         let text = format!("Invalid command {line} (command type or key is not provided)");
-        return Ok(Line::Wrong(text));
+        return Ok(InputLine::Invalid(text));
     }
     let separator = words.iter().position(|word| word == OsStr::new("--"));
     if separator.is_some_and(|at| at + 1 == words.len()) {
@@ -263,9 +263,14 @@ fn understand(line: &str, from_environment: &FromEnvironment) -> Result<Line, Fa
     if !watch.arguments.is_empty() && from_environment.is_some() {
         return Err(Failure::bad_arguments(BAD_NUMBER_ENVIRONMENT));
     }
+    let checked = Options {
+        interactive: false,
+        ..watch.clone()
+    };
+    options::Command::Watch(checked).check_surplus(false)?;
     Ok(match plan(watch, from_environment.clone()) {
-        Ok(plan) => Line::Watch(Box::new(plan)),
-        Err(why) => Line::Wrong(format!("Invalid command {line} ({why})")),
+        Ok(plan) => InputLine::Watch(Box::new(plan)),
+        Err(why) => InputLine::Invalid(format!("Invalid command {line} ({why})")),
     })
 }
 
@@ -273,15 +278,15 @@ fn understand(line: &str, from_environment: &FromEnvironment) -> Result<Line, Fa
 mod tests {
     use super::*;
 
-    fn planned(line: &str, from_environment: &FromEnvironment) -> Plan {
-        match understand(line, from_environment).unwrap() {
-            Line::Watch(plan) => *plan,
+    fn planned(line: &str, from_environment: &FromEnvironment) -> WatchSpec {
+        match parse_line(line, from_environment).unwrap() {
+            InputLine::Watch(plan) => *plan,
             other => panic!("{other:?}"),
         }
     }
 
     #[test]
-    fn a_line_is_a_plan() {
+    fn interactive_line_is_parsed_into_a_request() {
         let plan = planned("watch \"a b\" --prefix --rev=7 -- echo 'x y'", &None);
         assert_eq!(
             (&plan.request.key[..], &plan.request.range_end[..]),
@@ -296,11 +301,11 @@ mod tests {
             (&b"k"[..], &b"m"[..])
         );
         assert!(plan.request.prev_kv);
-        assert_eq!(understand("progress", &None).unwrap(), Line::Progress);
+        assert_eq!(parse_line("progress", &None).unwrap(), InputLine::Progress);
     }
 
     #[test]
-    fn a_wrong_line_is_complained_of_or_ends_all() {
+    fn invalid_interactive_line_is_reported_or_ends_the_session() {
         for (line, text) in [
             ("", "Invalid command:  (watch and progress supported)"),
             ("foo", "Invalid command foo (only support watch)"),
@@ -318,8 +323,8 @@ mod tests {
             ),
         ] {
             assert_eq!(
-                understand(line, &None).unwrap(),
-                Line::Wrong(text.to_owned())
+                parse_line(line, &None).unwrap(),
+                InputLine::Invalid(text.to_owned())
             );
         }
         for (line, text) in [
@@ -327,18 +332,18 @@ mod tests {
             ("watch a --", BAD_NUMBER_SEPARATOR),
             ("watch --rev 3", BAD_NUMBER),
         ] {
-            let failure = understand(line, &None).unwrap_err();
+            let failure = parse_line(line, &None).unwrap_err();
             assert_eq!((failure.text.as_str(), failure.code), (text, 128));
         }
         let from = Some((OsString::from("k"), None));
         assert_eq!(
-            understand("watch a", &from).unwrap_err().text,
+            parse_line("watch a", &from).unwrap_err().text,
             BAD_NUMBER_ENVIRONMENT
         );
     }
 
     #[test]
-    fn an_end_needs_a_key() {
+    fn range_end_variable_requires_a_key_variable() {
         let only_end = |name: &str| (name == "ETCDCTL_WATCH_RANGE_END").then(|| "x".into());
         assert_eq!(
             environment(only_end).unwrap_err().text,

@@ -1,6 +1,6 @@
-//! A running cluster: its members, and everything that watches or disturbs them.
+//! A running cluster: its members, plus the load, monitoring and fault injection around them.
 
-use super::chaos::{Chaos, Door};
+use super::chaos::{Chaos, ChaosProxy};
 use super::live::Live;
 use super::load::Load;
 use super::members::Members;
@@ -10,26 +10,26 @@ use super::site::Site;
 use super::storm::Storm;
 use super::terminal::say;
 use super::upstream::Upstream;
-use crate::api::{self, HttpFallback, Port, ServingThreads};
-use crate::client::Client;
-use crate::env::{Env, Listener};
-use crate::proto::etcdserverpb::{RangeRequest, StatusRequest};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_base::env::{Env, Listener};
+use quorate_client::Client;
+use quorate_proto::etcdserverpb::{RangeRequest, StatusRequest};
+use quorate_server::api::{self, HttpFallback, Port, ServingThreads};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// A busy machine is slow, but a cluster that needs longer than this is broken.
+/// The startup timeout. It is long enough for a busy machine, so a cluster that exceeds it is broken.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
-pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// For a request that changes the leader.
+const CALL_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for a request that changes the leader.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Dropping it kills the members.
+/// A running cluster. Dropping it kills the members.
 pub(super) struct Cluster {
     pub(super) env: Env,
     pub(super) plan: Plan,
@@ -91,6 +91,13 @@ impl Cluster {
         client(&self.env, &self.plan, member, limit)
     }
 
+    /// A client that can use any member.
+    pub(super) fn client_of_all(&self) -> Client {
+        let members = self.plan.places.members();
+        let all: Vec<_> = members.map(|member| self.plan.direct(member)).collect();
+        Client::new(&self.env.network, &all, CALL_TIMEOUT, CALL_TIMEOUT)
+    }
+
     /// Waits until every member answers a linearizable read, learns their IDs, and returns the leader.
     pub(super) async fn wait_until_serving(&self) -> Result<usize> {
         let deadline = Instant::now() + START_TIMEOUT;
@@ -121,7 +128,7 @@ impl Cluster {
         Ok(self.plan.places.members().find(is_leader).unwrap_or(0))
     }
 
-    /// Serves the page and `/dev/` until the cluster is dropped.
+    /// Serves the web page and the `/dev/` endpoints until the cluster is dropped.
     pub(super) fn serve_page(&self, listener: Box<dyn Listener>) -> Result<()> {
         let upstream = self
             .plan
@@ -130,6 +137,7 @@ impl Cluster {
             .map(|member| self.upstream(member));
         let upstream = upstream.collect::<Result<_>>()?;
         let site = Site::new(
+            self.env.network.clone(),
             self.members.clone(),
             self.live.clone(),
             self.storm.clone(),
@@ -140,7 +148,8 @@ impl Cluster {
         Ok(())
     }
 
-    /// Serves the client addresses through [`Chaos`]. The plan must have put the members behind them.
+    /// Runs the [`Chaos`] proxy on the members' client addresses. The plan must have configured the members to listen
+    /// on other ports.
     pub(super) async fn serve_chaos(&self, seed: u64) -> Result<()> {
         let places = self.plan.places;
         let clients = places
@@ -148,12 +157,12 @@ impl Cluster {
             .map(|member| self.client(member, CHANGE_TIMEOUT));
         let chaos = Arc::new(Chaos::new(seed, clients.collect(), |what| say(&what)));
         for member in places.members() {
-            let door = Door {
+            let proxy = ChaosProxy {
                 chaos: chaos.clone(),
                 member: self.upstream(member)?,
             };
             let listener = self.env.network.listen(&places.client(member)).await;
-            self.serve(listener.context("cannot listen for clients")?, door);
+            self.serve(listener.context("cannot listen for clients")?, proxy);
         }
         Ok(())
     }

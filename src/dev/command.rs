@@ -1,13 +1,13 @@
-//! `quorate dev -- COMMAND`: somebody's tests, with the cluster's addresses in their environment.
+//! `quorate dev -- COMMAND`: runs the user's command, typically tests, with the cluster's addresses in its environment.
 //!
-//! The command is in the foreground as if it were alone: it has the terminal, and Ctrl-C reaches it without us. What it leaves
-//! running ends with the cluster.
+//! The command runs in the foreground as it would on its own: it has the terminal, and receives Ctrl-C directly.
+//! Processes that it leaves behind are stopped with the cluster.
 
 use super::plan::foreign_variables;
 use super::signals::{Asked, Signals};
 use super::terminal::say;
-use crate::env::process::{adopt_orphans, children};
 use anyhow::{Context, Result};
+use quorate_base::env::process::{adopt_orphans, children};
 use rustix::process::{Pid, Signal, getpgrp, kill_process};
 use rustix::termios::tcgetpgrp;
 use std::ffi::OsString;
@@ -18,17 +18,14 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// From a signal that it was passed to its end, at most.
+/// How long the command has to exit after a forwarded signal, before it is killed.
 const GRACE: Duration = Duration::from_secs(10);
-/// The same for what it left running.
+/// The grace period for processes that the command left behind.
 const ORPHANS_GRACE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(10);
 
-/// Runs it to its end, with the addresses of members and of the page, and answers the exit code of a shell that did.
-/// Children that ran before are left alone.
-///
-/// # Errors
-/// It cannot be waited for.
+/// Runs the command with the addresses of the members and the page, and returns its exit code as a shell would. Child
+/// processes that were already running are left alone.
 pub(super) async fn run(
     words: &[OsString],
     (endpoints, page): (&str, &str),
@@ -86,13 +83,13 @@ pub(super) async fn run(
     Ok(exit_code(status))
 }
 
-/// Whether we are in the foreground of a terminal, and the command with us: then it had the same Ctrl-C.
+/// Whether our process group is in the foreground of a terminal. If so, the command received the same Ctrl-C.
 fn has_terminal() -> bool {
     let foreground = tcgetpgrp(std::io::stdin()).or_else(|_| tcgetpgrp(std::io::stderr()));
     foreground.is_ok_and(|group| group == getpgrp())
 }
 
-/// Fine if there is nobody any more.
+/// Sends a signal. Does nothing if the process has exited.
 fn send(process: Option<u32>, signal: Signal) {
     let process = process
         .and_then(|id| i32::try_from(id).ok())
@@ -102,7 +99,7 @@ fn send(process: Option<u32>, signal: Signal) {
     }
 }
 
-/// Ends what the command left running, and what those leave in turn.
+/// Stops the processes that the command left behind, and any that those leave behind in turn.
 async fn end_orphans(before: &[u32]) {
     let orphans = || {
         let children = children().unwrap_or_default();

@@ -8,9 +8,9 @@ use super::load::Load;
 use super::status::Status;
 use super::storm::{Report, SECONDS_DEFAULT, State, Storm};
 use super::terminal::Terminal;
-use crate::http::ui::events::Event;
 use anyhow::{Context as _, Result};
 use chrono::{DateTime, Local};
+use quorate_server::diagnosis::events::Event;
 use rustix::process::{Signal, getpgrp, getpid, getsid, kill_process};
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const HELP: &str = "
   c  cut off the leader
 ";
 
-/// The console while it has the terminal.
+/// The console's state while it owns the terminal.
 struct Console<'a> {
     terminal: Terminal,
     live: &'a Live,
@@ -34,16 +34,13 @@ struct Console<'a> {
     storm: &'a Arc<Storm>,
     status: watch::Receiver<Status>,
     events: broadcast::Receiver<Event>,
-    /// The last state that was announced.
+    /// The storm state that was last printed.
     storm_state: State,
-    /// Not printed yet.
+    /// Lines that haven't been printed yet.
     lines: Vec<String>,
 }
 
-/// Returns when the user quits, which is never without a terminal. Dropping the future restores the terminal.
-///
-/// # Errors
-/// The signal handlers cannot be installed.
+/// Returns when the user quits. Never returns if there is no terminal. Dropping the future restores the terminal.
 pub(super) async fn run(live: &Live, load: &Load, storm: &Arc<Storm>) -> Result<()> {
     if !Terminal::exists() {
         return std::future::pending().await;
@@ -166,7 +163,7 @@ fn storm_line(report: &Report) -> String {
     }
 }
 
-/// With commas between the thousands.
+/// Formats a number with thousands separators.
 pub(super) fn grouped(number: u64) -> String {
     match number {
         0..1000 => number.to_string(),

@@ -1,43 +1,50 @@
 //! `quorate dev --keep DIR`: the process behind `scripts/cluster` and `scripts/demo`.
 //!
-//! It takes commands as HTTP requests on `DIR/control.sock`: the path is the command, the body its argument, and the response the
-//! text to print. The socket ties a command to its directory. Over `/dev/fault` it could hit another cluster on the same ports.
+//! It takes commands as HTTP requests on `DIR/control.sock`: the path is the command, the body is its argument, and the
+//! response is the text to print. Using a socket in `DIR` ensures that a command reaches this directory's cluster,
+//! whereas a request to `/dev/fault` could reach another cluster on the same ports.
 
 use super::cluster::Cluster;
 use super::fault::Fault;
 use super::members::Life;
 use super::observer::ExternalObserver;
 use super::options::Options;
-use super::places::{MEMBERS_DEFAULT, Places, name};
+use super::places::{Places, name};
 use super::plan::Plan;
+use super::samples;
 use super::signals::Signals;
 use super::site::read_body;
 use super::terminal::say;
-use crate::api::{HttpBody, HttpFallback};
-use crate::env::Env;
-use crate::env::network::BoxFuture;
-use crate::http::{TEXT, whole};
-use crate::proto::etcdserverpb::{HashKvRequest, StatusRequest};
 use anyhow::{Context as _, Result, bail, ensure};
 use http::{Request, Response, StatusCode};
 use hyper::body::Incoming;
-use quorate_rig::lines::link_state::{Cut, LinkStates};
-use quorate_rig::lines::topology::{Topology, node_number};
+use quorate_base::env::Env;
+use quorate_base::env::network::BoxFuture;
+use quorate_proto::etcdserverpb::{HashKvRequest, StatusRequest};
+use quorate_rig::links::link_state::{Cut, LinkStates};
+use quorate_rig::links::topology::{Topology, node_number};
+use quorate_server::api::{HttpBody, HttpFallback};
+use quorate_server::http::{TEXT, whole};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
 
 /// A member that ignores SIGTERM for this long is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// A member scans its store to compute the hash.
+/// The timeout for a hash request. It is long because the member scans its whole store.
 const HASH_TIMEOUT: Duration = Duration::from_secs(10);
+/// The load stops for good after this many writes, or about 40 minutes. Nothing compacts this cluster, because the
+/// history belongs to the user, so a forgotten page would otherwise fill the quota.
+const LOAD_WRITES_MAX: u64 = 500_000;
+const PAGE_POLL: Duration = Duration::from_millis(100);
 const STATUS_HEADER: &str = "node  pid      process    client URL                 role        term   applied  revision  hash";
 
 /// Runs the cluster until a signal asks it to stop.
 pub(super) async fn run(dir: &Path, options: &Options, env: &Env) -> Result<()> {
     let mut signals = Signals::listen()?;
-    let places = Places::fixed(options.nodes.map_or(MEMBERS_DEFAULT, usize::from))?;
+    let places = Places::fixed(options.members.into())?;
     let busy = places.busy(env).await.join(", ");
     ensure!(busy.is_empty(), "in use by another program: {busy}");
     let plan = Plan::kept(places, dir, options.etcd);
@@ -51,23 +58,57 @@ pub(super) async fn run(dir: &Path, options: &Options, env: &Env) -> Result<()> 
     let socket = dir.join("control.sock");
     let listener = env.network.listen_for_owner(&socket).await;
     let listener = listener.with_context(|| format!("cannot listen on {}", socket.display()))?;
+    let load_requested = Arc::new(Notify::new());
     cluster.serve(
         listener.context("no Unix sockets here")?,
-        Control(cluster.clone()),
+        Control {
+            cluster: cluster.clone(),
+            load_requested: load_requested.clone(),
+        },
     );
-    signals.next().await;
+    let load = async {
+        load_requested.notified().await;
+        let client = cluster.client_of_all();
+        tokio::join!(samples::run(&client), write_while_watched(&cluster));
+    };
+    tokio::select! {
+        () = Box::pin(load) => {}
+        _ = signals.next() => {}
+    }
     drop(timeout(STOP_TIMEOUT, cluster.shut_down()).await);
     cluster.members.lock().end();
     Ok(())
 }
 
-struct Control(Arc<Cluster>);
+/// Runs the write load whenever the page is open, so that a cluster in the background doesn't keep the machine busy.
+async fn write_while_watched(cluster: &Cluster) {
+    let is_wanted =
+        || cluster.live.is_page_open() && cluster.load.tally().acknowledged < LOAD_WRITES_MAX;
+    let until = async |wanted: bool| {
+        while is_wanted() != wanted {
+            sleep(PAGE_POLL).await;
+        }
+    };
+    loop {
+        until(true).await;
+        tokio::select! {
+            () = cluster.load.run() => {}
+            () = until(false) => {}
+        }
+    }
+}
+
+#[derive(Clone)]
+struct Control {
+    cluster: Arc<Cluster>,
+    load_requested: Arc<Notify>,
+}
 
 impl HttpFallback for Control {
     fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
-        let cluster = self.0.clone();
+        let control = self.clone();
         Box::pin(async move {
-            match execute(&cluster, request).await {
+            match execute(&control, request).await {
                 Ok(text) => whole(StatusCode::OK, TEXT, text),
                 Err(error) => whole(StatusCode::BAD_REQUEST, TEXT, format!("{error:#}")),
             }
@@ -75,7 +116,8 @@ impl HttpFallback for Control {
     }
 }
 
-async fn execute(cluster: &Cluster, request: Request<Incoming>) -> Result<String> {
+async fn execute(control: &Control, request: Request<Incoming>) -> Result<String> {
+    let cluster = &*control.cluster;
     let (head, body) = request.into_parts();
     let argument = String::from_utf8(read_body(body).await.map_err(anyhow::Error::msg)?)?;
     let inject = |fault: fn(usize) -> Fault, done| inject(cluster, &argument, fault, done);
@@ -83,6 +125,13 @@ async fn execute(cluster: &Cluster, request: Request<Incoming>) -> Result<String
         "/pid" => Ok(std::process::id().to_string()),
         "/restore" => restore(cluster),
         "/wait" => wait(cluster).await,
+        "/load" => {
+            control.load_requested.notify_one();
+            let page = cluster.plan.places.page();
+            Ok(format!(
+                "A write load runs while http://{page}/ui/ is open."
+            ))
+        }
         "/status" => Ok(status(cluster).await),
         "/kill" => inject(Fault::Kill, "is dead (kill -9)"),
         "/pause" => inject(Fault::Pause, "stands still (SIGSTOP)"),
@@ -109,7 +158,7 @@ fn inject(cluster: &Cluster, node: &str, fault: fn(usize) -> Fault, done: &str) 
         life != Life::Killed || !needs_process,
         "the process is not running"
     );
-    // Unlike `/dev/fault`, these commands can be repeated.
+    // Unlike `/dev/fault`, these commands succeed if the fault is already in effect.
     if fault == Fault::Restart(node) || !cluster.members.lock().is_in_effect(fault) {
         cluster.live.inject(fault)?;
     }

@@ -1,17 +1,20 @@
 //! What `POST /dev/fault` can do to a member or a link, and the event that reports it.
 
 use super::places::name;
-use crate::http::ui::events::Event;
+use quorate_server::diagnosis::events::Event;
 use serde::Deserialize;
 
-/// Something that goes wrong on purpose, or is put right. Members by number.
+/// Stands for the current leader in a request.
+pub(super) const LEADER: &str = "leader";
+
+/// A fault to inject, or its repair. Members are identified by number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Kill(usize),
     Restart(usize),
     Pause(usize),
     Resume(usize),
-    /// No other member hears it, nor it them.
+    /// Cuts all of a member's links, in both directions.
     Cut(usize),
     Heal(usize),
     /// Cuts the link between two members, or restores it if it is cut.
@@ -19,7 +22,7 @@ pub(super) enum Fault {
     HealAll,
 }
 
-/// The body of the request: members by id or by name.
+/// The request body. Members are given by ID, by name, or as [`LEADER`].
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Asked {
@@ -31,16 +34,23 @@ struct Asked {
 }
 
 impl Fault {
-    /// Reads the body of a request. `find` looks a member up by name or ID.
-    ///
-    /// # Errors
-    /// A message for the client.
+    /// Whether a request needs to know the leader.
+    pub(super) fn names_leader(body: &[u8]) -> bool {
+        serde_json::from_slice(body).is_ok_and(|asked: Asked| {
+            asked.fault != "heal-all" && (asked.member == LEADER || asked.other == LEADER)
+        })
+    }
+
+    /// Reads the body of a request. `find` looks a member up by name or ID. The error is a message for the client.
     pub(super) fn read(body: &[u8], find: impl Fn(&str) -> Option<usize>) -> Result<Self, String> {
         let asked: Asked = serde_json::from_slice(body)
             .map_err(|error| format!("invalid request body: {error}"))?;
         let find = |word: &str| {
-            find(word)
-                .ok_or_else(|| format!("unknown member {word:?}: use n1, n2, n3 or a member ID"))
+            find(word).ok_or_else(|| {
+                format!(
+                    "unknown member {word:?}: use a name such as n1, a member ID, or {LEADER:?}"
+                )
+            })
         };
         let member = || find(&asked.member);
         Ok(match asked.fault.as_str() {
@@ -50,7 +60,7 @@ impl Fault {
             "resume" => Self::Resume(member()?),
             "cut" => Self::Cut(member()?),
             "heal" => Self::Heal(member()?),
-            // `wire` is the old name.
+            // `wire` is an older name for `toggle-link`.
             "toggle-link" | "wire" => match (member()?, find(&asked.other)?) {
                 (a, b) if a == b => return Err("a link needs two different members".to_owned()),
                 (a, b) => Self::ToggleLink(a, b),
@@ -63,7 +73,7 @@ impl Fault {
         })
     }
 
-    /// The event that reports it, without a time. `is_cut` is the new state of a toggled link.
+    /// The event that reports this fault, without a timestamp. `is_cut` is the new state of a toggled link.
     pub(super) fn event(self, is_cut: bool) -> Event {
         let event = |kind, text, detail: &str, mark| Event {
             t: 0,
@@ -100,7 +110,7 @@ impl Fault {
             Self::ToggleLink(a, b) if is_cut => event(
                 "fault",
                 format!("{} was cut", link(a, b)),
-                "Their links to the third member are not affected.",
+                "Their links to other members are not affected.",
                 format!("{}–{} cut", name(a), name(b)),
             ),
             Self::ToggleLink(a, b) => healed(format!("{} was restored", link(a, b)), ""),

@@ -1,6 +1,6 @@
 //! `quorate dev` itself: a temporary cluster that lives until Ctrl-C, or until its command exits.
 
-use super::cluster::{CALL_TIMEOUT, Cluster};
+use super::cluster::Cluster;
 use super::console::{self, grouped};
 use super::home::Home;
 use super::options::Options;
@@ -9,14 +9,13 @@ use super::plan::Plan;
 use super::signals::Signals;
 use super::terminal::{print, say};
 use super::{command, samples};
-use crate::client::Client;
-use crate::env::Env;
 use anyhow::Result;
+use quorate_base::env::Env;
 use std::process::Stdio;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-/// Without compaction, a day of the load would fill the disk.
+/// Flags that limit the history to one hour. Without compaction, the built-in load would fill the disk within a day.
 const KEEPS_AN_HOUR: [&str; 2] = [
     "--auto-compaction-mode=periodic",
     "--auto-compaction-retention=1h",
@@ -24,10 +23,10 @@ const KEEPS_AN_HOUR: [&str; 2] = [
 
 /// Returns the exit code.
 pub(super) async fn run(options: &Options, env: &Env) -> Result<u8> {
-    // Before there is anything to clean up.
+    // Install the handlers before there is anything to clean up.
     let mut signals = Signals::listen()?;
     let started = Instant::now();
-    // Declared first, so that it outlives the members.
+    // The temporary directory is declared first, so that it is dropped after the members have exited.
     let home = Home::make(env, &std::env::temp_dir())?;
     let (cluster, leader) = tokio::select! {
         cluster = start(options, &home, env) => cluster?,
@@ -40,13 +39,17 @@ pub(super) async fn run(options: &Options, env: &Env) -> Result<u8> {
         .members()
         .map(|member| format!("http://{}", places.client(member)));
     let endpoints = urls.collect::<Vec<_>>().join(",");
+    let members = match places.count() {
+        1 => "1 member".to_owned(),
+        count => format!("{count} members"),
+    };
     if !options.command.is_empty() {
-        say(&format!("started 3 members. The page is at {page}"));
+        say(&format!("started {members}. The page is at {page}"));
         return command::run(&options.command, (&endpoints, &origin), &mut signals).await;
     }
     let (leader, took) = (name(leader), started.elapsed().as_secs_f32());
     print(&format!(
-        "Started 3 members in {took:.1} s. The leader is {leader}.\n\n  \
+        "Started {members} in {took:.1} s. The leader is {leader}.\n\n  \
          page     {page}\n  \
          clients  export ETCDCTL_ENDPOINTS={endpoints}\n\n\
          Kill a member and see what happens.\n\
@@ -55,11 +58,7 @@ pub(super) async fn run(options: &Options, env: &Env) -> Result<u8> {
     if !options.no_open {
         open_in_browser(&page);
     }
-    let all: Vec<_> = places
-        .members()
-        .map(|member| cluster.plan.direct(member))
-        .collect();
-    let client = Client::new(&env.network, &all, CALL_TIMEOUT, CALL_TIMEOUT);
+    let client = cluster.client_of_all();
     tokio::select! {
         () = cluster.load.run() => {}
         () = samples::run(&client) => {}
@@ -77,12 +76,12 @@ pub(super) async fn run(options: &Options, env: &Env) -> Result<u8> {
 /// Returns the cluster and its leader once every member serves.
 async fn start(options: &Options, home: &Home, env: &Env) -> Result<(Cluster, usize)> {
     let is_interactive = options.command.is_empty();
-    let (places, page) = Places::claim(env, is_interactive).await?;
+    let (places, page) = Places::claim(env, options.members.into(), is_interactive).await?;
     let mut plan = Plan::isolated(places, home.path());
     plan.behind = options.chaos;
     if is_interactive {
         plan.flags.extend(KEEPS_AN_HOUR.map(str::to_owned));
-        // Other web pages must not read the members' responses.
+        // Restrict CORS to our own page, so that other web pages can't read the members' responses.
         plan.flags.push(format!("--cors=http://{}", places.page()));
     }
     let cluster = Cluster::start(plan, is_interactive, env).await?;
@@ -100,14 +99,14 @@ async fn start(options: &Options, home: &Home, env: &Env) -> Result<(Cluster, us
     Ok((cluster, leader))
 }
 
-/// Does nothing without a display.
+/// Opens the page in a browser. Does nothing if there is no graphical display.
 fn open_in_browser(page: &str) {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     if !["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(is_set) {
         return;
     }
     let mut browser = Command::new("xdg-open");
-    // Its own process group, so that it survives Ctrl-C.
+    // Give the browser its own process group, so that it survives Ctrl-C.
     browser.arg(page).process_group(0);
     browser
         .stdin(Stdio::null())

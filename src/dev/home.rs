@@ -1,18 +1,18 @@
-//! Where the members' data lies while they run: a directory of this process's own, which goes with it.
+//! A temporary directory for the members' data, which is removed when this process exits.
 //!
-//! A process that is killed cannot clean up. So each holds a lock in its directory, and the next one removes those that
-//! nobody holds.
+//! A killed process can't clean up. So each process holds a lock in its directory, and the next one to start removes
+//! the directories that aren't locked.
 
 use super::terminal::say;
-use crate::env::{Disk, Env};
 use anyhow::{Context, Result};
+use quorate_base::env::{Disk, Env};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const NAME: &str = "quorate-dev-";
 const LOCK: &str = "lock";
 
-/// Removed when it is dropped: what writes to it must have ended by then.
+/// Dropping this removes the directory, so processes that write to it must have exited by then.
 pub(super) struct Home {
     path: PathBuf,
     disk: Arc<dyn Disk>,
@@ -20,16 +20,16 @@ pub(super) struct Home {
 }
 
 impl Home {
-    /// In the directory `among`, from which others that were left behind are removed.
+    /// Creates the directory inside `among`, after removing abandoned ones from there.
     pub(super) fn make(env: &Env, among: &Path) -> Result<Self> {
         sweep(env.disk.as_ref(), among);
         loop {
-            // Nobody can have put something there before: other users may write here too.
+            // Other users can write here too, so use a random name that they can't have created in advance.
             let path = among.join(format!("{NAME}{:016x}", env.randomness.next_u64()));
             let make = || env.disk.create_dir_all(&path);
             make().with_context(|| format!("cannot create a directory in {}", among.display()))?;
             let lock = path.join(LOCK);
-            // Who sweeps just now may have been quicker, and has removed it.
+            // Another process's sweep may have locked and removed the directory first. If so, try again.
             if let Ok(held) = env.disk.lock(&lock)
                 && env.disk.exists(&lock)?
             {
@@ -55,13 +55,13 @@ impl Drop for Home {
     }
 }
 
-/// Removes what killed processes left. Another user's cannot be locked, and stays.
+/// Removes the directories that killed processes left behind. Those of other users can't be locked, so they stay.
 fn sweep(disk: &dyn Disk, among: &Path) {
     let names = disk.list(among).unwrap_or_default();
     for name in names.iter().filter(|name| name.starts_with(NAME)) {
         let path = among.join(name);
         if let Ok(_lock) = disk.lock(&path.join(LOCK)) {
-            // It will be tried again.
+            // If this fails, the next sweep tries again.
             disk.remove_dir_all(&path).unwrap_or_default();
         }
     }
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_with_its_owner_and_takes_those_without_one() {
+    fn temporary_directory_is_removed_once_its_owner_is_gone() {
         let among = tempfile::tempdir().unwrap();
         let env = Env::real();
         let first = Home::make(&env, among.path()).unwrap();

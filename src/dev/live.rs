@@ -1,20 +1,20 @@
 //! What the page and the terminal show: the members, observed from outside.
 //!
-//! While anyone is watching, each member is polled fifty times a second, so that an election can be replayed in slow motion.
-//! Each has its own task, so that a paused member doesn't delay the picture of the others.
+//! While anyone is watching, each member is polled fifty times a second, so that an election can be replayed in slow
+//! motion. Each member has its own polling task, so that a paused member doesn't delay updates for the others.
 
 use super::fault::Fault;
 use super::load::Load;
 use super::members::{Life, Members};
 use super::observer::ExternalObserver;
 use super::status::Status;
-use crate::config::{ETCD_VERSION, QUORATE_VERSION};
-use crate::env::Env;
-use crate::http::ui::events::{Event, EventDetector};
-use crate::http::ui::feed::{Feed, Hello};
-use crate::http::ui::frames::{Frame, Frames};
-use crate::node::{Member, Observation};
 use parking_lot::Mutex;
+use quorate_base::config::{ETCD_VERSION, QUORATE_VERSION};
+use quorate_base::env::Env;
+use quorate_node::{Member, Observation};
+use quorate_server::diagnosis::events::{Event, EventDetector};
+use quorate_server::diagnosis::{diagnose, frame::Frame, frames::Frames};
+use quorate_server::http::ui::feed::{Feed, Hello};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{broadcast, watch};
@@ -24,25 +24,26 @@ use tokio::time::sleep;
 /// The polling interval with and without viewers.
 const TICK: Duration = Duration::from_millis(20);
 const IDLE_TICK: Duration = Duration::from_secs(1);
-/// Half a minute of the former.
+/// 30 seconds of frames at the faster polling rate.
 const FRAMES_MAX: usize = 1_500;
 /// A member that takes longer to answer counts as unreachable.
 const POLL_TIMEOUT: Duration = Duration::from_millis(150);
-/// Between two looks at who the members are.
+/// Ticks between two refreshes of the member list.
 const ROSTER_TICKS: usize = 100;
-/// How much longer a leader receives traffic after it is cut off. Well below the election timeout.
+/// How long a leader keeps receiving traffic after it is partitioned. This is well below the election timeout.
 ///
-/// A leader has one entry in flight at a time. If the cut dropped the acknowledgement of an entry that the followers already have,
-/// the leader would never append one that only it has, and the page would have no unconfirmed entry to show.
+/// The delay lets pending acknowledgements arrive. A leader has one entry in flight at a time, so if the partition
+/// dropped the acknowledgement of an entry that the followers already have, the leader would never append another. The
+/// page would then have no entry to show that only the leader has.
 const LAST_ACKNOWLEDGEMENTS: Duration = Duration::from_millis(150);
-/// Events that the terminal can fall behind by.
+/// How many events are buffered for a terminal that falls behind.
 const EVENTS_MAX: usize = 256;
 
-/// What pages are shown. Cheap to clone.
+/// The live data that the page and the terminal show. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct Live {
     feed: Arc<Feed>,
-    clock: Arc<dyn crate::env::Clock>,
+    clock: Arc<dyn quorate_base::env::Clock>,
     members: Arc<Mutex<Members>>,
     load: Arc<Load>,
     status: watch::Sender<Status>,
@@ -62,7 +63,7 @@ impl Live {
     }
 
     /// The stream of `/ui/api/live`.
-    pub(super) fn stream(&self) -> http::Response<crate::api::HttpBody> {
+    pub(super) fn stream(&self) -> http::Response<quorate_server::api::HttpBody> {
         self.feed.stream(&Hello {
             version: QUORATE_VERSION,
             etcd: ETCD_VERSION,
@@ -75,9 +76,14 @@ impl Live {
         })
     }
 
-    /// The latest status. Holding the receiver counts as watching.
+    /// Subscribes to the cluster's status. While the receiver exists, members are polled at the faster rate.
     pub(super) fn status(&self) -> watch::Receiver<Status> {
         self.status.subscribe()
+    }
+
+    /// Whether the page is open in a browser.
+    pub(super) fn is_page_open(&self) -> bool {
+        self.feed.has_readers()
     }
 
     /// The events from now on.
@@ -86,9 +92,6 @@ impl Live {
     }
 
     /// Injects a fault and reports it as an event.
-    ///
-    /// # Errors
-    /// As [`Members::inject`].
     pub(super) fn inject(&self, fault: Fault) -> anyhow::Result<()> {
         let mut members = self.members.lock();
         let leader = self.status.borrow().leader;
@@ -109,7 +112,7 @@ impl Live {
         Ok(())
     }
 
-    /// Polls the members until it is dropped.
+    /// Polls the members until the future is dropped.
     pub(super) async fn run(self, env: Env) {
         let places = self.members.lock().places;
         let latest: Arc<Mutex<Vec<Option<Observation>>>> =
@@ -118,7 +121,8 @@ impl Live {
         let mut observers: Vec<_> = places.members().map(observer).collect();
         let mut pollers = JoinSet::new();
         for (at, mut observer) in observers.iter().cloned().enumerate() {
-            // Without this the first frame would show an outage, and the second would report a recovery.
+            // Poll once before the first frame. Otherwise that frame would show an outage, and the second would report
+            // a recovery.
             let first = observer.look(IDLE_TICK).await;
             latest.lock()[at] = first;
             let (latest, live) = (latest.clone(), self.clone());
@@ -133,21 +137,23 @@ impl Live {
         let (mut frames, mut detector) = (Frames::default(), EventDetector::default());
         for turn in 0_usize.. {
             let is_due = turn.is_multiple_of(ROSTER_TICKS) || frames.members().is_empty();
-            // Without a majority no member can tell, so the last roster stays.
+            // Without a majority, no member can return the member list, so keep the previous list.
             if is_due && let Some(members) = roster(&mut observers).await {
-                self.feed.know(&members);
-                frames.know(members);
+                self.feed.publish_members(&members);
+                frames.set_members(members);
             }
             let seen: Vec<Observation> = latest.lock().iter().flatten().cloned().collect();
             let mut frame = frames.next(self.clock.unix_ms(), &seen);
             self.complete(&mut frame);
+            frame.verdict = diagnose(&frame, frames.members());
             for event in detector.read(&frame, frames.members()) {
                 self.publish(event);
             }
-            self.feed.show(&frame);
+            self.feed.publish_frame(&frame);
             let status = Status::of(&frame, &self.members.lock());
             self.status.send_replace(status);
-            // The entry is only there to be seen, and a kept cluster is otherwise the user's alone.
+            // Write to partitioned leaders only while someone is watching. These writes exist only for display, and a
+            // `--keep` cluster should otherwise get only the user's writes.
             if self.tick() == TICK {
                 self.write_to_cut_off_leaders(&frame);
             }
@@ -155,8 +161,9 @@ impl Live {
         }
     }
 
-    /// Sends one write per frame to a leader that is cut off, so that it always appends an entry that no majority has. It only
-    /// accepts writes until it notices the cut, and the load's writers may all be waiting elsewhere during that time.
+    /// Sends one write per frame to a partitioned leader, so that it always appends an entry that no majority has. The
+    /// regular load isn't enough for that: the leader accepts writes only until it notices the partition, and the
+    /// load's writers may all be waiting elsewhere during that time.
     fn write_to_cut_off_leaders(&self, frame: &Frame) {
         let members = self.members.lock();
         for member in members
@@ -176,19 +183,19 @@ impl Live {
     }
 
     fn publish(&self, event: Event) {
-        self.feed.tell(&event);
-        // This fails when there is no terminal to show it.
+        self.feed.publish_event(&event);
+        // Sending fails if no terminal is subscribed, which is harmless.
         drop(self.events.send(event));
     }
 
     fn tick(&self) -> Duration {
-        match self.feed.is_read() || self.status.receiver_count() > 0 {
+        match self.feed.has_readers() || self.status.receiver_count() > 0 {
             true => TICK,
             false => IDLE_TICK,
         }
     }
 
-    /// Adds what only this process knows.
+    /// Adds what the members can't report themselves: killed and paused processes, partitions and the load's counts.
     fn complete(&self, frame: &mut Frame) {
         let mut members = self.members.lock();
         for member in members.places.members() {
@@ -210,7 +217,7 @@ impl Live {
     }
 }
 
-/// The members by name, according to the first one that can tell.
+/// The members sorted by name, from the first member that can list them.
 async fn roster(observers: &mut [ExternalObserver]) -> Option<Vec<Member>> {
     for observer in observers {
         if let Some(mut members) = observer.roster(POLL_TIMEOUT).await {

@@ -1,32 +1,34 @@
 //! A light write load that gives the page something to show and checks that no acknowledged write is lost.
 //!
 //! Every write has its own key, so the keys that must exist are known even when the outcome of other writes isn't. Each
-//! acknowledged write is read back at once, then once a second until it is deleted to make room. During a storm nothing is
-//! deleted: a [`Recording`] collects the writes for one check at the end.
+//! acknowledged write is read back at once, then once a second until its key is deleted to save space. During a storm
+//! (a period of random faults) nothing is deleted: a [`Recording`] collects the writes for one check at the end.
 
 use super::members::Members;
-use crate::client::{Client, ClientError};
-use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-/// Two, so that a member that hangs never holds up all writers.
+/// There are two writers per member, so that one hung member never blocks all writers.
 const WRITERS_PER_MEMBER: usize = 2;
-/// Per writer: about 200 writes a second with three members.
+/// The time between two writes of one writer. That makes about 200 writes a second in total with three members.
 const WRITE_INTERVAL: Duration = Duration::from_millis(30);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How many of the latest writes the clean-up keeps.
 const KEPT: usize = 2_000;
-/// Keys per read, few enough to fit into a call's timeout on a slow machine.
+/// Keys per read, unless reads time out.
 const READ_KEYS_MAX: usize = 500;
-/// Keys per deletion. The page announces 100 or more in one revision as a mass deletion.
+const READ_KEYS_MIN: usize = 100;
+/// Keys per delete request. This is kept low because the page reports 100 or more deletions in one revision as a mass
+/// deletion.
 const DELETE_KEYS_MAX: i64 = 20;
-/// How long a storm's check keeps retrying one read.
+/// How long a check keeps retrying one read.
 const READ_BACK_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -38,34 +40,36 @@ pub(super) struct Tally {
     pub(super) lost: u64,
 }
 
-/// Does nothing unless one of its methods is awaited.
+/// The built-in write load. It has no task of its own, so it runs only while one of its methods is awaited.
 pub(super) struct Load {
     /// One per member, each with a timeout.
     clients: Vec<Client>,
     members: Arc<Mutex<Members>>,
     books: Mutex<Books>,
-    /// Part of every value, so that keys which an earlier run left in a kept cluster don't pass for ours.
+    /// This run's ID. It is part of every value, so that keys left by an earlier run in a `--keep` cluster aren't
+    /// mistaken for this run's writes.
     run: u64,
 }
 
-/// Writes are identified by their number.
+/// The load's bookkeeping. Each write is identified by its sequence number.
 #[derive(Default)]
 struct Books {
     tally: Tally,
     next: u64,
     /// The writes that must exist.
     expected: BTreeSet<u64>,
-    /// Of the current or the last storm.
+    /// The recording of the current or most recent storm.
     recording: Recording,
 }
 
 /// The writes that were acknowledged during a storm.
 #[derive(Default)]
 struct Recording {
-    /// Those that haven't been found missing.
+    /// The writes that haven't been found missing.
     writes: BTreeSet<u64>,
     tally: Tally,
-    /// The last acknowledgement, or the start. `None` once the recording has stopped.
+    /// When the last write was acknowledged, or when the recording started if none has been. `None` once the recording
+    /// has stopped.
     waiting_since: Option<Instant>,
     longest_wait: Duration,
     /// Suspends the clean-up until the writes have been read back.
@@ -97,8 +101,8 @@ impl Load {
         join_all(writers.map(|writer| self.writer(writer))).await;
     }
 
-    /// Makes `member` append a log entry if it is the leader. The entry deletes a key that never exists, so it changes nothing
-    /// even if it commits.
+    /// Makes `member` append a log entry if it is the leader. The entry deletes a key that never exists, so it changes
+    /// nothing even if it commits.
     pub(super) async fn write_nothing(&self, member: usize) {
         let nothing = DeleteRangeRequest {
             key: key(0),
@@ -124,11 +128,10 @@ impl Load {
 
     /// Stops the recording and reads back every write in it. [`Self::recorded`] has the result.
     ///
-    /// # Errors
-    /// Some writes could not be read, so the count of lost ones is incomplete.
+    /// After an error the count of lost writes is incomplete.
     pub(super) async fn check_recording(&self) -> Result<(), ClientError> {
         let writes = self.books.lock().recording.stop();
-        let checked = self.read_back(&writes, READ_BACK_TIMEOUT).await;
+        let checked = self.read_back(&writes).await;
         self.books.lock().recording.is_held = false;
         checked
     }
@@ -150,7 +153,7 @@ impl Load {
             };
             if self.client(writer).put(put).await.is_ok() {
                 self.books.lock().acknowledge(number);
-                // Through another member. If the read fails, a later check covers this write.
+                // Read it back through another member. If the read fails, a later check covers this write.
                 drop(self.compare(writer + 1, &[number]).await);
             }
         }
@@ -169,8 +172,9 @@ impl Load {
             books if books.recording.is_held => return Ok(()),
             books => books.expected.iter().copied().collect(),
         };
-        self.read_back(&expected, CHECK_INTERVAL).await?;
-        // A storm that has started meanwhile only records later writes than this one.
+        self.read_back(&expected).await?;
+        // Deleting older keys is safe even if a storm has started meanwhile, because the storm only records newer
+        // writes.
         let Some(first_kept) = expected.iter().rev().nth(KEPT).copied() else {
             return Ok(());
         };
@@ -198,23 +202,13 @@ impl Load {
         }
     }
 
-    /// Compares all of `writes` with the store, retrying each read for up to `timeout`.
-    async fn read_back(&self, writes: &[u64], timeout: Duration) -> Result<(), ClientError> {
-        let mut turn = 0;
-        for batch in writes.chunks(READ_KEYS_MAX) {
-            let deadline = Instant::now() + timeout;
-            while let Err(error) = self.compare(turn, batch).await {
-                if !error.is_passing() || Instant::now() >= deadline {
-                    return Err(error);
-                }
-                turn += 1;
-                sleep(RETRY_INTERVAL).await;
-            }
-        }
-        Ok(())
+    /// Compares all of `writes` with the store.
+    async fn read_back(&self, writes: &[u64]) -> Result<(), ClientError> {
+        in_batches(writes, |turn, batch| self.compare(turn, batch)).await
     }
 
-    /// Reads `writes`, which are sorted, in one linearizable request. Counts those with no key or the wrong value as lost.
+    /// Reads `writes`, which are sorted, in one linearizable request. Counts those with no key or the wrong value as
+    /// lost.
     async fn compare(&self, turn: usize, writes: &[u64]) -> Result<(), ClientError> {
         let (Some(first), Some(last)) = (writes.first(), writes.last()) else {
             return Ok(());
@@ -235,11 +229,11 @@ impl Load {
         Ok(())
     }
 
-    /// Spreads calls over the members that are running and not cut off, so that waits measure the cluster and not our timeout.
+    /// Picks a client, rotating over the members that are running and not partitioned. Calling any other member would
+    /// just run into our own timeout, and the measured wait would then reflect that timeout instead of the cluster's
+    /// downtime.
     fn client(&self, turn: usize) -> &Client {
-        let mut members = self.members.lock();
-        let mut usable = members.living();
-        usable.retain(|member| !members.is_cut_off(*member));
+        let usable = self.members.lock().usable();
         match usable.len() {
             0 => &self.clients[turn % self.clients.len()],
             count => &self.clients[usable[turn % count] - 1],
@@ -260,7 +254,7 @@ impl Books {
         }
     }
 
-    /// Counts each write only once.
+    /// Counts a write as lost, unless it has been counted already.
     fn lose(&mut self, number: u64) {
         self.tally.lost += u64::from(self.expected.remove(&number));
         self.recording.tally.lost += u64::from(self.recording.writes.remove(&number));
@@ -268,7 +262,7 @@ impl Books {
 }
 
 impl Recording {
-    /// Includes a wait that is still going on.
+    /// The longest time without an acknowledgement, including the current wait.
     fn longest_wait(&self) -> Duration {
         let current = self.waiting_since.map(|since| since.elapsed());
         self.longest_wait.max(current.unwrap_or_default())
@@ -282,6 +276,31 @@ impl Recording {
     }
 }
 
+/// Reads `writes` in batches, retrying each for up to [`READ_BACK_TIMEOUT`]. `read` also gets the number of failures so
+/// far. A batch that times out is halved, because a slow machine might never read it in time.
+async fn in_batches<'a, Reading: Future<Output = Result<(), ClientError>>>(
+    mut writes: &'a [u64],
+    mut read: impl FnMut(usize, &'a [u64]) -> Reading,
+) -> Result<(), ClientError> {
+    let (mut failures, mut size) = (0, READ_KEYS_MAX);
+    let mut progressed = Instant::now();
+    while !writes.is_empty() {
+        let (batch, rest) = writes.split_at(size.min(writes.len()));
+        match read(failures, batch).await {
+            Ok(()) => (writes, progressed) = (rest, Instant::now()),
+            Err(error) if error.is_passing() && progressed.elapsed() < READ_BACK_TIMEOUT => {
+                failures += 1;
+                if matches!(error, ClientError::TimedOut) {
+                    size = (size / 2).max(READ_KEYS_MIN);
+                }
+                sleep(RETRY_INTERVAL).await;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
+
 /// Writes are numbered from 1.
 fn key(number: u64) -> Bytes {
     Bytes::from(format!("load/{number:012}"))
@@ -289,4 +308,23 @@ fn key(number: u64) -> Bytes {
 
 fn value(number: u64, run: u64) -> Bytes {
     Bytes::from(format!("write {number} of run {run}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn every_write_is_read_back_once_even_if_large_reads_time_out() {
+        let (writes, mut seen) = (Vec::from_iter(0..1234), Vec::new());
+        let read = in_batches(&writes, |_, batch| {
+            if batch.len() > 300 {
+                return std::future::ready(Err(ClientError::TimedOut));
+            }
+            seen.extend_from_slice(batch);
+            std::future::ready(Ok(()))
+        });
+        read.await.unwrap();
+        assert_eq!(seen, writes);
+    }
 }

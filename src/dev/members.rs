@@ -1,43 +1,43 @@
-//! The members' processes, and the lines between them.
+//! The members' processes, and the links between them.
 //!
-//! Members reach each other through proxies, so every direction can be cut separately. Clients connect directly, so a member
-//! that is cut off still tells them what it believes.
+//! Members reach each other through proxies, so each direction can be cut separately. Clients connect directly, so they
+//! can still reach a member that is cut off and see its view of the cluster.
 
 use super::fault::Fault;
 use super::places::{Places, name};
 use super::plan::Plan;
-use crate::http::ui::events::Event;
 use anyhow::{Context, Result, bail, ensure};
-use quorate_rig::identity::Signal;
-use quorate_rig::lines::diallers::Diallers;
-use quorate_rig::lines::link_state::{Cut, LinkStates};
-use quorate_rig::lines::network_conditions::NetworkConditions;
-use quorate_rig::lines::proxy::{Origin, Proxy, Target};
-use quorate_rig::lines::topology::Topology;
+use quorate_rig::links::diallers::Diallers;
+use quorate_rig::links::link_state::{Cut, LinkStates};
+use quorate_rig::links::network_conditions::NetworkConditions;
+use quorate_rig::links::proxy::{Origin, Proxy, Target};
+use quorate_rig::links::topology::Topology;
 use quorate_rig::process::Process;
+use quorate_rig::process_handle::Signal;
+use quorate_server::diagnosis::events::Event;
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-/// Running members, killed when they are dropped, and numbered from 1.
+/// The running members, numbered from 1. Dropping this kills them.
 #[derive(Debug)]
 pub(super) struct Members {
     pub(super) places: Places,
-    members: Vec<Member>,
+    members: Vec<MemberProcess>,
     conditions: Arc<NetworkConditions>,
-    /// Who is not heard by whom.
+    /// The directed links that are cut, as `(from, to)`.
     cuts: BTreeSet<(usize, usize)>,
     _proxies: Vec<Proxy>,
 }
 
 #[derive(Debug)]
-struct Member {
+struct MemberProcess {
     process: Process,
-    /// 0 until it is known.
+    /// The member ID, or 0 until it is known.
     id: u64,
 }
 
-/// What keeps a member from answering, if anything.
+/// The state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Life {
     Runs,
@@ -78,7 +78,7 @@ impl Members {
             let mut process = plan.process(member, &dials)?;
             diallers.admit(member, process.identity());
             process.start()?;
-            members.push(Member { process, id: 0 });
+            members.push(MemberProcess { process, id: 0 });
         }
         Ok(Self {
             places,
@@ -92,23 +92,22 @@ impl Members {
     /// Asks every member to shut down, without waiting.
     pub(super) fn terminate(&mut self) {
         for member in &mut self.members {
-            // Both fail only if it isn't running.
+            // Both calls fail only if the process isn't running.
             drop(member.process.reaped().signal(Signal::TERM));
             drop(member.process.resume());
         }
     }
 
-    /// Kills all, and none is started again.
+    /// Kills all members permanently.
     pub(super) fn end(&mut self) {
-        // Every signal first: they end side by side.
+        // Signal all of them first, so that they exit in parallel.
         for member in &mut self.members {
             member.process.signal_kill();
         }
         self.members.clear();
     }
 
-    /// # Errors
-    /// A member has exited. The error quotes the last line of its log.
+    /// Fails if a member has exited. The error quotes the last line of its log.
     pub(super) fn all_run(&mut self) -> Result<()> {
         for (member, number) in self.members.iter_mut().zip(1..) {
             if member.process.pid().is_none() {
@@ -131,7 +130,7 @@ impl Members {
         }
     }
 
-    /// Whom somebody means: by id, or by name.
+    /// Looks a member up by name or ID.
     pub(super) fn find(&self, word: &str) -> Option<usize> {
         self.places
             .members()
@@ -143,7 +142,7 @@ impl Members {
         found.map_or(0, |member| member.id)
     }
 
-    /// As the page has it.
+    /// A member's ID in the format that the page uses.
     pub(super) fn id_text(&self, member: usize) -> String {
         format!("{:016x}", self.id(member))
     }
@@ -163,7 +162,7 @@ impl Members {
         }
     }
 
-    /// Who does not hear whom.
+    /// The directed links that are cut, as `(from, to)`.
     pub(super) fn cuts(&self) -> impl Iterator<Item = (usize, usize)> {
         self.cuts.iter().copied()
     }
@@ -190,7 +189,15 @@ impl Members {
         living
     }
 
-    /// Whether the cluster is already in the state that `fault` leads to. For a link, that means cut.
+    /// The running members that aren't cut off, the best connected first.
+    pub(super) fn usable(&mut self) -> Vec<usize> {
+        let mut usable = self.living();
+        usable.retain(|member| !self.is_cut_off(*member));
+        usable
+    }
+
+    /// Whether the cluster is already in the state that `fault` leads to. For `ToggleLink`, this is whether the link is
+    /// down.
     pub(super) fn is_in_effect(&mut self, fault: Fault) -> bool {
         match fault {
             Fault::Kill(member) => self.life(member) == Life::Killed,
@@ -203,13 +210,13 @@ impl Members {
         }
     }
 
-    /// Makes the proxies enforce the cuts, except for traffic to `still_hearing`.
+    /// Makes the proxies drop traffic on the partitioned links, except for traffic to the member `still_hearing`.
     pub(super) fn enforce_cuts(&self, still_hearing: Option<usize>) {
         let cuts = self.cuts().filter(|(_, to)| Some(*to) != still_hearing);
         self.conditions.set(&LinkStates::cut(cuts, Cut::Drop));
     }
 
-    /// Replaces all cuts with these, at once.
+    /// Replaces the current partitions with `topology`, effective immediately.
     pub(super) fn partition(&mut self, topology: &Topology) {
         self.cuts = topology.cuts().collect();
         self.enforce_cuts(None);
@@ -217,8 +224,7 @@ impl Members {
 
     /// Injects a fault and returns the event that reports it. Changes to links take effect with [`Self::enforce_cuts`].
     ///
-    /// # Errors
-    /// The fault doesn't apply to the member's current state, or a process cannot be started.
+    /// Fails if the fault doesn't apply to the member's current state.
     pub(super) fn inject(&mut self, fault: Fault) -> Result<Event> {
         match fault {
             Fault::Kill(member) => {
@@ -267,7 +273,7 @@ impl Members {
                 }
             }
             Fault::HealAll => {
-                // First, because starting a member can fail.
+                // Heal the links first, because starting a member can fail.
                 self.partition(&Topology::healed());
                 for member in self.places.members() {
                     match self.life(member) {

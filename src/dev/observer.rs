@@ -1,25 +1,25 @@
-//! Asks a member about itself over its peer port, which answers even when the member has no quorum.
+//! Queries a member's status over its peer port, which responds even when the member has no quorum.
 
-use crate::env::Network;
-use crate::node::{Member, Observation};
-use crate::proto::peer::peer_client::PeerClient;
-use crate::proto::peer::{InspectRequest, InspectResponse, RosterRequest};
-use crate::raft::{LinkTimes, anonymous_client};
-use crate::types::NodeId;
 use anyhow::{Context as _, Result};
+use quorate_base::env::Network;
+use quorate_base::types::NodeId;
+use quorate_node::{Member, Observation};
+use quorate_proto::peer::peer_client::PeerClient;
+use quorate_proto::peer::{InspectRequest, InspectResponse, RosterRequest};
+use quorate_raft::{LinkTimes, anonymous_client};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tonic::transport::Channel;
 
-/// The members' default.
+/// The members' default election timeout.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Observes one member. Clones share the connection.
 #[derive(Clone)]
 pub(super) struct ExternalObserver {
     client: PeerClient<Channel>,
-    /// Known from the member's first response on.
+    /// Set by the member's first response.
     id: Option<NodeId>,
 }
 
@@ -33,7 +33,7 @@ impl ExternalObserver {
         }
     }
 
-    /// The member's report. The hash costs it a scan of its store.
+    /// Gets the member's report. `with_hash` makes the member scan its store.
     pub(super) async fn inspect(
         &mut self,
         with_hash: bool,
@@ -46,18 +46,19 @@ impl ExternalObserver {
         Ok(report)
     }
 
-    /// The member's report or its silence, for a frame. `None` if it has never responded, because its ID is unknown.
+    /// Polls the member for a frame, recording its report or that it didn't respond. Returns `None` if it has never
+    /// responded, because its ID is then unknown.
     pub(super) async fn look(&mut self, limit: Duration) -> Option<Observation> {
         let started = Instant::now();
-        let said = self.inspect(false, limit).await.ok();
+        let response = self.inspect(false, limit).await.ok();
         Some(Observation {
             member: self.id?,
-            answered: said.is_some().then(|| started.elapsed()),
-            said,
+            round_trip: response.is_some().then(|| started.elapsed()),
+            response,
         })
     }
 
-    /// The cluster's members, if this one can tell.
+    /// The cluster's members, if this member can list them.
     pub(super) async fn roster(&mut self, limit: Duration) -> Option<Vec<Member>> {
         let response = timeout(limit, self.client.roster(RosterRequest {})).await;
         let members = response.ok()?.ok()?.into_inner().members;

@@ -4,13 +4,18 @@ use clap::Parser;
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-/// Run a local three-member cluster, watch it in your browser, and inject faults.
+/// Run a local cluster, watch it in your browser, and inject faults.
 ///
 /// In a terminal you can also inject faults from the keyboard: press ? for the shortcuts.
 /// On exit, the members are stopped and their data is deleted.
 #[derive(Debug, Parser)]
 #[command(name = "quorate dev", bin_name = "quorate dev")]
+#[command(before_help = "Examples:\n  quorate dev --members 5\n  quorate dev -- go test ./...")]
 pub(super) struct Options {
+    /// The number of members, from 1 to 9
+    #[arg(long, alias = "nodes", value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=9))]
+    pub(super) members: u8,
+
     /// Print the web page's URL without opening a browser
     #[arg(long)]
     pub(super) no_open: bool,
@@ -23,13 +28,9 @@ pub(super) struct Options {
     #[arg(long, value_name = "N", requires = "chaos")]
     pub(super) seed: Option<u64>,
 
-    /// For scripts/cluster: keep the data in DIR, run no load, and take commands on DIR/control.sock
+    /// For scripts/cluster: keep the data in DIR, and take commands on DIR/control.sock
     #[arg(long, hide = true, value_name = "DIR", conflicts_with_all = ["chaos", "command"])]
     pub(super) keep: Option<PathBuf>,
-
-    /// The number of members
-    #[arg(long, hide = true, requires = "keep", value_parser = clap::value_parser!(u8).range(1..=9))]
-    pub(super) nodes: Option<u8>,
 
     /// Run etcd instead of Quorate, so that tests can compare the two
     #[arg(long, hide = true, requires = "keep")]
@@ -45,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_follows_two_dashes_is_the_command() {
+    fn arguments_after_two_dashes_are_the_command() {
         let words = [
             "quorate dev",
             "--chaos",
@@ -73,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_alone_decides_nothing() {
+    fn seed_without_chaos_and_command_without_dashes_are_rejected() {
         assert!(Options::try_parse_from(["quorate dev", "--seed", "7"]).is_err());
         assert!(Options::try_parse_from(["quorate dev", "go"]).is_err());
     }

@@ -1,27 +1,27 @@
-//! Who listens where.
+//! The addresses that the members and the page listen on.
 //!
-//! A cluster for experiments uses etcd's well-known ports on 127.0.0.1 if they are free, so that clients find it without any
-//! setup. Every other cluster has its own loopback address (all of 127.0.0.0/8 is local), so that test suites can run side by
-//! side. Listening on the page's address claims the members' addresses too.
+//! An interactive cluster uses etcd's well-known ports on 127.0.0.1 if they are free, so that clients find it without
+//! any setup. Every other cluster has its own loopback address (all of 127.0.0.0/8 is local), so that test suites can
+//! run side by side. A process that listens on the web page's address has thereby reserved the members' addresses too.
 
-use crate::env::{Env, Listener};
 use anyhow::{Context as _, Result, bail, ensure};
+use quorate_base::env::{Env, Listener};
 use std::net::Ipv4Addr;
 use std::ops::RangeInclusive;
 
-pub(super) const MEMBERS_DEFAULT: usize = 3;
 /// The first member's ports. Each further member's are ten higher, as in etcd's own examples.
 const CLIENT_PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// Where a member listens for clients if something stands in front of it.
+/// A member's own client port when the chaos proxy is in front of it.
 const BEHIND_PORT: u16 = 2381;
 const PAGE_PORT: u16 = 2378;
 const STEP: u16 = 10;
 /// The proxy in front of an etcd member listens on this port plus the member's number.
 const ETCD_PROXY_PORT: usize = 21_000;
-/// Added to the ports on other addresses, because a server on 0.0.0.0:2379 holds that port on all of them.
+/// The port offset for clusters on other loopback addresses. It is needed because a server that listens on 0.0.0.0:2379
+/// occupies that port on every address.
 const SHIFT: u16 = 20_000;
-/// Addresses that are tried before giving up.
+/// How many addresses to try before giving up.
 const TRIES: u32 = 64;
 
 /// A member's name: n1, n2, and so on.
@@ -38,19 +38,18 @@ pub(super) struct Places {
 }
 
 impl Places {
-    const WELL_KNOWN: Self = Self {
-        ip: Ipv4Addr::LOCALHOST,
-        shift: 0,
-        count: MEMBERS_DEFAULT,
-    };
+    fn well_known(count: usize) -> Self {
+        Self {
+            ip: Ipv4Addr::LOCALHOST,
+            shift: 0,
+            count,
+        }
+    }
 
     /// Addresses that are the same at every start: the well-known ones, or those on `QUORATE_CLUSTER_IP`.
     pub(super) fn fixed(count: usize) -> Result<Self> {
         let Ok(ip) = std::env::var("QUORATE_CLUSTER_IP") else {
-            return Ok(Self {
-                count,
-                ..Self::WELL_KNOWN
-            });
+            return Ok(Self::well_known(count));
         };
         let ip: Ipv4Addr = ip.parse().context("QUORATE_CLUSTER_IP")?;
         ensure!(ip.is_loopback(), "QUORATE_CLUSTER_IP={ip} is not local");
@@ -61,18 +60,23 @@ impl Places {
         })
     }
 
-    /// Free addresses, and the page's listener, which reserves them. With `well_known` it tries those first.
-    pub(super) async fn claim(env: &Env, well_known: bool) -> Result<(Self, Box<dyn Listener>)> {
+    /// Finds free addresses, and returns them with the page's listener, which reserves them. With `well_known`, it
+    /// tries the well-known addresses first.
+    pub(super) async fn claim(
+        env: &Env,
+        count: usize,
+        well_known: bool,
+    ) -> Result<(Self, Box<dyn Listener>)> {
         let own = (0..TRIES).map(|_| {
             let [a, b, ..] = env.randomness.next_u64().to_be_bytes();
             Self {
                 ip: Ipv4Addr::new(127, 32, a, b),
                 shift: SHIFT,
-                count: MEMBERS_DEFAULT,
+                count,
             }
         });
         for places in well_known
-            .then_some(Self::WELL_KNOWN)
+            .then_some(Self::well_known(count))
             .into_iter()
             .chain(own)
         {
@@ -130,7 +134,7 @@ impl Places {
         format!("{}:{}", self.ip, PAGE_PORT + self.shift)
     }
 
-    /// Where clients find a member.
+    /// The address that clients use for a member.
     pub(super) fn client(self, member: usize) -> String {
         self.of(member, CLIENT_PORT)
     }
@@ -159,18 +163,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_cluster_to_try_is_where_clients_look() {
-        let places = Places::WELL_KNOWN;
+    fn interactive_cluster_uses_etcds_default_ports() {
+        let places = Places::well_known(3);
         assert_eq!(places.client(1), "127.0.0.1:2379");
         assert_eq!(places.client(3), "127.0.0.1:2399");
         assert_eq!(places.page(), "127.0.0.1:2378");
     }
 
     #[tokio::test]
-    async fn nobody_gets_what_another_one_has() {
+    async fn concurrent_clusters_get_different_addresses() {
         let env = Env::real();
-        let (first, _keeps) = Places::claim(&env, false).await.unwrap();
-        let (second, _keeps) = Places::claim(&env, false).await.unwrap();
+        let (first, _keeps) = Places::claim(&env, 3, false).await.unwrap();
+        let (second, _keeps) = Places::claim(&env, 3, false).await.unwrap();
         assert_ne!(first, second);
         assert!(env.network.listen(&first.page()).await.is_err());
         assert!(first.are_free(&env).await);

@@ -5,7 +5,7 @@ use anyhow::{Context as _, Result};
 use quorate_rig::process::Process;
 use std::path::{Path, PathBuf};
 
-/// The first word of a member's command line: [`crate::program`] knows it.
+/// The subcommand that starts a member. `quorate::program` handles it.
 pub const MEMBER: &str = "dev-member";
 /// Variables with these prefixes configure other clusters and their clients.
 const FOREIGN_PREFIXES: [&str; 3] = ["ETCD_", "ETCDCTL_", "QUORATE_"];
@@ -31,11 +31,11 @@ pub(super) struct Plan {
     /// Holds each member's data and log: `n1/`, `n1.log`, and so on.
     home: PathBuf,
     server: Server,
-    /// Fixed, so that the member IDs are the same every time.
+    /// The initial cluster token. It is fixed, so that the member IDs are the same every time.
     token: &'static str,
     /// Variables of this process that the members don't inherit.
     hidden: Vec<String>,
-    /// Whether something stands between the members and their clients.
+    /// Whether the chaos proxy sits between the members and their clients.
     pub(super) behind: bool,
     /// More flags for every member.
     pub(super) flags: Vec<String>,
@@ -62,7 +62,8 @@ impl Plan {
         }
     }
 
-    /// The cluster of `--keep`. Its members inherit the environment, and `QUORATE_BIN` or `ETCD_BIN` can name their program.
+    /// The cluster of `--keep`. Its members inherit the environment, and `QUORATE_BIN` or `ETCD_BIN` can name their
+    /// program.
     pub(super) fn kept(places: Places, home: &Path, etcd: bool) -> Self {
         let named = |variable| std::env::var_os(variable).map(PathBuf::from);
         Self {
@@ -104,24 +105,30 @@ impl Plan {
         }
         arguments.extend(self.flags.iter().cloned());
         let log = self.home.join(format!("{}.log", name(member)));
-        let process =
-            Process::new(program, arguments, log).without_environment(self.hidden.clone());
+        // The page of `dev` can change things, and a member runs an undo only if its own page can. This is a variable,
+        // because etcd and older versions would reject the flag.
+        let sets_ui = |flag: &String| flag.trim_start_matches('-').split('=').next() == Some("ui");
+        let ui = (!self.flags.iter().any(sets_ui)).then(|| ("QUORATE_UI".into(), "write".into()));
+        let process = Process::new(program, arguments, log)
+            .without_environment(self.hidden.clone())
+            .with_environment(ui.into_iter().collect());
         Ok(match self.server {
-            // `MEMBER` does that by itself, so `quorate dev` needs no other program.
+            // A `MEMBER` process exits by itself when its parent does, so `quorate dev` doesn't need `setpriv` for
+            // that.
             Server::This => process,
-            Server::Quorate(_) | Server::Etcd(_) => process.ending_with_us(),
+            Server::Quorate(_) | Server::Etcd(_) => process.killed_with_parent(),
         })
     }
 
     fn member_flags(&self, member: usize) -> [String; 8] {
         let places = self.places;
-        // etcd dials whatever a peer advertises, so that has to be the proxy.
+        // etcd dials the URL that a peer advertises, so each etcd member must advertise its proxy.
         let advertised = |member| match self.is_etcd() {
             true => places.etcd_proxy(member),
             false => places.peer(member),
         };
-        let founder = |other| format!("{}=http://{}", name(other), advertised(other));
-        let founders: Vec<String> = places.members().map(founder).collect();
+        let initial_member = |other| format!("{}=http://{}", name(other), advertised(other));
+        let initial_members: Vec<String> = places.members().map(initial_member).collect();
         [
             format!("--name={}", name(member)),
             format!("--data-dir={}", self.home.join(name(member)).display()),
@@ -132,7 +139,7 @@ impl Plan {
                 "--initial-advertise-peer-urls=http://{}",
                 advertised(member)
             ),
-            format!("--initial-cluster={}", founders.join(",")),
+            format!("--initial-cluster={}", initial_members.join(",")),
             format!("--initial-cluster-token={}", self.token),
         ]
     }

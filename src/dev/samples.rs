@@ -1,8 +1,8 @@
-//! A few keys as somebody's programs have them, so that the page's keys, history and leases are no empty lists.
+//! Realistic sample keys, so that the page's lists of keys, history and leases aren't empty.
 
-use crate::client::{Client, ClientError, Place, Session};
-use crate::proto::etcdserverpb::PutRequest;
 use bytes::Bytes;
+use quorate_client::{Client, ClientError, Place, Session};
+use quorate_proto::etcdserverpb::PutRequest;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -26,14 +26,15 @@ const DOCUMENTS: [(&str, &str); 6] = [
     ("flags/dark-mode", "on"),
     ("flags/new-basket", "0%"),
 ];
-/// What changes, by so much, and how often.
+/// The key that keeps changing, the size of each change in percent, and the time between changes.
 const ROLLOUT: &str = "flags/new-basket";
 const STEP: usize = 5;
 const PAUSE: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const LOCK: &[u8] = b"locks/report";
 const LOCK_TTL_SECONDS: i64 = 10;
 
-/// Goes on for ever.
+/// Runs forever.
 pub(super) async fn run(client: &Client) {
     tokio::join!(write(client), hold(client));
 }
@@ -41,12 +42,12 @@ pub(super) async fn run(client: &Client) {
 async fn write(client: &Client) {
     for (key, value) in DOCUMENTS {
         while put(client, key, value).await.is_err() {
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
         }
     }
     for percent in (0..=100).step_by(STEP).cycle() {
         sleep(PAUSE).await;
-        // One step less in its history.
+        // A failed put only leaves one step out of the key's history.
         put(client, ROLLOUT, &format!("{percent}%"))
             .await
             .unwrap_or_default();
@@ -70,6 +71,6 @@ async fn hold(client: &Client) {
         {
             session.expired().await;
         }
-        sleep(PAUSE).await;
+        sleep(RETRY_INTERVAL).await;
     }
 }

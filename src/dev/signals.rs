@@ -1,10 +1,10 @@
-//! What asks `quorate dev` to end.
+//! The signals that stop `quorate dev`.
 
 use rustix::process::Signal;
 use std::io;
 use tokio::signal::unix::{self, SignalKind, signal};
 
-/// From its making on none of these ends the process by itself.
+/// Signal handlers. Once they are installed, these signals no longer terminate the process.
 pub(super) struct Signals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
@@ -19,8 +19,6 @@ pub(super) enum Asked {
 }
 
 impl Signals {
-    /// # Errors
-    /// The kernel refuses.
     pub(super) fn listen() -> io::Result<Self> {
         Ok(Self {
             interrupt: signal(SignalKind::interrupt())?,
@@ -29,7 +27,7 @@ impl Signals {
         })
     }
 
-    /// May be dropped and called again.
+    /// Waits for the next signal. Cancel safe.
     pub(super) async fn next(&mut self) -> Asked {
         tokio::select! {
             _ = self.interrupt.recv() => Asked::Interrupt,
@@ -48,7 +46,7 @@ impl Asked {
         }
     }
 
-    /// Of a program that the signal has ended.
+    /// The exit code that a shell reports for a process killed by this signal.
     pub(super) fn exit_code(self) -> u8 {
         u8::try_from(128 + self.signal().as_raw()).unwrap_or(1)
     }

@@ -1,20 +1,25 @@
-//! What this process answers browsers. Everything comes from the same address, so one page has it all, and no other page any
-//! of it: every path refuses foreign hosts and origins, for whoever may ask here may also write.
+//! The HTTP endpoints for browsers. Everything is served from one origin, so our page can use all endpoints and other
+//! sites can use none. Every path rejects foreign hosts and origins, because any caller that is accepted here can also
+//! write to the cluster.
 
-use super::fault::Fault;
+use super::fault::{Fault, LEADER};
+use super::leader;
 use super::live::Live;
 use super::members::Members;
+use super::places::name;
 use super::storm::{self, Storm};
 use super::upstream::Upstream;
-use crate::api::{HttpBody, HttpFallback};
-use crate::env::network::BoxFuture;
-use crate::http::ui::assets;
-use crate::http::ui::guard::{Guard, protect, refusal};
-use crate::http::{JSON, read, whole};
 use http::header::{HeaderName, HeaderValue, LOCATION, ORIGIN};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use parking_lot::Mutex;
+use quorate_base::env::Network;
+use quorate_base::env::network::BoxFuture;
+use quorate_server::api::{HttpBody, HttpFallback};
+use quorate_server::http::ui::assets;
+use quorate_server::http::ui::guard::{Guard, protect, refusal};
+use quorate_server::http::{JSON, read, whole};
+use serde_json::{Value, json};
 use std::sync::Arc;
 
 /// Requests to `/dev/` are only a few words long.
@@ -30,6 +35,7 @@ pub(super) struct Site {
 
 struct Inner {
     guard: Guard,
+    network: Arc<dyn Network>,
     members: Arc<Mutex<Members>>,
     live: Live,
     storm: Arc<Storm>,
@@ -39,6 +45,7 @@ struct Inner {
 
 impl Site {
     pub(super) fn new(
+        network: Arc<dyn Network>,
         members: Arc<Mutex<Members>>,
         live: Live,
         storm: Arc<Storm>,
@@ -46,6 +53,7 @@ impl Site {
     ) -> Self {
         let inner = Inner {
             guard: Guard::new(&[], &[]),
+            network,
             members,
             live,
             storm,
@@ -94,7 +102,8 @@ impl Inner {
             return self.live.stream();
         }
         if path.starts_with("/v3/") || path.starts_with("/ui/api/") {
-            // Of the question who asks, which is answered here; the member would compare it with its own address.
+            // The origin was already checked here. Remove these headers, or the member would compare the origin with
+            // its own address.
             for header in [ORIGIN, SEC_FETCH_SITE] {
                 request.headers_mut().remove(header);
             }
@@ -106,7 +115,7 @@ impl Inner {
         file.unwrap_or_else(|| to_the_page(path))
     }
 
-    /// To a member that runs, first those that others hear.
+    /// Forwards a request to a running member, preferring the one with the fewest cut links.
     async fn pass(&self, request: Request<Incoming>) -> Response<HttpBody> {
         let living = self.members.lock().living().first().copied();
         let member = living.and_then(|member| self.upstream.get(member - 1));
@@ -118,15 +127,25 @@ impl Inner {
     }
 
     async fn inject(&self, body: Incoming) -> Response<HttpBody> {
-        let injected = read_body(body).await.and_then(|body| {
-            let fault = Fault::read(&body, |word| self.members.lock().find(word))?;
-            let injected = self.live.inject(fault);
-            injected.map_err(|error| format!("{error:#}"))
-        });
-        match injected {
-            Ok(()) => whole(StatusCode::OK, JSON, "{}"),
-            Err(why) => refusal(StatusCode::BAD_REQUEST, &why),
+        match self.try_inject(body).await {
+            Ok(response) => whole(StatusCode::OK, JSON, response.to_string()),
+            Err(error) => refusal(StatusCode::BAD_REQUEST, &format!("{error:#}")),
         }
+    }
+
+    /// If the request says [`LEADER`], the response names that member, so that a script can repair it later.
+    async fn try_inject(&self, body: Incoming) -> anyhow::Result<Value> {
+        let body = read_body(body).await.map_err(anyhow::Error::msg)?;
+        let leader = match Fault::names_leader(&body) {
+            true => Some(leader::find(&self.members, &self.network).await?),
+            false => None,
+        };
+        let fault = Fault::read(&body, |word| match word {
+            LEADER => leader,
+            word => self.members.lock().find(word),
+        });
+        self.live.inject(fault.map_err(anyhow::Error::msg)?)?;
+        Ok(leader.map_or_else(|| json!({}), |leader| json!({LEADER: name(leader)})))
     }
 
     async fn start_storm(&self, body: Incoming) -> Response<HttpBody> {
@@ -140,7 +159,7 @@ impl Inner {
     }
 
     fn storm_report(&self) -> Response<HttpBody> {
-        let report = serde_json::json!(self.storm.report());
+        let report = json!(self.storm.report());
         whole(StatusCode::OK, JSON, report.to_string())
     }
 }
@@ -150,7 +169,7 @@ pub(super) async fn read_body(body: Incoming) -> Result<Vec<u8>, String> {
     body.map_err(|status| status.message().to_owned())
 }
 
-/// Somebody follows a link to the page, wherever it stands: that asks for nothing but the page.
+/// Whether the user is navigating to the page. That is allowed from any site, because it only loads the page.
 fn is_visit<B>(request: &Request<B>) -> bool {
     let is_page = matches!(request.uri().path(), "/" | "/ui" | "/ui/");
     let mode = request.headers().get(SEC_FETCH_MODE);

@@ -2,7 +2,7 @@
 
 use super::members::Members;
 use super::places::name;
-use crate::http::ui::frames::Frame;
+use quorate_server::diagnosis::frame::Frame;
 use std::fmt;
 
 /// A summary of one frame.
@@ -30,7 +30,7 @@ impl Status {
             let standing = frame.of.iter().find(|it| it.id == members.id(member));
             standing.map_or("silent", |standing| standing.role)
         };
-        // Followers keep naming a dead leader until they start an election.
+        // Check the leader's own role too, because followers keep reporting a dead leader until they start an election.
         let leader = places
             .members()
             .find(|member| members.id(*member) == frame.leader && role(*member) == "leader");
@@ -40,12 +40,17 @@ impl Status {
             places.members().filter(follows).count()
         });
         let is_unwell = frame.of.iter().any(|it| it.full || it.stalled != 0);
-        let state = if followers < places.count() / 2 {
+        let state = if leader.is_none() || followers < places.count() / 2 {
             "Writes blocked"
         } else if !frame.alarms.is_empty() {
             "Writes rejected"
         } else if followers < places.count() - 1 || is_unwell || members.cuts().next().is_some() {
-            "At risk"
+            // With a broken link between two connected members, the count doesn't show who can be lost.
+            let is_clean = |(a, b)| members.is_cut_off(a) || members.is_cut_off(b);
+            match followers > places.count() / 2 && !is_unwell && members.cuts().all(is_clean) {
+                true => "Degraded",
+                false => "At risk",
+            }
         } else {
             "Healthy"
         };
@@ -55,19 +60,44 @@ impl Status {
             "silent" => "unreachable",
             role => role,
         };
-        let roles = places
-            .members()
-            .map(|member| format!("{} {}", name(member), describe(member)));
+        let roles: Vec<_> = places.members().map(describe).collect();
         Self {
             leader,
             state,
-            roles: roles.collect(),
+            roles: listed(&roles),
         }
     }
+}
+
+/// Each member with its role. A larger cluster's followers are only counted, so that the status line fits in 80 columns.
+fn listed(roles: &[&str]) -> Vec<String> {
+    let followers = roles.iter().filter(|role| **role == "follower").count();
+    let counts_followers = roles.len() > 3 && followers > 1;
+    let named = (1..).zip(roles);
+    named
+        .filter(|(_, role)| !counts_followers || **role != "follower")
+        .map(|(member, role)| format!("{} {role}", name(member)))
+        .chain(counts_followers.then(|| format!("{followers} followers")))
+        .collect()
 }
 
 impl fmt::Display for Status {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{} | {}", self.state, self.roles.join(", "))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn followers_are_counted_only_in_a_larger_cluster() {
+        let roles = ["follower", "leader", "follower", "killed", "follower"];
+        assert_eq!(listed(&roles), ["n2 leader", "n4 killed", "3 followers"]);
+        assert_eq!(
+            listed(&roles[..3]),
+            ["n1 follower", "n2 leader", "n3 follower"]
+        );
     }
 }

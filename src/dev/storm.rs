@@ -1,28 +1,32 @@
 //! The storm: random faults under load, followed by a check of every write that was acknowledged meanwhile.
 //!
-//! Faults come one at a time, and each is healed before the next. They go through [`Live::inject`], so the page and the terminal
-//! show them like any other.
+//! Faults come one at a time, and each is healed before the next. They go through [`Live::inject`], so the page and the
+//! terminal show them like any other.
 
 use super::fault::Fault;
 use super::live::Live;
 use super::load::Load;
 use super::members::Members;
-use crate::env::Randomness;
 use anyhow::{Context as _, Result, ensure};
 use parking_lot::Mutex;
+use quorate_base::env::Randomness;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 pub(super) const SECONDS_DEFAULT: u64 = 60;
 const SECONDS_MAX: u64 = 600;
-/// Short enough that even the shortest storm has a fault.
+/// How long a storm waits for its first acknowledged write, and how often it looks.
+const FIRST_WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_WRITE_POLL: Duration = Duration::from_millis(10);
+/// The delay before the first fault. It is short enough that even the shortest storm has a fault.
 const FIRST_FAULT_AFTER: Duration = Duration::from_millis(500);
-/// How long a fault lasts, and the calm after it: three seconds on average, or 20 faults a minute.
+/// How long a fault lasts, and the pause before the next one. Together they average three seconds, or 20 faults a
+/// minute.
 const FAULT_MS: Range<u64> = 1_000..2_500;
 const CALM_MS: Range<u64> = 500..2_000;
 /// The chance that a fault targets the leader. Otherwise it hits any member.
@@ -33,7 +37,7 @@ pub(super) struct Storm {
     members: Arc<Mutex<Members>>,
     live: Live,
     load: Arc<Load>,
-    /// Whether the storm has to drive the load, because it isn't running anyway.
+    /// Whether the storm must run the write load itself, because nothing else is running it.
     drives_load: bool,
     randomness: Arc<dyn Randomness>,
     /// The report without its live numbers, and when the storm started.
@@ -49,7 +53,7 @@ pub(super) struct Report {
     pub(super) elapsed_ms: u64,
     pub(super) faults: u64,
     pub(super) acknowledged: u64,
-    /// Final only in [`State::Done`].
+    /// The number of lost writes. It is final only in [`State::Done`].
     pub(super) missing: u64,
     pub(super) longest_wait_ms: u64,
     pub(super) error: String,
@@ -84,10 +88,7 @@ impl Storm {
         })
     }
 
-    /// Starts a storm in the background.
-    ///
-    /// # Errors
-    /// One is already running.
+    /// Starts a storm in the background. Fails if one is already running.
     pub(super) fn start(self: &Arc<Self>, seconds: u64) -> Result<()> {
         let mut progress = self.progress.lock();
         let is_busy = matches!(progress.0.state, State::Running | State::Checking);
@@ -118,8 +119,7 @@ impl Storm {
 
     async fn run(self: Arc<Self>, seconds: u64) {
         tokio::select! {
-            () = sleep(Duration::from_secs(seconds)) => {}
-            () = self.inject_faults() => {}
+            () = self.inject_faults_for(Duration::from_secs(seconds)) => {}
             () = self.load.write(), if self.drives_load => {}
         }
         self.progress.lock().0.state = State::Checking;
@@ -131,12 +131,27 @@ impl Storm {
         };
     }
 
-    /// Runs forever. A step that fails is skipped: the user can inject and heal faults at the same time.
+    /// Starts the storm's clock at the first acknowledged write. A cluster that is still recovering from an earlier
+    /// fault could otherwise spend a short storm without any write to check.
+    async fn inject_faults_for(&self, duration: Duration) {
+        drop(self.heal_all());
+        let first_write = async {
+            while self.load.recorded().0.acknowledged == 0 {
+                self.progress.lock().1 = Instant::now();
+                sleep(FIRST_WRITE_POLL).await;
+            }
+        };
+        if timeout(FIRST_WRITE_TIMEOUT, first_write).await.is_ok() {
+            timeout(duration, self.inject_faults()).await.ok();
+        }
+    }
+
+    /// Injects faults forever. A step that fails is skipped, because the user may be injecting and healing faults at
+    /// the same time.
     async fn inject_faults(&self) {
         let mut random = StdRng::seed_from_u64(self.randomness.next_u64());
         let status = self.live.status();
         let count = self.members.lock().places.count();
-        drop(self.heal_all());
         sleep(FIRST_FAULT_AFTER).await;
         loop {
             let (fault, repair) = draw(&mut random, count, status.borrow().leader);
@@ -153,7 +168,7 @@ impl Storm {
 
     async fn check(&self) -> Result<()> {
         let healed = self.heal_all();
-        // Even if healing failed, because this also resumes the load's clean-up.
+        // Check even if healing failed, because this also resumes the load's cleanup.
         let checked = self.load.check_recording().await;
         healed.context("cannot heal the cluster")?;
         // The error's source would only repeat its text.
@@ -177,10 +192,7 @@ impl Storm {
     }
 }
 
-/// Reads the storm's length from the body of `POST /dev/storm`.
-///
-/// # Errors
-/// A message for the client.
+/// Reads the storm's length from the body of `POST /dev/storm`. The error is a message for the client.
 pub(super) fn read_seconds(body: &[u8]) -> Result<u64, String> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -222,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_storm_lasts_a_minute_by_default_and_ten_at_most() {
+    fn storm_duration_is_parsed_within_its_limits() {
         assert_eq!(read_seconds(b""), Ok(60));
         assert_eq!(read_seconds(b"{}"), Ok(60));
         assert_eq!(read_seconds(br#"{"seconds":1}"#), Ok(1));
@@ -235,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn every_fault_is_drawn_and_most_hit_the_leader() {
+    fn storm_draws_every_fault_with_a_bias_toward_the_leader() {
         let mut random = StdRng::seed_from_u64(1);
         let drawn: Vec<_> = (0..2000).map(|_| draw(&mut random, 3, Some(2)).0).collect();
         let count = |fault| drawn.iter().filter(|drawn| **drawn == fault).count();

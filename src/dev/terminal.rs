@@ -1,7 +1,7 @@
-//! The terminal as a device: unbuffered keys in, scrolling lines and one status line out.
+//! Low-level terminal I/O: reads unbuffered keys, and prints scrolling lines above one status line.
 //!
-//! Ctrl-C and Ctrl-Z still raise their signals. Nothing here blocks on input, and stdin's flags are left alone because the shell
-//! shares them.
+//! Ctrl-C and Ctrl-Z still raise their signals. Nothing here blocks on input, and stdin's flags are left alone because
+//! the shell shares them.
 
 use rustix::io::{ioctl_fionread, read};
 use rustix::process::getpgrp;
@@ -48,7 +48,8 @@ impl Terminal {
         let original = tcgetattr(stdin()).ok()?;
         let mut modes = original.clone();
         modes.local_modes -= LocalModes::ICANON | LocalModes::ECHO;
-        // Ctrl-S would block our output, and with it the proxies between the members.
+        // Disable flow control. Ctrl-S would block our output, and that would also stall the proxies between the
+        // members.
         modes.input_modes -= InputModes::IXON;
         tcsetattr(stdin(), OptionalActions::Now, &modes).ok()?;
         Some(Self { original })
@@ -83,7 +84,8 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // Otherwise the shell has taken the terminal back and set its own mode, or the terminal is gone.
+        // If we aren't in the foreground, the shell has taken the terminal back and set its own mode, or the terminal
+        // is gone.
         if Self::is_foreground() {
             erase_status();
             tcsetattr(stdin(), OptionalActions::Now, &self.original).unwrap_or_default();
@@ -92,7 +94,7 @@ impl Drop for Terminal {
     }
 }
 
-/// Makes room for a line of other output. The next [`Terminal::draw`] puts the status back.
+/// Erases the status line so that other output can be printed. The next [`Terminal::draw`] puts it back.
 fn erase_status() {
     if HAS_STATUS.swap(false, Ordering::Relaxed) {
         print(ERASE_LINE);

@@ -1,7 +1,5 @@
 //! Forwards a client's requests to a member. gRPC, JSON and page requests all go over HTTP/2.
 
-use crate::api::HttpBody;
-use crate::env::Network;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use futures_util::stream;
@@ -10,6 +8,8 @@ use http::{HeaderMap, Request, Response};
 use http_body::{Body as _, Frame};
 use http_body_util::{BodyExt as _, Empty, StreamBody};
 use hyper_util::rt::TokioIo;
+use quorate_base::env::Network;
+use quorate_server::api::HttpBody;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,18 +18,19 @@ use tonic::transport::{Channel, Endpoint};
 use tower::{ServiceExt as _, service_fn};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// So much for each request and for all of them: one whose client does not read must not stop the others.
+/// HTTP/2 window sizes per stream and per connection. The connection window is much larger, so that a client that stops
+/// reading doesn't block the other clients.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 
-/// One connection to a member, dialled when it is needed. Cheap to clone.
+/// One connection to a member, dialed on demand. Cheap to clone.
 #[derive(Clone, Debug)]
 pub(super) struct Upstream {
     channel: Channel,
 }
 
 impl Upstream {
-    /// `address`: `host:port` of a member's client port.
+    /// `address` is the `host:port` of a member's client port.
     pub(super) fn to(network: &Arc<dyn Network>, address: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .context("cannot parse a member's address")?;
@@ -46,17 +47,14 @@ impl Upstream {
         Ok(Self { channel })
     }
 
-    /// What the member answers.
-    ///
-    /// # Errors
-    /// It does not: why, in the transport's words.
+    /// Forwards a request and returns the member's response.
     pub(super) async fn pass<B>(&self, request: Request<B>) -> Result<Response<HttpBody>, String>
     where
         B: http_body::Body<Data = Bytes> + Send + 'static,
         B::Error: Into<tonic::codegen::StdError>,
     {
         let (mut parts, body) = request.into_parts();
-        // They are about the connection that the request came on.
+        // These headers only apply to the incoming connection.
         for header in [CONNECTION, HOST, TRANSFER_ENCODING, UPGRADE] {
             parts.headers.remove(header);
         }
@@ -79,7 +77,7 @@ fn relay(body: Body) -> HttpBody {
             Ok(frame) => (Ok(frame), Some(body)),
             Err(lost) => {
                 let mut trailers = HeaderMap::new();
-                // If its text doesn't fit into a header, the stream just ends.
+                // If the error's text isn't a valid header value, the stream just ends.
                 lost.add_header(&mut trailers).unwrap_or_default();
                 (Ok(Frame::trailers(trailers)), None)
             }

@@ -1,19 +1,20 @@
-//! What this member has applied that the archive might lack.
+//! Tracks the entries that this member has applied and the archive might lack.
 //!
-//! Every member keeps these notes. A follower's give the times of the entries that it must send if it becomes the leader. They
-//! also give the lag without asking the leader, whose task could be hanging, or missing.
+//! Every member records when it applied these entries. A follower needs the timestamps because it must upload the
+//! entries if it becomes the leader. The records also give the archive's lag without asking the leader, whose archive
+//! task could be hung or missing.
 
-use crate::archive::{CLOCK_SLACK_MS, Point, object};
-use crate::mvcc::hash::digest::Mark;
-use crate::node::replica::Replica;
+use crate::replica::Replica;
 use parking_lot::Mutex;
+use quorate_store::archive::{CLOCK_SLACK_MS, Point, object};
+use quorate_store::mvcc::hash::digest::Mark;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
-/// Two days of notes, and the marks of a full log.
+/// Enough for two days of timestamp records, and for the digest samples (`marks`) of a full log.
 const KEPT_MAX: usize = 200_000;
 
 pub struct ArchiveMonitor {
@@ -27,15 +28,19 @@ pub struct ArchiveMonitor {
 pub struct ArchiveStatus {
     /// The age of the oldest change that is not known to be restorable.
     pub behind: Duration,
-    /// When the last successful proof of the current line ran, in milliseconds since 1970.
+    /// When the current timeline was last verified successfully, in milliseconds since 1970.
     pub proven_ms: Option<u64>,
-    /// Whether a later proof found the archive damaged.
+    /// Whether a later verification found the archive damaged.
     pub has_failed_proof: bool,
     /// The oldest moment that can be restored.
     pub oldest_ms: Option<u64>,
-    /// Why this member's last request to the bucket failed.
+    /// Why this member's last request to the bucket failed, or else `key_error`.
     pub error: Option<String>,
-    /// Whether this member has the flag. Without it, it knows only `behind`.
+    /// Why this member's key file is unusable, or that it lacks one although the archive is encrypted.
+    pub key_error: Option<String>,
+    /// Whether the cluster has turned encryption on.
+    pub is_encrypted: bool,
+    /// Whether this member has `--archive URL`. If not, only `behind` and `is_encrypted` are meaningful.
     pub is_configured: bool,
 }
 
@@ -43,9 +48,10 @@ pub struct ArchiveStatus {
 struct Known {
     notes: VecDeque<Note>,
     marks: VecDeque<object::Mark>,
-    /// What the archive's task found out.
+    /// The status reported by the archive task.
     status: ArchiveStatus,
-    /// Small objects can get through while bases don't, so their success must not clear this.
+    /// Why the last base backup upload failed. It is kept separately because small log objects can succeed while large
+    /// base backups fail, and their success must not clear this error.
     base_error: Option<String>,
 }
 
@@ -68,7 +74,7 @@ impl ArchiveMonitor {
 
     /// `None` if neither this member nor the cluster has an archive.
     pub fn status(&self) -> Option<ArchiveStatus> {
-        // Otherwise a change of the last second would show as no lag at all.
+        // Record the applied position first. Otherwise a change made within the last second would not count as lag.
         self.take_note();
         let archived = self.replica.store().archived();
         let restorable = archived.and_then(|archived| archived.restorable);
@@ -84,7 +90,9 @@ impl ArchiveMonitor {
         (self.is_wanted || archived.is_some()).then(|| ArchiveStatus {
             behind: oldest.map_or(Duration::ZERO, |note| note.taken.elapsed()),
             is_configured: self.is_wanted,
-            error: known.status.error.clone().or(base_error),
+            is_encrypted: archived.is_some_and(|it| it.is_encrypted),
+            error: (known.status.error.clone().or(base_error))
+                .or_else(|| known.status.key_error.clone()),
             ..known.status.clone()
         })
     }
@@ -140,7 +148,7 @@ impl ArchiveMonitor {
             notes.drain(..notes.partition_point(|note| note.point.index <= archived.sent));
             marks.drain(..marks.partition_point(|mark| mark.index <= archived.sent));
         }
-        // The oldest note stays, because it gives the lag.
+        // Keep the oldest record, because the lag is computed from its age.
         if notes.len() > KEPT_MAX {
             notes.remove(1);
         }
@@ -148,8 +156,8 @@ impl ArchiveMonitor {
         index
     }
 
-    /// The notes and marks of the entries after `sent`, up to `last`. They end early where the clock was set back, so that the
-    /// names of objects show the jump. The first value is the last entry that they cover.
+    /// Returns the last index covered, and the timestamp records and digest samples for the entries after `sent`, up to
+    /// `last`. The range ends early if the clock was set back within it, so that the jump shows in the object names.
     pub(super) fn between(
         &self,
         sent: Point,

@@ -1,22 +1,26 @@
-//! The barrier before a linearizable read: one quorum round for all that wait, then until what it
-//! confirmed is applied here.
+//! The barrier before a linearizable read (Raft's ReadIndex).
 //!
-//! A follower asks the leader for the position and serves the data itself. No leader-lease reads: a
-//! restarted follower forgets the lease it gave.
+//! All waiting reads share one round. In it, a quorum confirms the leader, and this member then waits until it has
+//! applied the leader's commit position. A round always begins after its reads arrived, so that position covers every
+//! write that was acknowledged before them.
+//!
+//! A follower asks the leader for the position and serves the data itself. Leader leases are not used for reads,
+//! because a restarted follower forgets the lease it granted.
 
 use super::rounds::{Questions, Round, Rounds};
 use super::{NodeError, NodeMeters};
-use crate::canary::{Canary, planted};
-use crate::raft::{Consensus, LeaderHint, Links, MemberNode, position_from_proto};
-use crate::types::{NodeId, Position};
+use quorate_base::canary::{Canary, planted};
+use quorate_base::config::request_timeout;
+use quorate_base::types::{NodeId, Position};
+use quorate_raft::{Consensus, LeaderHint, Links, MemberNode, position_from_proto};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Reads that may wait for a round, and that share one; one more is refused.
+/// Maximum number of reads that can be queued, and that can share a round. Further reads are rejected.
 const READS_MAX: usize = 65_536;
 
-/// A round that takes longer is slow (etcd's time until it asks again).
+/// A round that takes longer counts as slow. This is etcd's retry interval for a read index.
 const SLOW_ROUND: Duration = Duration::from_millis(500);
 
 #[derive(Clone)]
@@ -26,7 +30,7 @@ pub(super) struct Barrier {
 }
 
 impl Barrier {
-    /// Makes the barrier and its worker; the caller runs [`Rounds::run`].
+    /// Creates the barrier and its worker. The caller must run [`Rounds::run`].
     pub(super) fn new(
         consensus: Consensus,
         links: Links,
@@ -41,22 +45,24 @@ impl Barrier {
         (Self { questions, meters }, rounds)
     }
 
-    /// Reads that wait for the next round, and how many may.
+    /// The number of reads queued for the next round, and the limit.
     pub(super) fn waiting(&self) -> (usize, usize) {
         self.questions.waiting()
     }
 
-    /// Returns once this member's state includes everything acknowledged before the call: up to the
-    /// position that is answered. Its term is that of the leader that a quorum confirmed after the
-    /// call began: a leader reads from its own first entry on.
+    /// Waits until this member's state includes everything that was acknowledged before the call, and returns the read
+    /// position.
+    ///
+    /// The position's term is the term of the leader that a quorum confirmed after the call began, because a leader
+    /// never returns a position before its own first entry.
     pub(super) async fn wait(&self, deadline: Instant) -> Result<Position, NodeError> {
-        let _place = self.meters.reads_pending.raised();
+        let _slot = self.meters.reads_pending.raised();
         let passed = self.questions.ask((), deadline).await;
         passed.inspect_err(|error| self.meters.count_rejected(*error))
     }
 }
 
-/// Raft's read index: the position up to which a read must see the log.
+/// Raft's read index: the log position that must be applied before a read.
 pub(super) struct ReadIndex {
     consensus: Consensus,
     links: Links,
@@ -69,18 +75,19 @@ impl Round for ReadIndex {
 
     async fn ask(&self, leader: &LeaderHint, reads: &[()]) -> Option<Vec<Position>> {
         let at = self.confirm(leader).await?;
-        // What was confirmed stays so. A newer position would be as far ahead of a member that lags.
-        // And to tell Raft of it once more could be to hear a leader that is dead.
+        // A confirmed position stays valid, so wait for it to be applied instead of starting another round. A lagging
+        // member would be just as far behind a newer position. Also, passing the position to Raft a second time could
+        // count as fresh contact with a leader that has since died.
         let is_applied = self.applied(leader, at).await;
         is_applied.then(|| vec![at; reads.len()])
     }
 }
 
 impl ReadIndex {
-    /// One confirmation by a quorum: the position to wait for.
+    /// Runs one quorum round, and returns the position to wait for.
     async fn confirm(&self, leader: &LeaderHint) -> Option<Position> {
         if *leader == LeaderHint::Unknown {
-            // Planted: a leader that may be none any more is asked all the same.
+            // Planted bug: ask the local Raft node even though it may have been deposed.
             if planted(Canary::LeaseReadWithoutBound) {
                 return self.consensus.read_index().await.ok();
             }
@@ -103,15 +110,15 @@ impl ReadIndex {
 
     async fn ask_leader(&self, leader: NodeId, member: &MemberNode) -> Option<Position> {
         let mut client = self.links.to(leader, member).ok()?.control;
-        let time_limit = self.consensus.timers().election;
+        let time_limit = request_timeout(self.consensus.timers().election);
         let call = client.read_index(self.consensus.read_index_request());
         let answer = timeout(time_limit, call).await.ok()?.ok()?.into_inner();
-        // Only the leader that was asked may answer.
+        // Accept a position only from the leader that was asked.
         let at = answer.position?;
         (answer.leader == leader).then_some(position_from_proto(at))
     }
 
-    /// Waits until this member's state includes what the leader had committed. False: it never will.
+    /// Waits until this member has applied the leader's commit position `at`. Returns false if it never will.
     async fn applied(&self, leader: &LeaderHint, at: Position) -> bool {
         if let LeaderHint::Other(leader, _) = leader {
             return self.consensus.applied_here(*leader, at).await;

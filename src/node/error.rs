@@ -1,34 +1,40 @@
-//! Why a request could not be carried out; `src/api/messages/status.rs` gives each its etcd code and text.
+//! The errors of a request. `src/server/api/messages/status.rs` maps each to its etcd code and text.
 
-use crate::mvcc::feature_level;
-use crate::state_machine::Refusal;
+use quorate_store::mvcc::feature_level;
+use quorate_store::state_machine::Refusal;
 use tokio::time::error::Elapsed;
 
-/// The most tokens that a cluster holds. Each member issues at most one per user and round, and a token lives for four rounds.
+/// The maximum number of auth tokens in a cluster. Each member issues at most one token per user in each expiry round,
+/// and a token lives for four rounds.
 pub(super) const TOKENS_MAX: u64 = 500_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NodeError {
-    /// The deadline passed, the client's own or ours.
+    /// The client's deadline or the server's has passed.
     #[error("request timed out")]
     Timeout,
     #[error("request timed out, possibly due to previous leader failure")]
     TimeoutLeaderFail,
     #[error("request timed out, possibly due to connection lost")]
     TimeoutConnectionLost,
-    /// A queue is full; certainly not carried out.
+    /// A queue is full. The request was not executed.
     #[error("too many requests")]
     TooManyRequests,
-    /// An answer of the state: a compacted revision, for one.
+    /// The state machine rejected the request, for example because the revision is compacted.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The store cannot be read: a damaged disk.
+    /// The store cannot be read, which indicates a damaged disk.
     #[error("corrupt cluster")]
     Corrupt,
-    /// This member's disk is full, and it stands by; certainly not carried out. Another member may answer.
+    /// This member is on standby because its disk is full. The request was not executed, and another member can serve
+    /// it.
     #[error("no space left on the disk of this member")]
     DiskFull,
-    /// This member has no leader, or has not caught up with it; certainly not carried out. Another member can answer.
+    /// This member lags too far behind the leader. The request was not executed, and another member can serve it.
+    #[error("this member is too far behind the leader")]
+    Behind,
+    /// This member has no leader, or has not caught up with it. The request was not executed, and another member can
+    /// serve it.
     #[error("this member is waiting for a quorum")]
     NoQuorum,
     #[error("server stopped")]
@@ -45,13 +51,13 @@ pub enum NodeError {
     /// Tokens are signed elsewhere: this member has no private key.
     #[error("token signing attempted with verify-only key")]
     VerifyOnly,
-    /// A member of an older version would not know what users and roles are.
+    /// A member runs an older version, which does not support users and roles.
     #[error(
         "users and roles require feature level {level}: upgrade all members to a version that \
          supports it",
-        level = feature_level::RIGHTS
+        level = feature_level::AUTH
     )]
-    RightsTooNew,
+    AuthUnsupported,
 }
 
 impl From<Elapsed> for NodeError {
@@ -61,7 +67,7 @@ impl From<Elapsed> for NodeError {
 }
 
 impl NodeError {
-    /// Whether the command may nevertheless take effect.
+    /// Whether the command may still take effect despite this error.
     pub fn is_unknown_outcome(self) -> bool {
         matches!(
             self,

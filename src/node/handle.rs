@@ -1,7 +1,8 @@
 //! [`Node`]: holds the parts of a running member, and starts them.
 
 use super::archive_monitor::ArchiveMonitor;
-use super::availability::AvailabilityWatch;
+use super::auth::Authenticator;
+use super::availability::{AvailabilityWatch, LeaderLinks};
 use super::barrier::Barrier;
 use super::inspection::Inspector;
 use super::leases::Leases;
@@ -10,19 +11,18 @@ use super::membership::Membership;
 use super::propose::{Proposer, Writes};
 use super::read::{Backups, Hashes, Reads};
 use super::replica::Replica;
-use super::rights::Authenticator;
 use super::times::Times;
 use super::upkeep::Compactor;
 use super::watch::{Watches, distribute};
-use crate::config::{Archive, Config};
-use crate::env::Env;
-use crate::raft::PeerMeters;
+use quorate_base::config::{Archive, Config};
+use quorate_base::env::Env;
+use quorate_raft::{Lane, PeerMeters};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// A running member, as the API sees it. A part only uses parts that are listed before it.
+/// A running member, as the API sees it. Each component only depends on the components listed before it.
 pub struct Node {
     pub replica: Arc<Replica>,
     pub availability: Arc<AvailabilityWatch>,
@@ -31,7 +31,7 @@ pub struct Node {
     pub leases: Arc<Leases>,
     pub watches: Watches,
     pub compactor: Compactor,
-    /// The parts' tasks, which end when the node is dropped. No task may hold the node.
+    /// The components' tasks, which are aborted when the node is dropped. No task may hold a reference to the node.
     _tasks: JoinSet<()>,
     pub membership: Membership,
     pub auth: Authenticator,
@@ -47,7 +47,7 @@ impl Node {
     /// Starts the API's side of a member on the current runtime.
     pub fn start(running: &Running, config: &Config, env: &Env) -> io::Result<Arc<Self>> {
         let (consensus, peers) = (&running.consensus, &running.peers);
-        // The path of a request, bottom-up.
+        // Build the components that a request passes through, starting with the lowest layer.
         let replica = Arc::new(Replica {
             identity: running.identity.clone(),
             meters: Arc::default(),
@@ -58,18 +58,29 @@ impl Node {
         });
         // Batches, read rounds and all other calls to peers each get their own connections.
         let [batch_links, round_links, links] = [(); 3].map(|()| running.links.separate());
-        let (proposer, batcher) = Proposer::new(consensus.clone(), batch_links.clone(), peers);
-        let (barrier, rounds) =
-            Barrier::new(consensus.clone(), round_links, replica.meters.clone());
-        let (availability, recovery) = AvailabilityWatch::new(replica.clone(), barrier);
+        let (barrier, rounds) = Barrier::new(
+            consensus.clone(),
+            round_links.clone(),
+            replica.meters.clone(),
+        );
+        let to_leader = LeaderLinks {
+            batches: batch_links.clone(),
+            rounds: round_links.clone(),
+        };
+        let (availability, recovery) = AvailabilityWatch::new(replica.clone(), barrier, to_leader);
+        let (proposer, batcher) = Proposer::new(availability.clone(), batch_links.clone(), peers);
         let reads = Arc::new(Reads::new(&availability, env.threads.worker("readers")?));
         let writes = Arc::new(Writes::new(reads.clone(), proposer));
 
-        // The tasks that serve it.
+        // Start the background tasks of those components.
         let mut tasks = JoinSet::new();
+        tasks.spawn(batch_links.keep_open(&[Lane::Entries]));
+        tasks.spawn(round_links.clone().keep_open(&[Lane::Control]));
+        tasks.spawn(links.clone().keep_open(&[Lane::Control, Lane::Relay]));
+        // Leases use the read rounds' connections, so that renewals don't wait behind a large write batch.
         let leases = Arc::new(Leases::start(
             writes.clone(),
-            batch_links,
+            round_links,
             peers,
             &mut tasks,
         ));
@@ -88,14 +99,8 @@ impl Node {
             reads: reads.clone(),
             hasher: env.threads.worker("hasher")?,
         };
-        let inspector = Arc::new(Inspector {
-            replica: replica.clone(),
-            leases: leases.clone(),
-            hub: running.hub.clone(),
-            links: links.clone(),
-            started_ms: env.clock.unix_ms(),
-        });
-        peers.set_figures(Arc::new(Arc::downgrade(&inspector)));
+        let inspector = Arc::new(Inspector::new(running, &availability, &leases));
+        peers.set_inspect_source(Arc::new(Arc::downgrade(&inspector)));
         Ok(Arc::new(Self {
             watches: Watches {
                 hub: running.hub.clone(),

@@ -1,47 +1,70 @@
-//! What the status page shows about this member and the others.
+//! Collects what this member and the others report about themselves, for the diagnosis and the web page.
 
+use super::availability::{Availability, AvailabilityWatch};
 use super::leases::Leases;
+use super::lifecycle::Running;
+use super::mtu_check::{MtuCheck, PADDING_BYTES};
 use super::replica::Replica;
-use crate::config::QUORATE_VERSION;
-use crate::proto::peer::{InspectRequest, InspectResponse};
-use crate::raft::{Figures, Links, Room, position_to_proto};
-use crate::types::NodeId;
-use crate::watch::Hub;
-use std::sync::{Arc, Weak};
+use futures_util::future::{BoxFuture, join_all};
+use parking_lot::Mutex;
+use quorate_base::config::QUORATE_VERSION;
+use quorate_base::types::NodeId;
+use quorate_proto::peer::condition::Service;
+use quorate_proto::peer::{BundlePartRequest, Condition, InspectRequest, InspectResponse};
+use quorate_raft::{Client, DiskSpace, InspectSource, Links, position_to_proto};
+use quorate_store::watch::Hub;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
+use tonic::{Code, Request};
 
-/// One member at one moment.
+/// A member's report is still useful if it takes this long.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The reports that the server adds.
+pub trait Reporter: Send + Sync {
+    /// The parts of this member's condition that the node doesn't know.
+    fn condition(&self) -> Condition;
+    /// A new diagnosis, as JSON.
+    fn diagnosis(&self) -> BoxFuture<'_, String>;
+    /// This member's part of a bug report, as JSON.
+    fn bundle_part(&self) -> String;
+}
+
+/// The unanswered calls of [`Inspector::ask_others`], at most one per member.
+#[derive(Default)]
+pub struct PendingInspections {
+    calls: JoinSet<(Observation, Duration)>,
+    members: BTreeSet<NodeId>,
+}
+
+/// An observation of one member's status at one moment.
 #[derive(Clone, Debug)]
 pub struct Observation {
     pub member: NodeId,
     /// Its response time, or `None` if it does not respond.
-    pub answered: Option<Duration>,
-    /// Its answer. If it wasn't asked, this holds what is known anyway, without an incarnation or counters.
-    pub said: Option<InspectResponse>,
+    pub round_trip: Option<Duration>,
+    /// The member's response. If it wasn't asked, this holds what is known locally, without an incarnation or counters.
+    pub response: Option<InspectResponse>,
 }
 
 pub struct Inspector {
-    pub(super) replica: Arc<Replica>,
-    pub(super) leases: Arc<Leases>,
-    pub(super) hub: Arc<Hub>,
-    pub(super) links: Links,
+    replica: Arc<Replica>,
+    leases: Arc<Leases>,
+    hub: Arc<Hub>,
+    availability: Arc<AvailabilityWatch>,
+    /// Used for nothing else, so that a large report on a bad link can't delay a request or cause a handover.
+    links: Links,
+    mtu_checks: Mutex<BTreeMap<NodeId, MtuCheck>>,
+    reporter: OnceLock<Weak<dyn Reporter>>,
     /// In milliseconds since 1970.
-    pub(super) started_ms: u64,
+    started_ms: u64,
 }
 
-/// The peer port outlives the node, and must not keep it alive.
-impl Figures for Weak<Inspector> {
-    fn tell(&self, answer: &mut InspectResponse) {
-        if let Some(inspector) = self.upgrade() {
-            inspector.tell(answer);
-        }
-    }
-}
-
-impl Inspector {
-    fn tell(&self, answer: &mut InspectResponse) {
+impl InspectSource for Inspector {
+    fn fill_inspection(&self, answer: &mut InspectResponse) {
         let meters = &self.replica.meters;
         answer.reads = self.replica.store_meters().ranges.value();
         answer.turned_away = meters.rejected.value();
@@ -50,36 +73,89 @@ impl Inspector {
         answer.watchers = self.hub.counts().watchers;
         answer.leases = self.leases.kept() as u64;
         answer.free_bytes = meters.free_bytes.value();
-        answer.disk_full = self.replica.consensus.room() != Room::Enough;
+        answer.disk_full = self.replica.consensus.disk_space() != DiskSpace::Enough;
         QUORATE_VERSION.clone_into(&mut answer.version);
         answer.started_ms = self.started_ms;
+        answer.condition = self.condition();
     }
 
-    pub fn look_at_itself(&self) -> Observation {
+    fn bundle_part(&self) -> Option<String> {
+        Some(self.reporter()?.bundle_part())
+    }
+}
+
+impl Inspector {
+    pub(super) fn new(
+        running: &Running,
+        availability: &Arc<AvailabilityWatch>,
+        leases: &Arc<Leases>,
+    ) -> Self {
+        Self {
+            replica: availability.replica.clone(),
+            leases: leases.clone(),
+            hub: running.hub.clone(),
+            availability: availability.clone(),
+            links: running.links.separate(),
+            mtu_checks: Mutex::default(),
+            reporter: OnceLock::new(),
+            started_ms: availability.replica.unix_ms(),
+        }
+    }
+
+    /// Only the first call has an effect.
+    pub fn set_reporter(&self, reporter: Weak<dyn Reporter>) {
+        self.reporter.get_or_init(|| reporter);
+    }
+
+    pub fn reporter(&self) -> Option<Arc<dyn Reporter>> {
+        self.reporter.get()?.upgrade()
+    }
+
+    fn condition(&self) -> Option<Condition> {
+        let heartbeat = self.replica.consensus.timers().heartbeat;
+        let link = |(id, _)| self.links.meters().of(id).link_condition(id, heartbeat);
+        let service = match self.availability.now() {
+            Availability::Serving => Service::Serving,
+            Availability::Starting | Availability::Stranded => Service::Starting,
+            Availability::Relaying => Service::Relaying,
+            Availability::CutOff => Service::CutOff,
+        };
+        let checks = self.mtu_checks.lock();
+        let losing = checks.iter().filter(|(_, it)| it.loses_large_packets());
+        Some(Condition {
+            losing_large_packets: losing.map(|(id, _)| *id).collect(),
+            service: service.into(),
+            is_starved: self.availability.is_starved(),
+            links: self.replica.others().into_iter().filter_map(link).collect(),
+            ..self.reporter()?.condition()
+        })
+    }
+
+    pub fn observe_self(&self) -> Observation {
         let identity = &self.replica.identity;
-        let mut said = InspectResponse {
+        let mut response = InspectResponse {
             cluster_id: identity.cluster_id,
             member_id: identity.member_id,
             name: identity.name.clone(),
             incarnation: self.links.me().incarnation,
             ..InspectResponse::default()
         };
-        self.replica.consensus.tell(&mut said);
-        self.tell(&mut said);
+        self.replica.consensus.fill_inspection(&mut response);
+        self.fill_inspection(&mut response);
         Observation {
             member: identity.member_id,
-            answered: Some(Duration::ZERO),
-            said: Some(said),
+            round_trip: Some(Duration::ZERO),
+            response: Some(response),
         }
     }
 
     /// What is known about the other members from the probes that run every second.
-    pub fn look_at_others(&self) -> Vec<Observation> {
+    fn observe_others(&self) -> Vec<Observation> {
         let status = self.replica.consensus.status();
         let leader = status.leader.unwrap_or(0);
         let liveness = self.replica.consensus.peer_liveness();
         let seen = self.replica.others().into_iter().map(|(id, member)| {
-            let heard = self.links.meters().of(id).heard();
+            let last_probe = self.links.meters().of(id).last_probe();
             let role = if id == leader {
                 "leader"
             } else if member.votes {
@@ -87,23 +163,23 @@ impl Inspector {
             } else {
                 "learner"
             };
-            // A leader knows it more exactly.
+            // The leader's replication progress is more exact than the probe.
             let matched = status.matched.get(&id).copied().flatten();
             let matched = matched.map(position_to_proto);
-            let last_log = heard.as_ref().and_then(|heard| heard.last_log);
+            let last_log = last_probe.as_ref().and_then(|probe| probe.last_log);
             let ends = [last_log, matched].into_iter().flatten();
             let last_log = ends.max_by_key(|end| (end.term, end.index));
             Observation {
                 member: id,
-                answered: heard.as_ref().and_then(|heard| heard.round_trip),
-                said: Some(InspectResponse {
+                round_trip: last_probe.as_ref().and_then(|probe| probe.round_trip),
+                response: Some(InspectResponse {
                     member_id: id,
                     name: member.name,
                     role: role.to_owned(),
                     term: status.term,
                     last_log,
                     term_ends: last_log.into_iter().collect(),
-                    disk_full: liveness.answers(id) && !liveness.has_room(id),
+                    disk_full: liveness.is_responding(id) && !liveness.has_disk_space(id),
                     ..InspectResponse::default()
                 }),
             }
@@ -111,39 +187,118 @@ impl Inspector {
         seen.collect()
     }
 
-    /// Asks the other members. For those that don't answer within `time_limit`, falls back to [`Self::look_at_others`].
-    pub async fn ask_others(&self, time_limit: Duration) -> Vec<Observation> {
-        let mut asked = JoinSet::new();
-        for (member, address) in self.replica.others() {
-            let Ok(links) = self.links.to(member, &address) else {
-                continue;
-            };
-            asked.spawn(async move {
-                let begun = Instant::now();
-                let mut client = links.control;
-                let answer = timeout(time_limit, client.inspect(InspectRequest::default())).await;
-                let said = answer.ok()?.ok()?.into_inner();
-                Some(Observation {
-                    member,
-                    answered: Some(begun.elapsed()),
-                    said: Some(said),
-                })
-            });
+    /// Asks the other members. For those that don't answer within `time_limit`, this returns what the probes know, and a
+    /// later call returns their answer.
+    pub async fn ask_others(
+        &self,
+        pending: &mut PendingInspections,
+        time_limit: Duration,
+    ) -> Vec<Observation> {
+        let (mut answers, others) = (Vec::new(), self.replica.others());
+        while let Some(Ok(late)) = pending.calls.try_join_next() {
+            answers.extend(self.finish_poll(pending, late));
         }
-        let mut all = self.look_at_others();
-        while let Some(seen) = asked.join_next().await {
-            if let Ok(Some(mut seen)) = seen
-                && let Some(known) = all.iter_mut().find(|known| known.member == seen.member)
+        self.mtu_checks
+            .lock()
+            .retain(|id, _| others.iter().any(|it| it.0 == *id));
+        for (member, address) in others {
+            if let Ok(links) = self.links.to(member, &address)
+                && pending.members.insert(member)
             {
-                // Released versions report a full disk only in Hello.
-                if let (Some(said), Some(heard)) = (&mut seen.said, &known.said)
-                    && said.version.is_empty()
-                {
-                    said.disk_full = heard.disk_full;
-                }
-                *known = seen;
+                let is_padded = self.mtu_checks.lock().entry(member).or_default().pads();
+                pending.calls.spawn(poll(member, links.control, is_padded));
             }
         }
-        all
+        let deadline = Instant::now() + time_limit;
+        while let Ok(Some(Ok(answer))) = timeout_at(deadline, pending.calls.join_next()).await {
+            answers.extend(self.finish_poll(pending, answer));
+        }
+        let complete =
+            |probed: Observation| match answers.iter().rposition(|it| it.member == probed.member) {
+                Some(newest) => self.combine(probed, answers.remove(newest)),
+                None => probed,
+            };
+        self.observe_others().into_iter().map(complete).collect()
     }
+
+    /// Returns `None` for a lost padded poll, which doesn't show that the member is down.
+    fn finish_poll(
+        &self,
+        pending: &mut PendingInspections,
+        (answer, took): (Observation, Duration),
+    ) -> Option<Observation> {
+        pending.members.remove(&answer.member);
+        let mut checks = self.mtu_checks.lock();
+        let is_lost = checks
+            .get_mut(&answer.member)?
+            .record(answer.response.is_some(), took);
+        (!is_lost).then_some(answer)
+    }
+
+    fn combine(&self, probed: Observation, mut answer: Observation) -> Observation {
+        let expected = (self.replica.identity.cluster_id, probed.member);
+        let Some(response) = &mut answer.response else {
+            // Don't wait for the next probe if the other connections have failed too.
+            let is_reachable = self.links.meters().of(probed.member).is_reachable();
+            return if is_reachable { probed } else { answer };
+        };
+        // `Inspect` checks no identities, so any process at the member's address answers it.
+        if (response.cluster_id, response.member_id) != expected {
+            return probed;
+        }
+        // Released versions report a full disk only in their `Hello` response.
+        if response.version.is_empty() {
+            response.disk_full = probed.response.is_some_and(|it| it.disk_full);
+        }
+        answer
+    }
+
+    /// Each member's part of a bug report, or why it is missing.
+    pub async fn bundle_parts(&self, deadline: Instant) -> Vec<(NodeId, Result<String, String>)> {
+        let ask = |(member, address)| async move {
+            let part = async {
+                let links = self.links.to(member, &address);
+                let mut client = links.map_err(|error| error.to_string())?.control;
+                match timeout_at(deadline, client.bundle_part(BundlePartRequest {})).await {
+                    Ok(Ok(part)) => Ok(part.into_inner().json),
+                    Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                        Err("it runs an older version".to_owned())
+                    }
+                    Ok(Err(status)) => Err(status.message().to_owned()),
+                    Err(_) => Err("it didn't respond in time".to_owned()),
+                }
+            };
+            (member, part.await)
+        };
+        let mut parts = join_all(self.replica.others().into_iter().map(ask)).await;
+        let own = self
+            .bundle_part()
+            .ok_or_else(|| "it is stopping".to_owned());
+        parts.push((self.replica.identity.member_id, own));
+        parts
+    }
+}
+
+/// Asks one member for its report. Also returns how long that took, even if it failed.
+async fn poll(member: NodeId, mut client: Client, is_padded: bool) -> (Observation, Duration) {
+    let mut request = Request::new(InspectRequest::default());
+    // HTTP/2's header compression can't shorten an X.
+    if is_padded && let Ok(padding) = "X".repeat(PADDING_BYTES).parse() {
+        request.metadata_mut().insert("quorate-padding", padding);
+    }
+    let begun = Instant::now();
+    let answer = timeout(INSPECT_TIMEOUT, client.inspect(request)).await;
+    let (response, took) = (
+        answer.ok().and_then(|it| Some(it.ok()?.into_inner())),
+        begun.elapsed(),
+    );
+    let round_trip = response.is_some().then_some(took);
+    (
+        Observation {
+            member,
+            round_trip,
+            response,
+        },
+        took,
+    )
 }

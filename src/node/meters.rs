@@ -1,51 +1,51 @@
 //! The metrics of a member's API side.
 
 use super::NodeError;
-use crate::telemetry::metrics::{Counter, Gauge, GaugeGuard, Latencies};
+use quorate_base::telemetry::metrics::{Counter, Gauge, GaugeGuard, Latencies};
 use std::sync::Arc;
 
-/// Long reads that may wait for the readers' thread; one more is rejected.
+/// Maximum number of long reads that can wait for the readers' thread. Further reads are rejected.
 pub(super) const LONG_READS_MAX: u64 = 16_384;
 
 #[derive(Debug, Default)]
 pub struct NodeMeters {
-    /// Commands whose clients wait.
+    /// Commands whose clients are waiting for a reply.
     pub proposals_pending: Gauge,
-    /// Commands that were not carried out, or of which it is not known.
+    /// Commands that failed or have an unknown outcome.
     pub proposals_failed: Counter,
-    /// Linearizable reads that wait for a quorum, and long ones that wait for their thread, or
-    /// are read.
+    /// Linearizable reads that are waiting for a quorum.
     pub reads_pending: Gauge,
+    /// Long reads that are queued or running on the readers' thread.
     pub long_reads_pending: Gauge,
     /// Commands and reads that were rejected because a queue was full.
     pub rejected: Counter,
-    /// Rounds behind linearizable reads that no quorum confirmed.
+    /// Read rounds that no quorum confirmed.
     pub read_indexes_failed: Counter,
     /// Rounds that took longer than half a second.
     pub slow_read_indexes: Counter,
-    /// Reads that took longer than etcd would pass over in silence.
+    /// Reads that took long enough for etcd to log a warning.
     pub slow_reads: Counter,
-    /// How often a leader became known.
+    /// How many times this member has learned of a new leader.
     pub leader_changes: Arc<Counter>,
-    /// Renewals that were acknowledged here, by the leader.
+    /// Renewals that this member acknowledged as the leader.
     pub leases_renewed: Counter,
-    /// Leases that were revoked here, by the leader, because their time was over.
+    /// Expired leases that this member revoked as the leader.
     pub leases_expired: Counter,
-    /// How long writes took, from their arrival to their answer.
+    /// Write latency, from arrival to response.
     pub writes: Latencies,
-    /// On the disk of the data directory; 0 before the first look.
+    /// Free space on the data directory's disk, or 0 before the first measurement.
     pub free_bytes: Gauge,
 }
 
 impl NodeMeters {
-    /// A place for a long read, if there is one. Short ones are made where they arrive.
+    /// Reserves a queue slot for a long read. Short reads need none, because they run on the thread that received them.
     pub(super) fn long_read(&self) -> Result<GaugeGuard<'_>, NodeError> {
-        let place = self.long_reads_pending.raised();
+        let slot = self.long_reads_pending.raised();
         if self.long_reads_pending.value() > LONG_READS_MAX {
             self.rejected.increment();
             return Err(NodeError::TooManyRequests);
         }
-        Ok(place)
+        Ok(slot)
     }
 
     pub(super) fn count_rejected(&self, error: NodeError) {
@@ -60,16 +60,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_long_read_more_than_there_are_places_is_rejected() {
+    fn long_read_beyond_the_limit_is_rejected() {
         let meters = NodeMeters::default();
-        let mut places = Vec::new();
+        let mut slots = Vec::new();
         for _ in 0..LONG_READS_MAX {
-            places.push(meters.long_read().unwrap());
+            slots.push(meters.long_read().unwrap());
         }
         let refused = meters.long_read().map(|_| ());
         assert_eq!(refused, Err(NodeError::TooManyRequests));
         assert_eq!(meters.rejected.value(), 1);
-        places.pop();
+        slots.pop();
         assert!(meters.long_read().is_ok());
     }
 }

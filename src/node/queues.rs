@@ -1,12 +1,12 @@
-//! How full the queues are that requests wait in; `docs/operations.md` has the list.
+//! The fill levels of the request queues, which `docs/monitoring.md` lists.
 
 use super::Node;
 use super::meters::LONG_READS_MAX;
-use crate::raft::FORWARDS_MAX;
+use quorate_raft::FORWARDS_MAX;
 
 pub struct QueueLevel {
     pub name: &'static str,
-    /// One more is refused with "too many requests".
+    /// Requests beyond this limit are rejected with "too many requests".
     pub limit: usize,
     pub waiting: usize,
 }

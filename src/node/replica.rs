@@ -1,16 +1,16 @@
-//! This member's copy of the log and the state, and what it can tell from them without asking another member.
+//! This member's copy of the log and the state, and the queries that need no other member.
 
 use super::error::NodeError;
 use super::meters::NodeMeters;
-use crate::env::{Clock, Randomness};
-use crate::mvcc::{
+use quorate_base::env::{Clock, Randomness};
+use quorate_base::types::{ClusterId, NodeId, Revision};
+use quorate_raft::log::SegmentedLog;
+use quorate_raft::{self as raft, Consensus, DiskSpace, LeaderWatch, Member, MemberNode};
+use quorate_store::auth::AuthStore;
+use quorate_store::mvcc::{
     Alarm, Alarms, DowngradeTarget, FeatureLevel, Sizes, Store, StoreMeters, feature_level,
 };
-use crate::raft::log::SegmentedLog;
-use crate::raft::{self, Consensus, LeaderWatch, Member, MemberNode, Room};
-use crate::rights::Rights;
-use crate::state_machine::Caller;
-use crate::types::{ClusterId, NodeId, Revision};
+use quorate_store::state_machine::Caller;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -21,9 +21,9 @@ const LEVEL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size of etcd's smallest database file.
 const DATABASE_BYTES_MIN: u64 = 20_480;
 
-/// Its answers reflect the log as far as this member has applied it, so they can be stale.
+/// Results reflect the log only as far as this member has applied it, so they can be stale.
 pub struct Replica {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub meters: Arc<NodeMeters>,
     /// This member refuses writes that would take the state beyond this size.
     pub quota_bytes: Option<u64>,
@@ -33,7 +33,7 @@ pub struct Replica {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct MemberIdentity {
     pub cluster_id: ClusterId,
     pub member_id: NodeId,
     pub name: String,
@@ -61,7 +61,7 @@ impl NodeStatus {
     }
 }
 
-/// Consensus.
+/// Queries about Raft's state.
 impl Replica {
     pub fn raft_status(&self) -> raft::Status {
         self.consensus.status()
@@ -94,7 +94,7 @@ impl Replica {
 
     /// Whether this member accepts no entries because its disk is full.
     pub(super) fn is_on_standby(&self) -> bool {
-        self.consensus.room() == Room::StandsBy
+        self.consensus.disk_space() == DiskSpace::Standby
     }
 
     /// All members, sorted by id.
@@ -117,27 +117,28 @@ impl Replica {
         others.collect()
     }
 
-    /// The liveness check for a watchdog. It never returns if this thread or Raft's task hangs, and is false if the log's
-    /// writer has been stuck for `limit`. A member that only lacks a leader passes.
-    pub async fn has_pulse(&self, limit: Duration) -> bool {
+    /// The liveness check for a watchdog. It never returns if this thread or Raft's task hangs, and is false if the
+    /// log's writer has been stuck for `limit`. A member that only lacks a leader passes.
+    pub async fn is_alive(&self, limit: Duration) -> bool {
         let pending = self.log().oldest_pending();
-        pending.is_none_or(|age| age < limit) && self.consensus.has_a_turn().await
+        pending.is_none_or(|age| age < limit) && self.consensus.ping_core().await
     }
 
-    /// Apply steps and reads that took long enough for etcd to log a warning.
+    /// The number of apply steps and reads that took long enough for etcd to log a warning.
     pub fn slow_applies(&self) -> u64 {
         self.consensus.slow_applies() + self.meters.slow_reads.value()
     }
 }
 
-/// The state.
+/// Queries about the applied state.
 impl Replica {
-    /// Not public: clients' data must be read through [`Reads`](super::read::Reads), which checks freshness and rights.
+    /// Not public: clients' data must be read through [`Reads`](super::read::Reads), which checks freshness and
+    /// permissions.
     pub(super) fn store(&self) -> Arc<Store> {
         self.consensus.store().load_full()
     }
 
-    /// When the archive's current line began.
+    /// When the archive's current timeline began, in milliseconds since 1970.
     pub fn archive_started_ms(&self) -> Option<u64> {
         self.store().archived().map(|it| it.line.started_ms)
     }
@@ -175,32 +176,33 @@ impl Replica {
     }
 
     /// Whether authentication is enabled.
-    pub fn is_guarded(&self) -> bool {
-        self.consensus.store().load().is_guarded()
+    pub fn is_auth_enabled(&self) -> bool {
+        self.consensus.store().load().is_auth_enabled()
     }
 
-    pub fn rights(&self) -> Arc<Rights> {
-        self.store().rights()
+    pub fn auth(&self) -> Arc<AuthStore> {
+        self.store().auth()
     }
 
     /// Signals every change of users, roles or the feature level.
-    pub fn rights_changes(&self) -> watch::Receiver<()> {
-        self.store().rights_changes()
+    pub fn auth_changes(&self) -> watch::Receiver<()> {
+        self.store().auth_changes()
     }
 
     /// The caller for commands that this member issues on its own.
-    pub fn itself(&self) -> Caller {
-        // Older members cannot decode `Caller::Member`, and they check no rights anyway.
-        if self.store().level() >= feature_level::RIGHTS {
+    pub fn internal_caller(&self) -> Caller {
+        // Older members cannot decode `Caller::Member`, and they check no permissions anyway.
+        if self.store().level() >= feature_level::AUTH {
             Caller::Member
         } else {
             Caller::Nobody
         }
     }
 
-    /// Whether every member supports a feature level. Waits briefly, because a new cluster needs a second to agree on it.
+    /// Whether every member supports a feature level. Waits briefly, because a new cluster needs a second to agree on
+    /// it.
     pub async fn reaches(&self, level: FeatureLevel) -> bool {
-        let mut changes = self.rights_changes();
+        let mut changes = self.auth_changes();
         let is_known = changes.wait_for(|()| self.store().level() >= level);
         matches!(timeout(LEVEL_TIMEOUT, is_known).await, Ok(Ok(_)))
     }

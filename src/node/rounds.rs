@@ -1,26 +1,29 @@
-//! Questions that only the leader can answer: one round for all that wait.
+//! Batches the queries that only the leader can answer: all waiting queries share one round.
 //!
-//! While a round is under way the next one forms by itself, so that every question is asked in a
-//! round that began after it arrived. All of them are harmless to ask twice: a round without an
-//! answer is simply repeated with the next leader, for as long as a caller waits.
+//! Queries that arrive during a round wait for the next one, so every query is answered by a round that began after it
+//! arrived. Linearizable reads and lease renewals depend on that. All queries are safe to repeat, so a failed round is
+//! retried with the next leader for as long as a caller is waiting.
 
 use super::NodeError;
-use crate::raft::{Consensus, LeaderHint, LeaderWatch};
+use quorate_raft::{Consensus, LeaderHint, LeaderWatch};
 use std::future::Future;
 use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
-/// How long to wait for news of a leader before asking again.
+/// How long to wait for a leader change before retrying.
 const LEADER_WAIT: Duration = Duration::from_millis(20);
 
-/// How one kind of question is asked.
+/// How often a pending round checks for a leader change, and whether its callers have left.
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Sends one kind of query to the leader.
 pub(super) trait Round: Send + Sync {
     type Question: Copy + Send + Sync;
     type Answer: Send;
 
-    /// Asks the leader once. One answer for each question, in their order; `None`: not answered.
+    /// Asks the leader once. Returns one answer for each question, in order, or `None` if the round failed.
     fn ask(
         &self,
         leader: &LeaderHint,
@@ -46,7 +49,7 @@ impl<Q, A> Clone for Questions<Q, A> {
 }
 
 impl<Q, A> Questions<Q, A> {
-    /// Questions that wait for the next round, and how many may.
+    /// The number of questions queued for the next round, and the limit.
     pub(super) fn waiting(&self) -> (usize, usize) {
         let limit = self.queue.max_capacity();
         (limit - self.queue.capacity(), limit)
@@ -64,7 +67,7 @@ impl<Q, A> Questions<Q, A> {
     }
 }
 
-/// The other end: asks what waits.
+/// The worker's end of the queue, which runs the rounds.
 pub(super) struct Rounds<R: Round> {
     waiting: mpsc::Receiver<Waiting<R::Question, R::Answer>>,
     questions_max: usize,
@@ -73,7 +76,7 @@ pub(super) struct Rounds<R: Round> {
 }
 
 impl<R: Round> Rounds<R> {
-    /// At most `questions_max` may wait, and as many share a round.
+    /// `questions_max` limits both the queue and the size of a round.
     pub(super) fn new(
         round: R,
         consensus: Consensus,
@@ -89,13 +92,18 @@ impl<R: Round> Rounds<R> {
         (Questions { queue }, rounds)
     }
 
-    /// Runs until every [`Questions`] is gone, or consensus is over.
+    /// Runs until every [`Questions`] is dropped, or consensus stops.
     pub(super) async fn run(mut self) {
         let mut leaders = self.consensus.leader_watch();
         while let Some(first) = self.waiting.recv().await {
             let mut group = vec![first];
             while self.gather(&mut group) {
                 if let Some(answers) = self.answers(&leaders.hint(), &group).await {
+                    debug_assert_eq!(
+                        answers.len(),
+                        group.len(),
+                        "each question must have one answer"
+                    );
                     for (waiting, answer) in group.drain(..).zip(answers) {
                         // The caller may have left.
                         waiting.answer.send(answer).ok();
@@ -107,8 +115,8 @@ impl<R: Round> Rounds<R> {
         }
     }
 
-    /// Adds what arrived meanwhile to the group, up to its limit, and leaves out callers that left.
-    /// Whether there is anything to ask.
+    /// Adds newly queued questions to the group, up to its limit, and drops those whose callers have left. Returns
+    /// whether any remain.
     fn gather(&mut self, group: &mut Vec<Waiting<R::Question, R::Answer>>) -> bool {
         if group.is_empty() {
             return false;
@@ -122,20 +130,19 @@ impl<R: Round> Rounds<R> {
         !group.is_empty()
     }
 
-    /// Asks once. A round may last, because a member that is behind applies first; it is given up
-    /// when every caller has left.
+    /// Runs one round. A round can take a long time, because of a slow link or because this member must catch up first.
+    /// Retrying would not be faster, so the round is abandoned only when the leader changes or every caller has left.
     async fn answers(
         &self,
         leader: &LeaderHint,
         group: &[Waiting<R::Question, R::Answer>],
     ) -> Option<Vec<R::Answer>> {
         let questions: Vec<_> = group.iter().map(|waiting| waiting.question).collect();
-        // Longer than a leader needs to find that it has no majority: such a round has an outcome, which is counted.
-        let time_limit = self.consensus.timers().election * 2;
         let mut answers = pin!(self.round.ask(leader, &questions));
         loop {
-            match timeout(time_limit, &mut answers).await {
+            match timeout(CHECK_INTERVAL, &mut answers).await {
                 Ok(answers) => return answers,
+                Err(_) if self.consensus.leader_watch().hint() != *leader => return None,
                 Err(_) if group.iter().all(|waiting| waiting.answer.is_closed()) => return None,
                 Err(_) => {}
             }
@@ -143,10 +150,10 @@ impl<R: Round> Rounds<R> {
     }
 }
 
-/// Waits for news of a leader, but not for long: one that is known may only now be able to answer.
+/// Waits briefly for a leader change. The wait is short because the current leader may just have become able to
+/// respond.
 ///
-/// # Errors
-/// [`NodeError::Stopped`]: consensus is over, and no leader will ever be known here.
+/// Fails with [`NodeError::Stopped`] once consensus has stopped.
 pub(super) async fn next_leader(
     consensus: &Consensus,
     leaders: &mut LeaderWatch,

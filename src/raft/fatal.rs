@@ -6,8 +6,8 @@ pub enum FatalError {
     /// A newer build wrote something that this build can never read.
     #[error("{0}")]
     NewerFormat(String),
-    /// The log has lost entries that this member had acknowledged, and perhaps a vote with them, so
-    /// it must never vote again (`peer/append/acknowledged.rs`).
+    /// The log has lost entries that this member had acknowledged, and possibly a vote too, so the member must never
+    /// vote again (`peer/append/acknowledged.rs`).
     #[error("{0}")]
     LogLost(String),
     /// A row of the state can no longer be read. Holds RocksDB's message.

@@ -1,20 +1,18 @@
 //! Checks every format version in a member's directory before anything in it is written.
 //!
-//! Opening a part already changes it: the log starts a segment, RocksDB writes files, half-made
-//! snapshots are removed. A directory that a newer build has used must stay as it is, so that the
-//! newer build can go on with it.
+//! Opening a component already modifies it: the log starts a segment, RocksDB writes files, and incomplete snapshots
+//! are removed. A directory that a newer build has used must stay unchanged, so that the newer build can still use it.
 
 use super::apply::state_dir::StateDir;
 use super::log::SegmentedLog;
 use super::snapshot::manifest;
-use crate::env::Disk;
-use crate::state_machine::StateOptions;
+use quorate_base::env::Disk;
+use quorate_store::state_machine::StateOptions;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-/// # Errors
-/// One sentence naming the part that a newer build wrote.
+/// Fails if a newer build wrote the state, the log or a snapshot. The error names the part.
 pub fn check_formats(member_dir: &Path, disk: &Arc<dyn Disk>) -> io::Result<()> {
     StateDir::new(member_dir.to_owned(), disk.clone(), StateOptions::default()).check_format()?;
     SegmentedLog::check_formats(&member_dir.join("log"), disk.as_ref())

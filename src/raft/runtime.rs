@@ -1,17 +1,17 @@
 //! openraft's tokio runtime, with a lower bound on its timeouts.
 //!
-//! openraft drops a heartbeat that isn't answered within one heartbeat interval, and has no setting
-//! for that. A leader whose followers are further away would never see an answer. Our calls to peers
-//! have their own deadlines (`peer/network.rs`), so openraft's only need to stay out of the way.
-//! openraft 0.10.2 waits for the answer, which makes this file unnecessary.
+//! openraft drops a heartbeat that gets no response within one heartbeat interval, and has no setting for that. A
+//! leader whose followers are further away would never see a response. Our calls to peers have their own deadlines
+//! (`peer/network.rs`), so openraft's only need to be longer. openraft 0.10.2 waits for the response, which makes this
+//! file unnecessary.
 
 use openraft::{AsyncRuntime, OptionalSend};
 use openraft_rt_tokio::TokioRuntime;
 use std::time::Duration;
 
-/// Longer than any usable round trip. openraft's only timeout that isn't for a call to a peer is
-/// this long already.
-const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// The lower bound for openraft's timeouts, longer than any usable round trip. Only one of its timeouts isn't for a
+/// peer call. That timeout waits for a task to stop and returns as soon as the task exits, so raising it is harmless.
+pub(crate) const TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 #[derive(Debug)]
 pub struct Runtime<Inner = TokioRuntime>(Inner);

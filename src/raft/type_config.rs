@@ -1,14 +1,13 @@
-//! The types with which openraft is configured, and conversions to our own. [`super::wire`] encodes
-//! them.
+//! The types that openraft is configured with, and conversions to our own. [`super::wire`] encodes them.
 
 use super::runtime::Runtime;
-use crate::state_machine::Reply;
-use crate::types::{NodeId, Position};
 use bytes::Bytes;
 use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_std};
 use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
+use quorate_base::types::{NodeId, Position};
+use quorate_store::state_machine::Reply;
 use std::fmt;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,7 +19,7 @@ impl RaftTypeConfig for TypeConfig {
     type NodeId = NodeId;
     type Node = MemberNode;
     type Term = u64;
-    /// One leader per term (invariant 12): a term names its leader, so a log id names one entry.
+    /// One leader per term (invariant 12): a term identifies its leader, so a log ID identifies one entry.
     type LeaderId = leader_id_std::LeaderId<u64, NodeId>;
     type Vote = openraft::Vote<Self::LeaderId>;
     type Payload = EntryPayload<Batch, NodeId, MemberNode>;
@@ -53,19 +52,19 @@ impl fmt::Display for Batch {
     }
 }
 
-/// What the replicated membership stores of a member.
+/// A member's record in the replicated membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberNode {
-    /// The name in `--initial-cluster`. The member may publish another one when it starts.
+    /// The name in `--initial-cluster`. The member can publish a different one when it starts.
     pub name: String,
     pub peer_urls: Vec<String>,
-    /// Whether clients see a voter. To Raft a founding member is a voter from the start, and a
-    /// member added later once it has caught up.
+    /// Whether clients see this member as a voter. In Raft, an initial member is a voter from the start, but a member
+    /// that is added later becomes one only after it has caught up.
     pub votes: bool,
 }
 
-/// A responder that calls a closure: on the apply thread after a success, on Raft's thread after a
-/// refusal. So the closure must only pass the value on.
+/// A responder that calls a closure: on the apply thread after a success, and on Raft's thread after a rejection. The
+/// closure must therefore do nothing but pass the value on.
 pub struct OnComplete<T>(pub Box<dyn FnOnce(T) + Send>);
 
 impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for OnComplete<T> {
@@ -74,26 +73,25 @@ impl<T: OptionalSend + 'static> Responder<TypeConfig, T> for OnComplete<T> {
     }
 }
 
-pub(in crate::raft) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
-pub(in crate::raft) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
-pub(in crate::raft) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
-pub(in crate::raft) type StoredMembership =
-    openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
+pub(crate) type LogId = openraft::type_config::alias::LogIdOf<TypeConfig>;
+pub(crate) type Vote = openraft::type_config::alias::VoteOf<TypeConfig>;
+pub(crate) type Entry = openraft::type_config::alias::EntryOf<TypeConfig>;
+pub(crate) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<TypeConfig>;
 pub type Membership = openraft::Membership<NodeId, MemberNode>;
-pub(in crate::raft) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
+pub(crate) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<TypeConfig>;
 
-pub(in crate::raft) fn position_of(log_id: &LogId) -> Position {
+pub(crate) fn position_of(log_id: &LogId) -> Position {
     Position {
         term: log_id.leader_id.term,
         index: log_id.index,
     }
 }
 
-pub(in crate::raft) fn log_id_of(position: Position) -> LogId {
+pub(crate) fn log_id_of(position: Position) -> LogId {
     LogId::new(position.term.into(), position.index)
 }
 
-pub(in crate::raft) fn vote_of(term: u64, node: NodeId, committed: bool) -> Vote {
+pub(crate) fn vote_of(term: u64, node: NodeId, committed: bool) -> Vote {
     Vote {
         leader_id: leader_id_std::LeaderId {
             term,

@@ -1,7 +1,7 @@
-//! Encodes Raft's values: entry payloads and memberships on disk and on the wire, votes and
-//! positions in `peer.proto`.
+//! Encodes Raft's values: entry payloads and memberships for the disk and the network, and votes and positions for
+//! `peer.proto`.
 //!
-//! The first byte of a payload tells its kind and format version:
+//! The first byte of a payload gives its kind and format version:
 //!
 //! | first byte | then |
 //! |---|---|
@@ -13,17 +13,17 @@ use super::type_config::{
     Batch, Entry, LogId, MemberNode, Membership, StoredMembership, TypeConfig, Vote, log_id_of,
     position_of, vote_of,
 };
-use crate::proto::peer;
-use crate::state_machine::{LEVELED_FORMAT_VERSION, codec};
-use crate::types::{NodeId, Position};
 use bytes::Bytes;
 use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use quorate_base::types::{NodeId, Position};
+use quorate_proto::peer;
+use quorate_store::state_machine::{LEVELED_FORMAT_VERSION, codec};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-/// The format of memberships. A member refuses versions that it does not know.
+/// The format version of memberships. A member rejects unknown versions.
 const MEMBERSHIP_FORMAT_VERSION: u8 = 1;
 
 const BLANK: u8 = 0xf0;
@@ -49,7 +49,7 @@ impl From<WireError> for io::Error {
 
 type Payload = EntryPayload<Batch, NodeId, MemberNode>;
 
-pub(in crate::raft) fn encode_payload(payload: &Payload) -> Bytes {
+pub(crate) fn encode_payload(payload: &Payload) -> Bytes {
     match payload {
         EntryPayload::Blank => Bytes::from_static(&[BLANK]),
         EntryPayload::Normal(batch) => batch.0.clone(),
@@ -61,7 +61,7 @@ pub(in crate::raft) fn encode_payload(payload: &Payload) -> Bytes {
     }
 }
 
-pub(in crate::raft) fn decode_payload(bytes: Bytes) -> Result<Payload, WireError> {
+pub(crate) fn decode_payload(bytes: Bytes) -> Result<Payload, WireError> {
     match bytes.first() {
         None => Err(WireError::Malformed("log entry: empty payload")),
         Some(&BLANK) => Ok(EntryPayload::Blank),
@@ -77,7 +77,7 @@ pub(in crate::raft) fn decode_payload(bytes: Bytes) -> Result<Payload, WireError
 
 #[derive(Serialize, Deserialize)]
 struct MembershipForm {
-    /// One set, or two while a change is in flight (joint consensus).
+    /// One set of voters, or two during a membership change (joint consensus).
     voters: Vec<BTreeSet<NodeId>>,
     nodes: BTreeMap<NodeId, NodeForm>,
 }
@@ -89,7 +89,7 @@ struct NodeForm {
     votes: bool,
 }
 
-pub(in crate::raft) fn encode_membership(membership: &Membership) -> Bytes {
+pub(crate) fn encode_membership(membership: &Membership) -> Bytes {
     let form = MembershipForm {
         voters: membership.get_joint_config().clone(),
         nodes: membership
@@ -107,11 +107,11 @@ pub(in crate::raft) fn encode_membership(membership: &Membership) -> Bytes {
             .collect(),
     };
     let mut bytes = vec![MEMBERSHIP_FORMAT_VERSION];
-    serde_json::to_writer(&mut bytes, &form).expect("plain data into memory always serializes");
+    serde_json::to_writer(&mut bytes, &form).expect("serializing plain data to memory cannot fail");
     bytes.into()
 }
 
-pub(in crate::raft) fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
+pub(crate) fn decode_membership(bytes: &[u8]) -> Result<Membership, WireError> {
     let (&version, body) = bytes
         .split_first()
         .ok_or(WireError::Malformed("membership: empty"))?;
@@ -140,8 +140,8 @@ pub(in crate::raft) fn decode_membership(bytes: &[u8]) -> Result<Membership, Wir
     Membership::new(form.voters, nodes).map_err(|_| WireError::Malformed("membership: voters"))
 }
 
-/// A stored membership from the bytes that the state keeps of it.
-pub(in crate::raft) fn stored_membership(
+/// Decodes the membership that the state machine has stored.
+pub(crate) fn stored_membership(
     stored: Option<&(Position, Bytes)>,
 ) -> io::Result<StoredMembership> {
     match stored {
@@ -153,7 +153,7 @@ pub(in crate::raft) fn stored_membership(
     }
 }
 
-pub(in crate::raft) fn vote_to_proto(vote: &Vote) -> peer::Vote {
+pub(crate) fn vote_to_proto(vote: &Vote) -> peer::Vote {
     peer::Vote {
         term: vote.leader_id.term,
         node: vote.leader_id.voted_for,
@@ -161,35 +161,35 @@ pub(in crate::raft) fn vote_to_proto(vote: &Vote) -> peer::Vote {
     }
 }
 
-pub(in crate::raft) fn vote_from_proto(vote: Option<peer::Vote>) -> Result<Vote, WireError> {
+pub(crate) fn vote_from_proto(vote: Option<peer::Vote>) -> Result<Vote, WireError> {
     let vote = vote.ok_or(WireError::Malformed("peer message: no vote"))?;
     Ok(vote_of(vote.term, vote.node, vote.committed))
 }
 
-pub(crate) fn position_to_proto(position: Position) -> peer::Position {
+pub fn position_to_proto(position: Position) -> peer::Position {
     peer::Position {
         term: position.term,
         index: position.index,
     }
 }
 
-pub(crate) fn position_from_proto(position: peer::Position) -> Position {
+pub fn position_from_proto(position: peer::Position) -> Position {
     Position {
         term: position.term,
         index: position.index,
     }
 }
 
-pub(in crate::raft) fn log_id_to_proto(log_id: &LogId) -> peer::Position {
+pub(crate) fn log_id_to_proto(log_id: &LogId) -> peer::Position {
     position_to_proto(position_of(log_id))
 }
 
-pub(in crate::raft) fn log_id_from_proto(position: peer::Position) -> LogId {
+pub(crate) fn log_id_from_proto(position: peer::Position) -> LogId {
     log_id_of(position_from_proto(position))
 }
 
-/// `acknowledged`: the last entry of this leader that the receiver has acknowledged.
-pub(in crate::raft) fn append_to_proto(
+/// `acknowledged` is the last entry that the receiver has acknowledged to this leader.
+pub(crate) fn append_to_proto(
     request: &AppendEntriesRequest<TypeConfig>,
     acknowledged: Option<LogId>,
 ) -> peer::AppendRequest {
@@ -208,10 +208,11 @@ pub(in crate::raft) fn append_to_proto(
         leader_commit: request.leader_commit.as_ref().map(log_id_to_proto),
         acknowledged: acknowledged.as_ref().map(log_id_to_proto),
         only_asks: false,
+        report: None,
     }
 }
 
-pub(in crate::raft) fn append_from_proto(
+pub(crate) fn append_from_proto(
     request: peer::AppendRequest,
 ) -> Result<AppendEntriesRequest<TypeConfig>, WireError> {
     let mut entries = Vec::with_capacity(request.entries.len());
@@ -246,9 +247,7 @@ pub(in crate::raft) fn append_from_proto(
     })
 }
 
-pub(in crate::raft) fn answer_to_proto(
-    answer: &StreamAppendResult<TypeConfig>,
-) -> peer::AppendResponse {
+pub(crate) fn answer_to_proto(answer: &StreamAppendResult<TypeConfig>) -> peer::AppendResponse {
     use peer::append_response::Answer;
     peer::AppendResponse {
         answer: Some(match answer {
@@ -258,11 +257,12 @@ pub(in crate::raft) fn answer_to_proto(
             Err(StreamAppendError::Conflict(at)) => Answer::Conflict(log_id_to_proto(at)),
             Err(StreamAppendError::HigherVote(vote)) => Answer::HigherVote(vote_to_proto(vote)),
         }),
+        report: None,
     }
 }
 
-pub(in crate::raft) fn answer_from_proto(
-    answer: peer::AppendResponse,
+pub(crate) fn answer_from_proto(
+    answer: &peer::AppendResponse,
 ) -> Result<StreamAppendResult<TypeConfig>, WireError> {
     use peer::append_response::Answer;
     match answer

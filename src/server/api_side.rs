@@ -1,17 +1,19 @@
-//! The API's side of a member: lets clients in once the member is ready, and serves them until it stops.
+//! The API half of a member. It admits clients once the member is ready, and serves them until it stops.
 
 use super::front::Front;
 use super::report::Vitals;
 use crate::api::{EtcdService, Limits};
-use crate::config::Config;
-use crate::env::Env;
+use crate::diagnosis::{Certificates, Monitor};
 use crate::http::Site;
-use crate::node::{Availability, BackgroundTasks, Node, NodeError, Running};
-use crate::start::{first_user, stateful_set};
-use crate::state_machine::command::{Caller, Command, MemberAttributes};
-use crate::telemetry::audit::AuditLog;
-use crate::types::HexId;
+use crate::start::{first_user, peer_url, stateful_set};
 use anyhow::Context;
+use quorate_base::config::Config;
+use quorate_base::env::Env;
+use quorate_base::env::local_members::ADMIN_SOCKET;
+use quorate_base::telemetry::audit::AuditLog;
+use quorate_base::types::HexId;
+use quorate_node::{ArchiveTask, Availability, BackgroundTasks, Node, NodeError, Running};
+use quorate_store::state_machine::command::{Caller, Command, MemberAttributes};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,8 +21,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+/// How often a member with an unregistered peer URL checks whether that has changed.
+const ADVICE_INTERVAL: Duration = Duration::from_secs(1);
 const PUBLISH_RETRY: Duration = Duration::from_millis(100);
-/// How long a member that has left the cluster waits for the others to confirm its removal, which makes it stop.
+/// How long a member that has left the cluster waits for the other members to confirm its removal. That confirmation
+/// stops the member.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a starting member updates its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,17 +37,20 @@ pub(super) struct ApiSide<'a> {
     node: Arc<Node>,
     service: EtcdService,
     site: Site,
-    _relay: JoinSet<()>,
+    pub(super) archive: ArchiveTask,
+    _tasks: JoinSet<()>,
 }
 
 impl<'a> ApiSide<'a> {
     pub(super) fn start(
         running: Running,
+        certificates: Certificates,
         config: &'a Config,
         env: &'a Env,
         vitals: &'a Vitals,
     ) -> anyhow::Result<Self> {
         let node = Node::start(&running, config, env).context("cannot start the API tasks")?;
+        let archive = ArchiveTask::start(&node, &running, config, env)?;
         let audit = config.audit_log.as_ref();
         let audit =
             audit.map(|output| AuditLog::open(output, env).context("cannot open the audit log"));
@@ -52,20 +60,25 @@ impl<'a> ApiSide<'a> {
             audit.transpose()?.map(Arc::new),
         );
         let Running { peers, .. } = running;
-        let mut relay = JoinSet::new();
-        relay.spawn(service.clone().answer_relayed(peers.relayed_calls()));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(service.clone().answer_relayed(peers.relayed_calls()));
+        let monitor = Monitor::new(node.clone(), certificates, config, env)
+            .context("cannot start the diagnosis")?;
+        let site = Site::new(node.clone(), service.clone(), monitor, config)?;
+        tasks.spawn(site.clone().monitor());
         Ok(Self {
             config,
             env,
             vitals,
-            site: Site::new(node.clone(), service.clone(), config)?,
+            site,
             node,
             service,
-            _relay: relay,
+            archive,
+            _tasks: tasks,
         })
     }
 
-    /// Serves clients until the member is stopped or consensus is `over`.
+    /// Serves clients until the member is told to stop, or `over` reports that consensus has ended.
     pub(super) async fn serve(
         &self,
         mut front: Front,
@@ -85,10 +98,10 @@ impl<'a> ApiSide<'a> {
             .open_admin_socket(&self.service, &self.site, config, env)
             .await;
         let open = async {
-            self.wait_until_ready(&front).await?;
+            Box::pin(self.wait_until_ready(&front)).await?;
             drop(progress_log);
             front.open(&self.service, &self.site);
-            self.publish().await;
+            tokio::join!(self.publish(), self.advise_on_peer_url());
             pending().await
         };
         let served = tokio::select! {
@@ -111,11 +124,23 @@ impl<'a> ApiSide<'a> {
         served
     }
 
-    /// Returns when the member has caught up with a quorum, and the root password applies.
+    /// Returns when the member has caught up with a quorum, and the configured root password, if any, is in effect.
     async fn wait_until_ready(&self, front: &Front) -> anyhow::Result<()> {
         let (node, progress) = (&self.node, &self.vitals.progress);
         let password = self.config.root_password.as_ref();
         let (mut before, mut shows_data) = (Availability::Starting, false);
+        let (advise, size_advice) = watch::channel(None);
+        let mut advisor = JoinSet::new();
+        if self.config.stateful_set.is_some() {
+            let (config, env) = (self.config.clone(), self.env.clone());
+            // If this fails, so does `follow_set`, which logs the reason.
+            advisor.spawn(stateful_set::advise_on_size(
+                config,
+                node.clone(),
+                env,
+                advise,
+            ));
+        }
         loop {
             let state = node.availability.now();
             if state.has_started() {
@@ -123,14 +148,18 @@ impl<'a> ApiSide<'a> {
             }
             if std::mem::replace(&mut before, state) != state {
                 shows_data = state == Availability::Stranded
-                    && (password.is_none() || node.replica.is_guarded())
-                    && node.auth.has_current_rights().await;
+                    && (password.is_none() || node.replica.is_auth_enabled())
+                    && node.auth.has_current_auth().await;
             }
             match shows_data {
                 true => front.show_data(&self.service, &self.site),
                 false => front.show_progress(&self.site),
             }
-            progress.is_at(&stage(node));
+            let advice =
+                peer_url::advice(self.config, node).or_else(|| size_advice.borrow().clone());
+            let advice = advice.map_or_else(String::new, |advice| format!(". {advice}"));
+            progress.set_stage_with_advice(&stage(node), &advice);
+            self.site.set_advice(advice);
             timeout(
                 PROGRESS_INTERVAL,
                 node.availability.becomes(|next| next != state),
@@ -138,10 +167,24 @@ impl<'a> ApiSide<'a> {
             .await
             .ok();
         }
-        match password {
-            Some(password) => first_user::ensure(node, password, progress).await,
-            None => Ok(()),
+        drop(advisor);
+        peer_url::register_if_alone(self.config, node).await;
+        if let Some(password) = password {
+            first_user::ensure(node, password, progress).await?;
+            let admin_socket = self.config.data_dir.join(ADMIN_SOCKET);
+            first_user::warn_if_different(node, password, &admin_socket).await;
         }
+        Ok(())
+    }
+
+    /// Keeps the advice on `/readyz` until the peer URL is registered. A member that the others can't call may still
+    /// complete its startup over its own connections, and lose its leader right afterward.
+    async fn advise_on_peer_url(&self) {
+        while let Some(advice) = peer_url::advice(self.config, &self.node) {
+            self.site.set_advice(format!(". {advice}"));
+            sleep(ADVICE_INTERVAL).await;
+        }
+        self.site.set_advice(String::new());
     }
 
     /// Publishes this member's name and client URLs. That is idempotent, so an unknown outcome is retried.
@@ -153,7 +196,7 @@ impl<'a> ApiSide<'a> {
             name: config.name.clone(),
             client_urls: config.advertise_client_urls.clone(),
         });
-        // No other data directory may have this id.
+        // Wait until the member ID is bound to this data directory.
         if !node.membership.claimed().await {
             return;
         }
@@ -180,7 +223,7 @@ impl<'a> ApiSide<'a> {
     }
 }
 
-/// What the member is waiting for, once consensus runs.
+/// Describes what a starting member is waiting for after consensus has started.
 fn stage(node: &Node) -> String {
     let status = node.replica.raft_status();
     if status.leader.is_none() {

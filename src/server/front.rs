@@ -1,11 +1,12 @@
-//! The ports for clients, from the first moment of the process to its last answer.
+//! The client ports, from startup to shutdown.
 
 use super::ports::ClientPorts;
 use crate::api::{self, Admission, EtcdService, Gate, Port, ServingThreads};
-use crate::config::Config;
-use crate::env::{Env, Listener};
 use crate::http::{Site, Starting};
-use crate::node::{Node, Progress};
+use quorate_base::config::Config;
+use quorate_base::env::local_members::ADMIN_SOCKET;
+use quorate_base::env::{Env, Listener};
+use quorate_node::{Node, Progress};
 use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,17 +14,15 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-/// Processors for what all clients need: consensus and the API's own tasks.
+/// The cores reserved for work that all clients depend on: consensus and the API's own tasks.
 const COMMON_CORES: usize = 2;
-/// When a member stops, its streams get this long to report the writes that are under way.
+/// When a member stops, its streams get this long to deliver the events of writes in flight.
 const LAST_EVENTS: Duration = Duration::from_millis(200);
-/// In the data directory.
-const ADMIN_SOCKET: &str = "member/admin.sock";
 
 pub(super) struct Front {
-    /// For clients, HTTP-only clients and metrics.
+    /// One gate each for the client ports, the HTTP-only ports and the metrics ports.
     gates: [Gate; 3],
-    /// What to log when the gates open, and for which address.
+    /// The message and the address to log for each listener when the gates open.
     addresses: Vec<(&'static str, String)>,
     progress: Progress,
     threads: ServingThreads,
@@ -32,7 +31,7 @@ pub(super) struct Front {
 }
 
 impl Front {
-    /// Answers the health pages at once. Clients stay out until [`Self::open`].
+    /// Starts serving the health endpoints. Clients are held off until [`Self::open`].
     pub(super) async fn start(
         ports: ClientPorts,
         config: &Config,
@@ -78,8 +77,8 @@ impl Front {
         ));
     }
 
-    /// Opens the operators' socket, which has no gate. Logging in needs a quorum, so its callers count as `root`: they can
-    /// read and change the data directory anyway.
+    /// Opens the admin socket, which has no gate. Its callers act as `root` without logging in, because a login needs a
+    /// quorum. That is safe, because they can read and change the data directory anyway.
     pub(super) async fn open_admin_socket(
         &mut self,
         service: &EtcdService,
@@ -101,7 +100,7 @@ impl Front {
         }
     }
 
-    /// Shows only health and metrics.
+    /// Serves only health checks and metrics while the member starts.
     pub(super) fn show_progress(&self, site: &Site) {
         for (gate, site) in self
             .gates
@@ -112,7 +111,8 @@ impl Front {
         }
     }
 
-    /// Answers every request that arrives, but still keeps away clients that would not retry on another member.
+    /// Answers every request that arrives. Of the gRPC clients that wait at the gate, only the Go client is admitted,
+    /// because other libraries would not retry a refused call on another member.
     pub(super) fn show_data(&self, service: &EtcdService, site: &Site) {
         self.set(service, site, Admission::GoOnly);
     }
@@ -141,7 +141,7 @@ impl Front {
         }
     }
 
-    /// Takes no more calls, and lets the running ones finish.
+    /// Stops accepting calls, and lets the running ones finish.
     pub(super) async fn close(mut self, node: &Node) {
         self.closing.send_replace(true);
         let last_events = async {

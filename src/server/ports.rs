@@ -1,22 +1,27 @@
-//! A member's ports, and what protects them.
+//! A member's ports and their TLS settings.
 
-use crate::config::{Config, TlsSettings};
-use crate::env::network::without_security;
-use crate::env::{Env, Listener};
-use crate::tls::{self, Callers, ClientTls, ClientTlsSettings, SecureListener, ServerTls};
+use crate::diagnosis::Certificates;
 use anyhow::Context;
+use quorate_base::config::{Config, TlsSettings};
+use quorate_base::env::network::{BoxFuture, without_security};
+use quorate_base::env::{Env, Listener, Stream};
+use quorate_base::tls::{self, Callers, ClientTls, ClientTlsSettings, SecureListener, ServerTls};
 use std::collections::BTreeSet;
+use std::io;
 use std::path::Path;
+use std::sync::Arc;
+use tokio::sync::Mutex;
 
-/// Of so many processors one may begin to agree with clients; one more thread finishes it.
+/// Client TLS handshakes are started on one thread per this many cores, and finished on one additional thread.
 const CORES_PER_HANDSHAKE: usize = 4;
 
 /// All of a member's listeners.
 pub(super) struct Ports {
     pub(super) clients: ClientPorts,
-    pub(super) peers: Vec<Box<dyn Listener>>,
-    /// For calls to other members.
+    pub(super) peers: PeerPorts,
+    /// The environment for calls to other members.
     pub(super) peer_env: Env,
+    pub(super) certificates: Certificates,
 }
 
 pub(super) struct ClientPorts {
@@ -25,8 +30,53 @@ pub(super) struct ClientPorts {
     pub(super) metrics: Vec<Box<dyn Listener>>,
 }
 
+/// The peer ports. They stay open when an attempt to start fails, so that a pod can make another.
+pub(super) struct PeerPorts(Vec<SharedListener>);
+
+#[derive(Clone)]
+struct SharedListener {
+    listener: Arc<Mutex<Box<dyn Listener>>>,
+    local_address: String,
+    connections_max: usize,
+}
+
+impl PeerPorts {
+    fn new(listeners: Vec<Box<dyn Listener>>) -> Self {
+        let share = |listener: Box<dyn Listener>| SharedListener {
+            local_address: listener.local_address(),
+            connections_max: listener.connections_max(),
+            listener: Arc::new(Mutex::new(listener)),
+        };
+        Self(listeners.into_iter().map(share).collect())
+    }
+
+    /// A port closes once this struct and all listeners from it have been dropped.
+    pub(super) fn listeners(&self) -> Vec<Box<dyn Listener>> {
+        let boxed = |shared: &SharedListener| -> Box<dyn Listener> { Box::new(shared.clone()) };
+        self.0.iter().map(boxed).collect()
+    }
+}
+
+impl Listener for SharedListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
+        Box::pin(async move {
+            let mut listener = self.listener.lock().await;
+            listener.accept().await
+        })
+    }
+
+    fn local_address(&self) -> String {
+        self.local_address.clone()
+    }
+
+    fn connections_max(&self) -> usize {
+        self.connections_max
+    }
+}
+
 impl Ports {
-    /// Binds them. Certificates that the flags ask for are made now, and those that they name are read.
+    /// Binds all ports. Also generates self-signed certificates if the flags ask for them, and loads the configured
+    /// ones.
     pub(super) async fn open(config: &Config, env: &Env) -> anyhow::Result<Self> {
         let for_clients = [
             &config.listen_client,
@@ -38,23 +88,33 @@ impl Ports {
         let client = with_own_certificate(&config.client_tls, &own("client"), &for_clients, env)?;
         let peer = with_own_certificate(&config.peer_tls, &own("peer"), &config.listen_peer, env)?;
         let threads = 1 + env.threads.cores().div_ceil(CORES_PER_HANDSHAKE);
-        let client_tls = protection(&for_clients, &client, Callers::Clients, threads, env)?;
-        let peer_tls = protection(&config.listen_peer, &peer, Callers::Peers, 1, env)?;
+        let client_tls = server_tls(&for_clients, &client, Callers::Clients, threads, env)?;
+        let peer_tls = server_tls(&config.listen_peer, &peer, Callers::Peers, 1, env)?;
         let (client_tls, peer_tls) = (client_tls.as_ref(), peer_tls.as_ref());
+        let peer_calls = for_calls_to_peers(&peer, env)?;
+        // Members don't verify the certificates that they generate for each other.
+        let checked_peer_tls = peer_tls.filter(|_| !peer.makes_own);
         Ok(Self {
             clients: ClientPorts {
                 grpc: listen(env, &config.listen_client, client_tls, "client").await?,
                 http: listen(env, &config.listen_client_http, client_tls, "HTTP client").await?,
                 metrics: listen(env, &config.listen_metrics, client_tls, "scraper").await?,
             },
-            peers: listen(env, &config.listen_peer, peer_tls, "peer").await?,
-            peer_env: for_calls_to_peers(&peer, env)?,
+            peers: PeerPorts::new(listen(env, &config.listen_peer, peer_tls, "peer").await?),
+            peer_env: Env {
+                network: peer_calls.over(env.network.clone()),
+                ..env.clone()
+            },
+            certificates: Certificates {
+                for_clients: client_tls.cloned(),
+                for_peers: checked_peer_tls.map(|port| (port.clone(), peer_calls)),
+            },
         })
     }
 }
 
-/// What the ports of these addresses need, if one of them is to speak TLS.
-fn protection(
+/// The TLS server for these addresses, or `None` if none of them uses TLS.
+fn server_tls(
     addresses: &[String],
     settings: &TlsSettings,
     callers: Callers,
@@ -78,7 +138,7 @@ fn protection(
     Ok(Some(tls))
 }
 
-/// Addresses may be there in both ways; then the port takes both.
+/// Binds the addresses. An address that is listed both with and without TLS accepts both.
 async fn listen(
     env: &Env,
     addresses: &[String],
@@ -109,7 +169,7 @@ async fn listen(
     Ok(listeners)
 }
 
-/// The settings with a self-signed certificate in `dir`, if they ask for one.
+/// Returns the TLS settings, with a self-signed certificate from `dir` added if the settings request one.
 fn with_own_certificate(
     settings: &TlsSettings,
     dir: &Path,
@@ -126,8 +186,8 @@ fn with_own_certificate(
     Ok(settings)
 }
 
-/// The same outside world, in which other members are called by TLS where their URLs ask for it.
-fn for_calls_to_peers(settings: &TlsSettings, env: &Env) -> anyhow::Result<Env> {
+/// The TLS client for peers whose URLs require it.
+fn for_calls_to_peers(settings: &TlsSettings, env: &Env) -> anyhow::Result<ClientTls> {
     let settings = ClientTlsSettings::of_member(settings);
     let is_given = settings != ClientTlsSettings::default();
     let worker = env
@@ -138,8 +198,5 @@ fn for_calls_to_peers(settings: &TlsSettings, env: &Env) -> anyhow::Result<Env> 
     if is_given {
         tls.check()?;
     }
-    Ok(Env {
-        network: tls.over(env.network.clone()),
-        ..env.clone()
-    })
+    Ok(tls)
 }

@@ -1,13 +1,13 @@
 //! Raft's side of a member: consensus, the peer port and housekeeping, on a single-threaded runtime.
 
-use crate::config::Config;
-use crate::env::{Env, Listener};
-use crate::node::{self, Beginning, Progress, Running};
 use anyhow::Context;
+use quorate_base::config::Config;
+use quorate_base::env::{Env, Listener};
+use quorate_node::{self as node, Progress, Running, StartMode};
 use tokio::sync::{oneshot, watch};
 
-/// With this few processors, consensus shares the API's thread. That saves a put two wake-ups, which is worth more than a
-/// thread that has no processor of its own.
+/// With this few processors, consensus shares the API's thread. That saves two thread wake-ups per put, which gains
+/// more than a separate thread would without a free processor.
 const SHARED_CORES_MAX: usize = 2;
 
 pub(super) struct RaftSide {
@@ -20,7 +20,7 @@ impl RaftSide {
     pub(super) fn start(
         config: &Config,
         env: &Env,
-        beginning: Beginning,
+        start_mode: StartMode,
         peers: Vec<Box<dyn Listener>>,
         progress: Progress,
     ) -> anyhow::Result<Self> {
@@ -31,18 +31,18 @@ impl RaftSide {
         let life = Box::pin(node::run(
             config.clone(),
             env.clone(),
-            beginning,
+            start_mode,
             peers,
             progress,
             running,
             halted,
         ));
         let life = async move {
-            // The API's side may have given up waiting for the end.
+            // The receiver may be gone, if the API side has stopped waiting for consensus to end.
             end.send(life.await).ok();
         };
         if env.threads.cores() <= SHARED_CORES_MAX {
-            // `ended` reports its end.
+            // The task's handle isn't needed, because the `ended` channel reports when the task ends.
             drop(tokio::spawn(life));
         } else {
             env.threads
@@ -56,7 +56,7 @@ impl RaftSide {
         })
     }
 
-    /// Waits until consensus runs. `None` if it ended before that, on its own or because of `stop`.
+    /// Waits until consensus is running. Returns `None` if consensus ends first, on its own or because of `stop`.
     pub(super) async fn running(&mut self, stop: &mut watch::Receiver<bool>) -> Option<Running> {
         tokio::select! {
             running = &mut self.started => return running.ok(),

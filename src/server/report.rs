@@ -1,24 +1,24 @@
-//! What whoever started the process is told of the member: that it serves, how it is, and that it lives.
+//! Reports the member's readiness, status and liveness to the service manager.
 
-use crate::env::Supervisor;
-use crate::node::{Node, Progress};
+use quorate_base::env::Supervisor;
+use quorate_node::{Node, Progress};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-/// A start may take as long as it takes: the other founders may be installed tomorrow. So its time limit is put off again
-/// and again, as long as this thread turns.
-const EXTEND_EVERY: Duration = Duration::from_secs(10);
+/// Startup has no time limit, because the other initial members might not be installed until tomorrow. So the service
+/// manager's timeout is extended repeatedly, as long as this thread is responsive.
+const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 const EXTENSION: Duration = Duration::from_secs(60);
-/// How often it is looked whether there is something new to tell.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+/// How often to check for a status change.
+const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What [`mod@super::serve`] says of a member while it runs.
+/// The state that [`mod@super::serve`] publishes about a running member.
 #[derive(Clone)]
 pub(super) struct Vitals {
     pub(super) progress: Progress,
-    /// While it serves.
+    /// Set while the member is serving.
     pub(super) node: Arc<watch::Sender<Option<Arc<Node>>>>,
 }
 
@@ -34,18 +34,20 @@ impl Default for Vitals {
 /// Runs until the member stops.
 pub(super) async fn run(supervisor: Arc<Supervisor>, vitals: Vitals) {
     let mut serving = vitals.node.subscribe();
-    tell_start(&supervisor, &vitals.progress, &mut serving).await;
-    // Three chances for each deadline: a datagram is lost where the socket is full.
+    report_startup(&supervisor, &vitals.progress, &mut serving).await;
+    // Send three pings per watchdog period, because a datagram is dropped if the socket is full.
     let time_limit = supervisor.watchdog();
-    let pause = time_limit.map_or(LOOK_EVERY, |time_limit| (time_limit / 3).min(LOOK_EVERY));
-    let (mut is_told, mut is_deaf) = (false, false);
+    let pause = time_limit.map_or(STATUS_INTERVAL, |time_limit| {
+        (time_limit / 3).min(STATUS_INTERVAL)
+    });
+    let (mut sent_ready, mut is_failing) = (false, false);
     let mut last = String::new();
     loop {
         let Some(node) = serving.borrow_and_update().clone() else {
             return;
         };
         let mut lines = String::new();
-        if !is_told {
+        if !sent_ready {
             lines.push_str("READY=1\n");
         }
         let state = state(&node);
@@ -53,19 +55,19 @@ pub(super) async fn run(supervisor: Arc<Supervisor>, vitals: Vitals) {
             lines.push_str(&format!("STATUS={state}\n"));
         }
         if let Some(time_limit) = time_limit
-            && timeout(pause, node.replica.has_pulse(time_limit)).await == Ok(true)
+            && timeout(pause, node.replica.is_alive(time_limit)).await == Ok(true)
         {
             lines.push_str("WATCHDOG=1\n");
         }
         drop(node);
         if !lines.is_empty() {
-            match supervisor.tell(&lines) {
-                Ok(()) => (is_told, is_deaf, last) = (true, false, state),
-                Err(error) if !is_deaf => {
-                    is_deaf = true;
+            match supervisor.notify(&lines) {
+                Ok(()) => (sent_ready, is_failing, last) = (true, false, state),
+                Err(error) if !is_failing => {
+                    is_failing = true;
                     tracing::warn!(%error, "cannot notify the service manager");
                 }
-                // It is told again and again all the same.
+                // The failure is already logged. Keep retrying.
                 Err(_) => {}
             }
         }
@@ -76,8 +78,8 @@ pub(super) async fn run(supervisor: Arc<Supervisor>, vitals: Vitals) {
     }
 }
 
-/// Until it serves.
-async fn tell_start(
+/// Reports startup progress until the member is serving.
+async fn report_startup(
     supervisor: &Supervisor,
     progress: &Progress,
     serving: &mut watch::Receiver<Option<Arc<Node>>>,
@@ -89,24 +91,24 @@ async fn tell_start(
             one_line(&stage.borrow_and_update()),
             EXTENSION.as_micros()
         );
-        // It is told again soon.
-        supervisor.tell(&lines).ok();
+        // Ignore errors, because the next message follows soon.
+        supervisor.notify(&lines).ok();
         tokio::select! {
             _ = serving.wait_for(Option::is_some) => return,
             _ = stage.changed() => {}
-            () = sleep(EXTEND_EVERY) => {}
+            () = sleep(EXTEND_INTERVAL) => {}
         }
     }
 }
 
-/// The last word. Why a member ended by itself then stands in `systemctl status`.
+/// Sends the final status, so that `systemctl status` shows why the member stopped.
 pub(super) fn end(supervisor: &Supervisor, served: &anyhow::Result<()>) {
     let state = match served {
         Ok(()) => "stopped".to_owned(),
         Err(error) => one_line(&format!("{error:#}")),
     };
-    let told = supervisor.tell(&format!("STOPPING=1\nSTATUS={state}\n"));
-    if let Err(error) = told {
+    let sent = supervisor.notify(&format!("STOPPING=1\nSTATUS={state}\n"));
+    if let Err(error) = sent {
         tracing::debug!(%error, "cannot notify the service manager of shutdown");
     }
 }

@@ -1,29 +1,22 @@
-//! The process that a member is: its signals, its limits, and whoever started it.
+//! A member's process: signals, resource limits and the service manager.
 
 use super::report::{self, Vitals};
 use super::{serve, signals};
-use crate::config::Config;
-use crate::env::{Env, Supervisor, process};
 use anyhow::Context;
+use quorate_base::config::Config;
+use quorate_base::env::{Env, Supervisor, process};
 use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Runs a member on this thread until SIGTERM, SIGINT or something fatal. To systemd it is a service of `Type=notify`.
-///
-/// # Errors
-/// One sentence why it could not start or had to stop.
+/// Runs a member on this thread until SIGTERM, SIGINT or a fatal error. It supports systemd's `Type=notify`.
 pub fn run(config: Config, env: Env) -> anyhow::Result<()> {
     signals::survive_signals();
     run_with_snapshot(config, None, env)
 }
 
-/// [`run`], with a file to restore if the member has no data.
-pub(crate) fn run_with_snapshot(
-    config: Config,
-    snapshot: Option<&Path>,
-    env: Env,
-) -> anyhow::Result<()> {
+/// Like [`run`], but restores the `snapshot` file if the member has no data.
+pub fn run_with_snapshot(config: Config, snapshot: Option<&Path>, env: Env) -> anyhow::Result<()> {
     if let Err(error) = process::raise_open_files_max() {
         tracing::warn!(%error, "cannot raise the open file limit");
     }
@@ -41,8 +34,8 @@ pub(crate) fn run_with_snapshot(
         let threads = env.threads.clone();
         let _listening = signals::listen(stop, threads.clone(), supervisor.clone()).await?;
         let vitals = Vitals::default();
-        let told = supervisor.clone();
-        let reports = told.map(|told| tokio::spawn(report::run(told, vitals.clone())));
+        let manager = supervisor.clone();
+        let reports = manager.map(|manager| tokio::spawn(report::run(manager, vitals.clone())));
         let served = serve::member(config, snapshot, env, vitals, stopping).await;
         if let Some(reports) = reports {
             reports.abort();

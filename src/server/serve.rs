@@ -2,21 +2,21 @@
 
 use super::api_side::ApiSide;
 use super::front::Front;
-use super::ports::Ports;
+use super::ports::{PeerPorts, Ports};
 use super::raft_side::RaftSide;
 use super::report::Vitals;
-use crate::archive::Bucket;
-use crate::config::{Archive, Config};
-use crate::env::{Env, Listener};
-use crate::node::{self, Beginning};
-use crate::start::{Start, decide};
-use std::path::Path;
+use crate::start::{Start, decide, prepare_to_join};
+use quorate_base::config::{Archive, Config};
+use quorate_base::env::Env;
+use quorate_node::{self as node, ClusterExists, Running};
+use quorate_store::archive::{Bucket, Keys};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// How long an interrupted restore gets to clean up. The next start does the rest.
+/// How long an interrupted restore gets to clean up. The next start removes anything that is left.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs a member on the current runtime until `stop` turns true or something fatal happens.
@@ -24,23 +24,37 @@ pub async fn serve(config: Config, env: Env, stop: watch::Receiver<bool>) -> any
     member(config, None, env, Vitals::default(), stop).await
 }
 
-/// [`serve()`], which also reports the member's state to `vitals`.
+/// Like [`serve()`], but restores the `snapshot` file if the member has no data.
+pub async fn serve_with_snapshot(
+    config: Config,
+    snapshot: Option<PathBuf>,
+    env: Env,
+    stop: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
+    member(config, snapshot.as_deref(), env, Vitals::default(), stop).await
+}
+
+/// Like [`serve()`], but also reports the member's state to `vitals`.
 pub(super) async fn member(
     config: Config,
     snapshot: Option<&Path>,
     env: Env,
     vitals: Vitals,
-    mut stop: watch::Receiver<bool>,
+    stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     // Bad settings and ports in use are reported before any data is touched.
     node::check_tokens(&config, &env)?;
     if let Archive::To(archive) = &config.archive {
         Bucket::open(&archive.url, archive.uses_machine_role, &env)?;
+        if let Some(path) = &config.archive_key_file {
+            Keys::from_file(path, &env)?;
+        }
     }
     let Ports {
         clients,
-        mut peers,
+        peers,
         peer_env,
+        certificates,
     } = Ports::open(&config, &env).await?;
     let front = Front::start(clients, &config, &env, &vitals.progress).await?;
     let mut progress_log = JoinSet::new();
@@ -55,24 +69,19 @@ pub(super) async fn member(
         worker: env.threads.worker("start")?,
         stop: stop.clone(),
     };
-    let Some(beginning) = decide_unless_stopped(start, &mut peers, &mut stop).await? else {
+    let Some((raft, running)) = Box::pin(start_consensus(start, peers)).await? else {
         return Ok(());
     };
 
-    let progress = vitals.progress.clone();
-    let mut raft = RaftSide::start(&config, &peer_env, beginning, peers, progress)?;
-    let Some(running) = raft.running(&mut stop).await else {
-        return raft.end().await;
-    };
-
     let mut over = running.over.clone();
-    let api = ApiSide::start(running, &config, &env, &vitals)?;
+    let api = ApiSide::start(running, certificates, &config, &env, &vitals)?;
     let served = Box::pin(api.serve(front, progress_log, stop, over.clone())).await;
 
+    api.archive.prepare_to_stop();
     // The API's side outlives consensus, because other members forward commands to it until leadership is handed over.
     raft.halt();
     over.wait_for(|over| *over).await.ok();
-    // Raft's side can close the state only after this.
+    // The Raft side can close the state store only after the API side has been dropped.
     drop(api);
     let ended = raft.end().await;
     if let Err(error) = &ended {
@@ -81,20 +90,53 @@ pub(super) async fn member(
     ended.and(served)
 }
 
-/// Decides how the member begins. `None` if it is stopped meanwhile.
-async fn decide_unless_stopped(
+/// Decides how the member starts, and starts consensus. Returns `None` if the member is stopped first.
+async fn start_consensus(
     start: Start<'_>,
-    peers: &mut [Box<dyn Listener>],
-    stop: &mut watch::Receiver<bool>,
-) -> anyhow::Result<Option<Beginning>> {
-    let decided = tokio::select! {
-        decided = Box::pin(decide(&start, peers)) => Some(decided),
+    peers: PeerPorts,
+) -> anyhow::Result<Option<(RaftSide, Running)>> {
+    loop {
+        let mut listeners = peers.listeners();
+        let decided = Box::pin(decide(&start, &mut listeners));
+        let Some(start_mode) = unless_stopped(&start, decided).await? else {
+            return Ok(None);
+        };
+        let progress = start.progress.clone();
+        let mut raft = RaftSide::start(
+            start.config,
+            start.peer_env,
+            start_mode,
+            listeners,
+            progress,
+        )?;
+        if let Some(running) = raft.running(&mut start.stop.clone()).await {
+            return Ok(Some((raft, running)));
+        }
+        let refused = match raft.end().await {
+            Err(error) if error.is::<ClusterExists>() => error,
+            ended => return ended.map(|()| None),
+        };
+        let prepared = Box::pin(prepare_to_join(&start, refused));
+        if unless_stopped(&start, prepared).await?.is_none() {
+            return Ok(None);
+        }
+    }
+}
+
+/// Runs a step of startup. Returns `None` if the member is stopped before the step ends.
+async fn unless_stopped<T>(
+    start: &Start<'_>,
+    step: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<Option<T>> {
+    let mut stop = start.stop.clone();
+    let done = tokio::select! {
+        done = step => Some(done),
         _ = stop.wait_for(|stop| *stop) => None,
     };
-    let decided = decided.filter(|_| !*stop.borrow());
-    if decided.is_none() {
+    let done = done.filter(|_| !*stop.borrow());
+    if done.is_none() {
         let cleaned_up = start.worker.run(|| ());
         timeout(CLEAN_UP_TIMEOUT, cleaned_up).await.ok();
     }
-    decided.transpose()
+    done.transpose()
 }

@@ -1,26 +1,27 @@
 //! SIGTERM and SIGINT stop the member. SIGHUP reopens its log files. Signals that etcd ignores are ignored.
 //!
-//! They have a thread of their own. Those of the member may hang in the kernel, on a disk that is gone, and that is when
-//! somebody wants to stop it.
+//! Signals are handled on their own thread. The member's threads can hang in the kernel on a failed disk, which is
+//! exactly when an operator needs to stop it.
 
-use crate::env::threads::exit_after;
-use crate::env::{Supervisor, Threads, log_file};
 use anyhow::Context;
+use quorate_base::env::threads::exit_after;
+use quorate_base::env::{Supervisor, Threads, log_file};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::{oneshot, watch};
 
-/// From a signal to the end of the process, at most.
+/// The maximum time from a signal to the process's exit.
 const STOP_LIMIT: Duration = Duration::from_secs(25);
 
 /// Linux's real-time signals, without the ones that the C library keeps for itself.
 const REAL_TIME: std::ops::RangeInclusive<i32> = 34..=64;
 
-/// Catches the signals that kill a process by default, but not a Go program. Call it first, because tools such as logrotate
-/// don't wait for a member to start. SIGHUP gets its meaning in [`listen`].
-pub(crate) fn survive_signals() {
+/// Catches the signals that kill a process by default but that Go programs such as etcd survive. Call it first, because
+/// tools such as logrotate can send a signal while the member is still starting. The real SIGHUP handler is installed
+/// in [`listen`].
+pub fn survive_signals() {
     use rustix::process::Signal as Kind;
     let named = [
         Kind::HUP,
@@ -34,7 +35,7 @@ pub(crate) fn survive_signals() {
         Kind::XCPU,
         Kind::XFSZ,
     ];
-    // If this fails, so does the member's own runtime, which reports it.
+    // If this fails, creating the member's own runtime will fail too, and that error is reported.
     let Ok(runtime) = tokio::runtime::Builder::new_current_thread()
         .enable_io()
         .build()
@@ -43,20 +44,18 @@ pub(crate) fn survive_signals() {
     };
     let _entered = runtime.enter();
     for number in named.map(Kind::as_raw).into_iter().chain(REAL_TIME) {
-        // The handler outlives the listener and the runtime. Unlike an ignored signal, child processes don't inherit it.
+        // The handler stays installed after the listener and the runtime are dropped. We install a handler instead of
+        // ignoring the signal, because child processes would inherit an ignored signal.
         signal(SignalKind::from_raw(number)).ok();
     }
 }
 
-/// Its thread ends when it is dropped.
+/// Dropping this stops the signal thread.
 pub(super) struct Listening {
     _until: oneshot::Sender<()>,
 }
 
-/// Turns the first signal into a stop. They are listened for when this returns.
-///
-/// # Errors
-/// There is no thread for it, or the kernel refuses.
+/// Sets `stop` on the first SIGTERM or SIGINT. The handlers are installed by the time this returns.
 pub(super) async fn listen(
     stop: watch::Sender<bool>,
     threads: Arc<dyn Threads>,
@@ -70,7 +69,7 @@ pub(super) async fn listen(
             Ok(signals) => signals,
             Err(error) => return listens.send(Err(error)).unwrap_or_default(),
         };
-        // Ends with this thread's runtime.
+        // This task ends when this thread's runtime is dropped.
         tokio::spawn(reopen_logs(hang_up));
         if listens.send(Ok(())).is_err() {
             return;
@@ -82,11 +81,11 @@ pub(super) async fn listen(
         limit_stop(waits.as_ref());
         tracing::info!("{name} received");
         if let Some(supervisor) = supervisor {
-            // It has asked for this, most likely.
-            supervisor.tell("STOPPING=1\nSTATUS=stopping").ok();
+            // Ignore errors, because the service manager most likely sent the signal itself.
+            supervisor.notify("STOPPING=1\nSTATUS=stopping").ok();
         }
         stop.send_replace(true);
-        // Keeps the sender, and with it the meaning of "not stopped", until the end.
+        // Keep the `stop` sender alive until the end, because receivers treat a dropped sender as a stop too.
         over.await.ok();
     };
     threads
@@ -119,8 +118,8 @@ async fn first(mut terminate: Signal, mut interrupt: Signal) -> &'static str {
     }
 }
 
-/// From now on the process has so much time left. A member that hangs would be neither alive nor
-/// started anew.
+/// Makes the process exit after `STOP_LIMIT` at the latest. A member that hangs during shutdown would neither serve nor
+/// be restarted.
 pub(super) fn limit_stop(threads: &dyn Threads) {
     let limited = threads.spawn("stop-limit", Box::new(|| exit_after(STOP_LIMIT)));
     if let Err(error) = limited {
@@ -131,12 +130,12 @@ pub(super) fn limit_stop(threads: &dyn Threads) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::Worker;
-    use crate::env::network::BoxFuture;
-    use crate::env::threads::{Job, Joiner, RealThreads};
+    use quorate_base::env::Worker;
+    use quorate_base::env::network::BoxFuture;
+    use quorate_base::env::threads::{Job, Joiner, RealThreads};
     use std::sync::mpsc;
 
-    /// Real ones, but for the one that would end the process of the tests.
+    /// Real threads, except that `spawn` skips its job, which would exit the test process.
     struct Harmless(mpsc::Sender<String>);
 
     impl Threads for Harmless {
@@ -155,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_signal_is_heard_while_the_members_thread_hangs() {
+    fn signal_is_handled_while_the_member_thread_hangs() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
@@ -168,7 +167,7 @@ mod tests {
         assert!(!*stopping.borrow());
         let me = rustix::process::getpid();
         rustix::process::kill_process(me, rustix::process::Signal::TERM).unwrap();
-        // From here on this thread does not turn the member's runtime.
+        // The member's runtime isn't driven from here on, as if its thread were hung.
         let limit = spawns.recv_timeout(Duration::from_secs(30)).unwrap();
         assert_eq!(limit, "stop-limit");
         let stopped = || *stopping.borrow();

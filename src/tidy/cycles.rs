@@ -1,40 +1,41 @@
-//! Import cycles inside modules. In each directory, the files and subdirectories can be read in an order in which none
-//! needs a later one.
+//! Checks for import cycles inside modules. It must be possible to order each directory's files and subdirectories so
+//! that each one imports only from earlier ones.
 
-use super::{code, production, root};
+use crate::source::{code, production, root};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-/// Directories that still have a cycle. This list only shrinks.
+/// Directories that still have a cycle. Never add to this list.
 const WITH_CYCLES: &[&str] = &[
-    "api/calls",
-    "api/grpc",
-    "env",
-    "mvcc",
-    "mvcc/read",
-    "mvcc/store",
-    "mvcc/write",
+    "base/env",
+    "base/tls",
     "raft",
     "raft/apply",
     "raft/consensus",
     "raft/peer",
     "raft/snapshot",
-    "rights",
-    "start/discovery",
-    "state_machine",
-    "storage",
-    "tls",
-    "watch",
+    "server/api/calls",
+    "server/api/grpc",
+    "server/start/discovery",
+    "store/mvcc",
+    "store/mvcc/read",
+    "store/mvcc/store",
+    "store/mvcc/write",
+    "store/auth",
+    "store/state_machine",
+    "store/storage",
+    "store/watch",
 ];
 
-/// Who imports whom, among the entries of one directory.
+/// For each entry of one directory, the other entries that it imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
 /// The statements of a file, each on one line.
 fn statements(file: &Path) -> Vec<String> {
     let lines: Vec<_> = code(file).into_iter().map(|(_, line)| line).collect();
     let text = lines.join(" ").replace("pub(in crate::", "pub(");
+    let text = text.replace("#[doc(hidden)]", "");
     text.split(';').map(str::to_owned).collect()
 }
 
@@ -61,7 +62,7 @@ fn paths(text: &str) -> Vec<Vec<&str>> {
     found
 }
 
-/// A module is its path without `.rs`, or its directory.
+/// The module of a file: its path without `.rs`, or its directory for `mod.rs` and `lib.rs`.
 fn module_of(file: &Path) -> PathBuf {
     match file.file_stem().and_then(OsStr::to_str) {
         Some("mod" | "lib") => file.parent().unwrap().to_owned(),
@@ -69,8 +70,23 @@ fn module_of(file: &Path) -> PathBuf {
     }
 }
 
+/// The directory of the crate that `file` belongs to.
+fn crate_of(file: &Path) -> PathBuf {
+    let is_crate = |directory: &&Path| directory.join("Cargo.toml").exists();
+    let directory = file.ancestors().find(is_crate).unwrap();
+    if directory.starts_with(root()) {
+        directory.to_owned()
+    } else {
+        root()
+    }
+}
+
 fn file_of(module: &Path) -> Option<PathBuf> {
-    let files = [module.with_extension("rs"), module.join("mod.rs")];
+    let files = [
+        module.with_extension("rs"),
+        module.join("mod.rs"),
+        module.join("lib.rs"),
+    ];
     files.into_iter().find(|file| file.exists())
 }
 
@@ -83,7 +99,7 @@ fn definition(from: &Path, path: &[&str]) -> Option<PathBuf> {
     let mut module = module_of(from);
     for (at, segment) in path.iter().enumerate() {
         module = match *segment {
-            "crate" => root(),
+            "crate" => crate_of(from),
             "super" => module.parent()?.to_owned(),
             "self" => module,
             child if file_of(&module.join(child)).is_some() => module.join(child),
@@ -107,7 +123,7 @@ fn imports() -> BTreeMap<PathBuf, Imports> {
     let mut all = BTreeMap::<_, Imports>::new();
     for file in production() {
         let statements = statements(&file);
-        // A re-export doesn't use what it names.
+        // A re-export doesn't count as a dependency.
         let is_export = |it: &str| is_use(it) && it.trim_start().starts_with("pub");
         let used = statements.iter().filter(|it| !is_export(it));
         for path in used.flat_map(|it| paths(it)) {
@@ -125,7 +141,8 @@ fn imports() -> BTreeMap<PathBuf, Imports> {
     all
 }
 
-/// Removes the entries that lead into no cycle, or that no cycle leads to. What remains is tangled.
+/// Repeatedly removes entries that import nothing or that nothing imports. The remaining entries are in or between
+/// cycles.
 fn tangled(mut imports: Imports) -> Imports {
     loop {
         let before = imports.clone();
@@ -165,7 +182,7 @@ fn groups_of_imports_are_expanded() {
 }
 
 #[test]
-fn only_the_entries_of_a_cycle_are_tangled() {
+fn only_modules_in_an_import_cycle_are_reported() {
     let imports = |pairs: &[(&str, &str)]| -> Imports {
         let pair = |(from, to): &(&str, &str)| ((*from).to_owned(), [(*to).to_owned()].into());
         pairs.iter().map(pair).collect()

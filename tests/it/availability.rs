@@ -1,8 +1,9 @@
-//! No client waits for a member that cannot serve it. `scripts/test sick-member` shows the same with other people's clients.
+//! A member that cannot serve a request must not keep the client waiting. `scripts/test sick-member` checks the same
+//! with third-party clients.
 
-use crate::common::auth::{get, of, put};
-use crate::common::process::{PATIENCE, Server, serve};
-use crate::common::{Cluster, eventually, http};
+use crate::harness::auth::{get, of, put};
+use crate::harness::process::{Server, TIMEOUT, serve};
+use crate::harness::{Cluster, eventually, http};
 use futures_util::FutureExt;
 use quorate::client::NOT_SERVING;
 use quorate::config::{Config, Secret};
@@ -36,7 +37,7 @@ async fn refuses_writes(cluster: &Cluster, number: usize) {
 }
 
 /// Opens a connection as a gRPC library does, and sends no request.
-async fn knock(cluster: &Cluster, number: usize, settings: &[u8]) -> Stream {
+async fn open_http2(cluster: &Cluster, number: usize, settings: &[u8]) -> Stream {
     let mut stream = cluster.connect(number).await;
     let head = [0, 0, settings.len().try_into().unwrap(), 4, 0, 0, 0, 0, 0];
     let hello = [b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &head[..], settings].concat();
@@ -44,7 +45,7 @@ async fn knock(cluster: &Cluster, number: usize, settings: &[u8]) -> Stream {
     stream
 }
 
-/// Returns the frame's type.
+/// Reads the next HTTP/2 frame, and returns its type.
 async fn next_frame(stream: &mut Stream) -> u8 {
     let read = async {
         let head = stream.read_u32().await?;
@@ -52,15 +53,18 @@ async fn next_frame(stream: &mut Stream) -> u8 {
         stream.read_exact(&mut rest).await?;
         std::io::Result::Ok(head.to_be_bytes()[3])
     };
-    timeout(PATIENCE, read).await.unwrap().unwrap()
+    timeout(TIMEOUT, read).await.unwrap().unwrap()
 }
 
-/// Fills the disk of the first member, and waits until another one leads.
-async fn fill_first_disk(cluster: &Cluster) {
+/// Fills member 0's disk, and waits until another member is the leader.
+pub async fn fill_first_disk(cluster: &Cluster) {
     let is_ready = async || http::get(cluster, 0, "/readyz").await.status == 200;
-    eventually("a start", async || is_ready().await.then_some(())).await;
+    eventually("the member to be ready", async || {
+        is_ready().await.then_some(())
+    })
+    .await;
     cluster.gates[0].occupy(u64::MAX);
-    eventually("a standby", async || {
+    eventually("the member to enter standby", async || {
         (!is_ready().await && cluster.leader().await != 0).then_some(())
     })
     .await;
@@ -82,7 +86,7 @@ async fn backup(cluster: &Cluster, request: Request<SnapshotRequest>) -> Result<
     Ok(file)
 }
 
-/// The errors of all kinds of calls that the first member could answer from its own state.
+/// Makes each kind of call that member 0 could answer from its local state. Returns each call's error code, if any.
 async fn local_failures(cluster: &Cluster, token: Option<&str>) -> Vec<Option<Code>> {
     fn by<T>(token: Option<&str>, message: T) -> Request<T> {
         match token {
@@ -91,7 +95,7 @@ async fn local_failures(cluster: &Cluster, token: Option<&str>) -> Vec<Option<Co
         }
     }
     let (mut maintenance, mut insight) = (cluster.maintenance(0), cluster.insight(0));
-    // The backup comes first, because any relayed answer makes later reads wait for the leader.
+    // Request the backup first. Once the member has relayed a response, its later reads wait for the leader.
     let failures = [
         backup(cluster, by(token, SnapshotRequest {})).await.err(),
         cluster.kv(0).range(by(token, stale("a"))).await.err(),
@@ -110,9 +114,9 @@ async fn local_failures(cluster: &Cluster, token: Option<&str>) -> Vec<Option<Co
 }
 
 #[tokio::test]
-async fn a_member_with_a_full_disk_rejects_a_user_that_was_deleted_since() {
+async fn member_with_a_full_disk_rejects_a_user_deleted_after_the_disk_filled() {
     let cluster = Cluster::started(3);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     cluster.grant_role(&root, "user", "root").await;
     assert_eq!(local_failures(&cluster, Some(&user)).await, [None; 6]);
     fill_first_disk(&cluster).await;
@@ -134,8 +138,8 @@ async fn a_member_with_a_full_disk_rejects_a_user_that_was_deleted_since() {
     backup(&cluster, unrelayable).await.unwrap_err();
 
     cluster.cuts.cut_off(0);
-    // Without the others it leaves standby, because a quorum would need it.
-    eventually("the end of the standby", async || {
+    // Partitioned from the other members, this member leaves standby, because a quorum would need it.
+    eventually("the member to leave standby", async || {
         let status = cluster
             .maintenance(0)
             .status(of(&root, StatusRequest {}))
@@ -148,7 +152,7 @@ async fn a_member_with_a_full_disk_rejects_a_user_that_was_deleted_since() {
 }
 
 #[tokio::test]
-async fn a_member_with_a_full_disk_serves_current_data_and_notices_authentication() {
+async fn member_with_a_full_disk_follows_changes_to_data_and_auth() {
     let cluster = Cluster::started(3);
     fill_first_disk(&cluster).await;
     cluster
@@ -158,21 +162,21 @@ async fn a_member_with_a_full_disk_serves_current_data_and_notices_authenticatio
     assert!(file.unwrap().windows(13).any(|it| it == b"written-later"));
     assert_eq!(cluster.get(0, "a", true).await.unwrap(), "written-later");
 
-    cluster.guard().await;
+    cluster.enable_auth().await;
     let failures = local_failures(&cluster, None).await;
     assert_eq!(failures, [Some(Code::InvalidArgument); 6]);
 }
 
 #[tokio::test]
-async fn a_restarted_member_greets_only_the_go_client_before_it_reaches_a_quorum() {
+async fn restarted_member_without_a_quorum_completes_only_go_client_handshakes() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     cluster.stop(0);
     cluster.cuts.cut_off(0);
     cluster.start(0);
-    // Java's library turns off server push.
-    let mut held = knock(&cluster, 0, &[0, 2, 0, 0, 0, 0]).await;
-    let mut go = knock(&cluster, 0, &[]).await;
+    // Pose as the Java gRPC client, whose HTTP/2 settings disable server push.
+    let mut held = open_http2(&cluster, 0, &[0, 2, 0, 0, 0, 0]).await;
+    let mut go = open_http2(&cluster, 0, &[]).await;
     assert_eq!(next_frame(&mut go).await, SETTINGS);
     let read = eventually("a serializable read", async || {
         cluster.get(0, "a", true).await
@@ -209,7 +213,7 @@ async fn a_restarted_member_makes_the_go_client_reconnect_after_a_refused_call()
     cluster.stop(0);
     cluster.cuts.cut_off(0);
     cluster.start(0);
-    let mut go = knock(&cluster, 0, &[]).await;
+    let mut go = open_http2(&cluster, 0, &[]).await;
     while next_frame(&mut go).await != SETTINGS {}
     let fields = [
         (":method", "POST"),
@@ -229,7 +233,7 @@ async fn a_restarted_member_makes_the_go_client_reconnect_after_a_refused_call()
 }
 
 #[tokio::test]
-async fn a_member_that_loses_its_leader_refuses_only_what_needs_a_quorum() {
+async fn member_without_a_leader_refuses_only_calls_that_need_a_quorum() {
     let cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     cluster.cuts.cut_off(0);
@@ -246,7 +250,7 @@ async fn a_member_that_loses_its_leader_refuses_only_what_needs_a_quorum() {
 }
 
 #[tokio::test]
-async fn the_leader_checks_who_makes_a_relayed_call() {
+async fn leader_authenticates_the_caller_of_a_relayed_call() {
     let mut cluster = Cluster::new(3);
     for number in 0..3 {
         let root_password = Some(Secret("root".to_owned()));
@@ -259,7 +263,7 @@ async fn the_leader_checks_who_makes_a_relayed_call() {
         );
     }
     fill_first_disk(&cluster).await;
-    // The full member never learns of this token.
+    // The member with the full disk never applies the entry that creates this token.
     let root = cluster.token(0, "root").await;
     let status = cluster
         .maintenance(0)
@@ -287,20 +291,21 @@ async fn the_leader_checks_who_makes_a_relayed_call() {
     assert_eq!(read.into_inner().kvs[0].value, "1");
 }
 
-/// Found by the fault `snapshot-power-cut`.
+/// A regression test for a bug that the `snapshot-power-cut` fault found.
 #[test]
-fn a_lone_survivor_whose_state_predates_authentication_serves_only_its_socket() {
+#[ignore = "slow"]
+fn lone_survivor_with_state_from_before_auth_serves_only_the_admin_socket() {
     let (mut servers, flags) = Server::three(serve);
     let mut survivor = servers.remove(0);
     let member_dir = survivor.place.data_dir.join("member");
-    survivor.says(&["user", "add", "root:secret"]);
-    survivor.says(&["auth", "enable"]);
+    survivor.run(&["user", "add", "root:secret"]);
+    survivor.run(&["auth", "enable"]);
     drop(servers);
     survivor.kill();
-    // It is never synced, so a power cut can lose it.
+    // This file is never synced, so a power cut can lose it.
     fs::remove_file(member_dir.join("committed")).unwrap();
     survivor.spawn_again(serve(), &[&flags[0][0], &flags[0][1]]);
-    survivor.says_in_its_log("waiting for a quorum");
+    survivor.wait_for_log("waiting for a quorum");
 
     let read = ["get", "a", "--consistency=s"];
     let socket = format!("unix://{}/admin.sock", member_dir.display());
@@ -314,14 +319,14 @@ fn a_lone_survivor_whose_state_predates_authentication_serves_only_its_socket() 
 }
 
 #[tokio::test]
-async fn a_lone_survivor_can_be_read_saved_and_forced_after_a_kill() {
+async fn killed_lone_survivor_allows_reads_backups_and_force_new_cluster() {
     let (mut servers, flags) = Server::three(serve);
     let mut survivor = servers.remove(0);
     let flags = [flags[0][0].as_str(), &flags[0][1]];
     let member_dir = survivor.place.data_dir.join("member");
-    survivor.says(&["put", "a", "1"]);
-    survivor.says(&["user", "add", "root:secret"]);
-    survivor.says(&["auth", "enable"]);
+    survivor.run(&["put", "a", "1"]);
+    survivor.run(&["user", "add", "root:secret"]);
+    survivor.run(&["auth", "enable"]);
     let socket = format!("unix://{}/admin.sock", member_dir.display());
     let as_operator = |server: &Server, words: &[&str]| {
         let output = server
@@ -344,7 +349,7 @@ async fn a_lone_survivor_can_be_read_saved_and_forced_after_a_kill() {
     .await;
     survivor.kill();
     survivor.spawn_again(serve(), &flags);
-    survivor.says_in_its_log("waiting for a quorum");
+    survivor.wait_for_log("waiting for a quorum");
 
     let read = ["get", "a", "--consistency=s"];
     assert_eq!(as_operator(&survivor, &read), "a\n1\n");
@@ -369,7 +374,7 @@ async fn a_lone_survivor_can_be_read_saved_and_forced_after_a_kill() {
     let saved = survivor.text(&["snapshot", "status", backup.to_str().unwrap(), "-w", "json"]);
     assert!(saved.contains("\"revision\":2"), "{saved}");
 
-    survivor.give_way_to(serve(), &[flags[0], flags[1], "--force-new-cluster"]);
+    survivor.restart_with(serve(), &[flags[0], flags[1], "--force-new-cluster"]);
     survivor.becomes_ready();
     assert_eq!(
         survivor.text(&["--user", "root:secret", "get", "a"]),

@@ -1,6 +1,6 @@
-//! Stories of the real binary: its names, its command lines, its words and exit codes.
+//! The real binary: the names it runs under, its command lines, its output and its exit codes.
 
-use crate::common::process::{BINARY, Place, Server, command, failure, free_port, serve};
+use crate::harness::process::{BINARY, Place, Server, command, failure, free_port, serve};
 use quorate::proto::health::HealthCheckRequest;
 use quorate::proto::health::health_check_response::ServingStatus;
 use quorate::proto::health::health_client::HealthClient;
@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 #[test]
-fn a_client_reads_and_writes_in_etcdctls_words() {
+fn client_output_matches_etcdctl() {
     let server = Server::started(&[]);
     assert_eq!(server.text(&["put", "a", "1"]), "OK\n");
     assert_eq!(server.text(&["put", "b", "2"]), "OK\n");
@@ -52,10 +52,10 @@ fn a_client_reads_and_writes_in_etcdctls_words() {
 }
 
 #[test]
-fn hex_prints_the_ids_that_other_commands_accept() {
+fn hex_flag_prints_ids_in_the_form_that_other_commands_accept() {
     let server = Server::started(&[]);
     let json = |words: &[&str]| -> serde_json::Value {
-        serde_json::from_slice(&server.says(&[&["-w", "json", "member"], words].concat())).unwrap()
+        serde_json::from_slice(&server.run(&[&["-w", "json", "member"], words].concat())).unwrap()
     };
     let header = &json(&["list"])["header"];
     let [cluster, member] =
@@ -140,14 +140,14 @@ fn a_member_with_data_ignores_an_outdated_initial_cluster() {
     let mut server = Server::started(&["--name=old"]);
     server.text(&["put", "k", "v"]);
     let cluster = format!("--initial-cluster=old={}", server.place.peer_url);
-    server.give_way_to(serve(), &["--name=new", &cluster]);
-    server.says_in_its_log("--initial-cluster doesn't match");
+    server.restart_with(serve(), &["--name=new", &cluster]);
+    server.wait_for_log("--initial-cluster doesn't match");
     server.becomes_ready();
     assert_eq!(server.text(&["get", "k"]), "k\nv\n");
 }
 
 #[test]
-fn signals_that_etcd_ignores_are_survived_from_the_start() {
+fn member_survives_the_signals_that_etcd_ignores_even_during_startup() {
     use rustix::process::Signal;
     use std::io::Write;
     let dir = tempfile::tempdir().unwrap();
@@ -155,7 +155,7 @@ fn signals_that_etcd_ignores_are_survived_from_the_start() {
     rustix::fs::mkfifoat(rustix::fs::CWD, &pipe, 0o600.into()).unwrap();
     let flag = format!("--config-file={}", pipe.display());
     let mut server = Server::spawn(serve(), Place::new(), &[&flag]);
-    // This returns once the member has begun to read its settings.
+    // Opening the pipe blocks until the member has opened it to read its settings.
     let mut settings = std::fs::File::create(&pipe).unwrap();
     for signal in [
         Signal::USR1,
@@ -168,11 +168,16 @@ fn signals_that_etcd_ignores_are_survived_from_the_start() {
     }
     settings.write_all(b"log-level: loud").unwrap();
     drop(settings);
-    assert!(server.last_words().concat().contains("unrecognized level"));
+    assert!(
+        server
+            .remaining_log()
+            .concat()
+            .contains("unrecognized level")
+    );
 }
 
 #[test]
-fn whoever_writes_files_gives_way_and_does_not_starve() {
+fn rocksdb_threads_run_at_niceness_10() {
     let server = Server::started(&[]);
     let tasks = std::fs::read_dir(format!("/proc/{}/task", server.child.id())).unwrap();
     let tasks =
@@ -180,7 +185,7 @@ fn whoever_writes_files_gives_way_and_does_not_starve() {
     let niceness: Vec<i32> = tasks
         .filter(|stat| stat.contains("(rocksdb:"))
         .map(|stat| {
-            // See proc(5): the 19th, and the name in brackets is the second.
+            // In proc(5), niceness is field 19, and the name in parentheses is field 2.
             let behind_name = stat.rsplit(')').next().unwrap();
             behind_name
                 .split_whitespace()
@@ -194,19 +199,19 @@ fn whoever_writes_files_gives_way_and_does_not_starve() {
 }
 
 #[test]
-fn a_value_need_not_be_text() {
+fn keys_and_values_can_be_binary() {
     let server = Server::started(&[]);
     let value = OsStr::from_bytes(b"\xff\xfe");
     let words = |words: &[&str]| words.iter().map(OsString::from).collect::<Vec<_>>();
     let put = [words(&["put", "k"]), vec![value.to_owned()]].concat();
-    assert_eq!(server.says(&put), b"OK\n");
-    assert_eq!(server.says(&["get", "k"]), b"k\n\xff\xfe\n");
+    assert_eq!(server.run(&put), b"OK\n");
+    assert_eq!(server.run(&["get", "k"]), b"k\n\xff\xfe\n");
     let get = [words(&["get", "--prefix"]), vec![value.to_owned()]].concat();
-    assert_eq!(server.says(&get), b"");
+    assert_eq!(server.run(&get), b"");
 }
 
 #[tokio::test]
-async fn called_etcd_it_is_one_and_its_health_says_serving() {
+async fn binary_acts_as_etcd_or_etcdctl_when_linked_under_that_name() {
     let dir = tempfile::tempdir().unwrap();
     let etcd = dir.path().join("etcd");
     std::os::unix::fs::symlink(BINARY, &etcd).unwrap();
@@ -228,7 +233,7 @@ async fn called_etcd_it_is_one_and_its_health_says_serving() {
         .unwrap()
         .permissions()
         .mode();
-    assert_eq!(mode & 0o777, 0o700, "nobody else's to read");
+    assert_eq!(mode & 0o777, 0o700, "only the owner can read the directory");
 
     let etcdctl = dir.path().join("etcdctl");
     std::os::unix::fs::symlink(BINARY, &etcdctl).unwrap();
@@ -254,7 +259,7 @@ fn the_version_is_printed_without_a_member() {
 }
 
 #[test]
-fn what_keeps_it_from_starting_is_one_sentence_and_leaves_nothing() {
+fn failed_startup_prints_one_line_without_creating_a_data_directory() {
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = format!("http://{}", taken.local_addr().unwrap());
     let free = || format!("http://127.0.0.1:{}", free_port());
@@ -292,7 +297,7 @@ fn what_keeps_it_from_starting_is_one_sentence_and_leaves_nothing() {
         let data_dir = dir.path().join("data");
         let mut program = command(Path::new(BINARY));
         program.arg("serve").arg("--data-dir").arg(&data_dir);
-        // Overridden by what is said again.
+        // `flags` can override these, because the last occurrence of a flag wins.
         program.args(["--listen-peer-urls", &peer, "--listen-client-urls", &client]);
         program.args(["--advertise-client-urls", &client]);
         let output = program.args(&flags).output().unwrap();
@@ -305,7 +310,7 @@ fn what_keeps_it_from_starting_is_one_sentence_and_leaves_nothing() {
 }
 
 #[test]
-fn the_limits_that_were_asked_for_hold() {
+fn request_size_and_txn_limits_are_enforced() {
     let server = Server::started(&["--max-txn-ops=2", "--max-request-bytes=1000"]);
     let (text, code) = server.fails(&["put", "k", &"v".repeat(1000)]);
     assert_eq!(text, "Error: etcdserver: request is too large");
@@ -322,7 +327,7 @@ fn the_limits_that_were_asked_for_hold() {
 }
 
 #[test]
-fn what_a_client_cannot_do_is_said_at_once() {
+fn client_rejects_an_unknown_endpoint_scheme() {
     let output = command(Path::new(BINARY))
         .args(["--endpoints", "ftp://127.0.0.1:1", "get", "k"])
         .output()
@@ -335,7 +340,7 @@ fn what_a_client_cannot_do_is_said_at_once() {
     assert_eq!(code, 128);
 }
 
-/// Runs `quorate data`; what it prints, or its sentence and exit code.
+/// Runs `quorate data`. Returns its stdout, or its error message and exit code.
 fn data(arguments: &[&str]) -> Result<String, (String, i32)> {
     let mut program = command(Path::new(BINARY));
     let output = program.arg("data").args(arguments).output().unwrap();
@@ -346,18 +351,18 @@ fn data(arguments: &[&str]) -> Result<String, (String, i32)> {
 }
 
 #[test]
-fn a_backup_of_one_member_founds_three_and_a_damaged_one_nothing() {
+fn only_an_intact_backup_of_one_member_restores_to_three_members() {
     let one = Server::started(&[]);
-    one.says(&["put", "k", "v"]);
+    one.run(&["put", "k", "v"]);
     let granted = one.text(&["lease", "grant", "3600"]);
     let lease = granted.split(' ').nth(1).unwrap();
-    one.says(&["put", "leased", "v", "--lease", lease]);
+    one.run(&["put", "leased", "v", "--lease", lease]);
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("backup.db");
     let backup = path.to_str().unwrap();
-    one.says(&["snapshot", "save", backup]);
+    one.run(&["snapshot", "save", backup]);
     let mode = std::fs::metadata(&path).unwrap().permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "all the data is in it");
+    assert_eq!(mode & 0o777, 0o600, "only the owner can read the backup");
     let status = data(&["status", backup, "-w", "fields"]).unwrap();
     assert!(
         status.contains("\"Revision\" : 3\n\"Keys\" : 2\n"),
@@ -397,16 +402,16 @@ fn a_backup_of_one_member_founds_three_and_a_damaged_one_nothing() {
     let mut servers = Vec::new();
     for (number, place) in (1..).zip(places) {
         let name = format!("n{number}");
-        let told = restore(&name, &place).unwrap();
-        assert!(told.starts_with("restored revision 3 into "), "{told}");
+        let report = restore(&name, &place).unwrap();
+        assert!(report.starts_with("restored revision 3 into "), "{report}");
         let flags = ["--name", &name, "--initial-cluster", &cluster];
         servers.push(Server::spawn(serve(), place, &flags));
     }
     for server in &servers {
         server.becomes_ready();
     }
-    // Revisions go on, history and the lease are there, on every member.
-    servers[0].says(&["put", "k", "w"]);
+    // Revisions continue from the backup, and every member has the history and the lease.
+    servers[0].run(&["put", "k", "w"]);
     for server in &servers {
         let now = server.text(&["get", "k", "-w", "fields"]);
         assert!(now.contains("\"Revision\" : 4\n"), "{now}");
@@ -417,17 +422,17 @@ fn a_backup_of_one_member_founds_three_and_a_damaged_one_nothing() {
         assert!(left.contains("granted with TTL(3600s)"), "{left}");
         assert!(left.contains("[leased]"), "{left}");
     }
-    servers[1].says(&["lease", "revoke", lease]);
+    servers[1].run(&["lease", "revoke", lease]);
     assert_eq!(servers[2].text(&["get", "leased"]), "");
 }
 
-/// A member of some cluster, not yet ready.
+/// Starts a member without waiting for it to be ready.
 fn member(flags: &[&str]) -> Server {
     Server::spawn(serve(), Place::new(), flags)
 }
 
 #[test]
-fn sockets_carry_clients_and_members() {
+fn clients_and_peers_can_use_unix_sockets() {
     let dir = tempfile::tempdir().unwrap();
     let socket = |name: &str| format!("unix://{}/{name}", dir.path().display());
     let cluster = format!("a={},b={}", socket("a-peer"), socket("b-peer"));
@@ -450,22 +455,22 @@ fn sockets_carry_clients_and_members() {
     };
     let members = ["a", "b"].map(start);
     members.iter().for_each(Server::becomes_ready);
-    let says = |endpoint: &str, arguments: &[&str]| {
+    let run = |endpoint: &str, arguments: &[&str]| {
         let mut client = command(Path::new(BINARY));
         client.args(["--endpoints", endpoint]).args(arguments);
         let output = client.output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    says(&socket("a"), &["put", "k", "v"]);
+    run(&socket("a"), &["put", "k", "v"]);
     let short = format!("unix:{}/b", dir.path().display());
-    assert_eq!(says(&short, &["get", "k"]), "k\nv\n");
-    let healthy = says(&socket("a"), &["endpoint", "health", "--cluster"]);
+    assert_eq!(run(&short, &["get", "k"]), "k\nv\n");
+    let healthy = run(&socket("a"), &["endpoint", "health", "--cluster"]);
     assert_eq!(healthy.matches("is healthy").count(), 2, "{healthy}");
 }
 
 #[test]
-fn the_log_goes_to_every_output() {
+fn log_is_written_to_every_configured_output() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("etcd.log");
     let outputs = format!("stderr,{}", path.display());
@@ -477,11 +482,11 @@ fn the_log_goes_to_every_output() {
 }
 
 #[test]
-fn a_client_says_where_it_failed_and_what_to_try() {
-    let nobody = format!("127.0.0.1:{}", free_port());
+fn client_errors_name_the_endpoint_and_suggest_a_fix() {
+    let unreachable = format!("127.0.0.1:{}", free_port());
     let client = |arguments: &[&str]| {
         let mut client = command(Path::new(BINARY));
-        client.args(["--command-timeout=300ms", "--endpoints", &nobody]);
+        client.args(["--command-timeout=300ms", "--endpoints", &unreachable]);
         let output = client.args(arguments).output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
@@ -490,7 +495,7 @@ fn a_client_says_where_it_failed_and_what_to_try() {
     let lines: Vec<_> = said.lines().collect();
     assert_eq!(lines[0], "Error: context deadline exceeded");
     assert!(
-        lines[1].starts_with(&format!("{nobody}: connection refused. ")),
+        lines[1].starts_with(&format!("{unreachable}: connection refused. ")),
         "{said}"
     );
     assert!(lines[2].contains("--endpoints"), "{said}");
@@ -500,7 +505,7 @@ fn a_client_says_where_it_failed_and_what_to_try() {
 }
 
 #[test]
-fn endpoints_may_be_typed_by_people() {
+fn endpoint_lists_tolerate_whitespace_and_shorthand() {
     let server = Server::started(&[]);
     let port = server.place.endpoint.rsplit_once(':').unwrap().1;
     for typed in [
@@ -516,9 +521,9 @@ fn endpoints_may_be_typed_by_people() {
     }
 }
 
-/// As backup jobs and runbooks have it.
+/// These command lines are typical of backup jobs and runbooks.
 #[test]
-fn links_with_the_names_of_etcds_tools_do_what_its_scripts_say() {
+fn etcdctl_and_etcdutl_symlinks_run_existing_scripts() {
     let server = Server::started(&[]);
     server.text(&["put", "a", "1"]);
     server.text(&["put", "a", "2"]);
@@ -526,7 +531,7 @@ fn links_with_the_names_of_etcds_tools_do_what_its_scripts_say() {
     for name in ["etcdctl", "etcdutl"] {
         std::os::unix::fs::symlink(BINARY, dir.path().join(name)).unwrap();
     }
-    let says = |script: &str| {
+    let run = |script: &str| {
         let mut words = script.split(' ');
         let mut tool = command(&dir.path().join(words.next().unwrap()));
         let tool = tool.env("ETCDCTL_ENDPOINTS", &server.place.endpoint);
@@ -534,31 +539,31 @@ fn links_with_the_names_of_etcds_tools_do_what_its_scripts_say() {
         assert!(output.status.success(), "{script}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    assert_eq!(says("etcdctl compact 2"), "compacted revision 2\n");
+    assert_eq!(run("etcdctl compact 2"), "compacted revision 2\n");
     assert_eq!(
-        says("etcdctl --debug snap save b.db"),
+        run("etcdctl --debug snap save b.db"),
         "Snapshot saved at b.db\n"
     );
-    // It is in etcd's format.
-    says("etcdutl hashkv b.db");
-    let status = says("etcdutl --write-out=table snapshot status b.db");
+    // The backup is in etcd's format.
+    run("etcdutl hashkv b.db");
+    let status = run("etcdutl --write-out=table snapshot status b.db");
     assert!(status.contains("| TOTAL KEYS |"), "{status}");
     for script in [
         "etcdutl -w table snap status b.db",
         "etcdctl snapshot status b.db -w table",
         "etcdctl --write-out=table --cacert none.pem snapshot status b.db",
     ] {
-        assert_eq!(says(script), status, "{script}");
+        assert_eq!(run(script), status, "{script}");
     }
-    says("etcdctl --data-dir first snapshot restore b.db");
-    says("etcdutl --skip-hash-check --data-dir=second snapshot restore b.db");
+    run("etcdctl --data-dir first snapshot restore b.db");
+    run("etcdutl --skip-hash-check --data-dir=second snapshot restore b.db");
 
-    // The flags of its service are not those of the restore.
+    // Start the member with a different `--initial-cluster` than the restore used.
     let mut place = Place::new();
     place.data_dir = dir.path().join("first");
     let two = format!("default={},b=http://127.0.0.1:1", place.peer_url);
     let mut alone = Server::spawn(serve(), place, &["--initial-cluster", &two]);
-    let words = alone.last_words().concat();
+    let words = alone.remaining_log().concat();
     assert!(
         words.contains("was restored for a cluster containing only default"),
         "{words}"

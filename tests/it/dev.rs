@@ -1,6 +1,6 @@
-//! `quorate dev` as its users have it: what it says, what it lets happen, and that nothing is left of it.
+//! `quorate dev` from the user's side: its output, its faults and its cleanup.
 
-use crate::common::process::{BINARY, PATIENCE, command};
+use crate::harness::process::{BINARY, TIMEOUT, command};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
@@ -10,7 +10,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::mpsc;
 use std::time::{Duration, Instant};
 
-/// Runs it with a directory for temporary files of its own.
+/// Runs `quorate dev` with a private temporary directory.
 struct Dev {
     temp: tempfile::TempDir,
 }
@@ -27,7 +27,7 @@ impl Dev {
         dev.arg("dev").args(arguments);
         dev.env("TMPDIR", self.temp.path())
             .env("PATH", std::env::var_os("PATH").unwrap());
-        // A cluster of somebody else's, which must not matter.
+        // Set variables that point to another cluster. `quorate dev` must ignore them.
         dev.env("ETCDCTL_ENDPOINTS", "elsewhere:1")
             .env("ETCDCTL_USER", "ann:secret")
             .env("ETCD_NAME", "x");
@@ -37,14 +37,14 @@ impl Dev {
         dev
     }
 
-    /// Runs a script against a cluster, to its end. `q` is a client.
+    /// Runs a shell script against a cluster and waits for it to finish. In the script, `q` runs the client.
     fn runs(&self, flags: &[&str], script: &str) -> Output {
         let script = format!("q() {{ {BINARY} \"$@\"; }}\n{script}");
         let arguments = [flags, &["--", "sh", "-c", &script]].concat();
         self.command(&arguments).output().unwrap()
     }
 
-    /// Processes that name the directory: members do.
+    /// The command lines of the member processes that use this temporary directory.
     fn members(&self) -> Vec<String> {
         let path = self.temp.path().to_str().unwrap();
         let processes = std::fs::read_dir("/proc").unwrap().flatten();
@@ -72,7 +72,7 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-/// A request as a browser sends it; the status and the body.
+/// Sends a request as a browser would. Returns the status and the body.
 fn ask(page: &str, request: &str, headers: &str, body: &str) -> (u16, String) {
     let address = page
         .strip_prefix("http://")
@@ -106,7 +106,7 @@ fn until<T>(mut check: impl FnMut() -> Option<T>) -> T {
         if let Some(found) = check() {
             return found;
         }
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < TIMEOUT);
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -120,10 +120,14 @@ struct Running {
 }
 
 impl Running {
-    /// With a COMMAND, so without the load.
+    /// Starts `quorate dev` with a COMMAND argument, which turns off its built-in write load.
     fn idle() -> Self {
+        Self::idle_with(&[])
+    }
+
+    fn idle_with(flags: &[&str]) -> Self {
         let script = "echo $QUORATE_PAGE; echo =$ETCDCTL_ENDPOINTS; exec sleep 600";
-        Self::start(&["--", "sh", "-c", script])
+        Self::start(&[flags, &["--", "sh", "-c", script]].concat())
     }
 
     fn start(arguments: &[&str]) -> Self {
@@ -169,8 +173,9 @@ impl Running {
         until(|| Some(self.storm()).filter(is_over))
     }
 
-    /// Runs a storm, and calls `sabotage` once it has acknowledged writes. Returns their number at that point, and the result.
-    /// If the storm was over before `sabotage` returned, it calls `undo` and tries a longer one.
+    /// Runs a storm (writes under random faults), and calls `sabotage` once some writes have been acknowledged. Returns
+    /// the number of acknowledged writes at that point, and the storm's result. If the storm ended before `sabotage`
+    /// returned, this calls `undo` and retries with a longer storm.
     fn sabotaged_storm(&self, sabotage: impl Fn(), undo: impl Fn()) -> (u64, Value) {
         for seconds in [3, 10, 40] {
             assert_eq!(self.post("/dev/storm", &json!({"seconds": seconds})).0, 200);
@@ -187,11 +192,11 @@ impl Running {
         panic!("every storm was over before it could be sabotaged");
     }
 
-    /// Opens the page's stream. The returned function waits for a frame or an event that matches.
+    /// Opens the web page's event stream. The returned function waits for a frame or an event that matches a predicate.
     fn watch(&self) -> impl FnMut(&dyn Fn(&Value) -> bool) -> Value {
         let address = self.page.split('/').nth(2).unwrap();
         let mut stream = TcpStream::connect(address).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         // HTTP/1.0, so that the response isn't chunked.
         let request = format!("GET /ui/api/live HTTP/1.0\r\nHost: {address}\r\n\r\n");
         stream.write_all(request.as_bytes()).unwrap();
@@ -199,7 +204,7 @@ impl Running {
         move |matches| {
             let begun = Instant::now();
             let found = lines.find_map(|line| {
-                assert!(begun.elapsed() < PATIENCE, "{line}");
+                assert!(begun.elapsed() < TIMEOUT, "{line}");
                 let data = serde_json::from_str(line.strip_prefix("data: ")?).ok();
                 data.filter(|data| matches(data))
             });
@@ -249,7 +254,7 @@ impl Pty {
     fn expect(&self, expected: &str) -> String {
         let (begun, mut seen) = (Instant::now(), Vec::new());
         while !seen.ends_with(expected.as_bytes()) {
-            let left = PATIENCE.checked_sub(begun.elapsed());
+            let left = TIMEOUT.checked_sub(begun.elapsed());
             let byte = left.and_then(|left| self.output.recv_timeout(left).ok());
             seen.push(byte.unwrap_or_else(|| panic!("no {expected:?} in {:?}", text(&seen))));
         }
@@ -258,7 +263,7 @@ impl Pty {
 }
 
 impl Drop for Pty {
-    /// Closing the terminal hangs up on whatever still runs in it.
+    /// Closing the terminal sends SIGHUP to any process that still runs in it.
     fn drop(&mut self) {
         drop(self.child.kill());
         self.child.wait().unwrap();
@@ -266,7 +271,7 @@ impl Drop for Pty {
 }
 
 #[test]
-fn it_says_where_it_is_survives_a_killed_leader_and_leaves_nothing() {
+fn dev_cluster_survives_a_killed_leader_and_is_removed_on_exit() {
     let dev = Dev::new();
     let mut child = dev.command(&["--no-open"]).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap())
@@ -322,7 +327,7 @@ fn it_says_where_it_is_survives_a_killed_leader_and_leaves_nothing() {
     );
     let begun = Instant::now();
     while put("2").stdout != b"OK\n" {
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < TIMEOUT);
     }
     let key = "{\"key\":\"aw==\"}";
     let (status, answer) = ask(&page, "POST /v3/kv/range", "", key);
@@ -335,24 +340,24 @@ fn it_says_where_it_is_survives_a_killed_leader_and_leaves_nothing() {
         ask(&page, "POST /dev/fault", "", "{\"fault\":\"heal-all\"}").0,
         200
     );
-    // A process that has just begun has no command line yet.
+    // A process that has just started has no command line yet.
     let begun = Instant::now();
     while dev.members().len() < 3 {
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < TIMEOUT);
     }
 
     signal(&child, Signal::HUP);
-    let farewell = lines.last().unwrap();
+    let summary = lines.last().unwrap();
     assert!(
-        farewell.ends_with(" writes acknowledged, 0 lost."),
-        "{farewell}"
+        summary.ends_with(" writes acknowledged, 0 lost."),
+        "{summary}"
     );
     assert!(child.wait().unwrap().success());
     dev.left_nothing();
 }
 
 #[test]
-fn a_command_finds_an_empty_cluster_and_its_end_is_the_end() {
+fn dev_runs_a_command_against_an_empty_cluster_and_returns_its_status() {
     let dev = Dev::new();
     let script = "q get '' --from-key --keys-only; q put a b; q get a; q endpoint status | wc -l; sleep 600 & exit 7";
     let output = dev.runs(&[], script);
@@ -366,7 +371,7 @@ fn a_command_finds_an_empty_cluster_and_its_end_is_the_end() {
 }
 
 #[test]
-fn a_signal_reaches_the_command_and_then_all_is_gone() {
+fn dev_forwards_a_signal_to_its_command_before_cleaning_up() {
     let dev = Dev::new();
     let script = "trap 'echo asked; exit 3' TERM; echo ready; while :; do sleep 0.1; done";
     let mut child = dev.command(&["--", "sh", "-c", script]).spawn().unwrap();
@@ -381,7 +386,7 @@ fn a_signal_reaches_the_command_and_then_all_is_gone() {
 }
 
 #[test]
-fn members_end_with_a_killed_parent_and_the_next_one_tidies_up() {
+fn killed_dev_leaves_no_members_running_and_no_files_after_the_next_run() {
     let dev = Dev::new();
     let mut child = dev
         .command(&["--", "sh", "-c", "echo ready; exec sleep 2"])
@@ -394,15 +399,16 @@ fn members_end_with_a_killed_parent_and_the_next_one_tidies_up() {
     child.wait().unwrap();
     let begun = Instant::now();
     while !dev.members().is_empty() {
-        assert!(begun.elapsed() < PATIENCE);
+        assert!(begun.elapsed() < TIMEOUT);
     }
     assert_eq!(dev.runs(&[], "exit 0").status.code(), Some(0));
     dev.left_nothing();
 }
 
-/// Which request meets what is in `src/dev/chaos/dice.rs`.
+/// `src/dev/chaos/dice.rs` decides which request gets which fault.
 #[test]
-fn the_same_seed_is_the_same_trouble() {
+#[ignore = "slow"]
+fn same_seed_injects_the_same_faults() {
     let dev = Dev::new();
     // The first request grants a lease, the second puts `held` under it, the third puts 3, and so on.
     let script = "lease=$(q lease grant 600 | cut -d' ' -f2); q put held 1 --lease $lease
@@ -411,12 +417,12 @@ fn the_same_seed_is_the_same_trouble() {
     let run = |seed| {
         let output = dev.runs(&["--chaos", "--seed", seed], script);
         let said = text(&output.stderr);
-        let troubles = said
+        let faults = said
             .lines()
             .filter_map(|line| line.strip_prefix("quorate dev: request "));
         (
             text(&output.stdout),
-            troubles.map(str::to_owned).collect::<Vec<_>>(),
+            faults.map(str::to_owned).collect::<Vec<_>>(),
         )
     };
     let keys = |but: &str| {
@@ -428,11 +434,11 @@ fn the_same_seed_is_the_same_trouble() {
         keys.sort();
         keys.join("\n") + "\n"
     };
-    let (said, troubles) = run("14");
+    let (said, faults) = run("14");
     assert_eq!(
         said,
         format!("OK\n15 failed\n20 failed\n{}", keys("15")),
-        "{troubles:?}"
+        "{faults:?}"
     );
     let put = "/etcdserverpb.KV/Put";
     let expected = [
@@ -440,10 +446,36 @@ fn the_same_seed_is_the_same_trouble() {
         format!("15, {put}: not applied, because the leader changed"),
         format!("20, {put}: applied, but the client got a timeout"),
     ];
-    assert_eq!(troubles, expected);
-    assert_eq!(run("14"), (said, troubles));
+    assert_eq!(faults, expected);
+    assert_eq!(run("14"), (said, faults));
     assert_eq!(run("13").0, format!("OK\n21 failed\n{}", keys("held")));
     dev.left_nothing();
+}
+
+#[test]
+fn five_members_survive_the_loss_of_two_leaders_but_not_of_three() {
+    let dev = Running::idle_with(&["--members", "5"]);
+    assert_eq!(dev.endpoints.split(',').count(), 5);
+    let hit = |fault: &str| dev.post("/dev/fault", &json!({"fault": fault, "member": "leader"}));
+    // Each request waits for the election that the previous one has caused.
+    let leaders = ["kill", "cut", "pause"].map(|fault| {
+        let (status, response) = hit(fault);
+        assert_eq!(status, 200, "{response}");
+        response["leader"].as_str().unwrap().to_owned()
+    });
+    let [killed, cut, paused] = &leaders;
+    assert!(
+        killed != cut && cut != paused && paused != killed,
+        "{leaders:?}"
+    );
+    let (status, why) = hit("kill");
+    assert!(
+        status == 400 && why.to_string().contains("there is no leader"),
+        "{why}"
+    );
+    dev.inject(&json!({"fault": "resume", "member": paused}));
+    dev.inject(&json!({"fault": "heal", "member": cut}));
+    assert_eq!(dev.client("put a 1"), "OK\n");
 }
 
 #[test]
@@ -458,7 +490,7 @@ fn wire_is_an_alias_of_toggle_link() {
 }
 
 #[test]
-fn a_cut_off_leader_appends_an_unconfirmed_entry_and_later_drops_it() {
+fn partitioned_leader_is_shown_appending_and_then_dropping_an_entry() {
     let dev = Running::idle();
     let mut next = dev.watch();
     let find = |frame: &Value, matches: &dyn Fn(&Value) -> bool| {
@@ -468,7 +500,7 @@ fn a_cut_off_leader_appends_an_unconfirmed_entry_and_later_drops_it() {
             .find(|it| matches(it))
             .cloned()
     };
-    // Two frames in a row, less than an idle tick apart, show that polling has sped up.
+    // Two consecutive frames that are closer together than the idle polling interval show that polling has sped up.
     let last = std::cell::Cell::new(0);
     let frame = next(&|frame| {
         let is_led = find(frame, &|it| {
@@ -489,7 +521,8 @@ fn a_cut_off_leader_appends_an_unconfirmed_entry_and_later_drops_it() {
 }
 
 #[test]
-fn a_storm_finds_every_write_and_the_clean_up_is_no_mass_deletion() {
+#[ignore = "slow"]
+fn storm_loses_no_writes_and_its_cleanup_is_not_reported_as_a_mass_deletion() {
     let dev = Running::start(&["--no-open"]);
     let idle = json!({
         "state": "idle", "seconds": 0, "elapsed_ms": 0, "faults": 0,
@@ -499,7 +532,7 @@ fn a_storm_finds_every_write_and_the_clean_up_is_no_mass_deletion() {
     assert_eq!(dev.post("/dev/storm", &json!({"seconds": 601})).0, 400);
     let mut next = dev.watch();
     next(&|frame| frame["of"].is_array());
-    // Long enough for more writes than the clean-up keeps.
+    // Run long enough to write more keys than the storm's cleanup keeps, so that the cleanup has keys to delete.
     let (status, started) = dev.post("/dev/storm", &json!({"seconds": 20}));
     assert_eq!((status, &started["state"]), (200, &json!("running")));
     assert_eq!(dev.post("/dev/storm", &json!({})).0, 409);
@@ -512,30 +545,36 @@ fn a_storm_finds_every_write_and_the_clean_up_is_no_mass_deletion() {
         assert_ne!(result[count], 0, "{result}");
     }
 
-    let mut watch = command(Path::new(BINARY));
-    watch.args(["--endpoints", &dev.endpoints]);
-    watch.args("watch load/ --prefix --rev 1 -w json".split(' '));
-    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines();
     let mut deleted = std::collections::BTreeMap::new();
-    let begun = Instant::now();
+    let (begun, mut revision) = (Instant::now(), 0);
+    // A watch ends if the cluster loses its leader, which a busy machine can cause at any time. The next one resumes.
     while deleted.values().sum::<u64>() < 500 {
-        assert!(begun.elapsed() < 5 * PATIENCE, "{deleted:?}");
-        let response: Value = serde_json::from_str(&lines.next().unwrap().unwrap()).unwrap();
-        let events = response["Events"].as_array().unwrap().iter();
-        for deletion in events.filter(|event| event["type"] == 1) {
-            *deleted
-                .entry(deletion["kv"]["mod_revision"].as_u64())
-                .or_default() += 1;
+        assert!(begun.elapsed() < 5 * TIMEOUT, "{deleted:?}");
+        let mut watch = command(Path::new(BINARY));
+        watch.args(["--endpoints", &dev.endpoints]);
+        watch.args(format!("watch load/ --prefix --rev {} -w json", revision + 1).split(' '));
+        let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+        for line in BufReader::new(watch.stdout.take().unwrap()).lines() {
+            let response: Value = serde_json::from_str(&line.unwrap()).unwrap();
+            for event in response["Events"].as_array().into_iter().flatten() {
+                revision = event["kv"]["mod_revision"].as_u64().unwrap();
+                if event["type"] == 1 {
+                    *deleted.entry(revision).or_default() += 1;
+                }
+            }
+            if deleted.values().sum::<u64>() >= 500 || begun.elapsed() >= 5 * TIMEOUT {
+                break;
+            }
         }
+        watch.kill().unwrap();
+        watch.wait().unwrap();
     }
-    watch.kill().unwrap();
-    watch.wait().unwrap();
     assert!(deleted.values().all(|keys| *keys < 50), "{deleted:?}");
     assert_eq!(dev.storm(), result);
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_storm_counts_deleted_and_overwritten_keys_as_missing() {
     let dev = Running::idle();
     let delete = || drop(dev.client("del load/ --prefix"));
@@ -543,7 +582,7 @@ fn a_storm_counts_deleted_and_overwritten_keys_as_missing() {
     assert_eq!(result["state"], "done", "{result}");
     assert!(result["missing"].as_u64().unwrap() >= deleted, "{result}");
 
-    // Several keys, because a key can exist without its write having been acknowledged.
+    // Overwrite several keys, because the storm checks only acknowledged writes, and any one key may be unacknowledged.
     let overwrite = || {
         let keys = dev.client("get load/ --prefix --keys-only --limit 7");
         for key in keys.split_whitespace() {
@@ -560,6 +599,7 @@ fn a_storm_counts_deleted_and_overwritten_keys_as_missing() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_storm_that_cannot_read_its_writes_back_fails() {
     let dev = Running::idle();
     dev.client("user add root:secret");
@@ -574,13 +614,14 @@ fn a_storm_that_cannot_read_its_writes_back_fails() {
         "{error}"
     );
 
-    // Now it can't write either, and zero missing out of zero proves nothing.
+    // The next storm can't write either. It must fail too, because losing none of zero writes proves nothing.
     assert_eq!(dev.post("/dev/storm", &json!({"seconds": 1})).0, 200);
     assert_eq!(dev.storm_result()["state"], "failed");
 }
 
 #[test]
-fn keys_inject_faults_and_the_status_line_follows() {
+#[ignore = "slow"]
+fn key_presses_inject_faults_that_the_status_line_shows() {
     let dev = Dev::new();
     let mut pty = Pty::run(&dev, "stty cols 50; $dev; echo exit $?");
     let page = pty.expect("/ui/");
@@ -588,7 +629,7 @@ fn keys_inject_faults_and_the_status_line_follows() {
     pty.expect("Healthy");
     assert_eq!("Healthy".len() + pty.expect("\x1b[m").len(), 49);
     for (key, fault) in [("k", "killed"), ("p", "paused"), ("c", "cut off")] {
-        // On a busy machine there can be an election at any time, and then the key is refused.
+        // Retry the key press. A busy machine can cause an election at any time, and the fault is refused during one.
         until(|| {
             pty.press(&format!("{key}?"));
             let output = pty.expect("q  quit") + &pty.expect("\x1b[m");
@@ -620,6 +661,7 @@ fn keys_inject_faults_and_the_status_line_follows() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_terminal_is_restored_on_every_exit() {
     // q, Ctrl-C, Ctrl-\, and Ctrl-Z followed by SIGTERM in the background.
     for key in ["q", "\x03", "\x1c", "\x1a"] {

@@ -1,19 +1,19 @@
 //! Plain HTTP on the client port, over HTTP/1.1 and HTTP/2.
 
-use crate::common::http::{Answer, ask};
-use crate::common::process::Server;
-use crate::common::{Cluster, eventually};
+use crate::harness::http::{Answer, ask};
+use crate::harness::process::Server;
+use crate::harness::{Cluster, eventually};
 use http::header::CONTENT_TYPE;
 use http::{Method, StatusCode, Version};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 async fn get(cluster: &Cluster, path: &str) -> Answer {
-    crate::common::http::get(cluster, 0, path).await
+    crate::harness::http::get(cluster, 0, path).await
 }
 
 async fn post(cluster: &Cluster, path: &str, body: &str) -> Answer {
-    crate::common::http::post(cluster, 0, path, body).await
+    crate::harness::http::post(cluster, 0, path, body).await
 }
 
 async fn serving() -> Cluster {
@@ -56,7 +56,7 @@ async fn health_and_version_are_the_same_over_both_protocols() {
 }
 
 #[tokio::test]
-async fn checks_can_be_named_excluded_and_told_in_full() {
+async fn health_endpoints_support_single_checks_exclusions_and_verbose_output() {
     let cluster = serving().await;
     for (path, expected) in [
         ("/livez", "ok\n"),
@@ -84,7 +84,7 @@ async fn checks_can_be_named_excluded_and_told_in_full() {
 }
 
 #[tokio::test]
-async fn a_member_without_a_quorum_is_alive_and_not_ready() {
+async fn member_without_a_quorum_is_live_but_not_ready() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "k", "v").await;
     cluster.stop(1);
@@ -113,7 +113,7 @@ async fn a_member_without_a_quorum_is_alive_and_not_ready() {
 }
 
 #[tokio::test]
-async fn a_call_as_json_is_the_call() {
+async fn json_gateway_executes_kv_calls() {
     let cluster = serving().await;
     for version in [Version::HTTP_11, Version::HTTP_2] {
         let post = async |path, body| {
@@ -150,9 +150,9 @@ async fn a_call_as_json_is_the_call() {
 }
 
 #[test]
-fn turning_the_gateway_off_leaves_grpc_and_health() {
+fn grpc_and_health_still_work_with_the_gateway_disabled() {
     let server = Server::started(&["--enable-grpc-gateway=false"]);
-    server.says(&["put", "a", "1"]);
+    server.run(&["put", "a", "1"]);
     for (path, status) in [("/health", 200), ("/v3/kv/range", 404), ("/ui/", 404)] {
         let page = server.page(path);
         assert!(page.starts_with(&format!("HTTP/1.1 {status}")), "{page}");
@@ -160,7 +160,7 @@ fn turning_the_gateway_off_leaves_grpc_and_health() {
 }
 
 #[tokio::test]
-async fn refusals_have_the_gateways_shape() {
+async fn errors_have_the_format_of_etcds_gateway() {
     let cluster = serving().await;
     let empty = post(&cluster, "/v3/kv/range", "").await;
     assert_eq!(empty.status, StatusCode::BAD_REQUEST);
@@ -200,6 +200,17 @@ async fn refusals_have_the_gateways_shape() {
 }
 
 #[tokio::test]
+async fn client_that_finishes_sending_an_oversized_body_can_read_the_error() {
+    let cluster = serving().await;
+    let body = format!(r#"{{"key":"{}"}}"#, "YWFh".repeat(2_500_000));
+    let head = "POST /v3/kv/put HTTP/1.1\r\nHost: m\r\nConnection: close";
+    let request = format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    let response = send_raw(&cluster, &request).await;
+    assert!(response.starts_with("HTTP/1.1 429"), "{response}");
+    assert!(response.contains("the request is larger"), "{response}");
+}
+
+#[tokio::test]
 async fn one_connection_carries_many_requests_and_a_chunked_body() {
     let cluster = serving().await;
     let mut stream = cluster.connect(0).await;
@@ -217,16 +228,16 @@ async fn one_connection_carries_many_requests_and_a_chunked_body() {
         assert!(read.starts_with(b"HTTP/1.1 200 OK\r\n"));
     }
     assert!(
-        hear(&cluster, "\x11 no HTTP\r\n\r\n")
+        send_raw(&cluster, "\x11 no HTTP\r\n\r\n")
             .await
             .starts_with("HTTP/1.1 400")
     );
-    // Who speaks TLS would not understand a word.
-    assert_eq!(hear(&cluster, "\x16\x03\x01 no HTTP\r\n\r\n").await, "");
+    // A TLS client gets no response, because it couldn't read a plaintext one.
+    assert_eq!(send_raw(&cluster, "\x16\x03\x01 no HTTP\r\n\r\n").await, "");
 }
 
-/// What a member answers to these bytes, until it closes the connection.
-async fn hear(cluster: &Cluster, request: &str) -> String {
+/// Sends raw bytes to a member, and returns everything that it sends before it closes the connection.
+async fn send_raw(cluster: &Cluster, request: &str) -> String {
     let mut stream = cluster.connect(0).await;
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut read = Vec::new();
@@ -235,24 +246,24 @@ async fn hear(cluster: &Cluster, request: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_request_without_a_host_is_refused_and_the_connection_closed() {
+async fn request_without_a_host_header_is_refused_and_its_connection_closed() {
     let cluster = serving().await;
     for (host, why) in [
         ("", "400 Bad Request: missing required Host header"),
         ("Host: a\r\nHost: b\r\n", "400 Bad Request"),
         ("Host: a b\r\n", "400 Bad Request: malformed Host header"),
     ] {
-        let answer = hear(&cluster, &format!("GET /health HTTP/1.1\r\n{host}\r\n")).await;
+        let answer = send_raw(&cluster, &format!("GET /health HTTP/1.1\r\n{host}\r\n")).await;
         assert!(answer.starts_with("HTTP/1.1 400 "), "{answer}");
         assert!(answer.ends_with(&format!("\r\n\r\n{why}")), "{answer}");
     }
-    // HTTP/1.0 knows none.
-    let answer = hear(&cluster, "GET /health HTTP/1.0\r\n\r\n").await;
+    // HTTP/1.0 doesn't require a Host header.
+    let answer = send_raw(&cluster, "GET /health HTTP/1.0\r\n\r\n").await;
     assert!(answer.starts_with("HTTP/1.0 200 "), "{answer}");
 }
 
 #[tokio::test]
-async fn a_path_that_is_not_clean_is_sent_on_to_the_clean_one() {
+async fn non_canonical_path_is_redirected() {
     let cluster = serving().await;
     let answer = get(&cluster, "//health?serializable=true").await;
     assert_eq!(answer.status, StatusCode::TEMPORARY_REDIRECT);
@@ -268,7 +279,7 @@ async fn a_path_that_is_not_clean_is_sent_on_to_the_clean_one() {
 }
 
 #[tokio::test]
-async fn debug_vars_show_the_command_line_and_raft() {
+async fn debug_vars_show_the_command_line_and_raft_status() {
     let cluster = serving().await;
     let answer = get(&cluster, "/debug/vars").await;
     assert_eq!(
@@ -290,9 +301,9 @@ async fn debug_vars_show_the_command_line_and_raft() {
     assert_eq!(refused.status, StatusCode::METHOD_NOT_ALLOWED);
 }
 
-/// A client that has a name and a password asks first.
+/// A client that is configured with credentials makes auth calls even if the cluster has no users.
 #[tokio::test]
-async fn questions_about_users_are_answered_by_a_cluster_without_any() {
+async fn auth_calls_work_on_a_cluster_without_users() {
     let cluster = serving().await;
     for (path, body) in [
         ("status", json!({"authRevision": "1"})),
@@ -347,7 +358,7 @@ async fn cors_stops_writes_from_other_origins() {
             "POST /v3/kv/put HTTP/1.1\r\nHost: member\r\nConnection: close\r\n{headers}\
              Content-Type: text/plain\r\nContent-Length: 14\r\n\r\n{{\"key\":\"YQ==\"}}"
         );
-        let answer = hear(&cluster, &request).await;
+        let answer = send_raw(&cluster, &request).await;
         assert!(
             answer.starts_with(&format!("HTTP/1.1 {status}")),
             "{headers}{answer}"
@@ -357,7 +368,7 @@ async fn cors_stops_writes_from_other_origins() {
 }
 
 #[tokio::test]
-async fn line_breaks_are_ignored_in_base64_only() {
+async fn gateway_ignores_line_breaks_only_in_base64_fields() {
     let cluster = serving().await;
     let txn = r#"{"success":[{"request_put":{"key":"YQ==\n","value":"Zm9v\r\nYmFy\u000a"}}]}"#;
     let answer = post(&cluster, "/v3/kv/txn", txn).await;
@@ -369,7 +380,7 @@ async fn line_breaks_are_ignored_in_base64_only() {
 }
 
 #[tokio::test]
-async fn transactions_nest_as_deep_in_json_as_in_grpc() {
+async fn json_and_grpc_allow_the_same_transaction_nesting_depth() {
     let mut cluster = Cluster::new(1);
     let mut config = cluster.config(0);
     config.max_txn_ops = 1000;

@@ -1,8 +1,8 @@
 //! `kubectl past`, on objects that the tests write themselves. `scripts/test past` runs it on a real Kubernetes.
 
-use crate::common::authority::Authority;
-use crate::common::kubernetes::Kubernetes;
-use crate::common::process::{Server, command, etcd, free_port};
+use crate::harness::authority::Authority;
+use crate::harness::kubernetes::Kubernetes;
+use crate::harness::process::{Server, command, etcd, free_port};
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -12,11 +12,12 @@ const SHOP: &str = "namespaces/shop";
 const WEB: &str = "deployments/shop/web";
 const PRICING: &str = "configmaps/shop/pricing";
 const TLS: &str = "secrets/shop/web-tls";
-/// Every secret value begins with this. Its length is a multiple of three, so their base64 has a common beginning too.
+/// The prefix of every secret value. Its length is a multiple of three, so the values' base64 encodings also share a
+/// prefix.
 const SECRET: &str = "s3cr3t";
 
-/// Every command and output format, without times.
-const QUESTIONS: [&str; 14] = [
+/// Command lines that cover every subcommand and output format. None of them specifies a time.
+const COMMANDS: [&str; 14] = [
     "get -A",
     "get all -n shop -o yaml",
     "get all -A -o json --full --at 40",
@@ -52,7 +53,7 @@ fn certificate(serial: u32) -> Value {
     json!({"metadata": {"annotations": annotations}, "data": data})
 }
 
-/// A claim, and a volume of the same name that is bound to it.
+/// Creates a PersistentVolumeClaim, and a PersistentVolume of the same name that is bound to it.
 fn bind(cluster: &mut Kubernetes, name: &str, policy: &str) {
     let key = format!("persistentvolumeclaims/shop/{name}");
     let claim = json!({"spec": {"volumeName": name}});
@@ -98,7 +99,7 @@ fn open_shop(cluster: &mut Kubernetes) {
     cluster.create("example.com/v1 Widget", key, widget);
 }
 
-/// A week in the namespace shop, until just before its deletion.
+/// Writes a week of changes to the namespace `shop`, ending just before that namespace is deleted.
 fn bad_week(server: Server) -> Kubernetes {
     let mut cluster = Kubernetes::on(server);
     open_shop(&mut cluster);
@@ -145,7 +146,8 @@ fn deleted_shop(server: Server) -> Kubernetes {
     cluster
 }
 
-/// The words of each answer. A running Quorate knows the real times of the writes, so times are left out.
+/// Runs the commands against `source`, and returns the words of their output. Timestamps are removed, because a running
+/// Quorate reports the real times of the writes instead of the simulated ones.
 fn answers(cluster: &Kubernetes, source: &str) -> Vec<String> {
     let is_time = |word: &str| {
         let is_digits = word.chars().all(|it| "0123456789-:".contains(it));
@@ -160,17 +162,17 @@ fn answers(cluster: &Kubernetes, source: &str) -> Vec<String> {
         let words = text.split_whitespace().filter(|word| !is_time(word));
         words.collect::<Vec<_>>().join(" ")
     };
-    QUESTIONS.map(answer).into()
+    COMMANDS.map(answer).into()
 }
 
 #[test]
-fn six_nights_and_some_mistakes() {
+fn six_incidents_and_common_mistakes_match_their_transcripts() {
     let mut cluster = bad_week(Server::started(&[]));
     cluster.save("before.db", "etcd");
     delete_shop(&mut cluster);
     cluster.save("after.db", "etcd");
     cluster.follows("six_nights");
-    cluster.server.says(&["compaction", "50"]);
+    cluster.server.run(&["compaction", "50"]);
     cluster.save("compacted.db", "etcd");
     cluster.follows("mistakes");
     cluster.server.kill();
@@ -179,19 +181,25 @@ fn six_nights_and_some_mistakes() {
 }
 
 #[test]
-fn every_source_gives_the_same_answers() {
+#[ignore = "slow"]
+fn snapshot_files_and_live_servers_give_the_same_output() {
     let cluster = deleted_shop(Server::started(&["--undo-retention=1h"]));
-    cluster.server.says_in_its_log("undo retention enabled");
+    cluster.server.wait_for_log("undo retention enabled");
     cluster.save("etcd.db", "etcd");
     cluster.save("quorate.db", "quorate");
     let expected = answers(&cluster, "--file etcd.db");
     assert_eq!(answers(&cluster, "--file quorate.db"), expected);
     assert_eq!(answers(&cluster, "--live"), expected);
-    cluster.server.says(&["compaction", "70"]);
+    cluster.server.run(&["compaction", "70"]);
     cluster.server.fails(&["get", "any", "--rev=69"]);
     assert_eq!(answers(&cluster, "--live"), expected);
+}
 
-    let Some(etcd) = etcd() else { return };
+#[test]
+#[ignore = "needs etcd"]
+fn a_live_etcd_gives_the_same_answers_as_quorate() {
+    let expected = answers(&deleted_shop(Server::started(&[])), "--live");
+    let etcd = etcd();
     let cluster = deleted_shop(Server::start(command(&etcd), &["--name=old"]));
     assert_eq!(answers(&cluster, "--live"), expected);
     let then =
@@ -206,7 +214,7 @@ fn secrets_appear_only_on_request() {
         let screen = cluster.screen(&format!("kubectl past {question}"));
         screen.contains(SECRET) || screen.contains(&BASE64_STANDARD.encode(SECRET))
     };
-    assert_eq!(QUESTIONS.into_iter().find(|it| leaks(it)), None);
+    assert_eq!(COMMANDS.into_iter().find(|it| leaks(it)), None);
     for question in [
         "get -o yaml",
         "changes",
@@ -218,7 +226,7 @@ fn secrets_appear_only_on_request() {
 }
 
 #[test]
-fn each_fate_of_a_volume() {
+fn every_volume_state_matches_its_transcript() {
     let mut cluster = Kubernetes::on(Server::started(&[]));
     cluster.at("19 14:00:00");
     cluster.create("v1 Namespace", SHOP, json!({}));
@@ -253,7 +261,7 @@ fn each_fate_of_a_volume() {
 }
 
 #[test]
-fn a_restore_says_what_will_be_different() {
+fn restore_warns_about_what_it_cannot_bring_back_unchanged() {
     let mut cluster = Kubernetes::on(Server::started(&[]));
     cluster.at("19 14:00:00");
     cluster.create("v1 Namespace", SHOP, json!({}));
@@ -276,7 +284,127 @@ fn a_restore_says_what_will_be_different() {
 }
 
 #[test]
-fn objects_cannot_control_the_terminal() {
+fn disks_that_are_still_in_use_match_their_transcript() {
+    let mut cluster = Kubernetes::on(Server::started(&[]));
+    cluster.at("19 14:00:00");
+    for name in ["in-use", "lost", "data-db-0"] {
+        bind(&mut cluster, name, "Delete");
+    }
+    let spec = json!({
+        "replicas": 2,
+        "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+        "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete"},
+    });
+    cluster.create(
+        "apps/v1 StatefulSet",
+        "statefulsets/shop/db",
+        json!({"spec": spec}),
+    );
+    let pod = json!({"spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "data-db-0"}}]}});
+    cluster.create(
+        "apps/v1 Deployment",
+        WEB,
+        json!({"spec": {"template": pod}}),
+    );
+    cluster.create("v1 Pod", "pods/shop/backup", pod);
+    cluster.terminate("persistentvolumes/in-use");
+    cluster.delete("persistentvolumes/lost");
+    let claim = "persistentvolumeclaims/shop/data-db-0";
+    cluster.delete(claim);
+    cluster.create(
+        "v1 PersistentVolumeClaim",
+        claim,
+        json!({"spec": {"volumeName": "empty"}}),
+    );
+    cluster.follows("disks_in_use");
+}
+
+#[test]
+fn owners_and_their_dependents_match_their_transcript() {
+    let mut cluster = Kubernetes::on(Server::started(&[]));
+    cluster.at("19 14:00:00");
+    let definition = "apiextensions.k8s.io/customresourcedefinitions/tenants.example.com";
+    let spec = json!({
+        "group": "example.com",
+        "names": {"plural": "tenants", "kind": "Tenant"},
+        "versions": [{"name": "v1beta1", "served": false}, {"name": "v1", "served": true}],
+    });
+    cluster.create(
+        "apiextensions.k8s.io/v1 CustomResourceDefinition",
+        definition,
+        json!({"spec": spec}),
+    );
+    let key = "example.com/tenants/acme";
+    let finalizers = json!({"metadata": {"finalizers": ["example.com/cleanup"]}});
+    let tenant = cluster.create("example.com/v1beta1 Tenant", key, finalizers);
+    let owned = json!({"metadata": {"ownerReferences": [tenant]}});
+    cluster.create("v1 Namespace", SHOP, owned.clone());
+    cluster.create("v1 ConfigMap", PRICING, owned.clone());
+    cluster.create("v1 Secret", TLS, owned.clone());
+    cluster.create("apps/v1 Deployment", WEB, owned);
+    cluster.create("v1 Service", "services/specs/shop/hook", json!({}));
+    let client = json!({"service": {"namespace": "shop", "name": "hook"}});
+    cluster.create(
+        "admissionregistration.k8s.io/v1 ValidatingWebhookConfiguration",
+        "validatingwebhookconfigurations/check",
+        json!({"webhooks": [{"clientConfig": client}]}),
+    );
+    cluster.save("before.db", "etcd");
+    cluster.delete(PRICING);
+    cluster.follows("living_owner");
+    cluster.create(
+        "v1 ConfigMap",
+        PRICING,
+        json!({"metadata": {"ownerReferences": [tenant]}}),
+    );
+    cluster.terminate(key);
+    cluster.follows("hanging_owner");
+    cluster.terminate(definition);
+    cluster.delete(key);
+    cluster.delete(definition);
+    cluster.empty_namespace();
+    cluster.delete(SHOP);
+    cluster.follows("deleted_owner");
+}
+
+#[test]
+fn helm_releases_and_field_managers_match_their_transcript() {
+    let mut cluster = Kubernetes::on(Server::started(&[]));
+    cluster.at("19 14:00:00");
+    let annotations =
+        json!({"meta.helm.sh/release-name": "web", "meta.helm.sh/release-namespace": "shop"});
+    let metadata = json!({"annotations": annotations});
+    let record = |status| json!({"metadata": {"labels": {"owner": "helm", "status": status}}});
+    let (dropped, release) = (
+        "configmaps/shop/dropped",
+        "secrets/shop/sh.helm.release.v1.web.v2",
+    );
+    cluster.create("v1 ConfigMap", dropped, json!({"metadata": metadata}));
+    cluster.create("apps/v1 Deployment", WEB, json!({"metadata": metadata}));
+    cluster.patch("kubectl-scale", WEB, json!({"spec": {"replicas": 6}}));
+    cluster.delete(dropped);
+    cluster.create("v1 Secret", release, record("deployed"));
+    cluster.patch("helm", release, record("uninstalling"));
+    cluster.delete(WEB);
+    cluster.delete(release);
+    cluster.create("v1 ConfigMap", PRICING, json!({"data": {"a": "1"}}));
+    cluster.patch("kubectl-edit", PRICING, json!({"data": {"b": "2"}}));
+    cluster.create(
+        "v1 Secret",
+        TLS,
+        json!({"immutable": true, "data": {"a": "b2xk"}}),
+    );
+    cluster.delete(TLS);
+    cluster.create(
+        "v1 Secret",
+        TLS,
+        json!({"immutable": true, "data": {"a": "bmV3"}}),
+    );
+    cluster.follows("managers");
+}
+
+#[test]
+fn object_contents_cannot_inject_terminal_control_sequences() {
     let mut cluster = Kubernetes::on(Server::started(&[]));
     let escapes = "\u{1b}[2J\u{9b}2J\r\u{202e}";
     let key = format!("configmaps/shop/{escapes}");
@@ -300,7 +428,7 @@ fn objects_cannot_control_the_terminal() {
 }
 
 #[test]
-fn the_certificates_of_each_distribution_are_found() {
+fn etcd_certificates_are_found_for_each_kubernetes_distribution() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "ca");
     let member = authority.issue("member", "member", &["127.0.0.1"]);
@@ -321,16 +449,17 @@ fn the_certificates_of_each_distribution_are_found() {
     };
     let kubeadm = ["etcd/ca.crt", "apiserver-etcd-client"];
     let rancher = ["server-ca.crt", "client"];
-    for (node, folder, [ca, own]) in [
+    for (node, directory, [ca, own]) in [
         ("kubeadm", "etc/kubernetes/pki", kubeadm),
         ("k3s", "var/lib/rancher/k3s/server/tls/etcd", rancher),
         ("RKE2", "var/lib/rancher/rke2/server/tls/etcd", rancher),
+        ("k0s", "var/lib/k0s/pki", kubeadm),
     ] {
-        let folder = cluster.dir.path().join(node).join(folder);
-        fs::create_dir_all(folder.join("etcd")).unwrap();
-        fs::copy(authority.file(), folder.join(ca)).unwrap();
-        fs::copy(&client.cert, folder.join(format!("{own}.crt"))).unwrap();
-        fs::copy(&client.key, folder.join(format!("{own}.key"))).unwrap();
+        let directory = cluster.dir.path().join(node).join(directory);
+        fs::create_dir_all(directory.join("etcd")).unwrap();
+        fs::copy(authority.file(), directory.join(ca)).unwrap();
+        fs::copy(&client.cert, directory.join(format!("{own}.crt"))).unwrap();
+        fs::copy(&client.key, directory.join(format!("{own}.key"))).unwrap();
         let (screen, expected) = (read(node), format!("Reading the etcd of {node}: rev"));
         assert!(screen.starts_with(&expected), "{screen}");
     }
@@ -339,7 +468,7 @@ fn the_certificates_of_each_distribution_are_found() {
 /// The lines of `/metrics` that count the calls of each method.
 fn calls(server: &Server) -> BTreeSet<String> {
     let page = server.page("/metrics");
-    // etcd sends chunks, and their lengths can stand in the middle of a line.
+    // etcd uses chunked encoding, so a chunk's length can appear in the middle of a line.
     let is_text = |piece: &&str| usize::from_str_radix(piece, 16).is_err();
     let page: String = page.split("\r\n").filter(is_text).collect();
     let counters = page
@@ -348,26 +477,32 @@ fn calls(server: &Server) -> BTreeSet<String> {
     counters.map(str::to_owned).collect()
 }
 
-#[test]
-fn the_server_sees_only_calls_that_read() {
-    let methods = |server: Server| {
-        let cluster = deleted_shop(server);
-        let before = calls(&cluster.server);
-        answers(&cluster, "--live");
-        let after = calls(&cluster.server);
-        let method = |line: &String| line.split('"').nth(1).unwrap().to_owned();
-        after.difference(&before).map(method).collect::<Vec<_>>()
-    };
-    let on_quorate = methods(Server::started(&[]));
-    assert_eq!(on_quorate, ["Changes", "Past", "Range", "Times"]);
-    let Some(etcd) = etcd() else { return };
-    let on_etcd = methods(Server::start(command(&etcd), &["--name=old"]));
-    assert_eq!(on_etcd, ["Range", "Watch"]);
+fn methods_called(server: Server) -> Vec<String> {
+    let cluster = deleted_shop(server);
+    let before = calls(&cluster.server);
+    answers(&cluster, "--live");
+    let after = calls(&cluster.server);
+    let method = |line: &String| line.split('"').nth(1).unwrap().to_owned();
+    after.difference(&before).map(method).collect()
 }
 
-/// This covers the paths that no other test takes.
 #[test]
-fn only_one_file_has_a_client_and_it_only_reads() {
+fn plugin_sends_only_read_calls_to_quorate() {
+    let methods = methods_called(Server::started(&[]));
+    assert_eq!(methods, ["Changes", "Past", "Range", "Times"]);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn plugin_sends_only_read_calls_to_etcd() {
+    let etcd = etcd();
+    let methods = methods_called(Server::start(command(&etcd), &["--name=old"]));
+    assert_eq!(methods, ["Range", "Watch"]);
+}
+
+/// Inspects the source code, so it also covers the code paths that no other test runs.
+#[test]
+fn plugin_source_uses_the_client_in_one_file_and_only_for_reads() {
     let code = |path: &std::path::Path| {
         let text = fs::read_to_string(path).unwrap();
         let lines = text.lines().filter(|it| !it.trim().starts_with("//"));
@@ -376,7 +511,7 @@ fn only_one_file_has_a_client_and_it_only_reads() {
     let mut calls = BTreeSet::new();
     let files = fs::read_dir("src/ctl/kubectl").unwrap();
     let files = files.map(|entry| entry.unwrap().path());
-    // live.rs lends its client to watched.rs.
+    // Include `watched.rs`, because `live.rs` passes its client to the functions there.
     for path in files.chain(["src/ctl/past/watched.rs".into()]) {
         let code = code(&path);
         let after = |word| code.split(word).skip(1);

@@ -1,6 +1,6 @@
-//! Leases, as clients of whole members see them.
+//! Leases, tested through the client API.
 
-use crate::common::{Cluster, eventually};
+use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, PutRequest, RangeRequest,
@@ -17,12 +17,12 @@ async fn grant(cluster: &Cluster, member: usize, id: i64, ttl: i64) -> Result<(i
     Ok((answer.id, answer.ttl))
 }
 
-/// Tries until there is a leader; only for leases that nobody else grants.
+/// Retries a grant until it succeeds. No other client may grant the same ID.
 async fn granted(cluster: &Cluster, member: usize, id: i64, ttl: i64) {
     eventually("a grant", async || {
         match grant(cluster, member, id, ttl).await {
             Ok(_) => Some(()),
-            // An earlier attempt whose answer was lost.
+            // The lease exists if an earlier attempt succeeded but its response was lost.
             Err(status) => (status.code() == Code::FailedPrecondition).then_some(()),
         }
     })
@@ -40,7 +40,7 @@ async fn put(cluster: &Cluster, member: usize, key: &str, lease: i64) -> Result<
     Ok(answer.into_inner().header.unwrap().revision)
 }
 
-async fn look(cluster: &Cluster, member: usize, id: i64) -> LeaseTimeToLiveResponse {
+async fn time_to_live(cluster: &Cluster, member: usize, id: i64) -> LeaseTimeToLiveResponse {
     eventually("a time to live", async || {
         let request = LeaseTimeToLiveRequest { id, keys: true };
         let asked = cluster.lease(member).lease_time_to_live(request).await;
@@ -61,39 +61,39 @@ async fn count(cluster: &Cluster, member: usize, from: &str, to: &str) -> Option
 }
 
 /// A keep-alive stream.
-struct Keeper {
-    questions: mpsc::Sender<LeaseKeepAliveRequest>,
-    answers: Streaming<LeaseKeepAliveResponse>,
+struct KeepAliveStream {
+    requests: mpsc::Sender<LeaseKeepAliveRequest>,
+    responses: Streaming<LeaseKeepAliveResponse>,
 }
 
-impl Keeper {
+impl KeepAliveStream {
     async fn open(cluster: &Cluster, member: usize) -> Self {
-        let (questions, waiting) = mpsc::channel(64);
+        let (requests, waiting) = mpsc::channel(64);
         let mut lease = cluster.lease(member);
-        let answers = lease.lease_keep_alive(ReceiverStream::new(waiting)).await;
+        let responses = lease.lease_keep_alive(ReceiverStream::new(waiting)).await;
         Self {
-            questions,
-            answers: answers.unwrap().into_inner(),
+            requests,
+            responses: responses.unwrap().into_inner(),
         }
     }
 
-    async fn say(&self, id: i64) {
-        self.questions
+    async fn send(&self, id: i64) {
+        self.requests
             .send(LeaseKeepAliveRequest { id })
             .await
             .unwrap();
     }
 
     async fn renew(&mut self, id: i64) -> i64 {
-        self.say(id).await;
-        let answer = self.answers.message().await.unwrap().unwrap();
+        self.send(id).await;
+        let answer = self.responses.message().await.unwrap().unwrap();
         assert_eq!(answer.id, id);
         answer.ttl
     }
 }
 
 #[tokio::test]
-async fn a_lease_is_granted_looked_at_and_revoked_through_every_member() {
+async fn lease_can_be_granted_inspected_and_revoked_through_every_member() {
     let cluster = Cluster::started(3);
     cluster.put(0, "before", "1").await;
     for member in 0..3 {
@@ -110,7 +110,7 @@ async fn a_lease_is_granted_looked_at_and_revoked_through_every_member() {
                 .unwrap();
         }
         for asked in 0..3 {
-            let seen = look(&cluster, asked, id).await;
+            let seen = time_to_live(&cluster, asked, id).await;
             assert_eq!((seen.id, seen.granted_ttl), (id, 100));
             assert!(
                 (90..100).contains(&seen.ttl),
@@ -133,17 +133,17 @@ async fn a_lease_is_granted_looked_at_and_revoked_through_every_member() {
         let refused = lease.lease_revoke(revoke).await.unwrap_err();
         assert_eq!(refused.message(), "etcdserver: requested lease not found");
         assert_eq!(refused.code(), Code::NotFound);
-        let seen = look(&cluster, member, id).await;
+        let seen = time_to_live(&cluster, member, id).await;
         assert_eq!((seen.ttl, seen.granted_ttl, seen.keys.len()), (-1, 0, 0));
     }
     cluster.converged().await;
 }
 
 #[tokio::test]
-async fn the_least_and_the_most_time_and_any_id() {
+async fn grant_enforces_ttl_bounds_but_accepts_any_lease_id() {
     let cluster = Cluster::started(1);
     cluster.put(0, "before", "1").await;
-    // Three halves of etcd's 1000 ms, in whole seconds.
+    // The minimum TTL is 1.5 times etcd's election timeout of 1000 ms, rounded up to whole seconds.
     for (asked, given) in [
         (0, 2),
         (-5, 2),
@@ -162,7 +162,7 @@ async fn the_least_and_the_most_time_and_any_id() {
     put(&cluster, 0, "k", -7).await.unwrap();
     let refused = put(&cluster, 0, "k", 99).await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: requested lease not found");
-    assert_eq!(look(&cluster, 0, -7).await.keys, ["k"]);
+    assert_eq!(time_to_live(&cluster, 0, -7).await.keys, ["k"]);
     let mut lease = cluster.lease(0);
     let refused = lease.lease_revoke(LeaseRevokeRequest { id: 0 }).await;
     assert_eq!(refused.unwrap_err().code(), Code::NotFound);
@@ -170,14 +170,11 @@ async fn the_least_and_the_most_time_and_any_id() {
     let listed = listed.into_inner().leases;
     let ids: Vec<_> = listed.iter().map(|lease| lease.id).collect();
     let place = |id| ids.iter().position(|other| *other == id).unwrap();
-    assert!(
-        place(i64::MIN) < place(-7),
-        "in the order of their ends: {ids:?}"
-    );
+    assert!(place(i64::MIN) < place(-7), "sorted by expiry: {ids:?}");
 }
 
 #[tokio::test]
-async fn a_lease_that_is_kept_alive_lives_and_one_that_is_not_dies_with_its_keys() {
+async fn lease_expires_with_its_keys_only_if_it_is_not_renewed() {
     let cluster = Cluster::started(3);
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
@@ -186,11 +183,11 @@ async fn a_lease_that_is_kept_alive_lives_and_one_that_is_not_dies_with_its_keys
     for (key, lease) in [("kept", 1), ("left/b", 2), ("left/a", 2)] {
         put(&cluster, follower, key, lease).await.unwrap();
     }
-    let mut here = Keeper::open(&cluster, leader).await;
-    let mut there = Keeper::open(&cluster, follower).await;
+    let mut here = KeepAliveStream::open(&cluster, leader).await;
+    let mut there = KeepAliveStream::open(&cluster, follower).await;
     let begun = Instant::now();
     let mut gone = None;
-    // Long past the end of the other, and of this one if it were not kept.
+    // Renew lease 1 until well after both leases would have expired.
     while begun.elapsed() < Duration::from_secs(5) {
         assert_eq!(here.renew(1).await, 2);
         assert_eq!(there.renew(1).await, 2, "forwarded");
@@ -199,50 +196,50 @@ async fn a_lease_that_is_kept_alive_lives_and_one_that_is_not_dies_with_its_keys
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
-    let gone = gone.expect("nobody kept it");
+    let gone = gone.expect("the abandoned lease never expired");
     println!("a lease of 2 s was gone after {gone:?}");
     assert_eq!(count(&cluster, follower, "kept", "").await, Some(1));
-    // An unknown lease is an answer of 0, and the stream goes on.
-    for keeper in [&mut here, &mut there] {
-        assert_eq!(keeper.renew(2).await, 0);
-        assert_eq!(keeper.renew(77).await, 0);
-        assert_eq!(keeper.renew(1).await, 2);
+    // Renewing an unknown lease returns a TTL of 0, and the stream stays open.
+    for stream in [&mut here, &mut there] {
+        assert_eq!(stream.renew(2).await, 0);
+        assert_eq!(stream.renew(77).await, 0);
+        assert_eq!(stream.renew(1).await, 2);
     }
     cluster.converged().await;
 }
 
 #[tokio::test]
-async fn answers_come_in_the_order_of_the_questions() {
+async fn keep_alive_responses_arrive_in_request_order() {
     let cluster = Cluster::started(3);
     let leader = cluster.leader().await;
     for id in 1..=40 {
         granted(&cluster, leader, id, 60 + id).await;
     }
     for member in 0..3 {
-        let mut keeper = Keeper::open(&cluster, member).await;
+        let mut stream = KeepAliveStream::open(&cluster, member).await;
         let asked: Vec<i64> = (1..=60).rev().collect();
         for id in &asked {
-            keeper.say(*id).await;
+            stream.send(*id).await;
         }
         for id in asked {
-            let answer = keeper.answers.message().await.unwrap().unwrap();
+            let answer = stream.responses.message().await.unwrap().unwrap();
             let expected = if id <= 40 { 60 + id } else { 0 };
             assert_eq!((answer.id, answer.ttl), (id, expected));
         }
-        // A client that has said its last hears the rest, and the end.
-        keeper.say(7).await;
-        let Keeper {
-            questions,
-            mut answers,
-        } = keeper;
-        drop(questions);
-        assert_eq!(answers.message().await.unwrap().unwrap().id, 7);
-        assert_eq!(answers.message().await.unwrap(), None);
+        // After the client closes its side, it still gets the pending responses, and then the stream ends.
+        stream.send(7).await;
+        let KeepAliveStream {
+            requests,
+            mut responses,
+        } = stream;
+        drop(requests);
+        assert_eq!(responses.message().await.unwrap().unwrap().id, 7);
+        assert_eq!(responses.message().await.unwrap(), None);
     }
 }
 
 #[tokio::test]
-async fn leases_survive_a_restart_of_everybody() {
+async fn leases_survive_a_restart_of_all_members() {
     let mut cluster = Cluster::started(3);
     let leader = cluster.leader().await;
     granted(&cluster, leader, 5, 100).await;
@@ -255,12 +252,12 @@ async fn leases_survive_a_restart_of_everybody() {
     for number in 0..3 {
         cluster.start(number);
     }
-    let seen = look(&cluster, 1, 5).await;
+    let seen = time_to_live(&cluster, 1, 5).await;
     assert_eq!(
         (seen.granted_ttl, &seen.keys[..]),
         (100, &["five".into()][..])
     );
-    eventually("the short one to end", async || {
+    eventually("the short lease to expire", async || {
         (count(&cluster, 1, "six", "").await? == 0).then_some(())
     })
     .await;
@@ -268,22 +265,22 @@ async fn leases_survive_a_restart_of_everybody() {
     cluster.converged().await;
 }
 
-/// Each new leader gives the whole time again: what was acknowledged to a client is kept.
+/// Each new leader restarts the full TTL, so an acknowledged renewal is always honored.
 #[tokio::test]
-async fn a_change_of_leaders_shortens_no_lease() {
+async fn leader_change_never_shortens_a_lease() {
     let mut cluster = Cluster::started(3);
     let mut leader = cluster.leader().await;
     granted(&cluster, leader, 9, 3).await;
     put(&cluster, leader, "nine", 9).await.unwrap();
     for _ in 0..3 {
-        let mut keeper = Keeper::open(&cluster, (leader + 1) % 3).await;
-        assert_eq!(keeper.renew(9).await, 3);
+        let mut stream = KeepAliveStream::open(&cluster, (leader + 1) % 3).await;
+        assert_eq!(stream.renew(9).await, 3);
         let renewed = Instant::now();
         cluster.stop(leader);
         let old = leader;
         leader = cluster.leader().await;
         cluster.start(old);
-        // Nobody renews it, and it lives as long as was promised.
+        // Without further renewals, the lease must last for the acknowledged TTL.
         while renewed.elapsed() < Duration::from_millis(2900) {
             if let Some(left) = count(&cluster, leader, "nine", "").await
                 && renewed.elapsed() < Duration::from_millis(2900)
@@ -297,30 +294,27 @@ async fn a_change_of_leaders_shortens_no_lease() {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        let mut keeper = Keeper::open(&cluster, leader).await;
-        assert_eq!(
-            keeper.renew(9).await,
-            3,
-            "the new leader began its time anew"
-        );
+        cluster.put(leader, "serving", "1").await;
+        let mut stream = KeepAliveStream::open(&cluster, leader).await;
+        assert_eq!(stream.renew(9).await, 3, "the new leader restarts the TTL");
     }
-    eventually("its end", async || {
+    eventually("the lease to expire", async || {
         (count(&cluster, leader, "nine", "").await? == 0).then_some(())
     })
     .await;
 }
 
-/// A leader that is cut off goes on counting. What it then decides reaches nobody; neither by way of
-/// its successor, to whom it sends what waits as soon as it hears of it.
+/// A partitioned leader still proposes revokes for the leases that expire on its clock. Those revokes must never take
+/// effect, even though it forwards its queued proposals to the new leader when the partition heals.
 #[tokio::test]
-async fn a_leader_of_the_past_revokes_nothing() {
+async fn deposed_leader_cannot_revoke_leases() {
     let cluster = Cluster::started(3);
     cluster.put(0, "before", "1").await;
     let old = cluster.leader().await;
     granted(&cluster, old, 4, 2).await;
     put(&cluster, old, "four", 4).await.unwrap();
     cluster.cuts.cut_off(old);
-    // While this one is under way there, what it decides about leases waits behind it.
+    // While this put is in flight on the old leader, its revokes queue up behind it.
     let mut kv = cluster.kv(old);
     let stuck = tokio::spawn(async move {
         let request = PutRequest {
@@ -330,12 +324,12 @@ async fn a_leader_of_the_past_revokes_nothing() {
         kv.put(request).await
     });
     let next = cluster.leader_instead_of(old).await;
-    let mut keeper = Keeper::open(&cluster, next).await;
+    let mut stream = KeepAliveStream::open(&cluster, next).await;
     let begun = Instant::now();
     let mut healed = false;
     while begun.elapsed() < Duration::from_secs(6) {
-        assert_eq!(keeper.renew(4).await, 2, "after {:?}", begun.elapsed());
-        // By its own clock the lease ended long ago.
+        assert_eq!(stream.renew(4).await, 2, "after {:?}", begun.elapsed());
+        // By the old leader's clock, the lease has long expired.
         if begun.elapsed() > Duration::from_millis(3500) && !std::mem::replace(&mut healed, true) {
             cluster.cuts.heal();
         }
@@ -343,26 +337,26 @@ async fn a_leader_of_the_past_revokes_nothing() {
     }
     assert_eq!(count(&cluster, next, "four", "").await, Some(1));
     stuck.await.unwrap().ok();
-    drop(keeper);
-    eventually("its end, now that nobody keeps it", async || {
+    drop(stream);
+    eventually("the abandoned lease to expire", async || {
         (count(&cluster, old, "four", "").await? == 0).then_some(())
     })
     .await;
     cluster.converged().await;
 }
 
-/// A leader that is cut off acknowledges no renewal: it cannot know whether it still leads.
+/// A partitioned leader must not acknowledge a renewal, because it cannot know whether it is still the leader.
 #[tokio::test]
 async fn a_leader_without_a_quorum_acknowledges_no_renewal() {
     let cluster = Cluster::started(3);
     cluster.put(0, "before", "1").await;
     let old = cluster.leader().await;
     granted(&cluster, old, 4, 100).await;
-    let mut keeper = Keeper::open(&cluster, old).await;
-    assert_eq!(keeper.renew(4).await, 100);
+    let mut stream = KeepAliveStream::open(&cluster, old).await;
+    assert_eq!(stream.renew(4).await, 100);
     cluster.cuts.cut_off(old);
-    keeper.say(4).await;
-    let refused = keeper.answers.message().await.unwrap_err();
+    stream.send(4).await;
+    let refused = stream.responses.message().await.unwrap_err();
     assert!(
         refused.message().ends_with("waiting for a quorum"),
         "{refused:?}"
@@ -373,12 +367,12 @@ async fn a_leader_without_a_quorum_acknowledges_no_renewal() {
     request.set_timeout(Duration::from_millis(500));
     let refused = cluster.lease(old).lease_time_to_live(request).await;
     assert!(refused.is_err(), "{refused:?}");
-    // Which leases there are, it still says.
+    // It can still list the leases.
     let listed = cluster.lease(old).lease_leases(LeaseLeasesRequest {}).await;
     assert_eq!(listed.unwrap().into_inner().leases.len(), 1);
 }
 
-/// A cluster with a key on a lease of `ttl` seconds, whose ID is 1. Returns its leader too.
+/// Starts a cluster with one key, attached to lease 1 with a TTL of `ttl` seconds. Returns the cluster and its leader.
 async fn with_leased_key(ttl: i64) -> (Cluster, usize) {
     let cluster = Cluster::started(3);
     cluster.put(0, "before", "1").await;
@@ -388,12 +382,15 @@ async fn with_leased_key(ttl: i64) -> (Cluster, usize) {
     (cluster, leader)
 }
 
-/// After an outage, the lease can be renewed and still has its key. Once abandoned, it expires.
+/// Checks that after an outage the lease can be renewed and still has its key, and that it expires once renewals stop.
 async fn lease_survived(cluster: &Cluster, member: usize, ttl: i64) {
     // A write commits everything before it in the leader's log, including any revoke.
     cluster.put(member, "after", "1").await;
-    assert_eq!(look(cluster, member, 1).await.keys, ["held"]);
-    assert_eq!(Keeper::open(cluster, member).await.renew(1).await, ttl);
+    assert_eq!(time_to_live(cluster, member, 1).await.keys, ["held"]);
+    assert_eq!(
+        KeepAliveStream::open(cluster, member).await.renew(1).await,
+        ttl
+    );
     eventually("the abandoned lease to expire", async || {
         (count(cluster, member, "held", "").await? == 0).then_some(())
     })
@@ -414,14 +411,15 @@ async fn a_lease_survives_an_outage_that_is_longer_than_its_ttl() {
     lease_survived(&cluster, leader, 4).await;
 }
 
-/// The leader has not yet noticed the outage when these leases expire, so its log would still accept their revokes.
+/// When these leases expire, the leader has not yet noticed the outage, so it could still append their revokes to its
+/// log.
 #[tokio::test]
 async fn leases_that_expire_as_the_quorum_is_lost_are_not_revoked_when_it_returns() {
     const LEASES: i64 = 40;
     let mut cluster = Cluster::started(3);
     cluster.put(0, "before", "1").await;
     let leader = cluster.leader().await;
-    // Their ends are spread over a second, and the outage begins in the middle.
+    // Spread the leases' expiry times over one second. The outage begins halfway through that second.
     let mut ticks = tokio::time::interval(Duration::from_millis(25));
     let mut earliest_ends = Vec::new();
     for id in 1..=LEASES {
@@ -446,19 +444,20 @@ async fn leases_that_expire_as_the_quorum_is_lost_are_not_revoked_when_it_return
     }
 }
 
-/// Ten thousand leases end at once, while somebody writes.
+/// Ten thousand leases expire at once while a client writes.
 #[tokio::test]
-async fn a_mass_expiry_ends_everything_and_nothing_else() {
+#[ignore = "slow"]
+async fn mass_expiry_removes_exactly_the_expired_leases() {
     const LEASES: i64 = 10_000;
     let cluster = Cluster::started(3);
     let leader = cluster.leader().await;
     granted(&cluster, leader, LEASES + 1, 1000).await;
     put(&cluster, leader, "stays", LEASES + 1).await.unwrap();
-    // Many hands: one after the other would take longer than the leases live.
-    let hands = (0..50).map(|hand| {
+    // Grant concurrently, because granting one at a time would take longer than the TTL.
+    let workers = (0..50).map(|worker| {
         let (mut lease, mut kv) = (cluster.lease(leader), cluster.kv(leader));
         tokio::spawn(async move {
-            for id in (1..=LEASES).filter(|id| id % 50 == hand) {
+            for id in (1..=LEASES).filter(|id| id % 50 == worker) {
                 let grant = LeaseGrantRequest { ttl: 8, id };
                 lease.lease_grant(grant).await.unwrap();
                 let put = PutRequest {
@@ -470,12 +469,12 @@ async fn a_mass_expiry_ends_everything_and_nothing_else() {
             }
         })
     });
-    for hand in hands.collect::<Vec<_>>() {
-        hand.await.unwrap();
+    for worker in workers.collect::<Vec<_>>() {
+        worker.await.unwrap();
     }
     let written = count(&cluster, leader, "dies/", "dies0").await.unwrap();
     let (mut slowest, mut writes, mut begun) = (Duration::ZERO, 0u32, None);
-    let ended = eventually("the end of all of them", async || {
+    let ended = eventually("all leases to expire", async || {
         for _ in 0..20 {
             let before = Instant::now();
             put(&cluster, leader, "write", 0).await.unwrap();
@@ -490,7 +489,7 @@ async fn a_mass_expiry_ends_everything_and_nothing_else() {
     })
     .await;
     println!(
-        "{written} of {LEASES} lived to see all granted; they ended within {ended:?}; {writes} puts \
+        "{written} of {LEASES} were left after the last grant; they expired within {ended:?}; {writes} puts \
          meanwhile, the slowest took {slowest:?}"
     );
     assert_eq!(count(&cluster, leader, "stays", "").await, Some(1));
@@ -507,28 +506,29 @@ async fn a_mass_expiry_ends_everything_and_nothing_else() {
     cluster.converged().await;
 }
 
-/// etcd's client repeats every renewal each half second until it is answered.
+/// etcd's client resends each renewal every half second until it gets a response, so renewals pile up while there is no
+/// leader.
 #[tokio::test]
-async fn renewals_that_wait_for_a_leader_do_not_end_their_connection() {
+async fn renewals_queued_without_a_leader_do_not_close_the_connection() {
     const LEASES: i64 = 2000;
     const TIMES: i64 = 10;
     let cluster = Cluster::started(3);
     cluster.put(0, "before", "1").await;
     let old = cluster.leader().await;
     granted(&cluster, old, 1, 1000).await;
-    let mut keeper = Keeper::open(&cluster, old).await;
-    assert_eq!(keeper.renew(1).await, 1000);
+    let mut stream = KeepAliveStream::open(&cluster, old).await;
+    assert_eq!(stream.renew(1).await, 1000);
     cluster.cuts.cut_off(old);
     for _ in 0..TIMES {
         for id in 1..=LEASES {
-            keeper.say(id).await;
+            stream.send(id).await;
         }
     }
     cluster.cuts.heal();
-    // Each is answered, also of those leases that are not there.
+    // Every renewal gets a response, even for a lease that doesn't exist.
     let (mut there, mut gone) = (0, 0);
     while there + gone < LEASES * TIMES {
-        let answer = keeper.answers.message().await.unwrap().unwrap();
+        let answer = stream.responses.message().await.unwrap().unwrap();
         match answer.ttl {
             0 => gone += 1,
             _ => there += 1,

@@ -1,6 +1,7 @@
-//! Locks and elections, as clients of whole members see them.
+//! Locks and elections, tested through the client API.
 
-use crate::common::{Cluster, eventually};
+use crate::harness::{Cluster, eventually};
+use quorate::client::{Place, Session};
 use quorate::proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest,
     RangeRequest,
@@ -24,8 +25,8 @@ async fn revoke(cluster: &Cluster, id: i64) {
     cluster.lease(1).lease_revoke(request).await.unwrap();
 }
 
-/// Everything that begins with `from`, by create revision.
-async fn line(cluster: &Cluster, from: &str) -> Vec<KeyValue> {
+/// The keys with the prefix `from`, sorted by create revision.
+async fn queue(cluster: &Cluster, from: &str) -> Vec<KeyValue> {
     let request = RangeRequest {
         key: from.to_owned().into(),
         range_end: format!("{from}\u{7f}").into(),
@@ -37,10 +38,10 @@ async fn line(cluster: &Cluster, from: &str) -> Vec<KeyValue> {
     kvs
 }
 
-/// Waits until so many stand in line.
-async fn stand(cluster: &Cluster, from: &str, count: usize) {
-    eventually("so many in line", async || {
-        (line(cluster, from).await.len() == count).then_some(())
+/// Waits until the queue has `count` keys, including the holder's.
+async fn wait_for_queue(cluster: &Cluster, from: &str, count: usize) {
+    eventually("the queue to reach its length", async || {
+        (queue(cluster, from).await.len() == count).then_some(())
     })
     .await;
 }
@@ -88,7 +89,7 @@ async fn started() -> Cluster {
 }
 
 #[tokio::test]
-async fn a_lock_goes_from_hand_to_hand_in_the_order_of_asking() {
+async fn lock_is_granted_in_request_order() {
     let cluster = started().await;
     for id in [0xa, 0xb, 0xc] {
         grant(&cluster, id, 60).await;
@@ -97,10 +98,10 @@ async fn a_lock_goes_from_hand_to_hand_in_the_order_of_asking() {
     assert_eq!(first.key, "l/a");
     let mut revision = first.header.unwrap().revision;
     let second = lock(&cluster, 1, "l", 0xb);
-    stand(&cluster, "l/", 2).await;
+    wait_for_queue(&cluster, "l/", 2).await;
     let third = lock(&cluster, 2, "l", 0xc);
-    stand(&cluster, "l/", 3).await;
-    // The holder asks again and has it.
+    wait_for_queue(&cluster, "l/", 3).await;
+    // A repeated request from the holder succeeds immediately.
     let again = lock(&cluster, 2, "l", 0xa).await.unwrap().unwrap();
     assert_eq!(again.key, "l/a");
     assert!(!second.is_finished() && !third.is_finished());
@@ -108,8 +109,8 @@ async fn a_lock_goes_from_hand_to_hand_in_the_order_of_asking() {
         unlock(&cluster, 1, holder).await.unwrap();
         let answer = waiting.await.unwrap().unwrap();
         assert_eq!(answer.key, next);
-        // The token of each holder is larger than that of any before.
-        let tokens: Vec<i64> = line(&cluster, "l/")
+        // Each holder's fencing token is larger than those of all earlier holders.
+        let tokens: Vec<i64> = queue(&cluster, "l/")
             .await
             .iter()
             .map(|kv| kv.create_revision)
@@ -121,8 +122,8 @@ async fn a_lock_goes_from_hand_to_hand_in_the_order_of_asking() {
     }
     unlock(&cluster, 0, "l/c").await.unwrap();
     unlock(&cluster, 0, "l/c").await.unwrap();
-    assert_eq!(line(&cluster, "l/").await, []);
-    // What waits behind another name waits for nobody here.
+    assert_eq!(queue(&cluster, "l/").await, []);
+    // A lock with another name is independent.
     assert_eq!(
         lock(&cluster, 0, "l2", 0xa).await.unwrap().unwrap().key,
         "l2/a"
@@ -130,20 +131,19 @@ async fn a_lock_goes_from_hand_to_hand_in_the_order_of_asking() {
 }
 
 #[tokio::test]
-async fn a_holders_end_passes_the_lock_on_and_a_waiters_end_does_not() {
+async fn lock_passes_on_when_the_holders_lease_is_revoked_but_not_a_waiters() {
     let cluster = started().await;
     for id in [1, 2, 3] {
         grant(&cluster, id, 60).await;
     }
     lock(&cluster, 0, "l", 1).await.unwrap().unwrap();
     let second = lock(&cluster, 1, "l", 2);
-    stand(&cluster, "l/", 2).await;
+    wait_for_queue(&cluster, "l/", 2).await;
     let third = lock(&cluster, 2, "l", 3);
-    stand(&cluster, "l/", 3).await;
-    // The one in the middle loses its lease: it waits on, and so does the one behind it, which now
-    // waits for the holder.
+    wait_for_queue(&cluster, "l/", 3).await;
+    // The second client loses its lease but keeps waiting. The third client now waits for the holder.
     revoke(&cluster, 2).await;
-    stand(&cluster, "l/", 2).await;
+    wait_for_queue(&cluster, "l/", 2).await;
     revoke(&cluster, 1).await;
     assert_eq!(third.await.unwrap().unwrap().key, "l/3");
     let refused = second.await.unwrap().unwrap_err();
@@ -152,33 +152,33 @@ async fn a_holders_end_passes_the_lock_on_and_a_waiters_end_does_not() {
 }
 
 #[tokio::test]
-async fn a_waiter_that_goes_leaves_the_line() {
+async fn cancelled_waiter_leaves_the_queue() {
     let cluster = started().await;
     for id in [1, 2, 3] {
         grant(&cluster, id, 60).await;
     }
     lock(&cluster, 0, "l", 1).await.unwrap().unwrap();
-    // One client hangs up, one has a deadline.
+    // One client cancels its call, and another reaches its deadline.
     let second = lock(&cluster, 1, "l", 2);
-    stand(&cluster, "l/", 2).await;
+    wait_for_queue(&cluster, "l/", 2).await;
     second.abort();
-    stand(&cluster, "l/", 1).await;
+    wait_for_queue(&cluster, "l/", 1).await;
     let mut request = tonic::Request::new(LockRequest {
         name: "l".into(),
         lease: 3,
     });
     request.set_timeout(Duration::from_millis(300));
     assert!(cluster.lock(2).lock(request).await.is_err());
-    stand(&cluster, "l/", 1).await;
+    wait_for_queue(&cluster, "l/", 1).await;
     assert_eq!(
-        line(&cluster, "l/").await[0].key,
+        queue(&cluster, "l/").await[0].key,
         "l/1",
-        "the holder's stays"
+        "the holder's key remains"
     );
 }
 
 #[tokio::test]
-async fn what_is_wrong_is_unknown_with_the_text_of_what_it_was() {
+async fn lock_and_election_errors_have_code_unknown_and_the_original_message() {
     let cluster = started().await;
     let refused = lock(&cluster, 0, "l", 99).await.unwrap().unwrap_err();
     assert_eq!(refused.message(), "etcdserver: requested lease not found");
@@ -186,7 +186,7 @@ async fn what_is_wrong_is_unknown_with_the_text_of_what_it_was() {
     let refused = unlock(&cluster, 0, "").await.unwrap_err();
     assert_eq!(refused.message(), "etcdserver: key is not provided");
     assert_eq!(refused.code(), Code::Unknown);
-    // Without a lease the member grants one for a minute.
+    // If the request has no lease, the member grants one with a TTL of one minute.
     let key = lock(&cluster, 0, "l", 0).await.unwrap().unwrap().key;
     let key = String::from_utf8(key.to_vec()).unwrap();
     let id = i64::from_str_radix(key.strip_prefix("l/").unwrap(), 16).unwrap();
@@ -240,16 +240,16 @@ async fn what_is_wrong_is_unknown_with_the_text_of_what_it_was() {
 }
 
 #[tokio::test]
-async fn an_election_and_those_who_observe_it() {
+async fn observers_see_every_leader_and_proclamation() {
     let cluster = started().await;
     for id in [1, 2] {
         grant(&cluster, id, 60).await;
     }
     let name = || "e".into();
     let mut observed = [0, 2].map(|member| cluster.election(member));
-    let mut told = Vec::new();
+    let mut observations = Vec::new();
     for client in &mut observed {
-        told.push(
+        observations.push(
             client
                 .observe(LeaderRequest { name: name() })
                 .await
@@ -266,7 +266,7 @@ async fn an_election_and_those_who_observe_it() {
     assert_eq!((&first.key[..], first.lease), (&b"e/1"[..], 1));
     assert_eq!(first.name, "e");
     let second = campaign(&cluster, 1, 2, "two");
-    stand(&cluster, "e/", 2).await;
+    wait_for_queue(&cluster, "e/", 2).await;
     let mut election = cluster.election(2);
     let leader = election
         .leader(LeaderRequest { name: name() })
@@ -283,7 +283,7 @@ async fn an_election_and_those_who_observe_it() {
         value: value.into(),
     };
     election.proclaim(proclaim(&first, "uno")).await.unwrap();
-    // Who stands already and stands again, for something else, proclaims it.
+    // If the leader campaigns again with another value, that value is proclaimed.
     let again = campaign(&cluster, 2, 1, "eins")
         .await
         .unwrap()
@@ -307,26 +307,25 @@ async fn an_election_and_those_who_observe_it() {
         .unwrap_err();
     assert_eq!(refused.message(), "election: not leader");
     election.proclaim(proclaim(&second, "deux")).await.unwrap();
-    for told in &mut told {
+    for observations in &mut observations {
         for value in ["one", "uno", "eins", "two", "deux"] {
-            let leader = told.message().await.unwrap().unwrap().kv.unwrap();
+            let leader = observations.message().await.unwrap().unwrap().kv.unwrap();
             assert_eq!(leader.value, value);
         }
     }
-    // Nobody leads, then somebody does: observers are told when there is something to tell.
+    // Observers get no message while there is no leader, only when the next one is elected.
     revoke(&cluster, 2).await;
     grant(&cluster, 3, 60).await;
     campaign(&cluster, 0, 3, "three").await.unwrap().unwrap();
-    for told in &mut told {
-        let leader = told.message().await.unwrap().unwrap().kv.unwrap();
+    for observations in &mut observations {
+        let leader = observations.message().await.unwrap().unwrap().kv.unwrap();
         assert_eq!(leader.value, "three");
     }
 }
 
-/// A holder whose lease has ended, and who does not know it, writes nothing that counts: what it
-/// guards is compared with its token.
+/// A holder may not know that its lease has ended. Its writes still fail, because they compare its fencing token.
 #[tokio::test]
-async fn a_holder_of_the_past_is_fenced_off_by_its_token() {
+async fn former_holder_is_fenced_off_by_its_token() {
     use quorate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
     use quorate::proto::etcdserverpb::{Compare, RequestOp, TxnRequest, request_op::Request};
 
@@ -351,7 +350,7 @@ async fn a_holder_of_the_past_is_fenced_off_by_its_token() {
         }],
         ..TxnRequest::default()
     };
-    let token = async || line(&cluster, "l/").await[0].create_revision;
+    let token = async || queue(&cluster, "l/").await[0].create_revision;
     let mut kv = cluster.kv(1);
     let old = lock(&cluster, 0, "l", 1).await.unwrap().unwrap().key;
     let old_token = token().await;
@@ -361,7 +360,7 @@ async fn a_holder_of_the_past_is_fenced_off_by_its_token() {
         .unwrap();
     assert!(done.into_inner().succeeded);
     let next = lock(&cluster, 1, "l", 2);
-    stand(&cluster, "l/", 2).await;
+    wait_for_queue(&cluster, "l/", 2).await;
     revoke(&cluster, 1).await;
     let next = next.await.unwrap().unwrap().key;
     let next_token = token().await;
@@ -377,7 +376,7 @@ async fn a_holder_of_the_past_is_fenced_off_by_its_token() {
         cluster.get(2, "guarded", false).await.as_deref(),
         Some("by the second")
     );
-    // Whoever deletes the key without asking takes the lock away.
+    // Deleting the key directly also releases the lock.
     let delete = DeleteRangeRequest {
         key: next.clone(),
         ..DeleteRangeRequest::default()
@@ -388,7 +387,7 @@ async fn a_holder_of_the_past_is_fenced_off_by_its_token() {
 }
 
 #[tokio::test]
-async fn a_waiter_on_a_member_whose_disk_fills_up_leaves_the_line_and_can_ask_again() {
+async fn lock_waiter_can_retry_after_its_members_disk_fills_up() {
     let cluster = started().await;
     for id in [0xa, 0xb] {
         grant(&cluster, id, 600).await;
@@ -396,12 +395,26 @@ async fn a_waiter_on_a_member_whose_disk_fills_up_leaves_the_line_and_can_ask_ag
     lock(&cluster, 0, "l", 0xa).await.unwrap().unwrap();
     let full = if cluster.leader().await == 1 { 2 } else { 1 };
     let waiter = lock(&cluster, full, "l", 0xb);
-    stand(&cluster, "l/", 2).await;
+    wait_for_queue(&cluster, "l/", 2).await;
     cluster.converged().await;
     cluster.gates[full].occupy(u64::MAX);
     assert_eq!(waiter.await.unwrap().unwrap_err().code(), Code::Unavailable);
-    stand(&cluster, "l/", 1).await;
+    wait_for_queue(&cluster, "l/", 1).await;
     let again = lock(&cluster, full, "l", 0xb);
     unlock(&cluster, full, "l/a").await.unwrap();
     assert_eq!(again.await.unwrap().unwrap().key, "l/b");
+}
+
+#[tokio::test]
+async fn a_library_client_that_lost_its_lease_while_waiting_does_not_get_the_lock() {
+    let cluster = started().await;
+    let client = cluster.client(0);
+    let holder = Session::begin(&client, 600).await.unwrap();
+    let waiter = Session::begin(&client, 600).await.unwrap();
+    let held = Place::join(&holder, b"job", "".into()).await.unwrap();
+    let mut waiting = Place::join(&waiter, b"job", "".into()).await.unwrap();
+    waiter.end().await.unwrap();
+    held.leave().await.unwrap();
+    let error = waiting.wait_turn().await.unwrap_err();
+    assert_eq!(error.to_string(), "mutex: session is expired");
 }

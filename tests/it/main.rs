@@ -1,26 +1,30 @@
-//! Quorate from outside: the state machine by its commands, members in this process by their doors,
-//! the program by its command line. One program, because what is generic in a member is compiled
-//! again for each.
+//! Integration tests of in-process members and of the command line. They are built as one test binary, because every
+//! additional binary would compile the member's generic code again.
 #![allow(
     clippy::unwrap_used,
     clippy::disallowed_methods,
     clippy::print_stdout,
-    reason = "a test may"
+    reason = "acceptable in tests"
 )]
-#![allow(unreachable_pub, reason = "nothing here is reachable from anywhere")]
+#![allow(unreachable_pub, reason = "a test binary exports nothing")]
 
-mod common;
-mod support;
+mod harness;
 
 mod access;
 mod archive;
 mod availability;
+mod behind;
 mod binary;
+mod bootstrap;
+mod client;
 mod dev;
-mod founding;
+mod doctor;
+mod durability;
+mod half_broken;
 mod http;
-mod keeping;
+mod kubectl_habits;
 mod kubectl_past;
+mod kubectl_reading;
 mod lease;
 mod library;
 mod lock;
@@ -32,7 +36,6 @@ mod range_stream;
 mod request_log;
 mod scripts;
 mod service;
-mod state;
 mod ui;
 mod watch;
 mod watch_members;

@@ -1,7 +1,6 @@
-//! Alarms, the quota, the watermark of the disk, and what an operator may have done; with members in
-//! this process.
+//! Alarms, the quota, the disk watermark and the other maintenance calls, with in-process members.
 
-use crate::common::{Cluster, eventually};
+use crate::harness::{Cluster, eventually};
 use quorate::config::AutoCompaction;
 use quorate::proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate::proto::etcdserverpb::downgrade_request::DowngradeAction;
@@ -36,7 +35,7 @@ fn corrupt() -> (Code, String) {
     (Code::DataLoss, "etcdserver: corrupt cluster".to_owned())
 }
 
-/// Asks for an alarm through one member, which must answer.
+/// Sends an alarm request that must succeed, and returns the alarms in the response.
 async fn alarm(
     cluster: &Cluster,
     number: usize,
@@ -67,13 +66,13 @@ fn of(member_id: u64, kind: AlarmType) -> AlarmMember {
 }
 
 #[tokio::test]
-async fn an_alarm_is_the_cluster_s_and_survives_restarts() {
+async fn alarm_applies_to_the_whole_cluster_and_survives_restarts() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     let raised = alarm(&cluster, 0, AlarmAction::Activate, 7, AlarmType::Nospace).await;
     assert_eq!(raised, [of(7, AlarmType::Nospace)]);
     for number in 0..3 {
-        // As current as a linearizable read, on every member, filtered by kind alone.
+        // Listing alarms is linearizable on every member, and filters only by type.
         assert_eq!(list(&cluster, number, AlarmType::None).await, raised);
         assert_eq!(list(&cluster, number, AlarmType::Nospace).await, raised);
         assert_eq!(list(&cluster, number, AlarmType::Corrupt).await, []);
@@ -83,7 +82,7 @@ async fn an_alarm_is_the_cluster_s_and_survives_restarts() {
         let errors = status.unwrap().into_inner().errors;
         assert_eq!(errors, ["memberID:7 alarm:NOSPACE "]);
     }
-    // What takes away, and what reads, is let through.
+    // Puts are rejected, but deletes and compactions are still allowed.
     let mut kv = cluster.kv(1);
     let only_put = |put| RequestOp {
         request: Some(Request::RequestPut(put)),
@@ -120,7 +119,7 @@ async fn an_alarm_is_the_cluster_s_and_survives_restarts() {
         (refused(answer) == no_space()).then_some(())
     })
     .await;
-    // The wrong member's, and then the right one's.
+    // Clearing the alarm works only with the right member ID and type.
     let clear = AlarmAction::Deactivate;
     assert_eq!(alarm(&cluster, 2, clear, 8, AlarmType::Nospace).await, []);
     assert_eq!(alarm(&cluster, 2, clear, 7, AlarmType::None).await, []);
@@ -132,13 +131,14 @@ async fn an_alarm_is_the_cluster_s_and_survives_restarts() {
     cluster.converged().await;
 }
 
-/// What a member refuses for an alarm that it has not heard the end of, it refuses wrongly.
+/// A lagging member must not reject a write because of an alarm that the cluster has already cleared.
 #[tokio::test]
-async fn an_alarm_that_was_cleared_elsewhere_is_over_for_a_member_that_lags() {
-    let cluster = Cluster::started(3);
-    cluster.put(0, "a", "1").await;
+async fn lagging_member_does_not_enforce_a_cleared_alarm() {
+    let cluster = Cluster::started_with_slow_elections(3);
     let leader = cluster.leader().await;
     let lags = (leader + 1) % 3;
+    // The member must have finished starting before it is cut off.
+    cluster.put(lags, "a", "1").await;
     alarm(
         &cluster,
         leader,
@@ -154,17 +154,17 @@ async fn an_alarm_that_was_cleared_elsewhere_is_over_for_a_member_that_lags() {
     let mut kv = cluster.kv(lags);
     let mut waiting = tokio::spawn(async move { kv.put(put("b", b"1")).await });
     let early = tokio::time::timeout(Duration::from_millis(200), &mut waiting).await;
-    assert!(early.is_err(), "a refusal comes at once: {early:?}");
+    assert!(early.is_err(), "the put must wait, not fail: {early:?}");
     cluster.cuts.heal();
     waiting.await.unwrap().unwrap();
 }
 
 #[tokio::test]
-async fn a_damaged_cluster_serves_reads_alone() {
+async fn corrupt_alarm_allows_only_reads() {
     let cluster = Cluster::started(1);
     cluster.put(0, "a", "1").await;
     let raise = AlarmAction::Activate;
-    // There is no alarm of no kind: OK, and nothing happens.
+    // Raising an alarm of type `None` succeeds and does nothing.
     assert_eq!(alarm(&cluster, 0, raise, 7, AlarmType::None).await, []);
     assert_eq!(list(&cluster, 0, AlarmType::None).await, []);
     alarm(&cluster, 0, raise, 0, AlarmType::Corrupt).await;
@@ -204,7 +204,7 @@ async fn a_damaged_cluster_serves_reads_alone() {
 }
 
 #[tokio::test]
-async fn what_is_no_alarm_action_is_refused_before_the_log() {
+async fn unknown_alarm_action_is_rejected() {
     let cluster = Cluster::started(1);
     cluster.put(0, "a", "1").await;
     let request = AlarmRequest {
@@ -215,7 +215,7 @@ async fn what_is_no_alarm_action_is_refused_before_the_log() {
     let (code, text) = refused(answer);
     assert_eq!(code, Code::InvalidArgument);
     assert_eq!(text, "quorate: unknown alarm action 9");
-    // Nor is an alarm that etcd does not know ever raised.
+    // An alarm type that etcd doesn't define is never raised.
     let request = AlarmRequest {
         action: AlarmAction::Activate.into(),
         member_id: 7,
@@ -225,9 +225,9 @@ async fn what_is_no_alarm_action_is_refused_before_the_log() {
     assert_eq!(list(&cluster, 0, AlarmType::None).await, []);
 }
 
-/// Clients expect a size above 0.
+/// Clients expect the reported database size to be greater than 0.
 #[tokio::test]
-async fn a_new_cluster_has_a_size() {
+async fn new_cluster_reports_a_nonzero_database_size() {
     let cluster = Cluster::started(1);
     let status = eventually("a leader", async || {
         let status = cluster.maintenance(0).status(StatusRequest {}).await;
@@ -240,7 +240,7 @@ async fn a_new_cluster_has_a_size() {
 }
 
 #[tokio::test]
-async fn the_quota_refuses_raises_the_alarm_and_is_free_again_after_compaction() {
+async fn cluster_over_its_quota_recovers_after_compaction_and_disarming() {
     let mut cluster = Cluster::new(3);
     cluster.quota_bytes = Some(1 << 20);
     for number in 0..3 {
@@ -250,16 +250,16 @@ async fn the_quota_refuses_raises_the_alarm_and_is_free_again_after_compaction()
     let value = vec![0; 100_000];
     let mut taken = 0;
     let refusal = loop {
-        // The same key: what was superseded counts until it is compacted.
+        // Overwriting one key is enough, because old versions count until they are compacted.
         match cluster.kv(1).put(put("big", &value)).await {
             Ok(_) => taken += 1,
             Err(status) => break refused::<()>(Err(status)),
         }
-        assert!(taken < 20, "a quota of a megabyte");
+        assert!(taken < 20, "the 1 MiB quota was not enforced");
     };
     assert_eq!(refusal, no_space());
-    assert!(taken >= 5, "and not of less: {taken}");
-    // The alarm is of the member whose door it was, and everybody has it.
+    assert!(taken >= 5, "the quota was hit after only {taken} puts");
+    // The alarm names the member that received the request, and all members have it.
     let of_second = of(cluster.member_id(1).await, AlarmType::Nospace);
     for number in 0..3 {
         assert_eq!(list(&cluster, number, AlarmType::None).await, [of_second]);
@@ -275,7 +275,7 @@ async fn the_quota_refuses_raises_the_alarm_and_is_free_again_after_compaction()
     let full = status(0).await;
     assert_eq!(full.db_size_quota, 1 << 20);
     assert!(full.db_size > 600_000 && full.db_size < 1 << 20, "{full:?}");
-    // Deleting alone frees nothing, compacting does; no defragmentation.
+    // Deleting alone frees no space, but compacting does. No defragmentation is needed.
     let mut kv = cluster.kv(2);
     let deletion = DeleteRangeRequest {
         key: "big".into(),
@@ -291,21 +291,21 @@ async fn the_quota_refuses_raises_the_alarm_and_is_free_again_after_compaction()
     let free = status(0).await;
     assert!((30_000..40_000).contains(&free.db_size), "{free:?}");
     assert_eq!(free.db_size, status(2).await.db_size, "the same everywhere");
-    // The alarm stays until it is cleared by hand.
+    // The alarm stays until an operator clears it.
     assert_eq!(refused(kv.put(put("b", b"1")).await), no_space());
     let clear = AlarmAction::Deactivate;
     alarm(&cluster, 0, clear, of_second.member_id, AlarmType::Nospace).await;
-    // Every door goes by what its own member has applied.
+    // Each member checks requests against its own applied state, so wait for all of them.
     cluster.converged().await;
     kv.put(put("b", b"1")).await.unwrap();
     cluster.converged().await;
 }
 
 #[tokio::test]
-async fn the_others_write_on_while_one_disk_is_full() {
+async fn writes_continue_while_one_disk_is_full() {
     let cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
-    // Whoever leads hands over, too.
+    // Fill the leader's disk, so that it also has to transfer leadership.
     let full = cluster.leader().await;
     let others = [(full + 1) % 3, (full + 2) % 3];
     cluster.gates[full].occupy(u64::MAX);
@@ -321,12 +321,12 @@ async fn the_others_write_on_while_one_disk_is_full() {
         }
     }
     assert_eq!(list(&cluster, others[0], AlarmType::None).await, []);
-    // The leader answers for the full one, which stays alive and never goes back in time.
+    // The full member stays alive and relays calls to the leader, so it never returns stale data.
     cluster.kv(full).put(put("a", b"2")).await.unwrap();
     assert_eq!(cluster.get(full, "a", false).await.unwrap(), "2");
     assert_eq!(cluster.get(full, "a", true).await.unwrap(), "2");
     assert_eq!(
-        crate::common::http::get(&cluster, full, "/livez")
+        crate::harness::http::get(&cluster, full, "/livez")
             .await
             .status,
         200
@@ -334,9 +334,9 @@ async fn the_others_write_on_while_one_disk_is_full() {
     let status = cluster.maintenance(full).status(StatusRequest {}).await;
     let errors = status.unwrap().into_inner().errors;
     assert!(errors.iter().any(|error| error.contains("no space left")));
-    // Nobody has to do anything once there is space.
+    // The member recovers by itself once it has space.
     cluster.gates[full].occupy(0);
-    eventually("a put through it", async || {
+    eventually("a put through the recovered member", async || {
         cluster.kv(full).put(put("a", b"3")).await.ok()
     })
     .await;
@@ -344,7 +344,7 @@ async fn the_others_write_on_while_one_disk_is_full() {
 }
 
 #[tokio::test]
-async fn a_majority_without_space_raises_the_alarm() {
+async fn nospace_alarm_is_raised_when_a_majority_of_disks_are_full() {
     let cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     cluster.gates[1].occupy(u64::MAX);
@@ -365,29 +365,80 @@ async fn a_majority_without_space_raises_the_alarm() {
         );
         assert_eq!(cluster.get(number, "a", false).await, Some("1".to_owned()));
     }
-    // Cleared in vain while there is no space.
+    // If the alarm is cleared while the disks are still full, it is raised again.
     let clear = AlarmAction::Deactivate;
     alarm(&cluster, 0, clear, full[0].member_id, AlarmType::Nospace).await;
     eventually("the alarm again", async || {
         (list(&cluster, 0, AlarmType::Nospace).await == full).then_some(())
     })
     .await;
-    // Space comes back, and the alarms stay until they are cleared.
+    // Freeing one more disk is enough for a majority. The member whose disk is still full then clears its alarm too.
     cluster.gates[1].occupy(0);
+    cluster.put(0, "b", "1").await;
+    assert_eq!(list(&cluster, 0, AlarmType::None).await, []);
     cluster.gates[2].occupy(0);
-    assert_eq!(refused(cluster.kv(2).put(put("b", b"1")).await), no_space());
-    eventually("a put once there is space", async || {
-        for alarmed in &full {
-            alarm(&cluster, 0, clear, alarmed.member_id, AlarmType::Nospace).await;
-        }
-        cluster.kv(2).put(put("b", b"1")).await.ok()
-    })
-    .await;
     cluster.converged().await;
 }
 
+async fn alarms_become(cluster: &Cluster, number: usize, expected: &[AlarmMember]) {
+    eventually(&format!("the alarms {expected:?}"), async || {
+        let mut maintenance = cluster.maintenance(number);
+        let answer = maintenance.alarm(AlarmRequest::default()).await.ok()?;
+        let alarms = answer.into_inner().alarms;
+        let are_all_on = expected.iter().all(|alarm| alarms.contains(alarm));
+        (are_all_on && alarms.len() == expected.len()).then_some(())
+    })
+    .await;
+}
+
 #[tokio::test]
-async fn a_small_disk_is_not_a_full_one() {
+async fn restarted_full_member_clears_its_disk_alarm_once_an_absent_member_returns() {
+    let mut cluster = Cluster::started(3);
+    cluster.put(0, "a", "1").await;
+    let full = of(cluster.member_id(1).await, AlarmType::Nospace);
+    cluster.stop(2);
+    cluster.gates[1].occupy(u64::MAX);
+    alarms_become(&cluster, 0, &[full]).await;
+    cluster.stop(1);
+    cluster.start(2);
+    alarms_become(&cluster, 0, &[full]).await;
+    cluster.start(1);
+    alarms_become(&cluster, 0, &[]).await;
+    cluster.put(0, "a", "2").await;
+}
+
+#[tokio::test]
+async fn freeing_disk_space_clears_only_the_alarms_caused_by_a_full_disk() {
+    let mut cluster = Cluster::new(3);
+    cluster.quota_bytes = Some(1 << 20);
+    (0..3).for_each(|number| cluster.start(number));
+    cluster.put(0, "a", "1").await;
+    let mut ids = Vec::new();
+    for number in 0..3 {
+        ids.push(cluster.member_id(number).await);
+    }
+    let too_large = cluster.kv(0).put(put("big", &vec![0; 1 << 20])).await;
+    assert_eq!(refused(too_large), no_space());
+    let raise = AlarmAction::Activate;
+    alarm(&cluster, 1, raise, ids[1], AlarmType::Nospace).await;
+    alarm(&cluster, 2, raise, ids[2], AlarmType::Corrupt).await;
+    let lasting = [
+        of(ids[0], AlarmType::Nospace),
+        of(ids[1], AlarmType::Nospace),
+        of(ids[2], AlarmType::Corrupt),
+    ];
+    let all = [&lasting[..], &[of(ids[2], AlarmType::Nospace)]].concat();
+    // Run twice, so that a member that would wrongly clear one of the other alarms has time to do so.
+    for _ in 0..2 {
+        cluster.gates.iter().for_each(|gate| gate.occupy(u64::MAX));
+        alarms_become(&cluster, 0, &all).await;
+        cluster.gates.iter().for_each(|gate| gate.occupy(0));
+        alarms_become(&cluster, 0, &lasting).await;
+    }
+}
+
+#[tokio::test]
+async fn small_disk_is_not_considered_full() {
     let mut cluster = Cluster::new(1);
     cluster.gates[0].shrink(200 << 20);
     cluster.start(0);
@@ -402,7 +453,7 @@ async fn a_small_disk_is_not_a_full_one() {
 }
 
 #[tokio::test]
-async fn leadership_moves_to_whom_it_is_asked_for() {
+async fn move_leader_transfers_leadership_to_the_target() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     let leader = cluster.leader().await;
@@ -422,7 +473,7 @@ async fn leadership_moves_to_whom_it_is_asked_for() {
         Code::FailedPrecondition,
         "etcdserver: bad leader transferee".to_owned(),
     );
-    let answer = eventually("the leader to be sure of itself", async || {
+    let answer = eventually("the leader to confirm its leadership", async || {
         let answer = refused(move_leader(&cluster, leader, 7).await);
         (answer != not_leader).then_some(answer)
     })
@@ -437,14 +488,14 @@ async fn leadership_moves_to_whom_it_is_asked_for() {
     assert_eq!(cluster.leader().await, to);
     cluster.put(leader, "b", "2").await;
 
-    // Whoever does not answer is not handed anything, and costs nobody his leader.
+    // A transfer to an unreachable member fails, and the current leader stays.
     cluster.stop(leader);
     let term = cluster.inspect(to).await.unwrap().term;
     let mut asked = tonic::Request::new(MoveLeaderRequest { target_id: itself });
-    asked.set_timeout(crate::common::ELECTION * 4);
+    asked.set_timeout(crate::harness::ELECTION * 4);
     let answer = cluster.maintenance(to).move_leader(asked).await;
     let late = "etcdserver: request timed out, leader transfer took too long";
-    // The client's own clock may have been the quicker one.
+    // The client's own deadline may expire first.
     let (code, text) = refused(answer);
     assert!(
         (code, text.as_str()) == (Code::Unknown, late) || text == "Timeout expired",
@@ -456,7 +507,7 @@ async fn leadership_moves_to_whom_it_is_asked_for() {
 }
 
 #[tokio::test]
-async fn defragmenting_answers_at_once_and_blocks_nobody() {
+async fn defragment_returns_immediately_without_blocking_writes() {
     let cluster = Cluster::started(1);
     for number in 0..100 {
         cluster.put(0, &format!("key-{number}"), "value").await;
@@ -477,7 +528,7 @@ async fn defragmenting_answers_at_once_and_blocks_nobody() {
 }
 
 #[tokio::test]
-async fn a_downgrade_is_validated_noted_and_cancelled() {
+async fn downgrade_can_be_validated_enabled_and_cancelled() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     let ask = async |cluster: &Cluster, number: usize, action: DowngradeAction, version: &str| {
@@ -504,7 +555,7 @@ async fn a_downgrade_is_validated_noted_and_cancelled() {
             assert_eq!(refused(ask(&cluster, 0, action, version).await), invalid);
         }
     }
-    // There is none: that is no error.
+    // Cancelling succeeds even if no downgrade is in progress.
     assert_eq!(ask(&cluster, 0, Cancel, "").await.unwrap(), "3.7");
     for version in ["3.6", "3.6.0"] {
         assert_eq!(ask(&cluster, 1, Validate, version).await.unwrap(), "3.7");
@@ -534,7 +585,7 @@ async fn a_downgrade_is_validated_noted_and_cancelled() {
 }
 
 #[tokio::test]
-async fn the_leader_compacts_what_is_older_than_the_retention() {
+async fn leader_compacts_revisions_older_than_the_retention() {
     let mut cluster = Cluster::new(3);
     cluster.auto_compaction = AutoCompaction::Periodic(Duration::from_secs(1));
     for number in 0..3 {

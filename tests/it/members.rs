@@ -1,12 +1,12 @@
-//! Stories of whole members in one process: real consensus, real disks, a network in memory.
+//! Members in one process, with real consensus, real disks and an in-memory network.
 
-use crate::common::{Cluster, eventually};
+use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tonic::{Response, Status};
 
-/// Internet sockets of this process. (A runtime's own socket pair for signals is not one.)
+/// Counts this process's TCP and UDP sockets. That excludes the socket pair that the runtime uses for signals.
 fn sockets_open() -> usize {
     let tables: String = ["tcp", "tcp6", "udp", "udp6"]
         .iter()
@@ -31,12 +31,19 @@ fn sockets_open() -> usize {
 
 #[tokio::test]
 async fn three_members_agree_without_opening_a_socket() {
+    // Other tests in this process open sockets, so this one runs in a process of its own.
+    const ALONE: &str = "SOCKET_TEST_IS_ALONE";
+    if std::env::var_os(ALONE).is_none() {
+        let name = "members::three_members_agree_without_opening_a_socket";
+        let mut program = std::process::Command::new(std::env::current_exe().unwrap());
+        let output = program.args([name, "--exact"]).env(ALONE, "1").output();
+        let output = String::from_utf8(output.unwrap().stdout).unwrap();
+        assert!(output.contains("ok. 1 passed"), "{output}");
+        return;
+    }
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let before = sockets_open();
-    assert!(
-        before >= 1,
-        "the count sees a socket that there is: {listener:?}"
-    );
+    assert!(before >= 1, "the count must include {listener:?}");
     let cluster = Cluster::started(3);
     for number in 0..3 {
         cluster
@@ -57,12 +64,12 @@ async fn three_members_agree_without_opening_a_socket() {
     assert_eq!(
         sockets_open(),
         before,
-        "the outside world comes in through env alone"
+        "members must use only the network in env"
     );
     assert_eq!(cluster.network.addresses().len(), 6);
 }
 
-/// The disk of member 0 hangs from now on, and a put of "b" there waits for it.
+/// Makes member 0's disk hang, and starts a put of `b` that blocks on it.
 async fn put_on_a_hung_disk(
     cluster: &Cluster,
 ) -> JoinHandle<Result<Response<PutResponse>, Status>> {
@@ -86,7 +93,8 @@ async fn a_single_member_acknowledges_nothing_before_its_fsync() {
     let mut cluster = Cluster::started(1);
     cluster.put(0, "a", "1").await;
     let waiting = put_on_a_hung_disk(&cluster).await;
-    // The member lives and answers what needs no disk; the write's answer would have come with it.
+    // Run some reads that need no disk. They also give the member time to acknowledge the put too early, if it is going
+    // to.
     for _ in 0..20 {
         let seen = eventually("a serializable read", async || {
             cluster.get(0, "a", true).await
@@ -96,13 +104,13 @@ async fn a_single_member_acknowledges_nothing_before_its_fsync() {
         assert_eq!(
             cluster.get(0, "b", true).await,
             None,
-            "what is not on the disk is not there yet"
+            "an unsynced write must not be visible"
         );
     }
     let early = waiting.is_finished();
     cluster.gates[0].release();
     let answer = waiting.await.unwrap();
-    // A slow machine may have seen it give up meanwhile: an error is no acknowledgement.
+    // On a slow machine the put may have timed out by now. An error is not an acknowledgement.
     assert!(
         !early || answer.is_err(),
         "acknowledged while the disk hung: {answer:?}"
@@ -117,7 +125,7 @@ async fn a_single_member_acknowledges_nothing_before_its_fsync() {
 }
 
 #[tokio::test]
-async fn a_wiped_member_is_not_let_in_again() {
+async fn wiped_member_cannot_rejoin() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     cluster.stop(2);
@@ -131,14 +139,14 @@ async fn a_wiped_member_is_not_let_in_again() {
 }
 
 #[tokio::test]
-async fn a_stopping_leader_hands_over() {
+async fn stopping_leader_transfers_leadership_before_it_exits() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     let leader = cluster.leader().await;
     let term = cluster.inspect(leader).await.unwrap().term;
     cluster.stop(leader);
-    // The first look, not the first success: the old leader ends only after it has handed over. An
-    // ordinary election begins when the old leader's heartbeats have been missed for a while.
+    // Check once, without retrying: the old leader must exit only after the transfer. A retry could see an ordinary
+    // election, which starts after missed heartbeats.
     let mut leads = Vec::new();
     for number in cluster.running() {
         let seen = cluster.inspect(number).await.unwrap();
@@ -147,12 +155,12 @@ async fn a_stopping_leader_hands_over() {
         }
     }
     let [(next, next_term)] = leads[..] else {
-        panic!("at the end of the old leader these lead: {leads:?}");
+        panic!("expected one leader after the old one exited: {leads:?}");
     };
     assert_eq!(
         next_term,
         term + 1,
-        "one election, and the asked one won it"
+        "the transfer's target must win the first election"
     );
     cluster.put(next, "b", "2").await;
     cluster.start(leader);
@@ -160,7 +168,7 @@ async fn a_stopping_leader_hands_over() {
 }
 
 #[tokio::test]
-async fn a_member_away_past_the_purge_returns_by_snapshot() {
+async fn member_behind_the_purged_log_catches_up_by_snapshot() {
     let mut cluster = Cluster::started_with_snapshots(3, 50);
     cluster.put(0, "before", "1").await;
     let leader = cluster.leader().await;
@@ -170,7 +178,7 @@ async fn a_member_away_past_the_purge_returns_by_snapshot() {
     let count = cluster.put_until_purged_past(leader, last).await;
     cluster.start(away);
     cluster.converged().await;
-    eventually("the member to say that it came by snapshot", async || {
+    eventually("the member to report an installed snapshot", async || {
         (cluster.inspect(away).await?.snapshots_installed >= 1).then_some(())
     })
     .await;
@@ -181,7 +189,7 @@ async fn a_member_away_past_the_purge_returns_by_snapshot() {
             .as_deref(),
         Some("x")
     );
-    // And it goes on from there, over a restart too.
+    // It keeps replicating after the snapshot, even across a restart.
     cluster.stop(away);
     cluster.start(away);
     cluster.put(leader, "after", "2").await;
@@ -189,14 +197,14 @@ async fn a_member_away_past_the_purge_returns_by_snapshot() {
 }
 
 #[tokio::test]
-async fn a_minority_answers_no_linearizable_read_and_takes_no_write() {
+async fn minority_rejects_linearizable_reads_and_writes() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     let leader = cluster.leader().await;
     for number in (0..3).filter(|number| *number != leader) {
         cluster.stop(number);
     }
-    eventually("the leader to stop calling itself so", async || {
+    eventually("the leader to step down", async || {
         (cluster.inspect(leader).await?.leader == 0).then_some(())
     })
     .await;
@@ -229,7 +237,7 @@ async fn a_minority_answers_no_linearizable_read_and_takes_no_write() {
     assert_eq!(
         cluster.get(leader, "a", true).await.as_deref(),
         Some("1"),
-        "serializable still"
+        "serializable reads still work"
     );
 }
 
@@ -239,7 +247,7 @@ async fn a_leader_whose_disk_hangs_gives_up_its_leadership() {
     cluster.put(0, "a", "1").await;
     let leader = cluster.leader().await;
     cluster.gates[leader].hang();
-    // Something must wait for that disk; whether it is acknowledged is another question.
+    // Send a write so that the leader blocks on its disk. Its outcome doesn't matter.
     let mut kv = cluster.kv(leader);
     let request = PutRequest {
         key: "b".into(),
@@ -250,16 +258,16 @@ async fn a_leader_whose_disk_hangs_gives_up_its_leadership() {
     let next = cluster.leader_instead_of(leader).await;
     cluster.put(next, "c", "3").await;
     cluster.gates[leader].release();
-    // It wakes up harmless: one history, and it follows.
+    // Once its disk recovers, the old leader becomes a follower with the same history.
     cluster.converged().await;
     assert_ne!(cluster.leader().await, leader);
     assert_eq!(cluster.get(leader, "c", false).await.as_deref(), Some("3"));
-    // Either way it had an answer.
+    // The put must return, but either success or an error is acceptable.
     waiting.await.unwrap().ok();
 }
 
 #[tokio::test]
-async fn a_failed_fsync_ends_the_member() {
+async fn failed_fsync_stops_the_member() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "a", "1").await;
     let leader = cluster.leader().await;
@@ -270,7 +278,7 @@ async fn a_failed_fsync_ends_the_member() {
     let end = tokio::task::spawn_blocking(|| member.end()).await.unwrap();
     let reason = format!("{:#}", end.unwrap_err());
     assert!(reason.contains("the test's disk fails"), "{reason}");
-    // What it had acknowledged is there when it comes back.
+    // After a restart, it still has everything that it acknowledged.
     cluster.gates[broken].release();
     cluster.start(broken);
     cluster.put(leader, "c", "3").await;
@@ -288,14 +296,14 @@ async fn a_connected_follower_that_is_stuck_does_not_pin_the_leaders_log() {
     cluster.put_until_purged_past(leader, last + 20).await;
     assert!(
         cluster.members[stuck].is_some(),
-        "it was connected all the time"
+        "the follower was never stopped"
     );
     cluster.gates[stuck].release();
     cluster.converged().await;
 }
 
 #[tokio::test]
-async fn a_member_shows_what_it_acknowledged_to_serializable_reads_too() {
+async fn serializable_reads_see_the_writes_that_the_member_acknowledged() {
     let cluster = Cluster::started(3);
     cluster.put(0, "a", "before").await;
     for number in 0..3 {
@@ -314,9 +322,48 @@ async fn a_member_shows_what_it_acknowledged_to_serializable_reads_too() {
     }
 }
 
-/// A hung fsync cannot be called back: the stop gives it up in time and says so.
+/// The others commit these writes, so the member still acknowledges them while it stops.
 #[tokio::test]
-async fn a_member_whose_disk_hangs_stops_all_the_same() {
+async fn member_with_a_failed_disk_never_hides_a_write_that_it_acknowledged() {
+    let mut cluster = Cluster::started(3);
+    cluster.put(0, "a", "1").await;
+    let broken = (cluster.leader().await + 1) % 3;
+    let write_and_read = async |key: String| {
+        let mut kv = cluster.kv(broken);
+        for count in 0.. {
+            if count == 5 {
+                cluster.gates[broken].fail();
+            }
+            let put = PutRequest {
+                key: key.clone().into(),
+                ..PutRequest::default()
+            };
+            let read = RangeRequest {
+                key: key.clone().into(),
+                serializable: true,
+                ..RangeRequest::default()
+            };
+            match kv.put(put).await {
+                Ok(written) => {
+                    let written = written.into_inner().header.unwrap().revision;
+                    if let Ok(read) = kv.range(read).await {
+                        assert!(read.into_inner().header.unwrap().revision >= written);
+                    }
+                }
+                Err(_) if count >= 5 => return,
+                Err(_) => {}
+            }
+        }
+    };
+    futures_util::future::join_all((0..8).map(|client| write_and_read(format!("k{client}")))).await;
+    let member = cluster.take(broken);
+    let end = tokio::task::spawn_blocking(|| member.end()).await.unwrap();
+    end.unwrap_err();
+}
+
+/// A hung fsync can't be cancelled, so the shutdown abandons it after a timeout and returns an error.
+#[tokio::test]
+async fn member_can_stop_while_its_disk_hangs() {
     let mut cluster = Cluster::started(1);
     cluster.put(0, "a", "1").await;
     let unknown = put_on_a_hung_disk(&cluster).await;
@@ -326,6 +373,6 @@ async fn a_member_whose_disk_hangs_stops_all_the_same() {
     assert!(reason.contains("the disk is not responding"), "{reason}");
     assert!(
         unknown.await.unwrap().is_err(),
-        "nobody said that it is there"
+        "the put must not be acknowledged"
     );
 }

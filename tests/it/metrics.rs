@@ -1,13 +1,13 @@
-//! `/metrics`: what etcd's stock alert rules and dashboards read is there, and is true.
+//! `/metrics` has the series that etcd's stock alert rules and dashboards use, with correct values.
 
-use crate::common::http::{get, get_on};
-use crate::common::{Cluster, eventually};
+use crate::harness::http::{get, get_on};
+use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::LeaseGrantRequest;
 use quorate::proto::health::HealthCheckRequest;
 use std::collections::BTreeMap;
 
-/// What etcd's own alert rules ask for (contrib/mixin), with labels they select by. Those of
-/// `grpc_server_handling_seconds` need `--metrics extensive`, as on etcd.
+/// The series in etcd's alert rules (contrib/mixin), with the labels that the rules select. As in etcd,
+/// `grpc_server_handling_seconds` needs `--metrics extensive`.
 const ALERTS: &[(&str, &[(&str, &str)])] = &[
     ("etcd_server_has_leader", &[]),
     ("etcd_server_leader_changes_seen_total", &[]),
@@ -38,8 +38,8 @@ const ALERTS: &[(&str, &[(&str, &str)])] = &[
     ),
 ];
 
-/// What boards, etcd's own and others', draw beside that.
-const BOARDS: &[&str] = &[
+/// Additional series that etcd's and third-party dashboards use.
+const DASHBOARDS: &[&str] = &[
     "etcd_server_is_leader",
     "etcd_server_id",
     "etcd_server_version",
@@ -93,7 +93,7 @@ const BOARDS: &[&str] = &[
 
 type Labels = BTreeMap<String, String>;
 
-/// A page, read as Prometheus reads it.
+/// A metrics page, parsed as Prometheus would parse it.
 struct Page(Vec<(String, Labels, f64)>);
 
 impl Page {
@@ -103,7 +103,7 @@ impl Page {
             if let Some(rest) = line.strip_prefix("# TYPE ") {
                 let (name, kind) = rest.split_once(' ').unwrap();
                 let first = families.insert(name.to_owned(), kind.to_owned()).is_none();
-                assert!(first, "{name} comes twice");
+                assert!(first, "{name} is declared twice");
                 continue;
             }
             if line.starts_with("# HELP ") {
@@ -137,7 +137,7 @@ impl Page {
         Self(samples)
     }
 
-    /// The sum of the samples under a name that have these labels; `*` is any value.
+    /// The sum of the samples of `name` that have these labels. `*` matches any value.
     fn sum(&self, name: &str, wanted: &[(&str, &str)]) -> Option<f64> {
         let fits = |labels: &Labels| {
             wanted.iter().all(|(label, value)| {
@@ -182,11 +182,11 @@ fn extensive(size: usize) -> Cluster {
 }
 
 #[tokio::test]
-async fn every_series_of_the_stock_alerts_is_there() {
+async fn every_series_used_by_etcds_alert_rules_is_exported() {
     let cluster = extensive(3);
     cluster.put(0, "k", "v").await;
     for number in 0..3 {
-        // Of itself and of its peers, with which it has spoken by then.
+        // Wait until the member knows all three members and has contacted both peers.
         let whole = async || {
             let page = page(&cluster, number).await;
             let known = page.sum("etcd_network_known_peers", &[]);
@@ -197,7 +197,7 @@ async fn every_series_of_the_stock_alerts_is_there() {
         for (name, labels) in ALERTS {
             assert!(page.sum(name, labels).is_some(), "no {name} {labels:?}");
         }
-        for name in BOARDS {
+        for name in DASHBOARDS {
             assert!(page.sum(name, &[]).is_some(), "no {name}");
         }
         assert_eq!(page.value("etcd_server_has_leader"), 1.0);
@@ -207,7 +207,7 @@ async fn every_series_of_the_stock_alerts_is_there() {
 }
 
 #[tokio::test]
-async fn a_renamed_metric_is_also_exported_under_its_released_name() {
+async fn renamed_metric_is_still_exported_under_its_old_name() {
     let old = "quorate_requests_turned_away_total";
     let new = "quorate_requests_rejected_total";
     let cluster = extensive(1);
@@ -220,7 +220,7 @@ async fn a_renamed_metric_is_also_exported_under_its_released_name() {
 }
 
 #[tokio::test]
-async fn a_snapshot_is_counted_where_it_leaves_and_where_it_arrives() {
+async fn snapshot_is_counted_by_sender_and_receiver() {
     let mut cluster = Cluster::started_with_snapshots(3, 50);
     cluster.put(0, "k", "v").await;
     let leader = cluster.leader().await;
@@ -253,7 +253,7 @@ async fn a_snapshot_is_counted_where_it_leaves_and_where_it_arrives() {
 }
 
 #[tokio::test]
-async fn numbers_follow_what_happens() {
+async fn metrics_reflect_requests() {
     let cluster = extensive(3);
     cluster.put(0, "key", "value").await;
     let leader = cluster.leader().await;
@@ -288,7 +288,7 @@ async fn numbers_follow_what_happens() {
             rise(name, &[])
         );
     }
-    // "key-0", "value" and what frames and peers add.
+    // Each of the ten puts has ten bytes of key and value, plus any framing.
     assert!(rise("etcd_debugging_mvcc_total_put_size_in_bytes", &[]) >= 100.0);
     assert!(rise("etcd_network_client_grpc_received_bytes_total", &[]) >= 100.0);
     assert!(rise("etcd_network_client_grpc_sent_bytes_total", &[]) >= 100.0);
@@ -304,7 +304,7 @@ async fn numbers_follow_what_happens() {
     let version = [("server_version", "3.7.1")];
     assert_eq!(after.sum("etcd_server_version", &version), Some(1.0));
     let follower = (leader + 1) % 3;
-    let follower = eventually("probed peers, and what the leader applied", async || {
+    let follower = eventually("the follower to probe its peers and catch up", async || {
         let page = page(&cluster, follower).await;
         let peers = page.value("etcd_network_active_peers");
         (peers >= 2.0 && page.value("etcd_mvcc_put_total") >= 11.0).then_some(page)
@@ -315,7 +315,7 @@ async fn numbers_follow_what_happens() {
 }
 
 #[tokio::test]
-async fn a_stream_is_counted_while_it_goes_on_and_when_its_client_goes() {
+async fn stream_is_counted_when_it_starts_and_when_its_client_cancels() {
     let cluster = extensive(1);
     cluster.put(0, "k", "v").await;
     let watch = [
@@ -347,7 +347,7 @@ async fn a_stream_is_counted_while_it_goes_on_and_when_its_client_goes() {
 }
 
 #[tokio::test]
-async fn leases_are_counted_by_their_seconds() {
+async fn lease_ttls_are_recorded_in_a_histogram() {
     let cluster = extensive(1);
     cluster.put(0, "k", "v").await;
     for ttl in [2, 60, 60] {
@@ -368,12 +368,12 @@ async fn leases_are_counted_by_their_seconds() {
         let found = page.sum(&format!("{name}_bucket"), &[("le", bound)]);
         assert_eq!(found, Some(count), "{bound}");
     }
-    // A member alone knows itself.
+    // A single member counts itself as a known peer.
     assert_eq!(page.sum("etcd_network_known_peers", &[]), Some(1.0));
 }
 
 #[tokio::test]
-async fn a_lost_quorum_shows() {
+async fn metrics_show_a_lost_quorum() {
     let mut cluster = extensive(3);
     cluster.put(0, "k", "v").await;
     cluster.stop(1);
@@ -388,7 +388,7 @@ async fn a_lost_quorum_shows() {
 }
 
 #[tokio::test]
-async fn metrics_have_ports_of_their_own_without_anything_else() {
+async fn metrics_port_serves_only_metrics_and_health() {
     let cluster = extensive(1);
     cluster.put(0, "k", "v").await;
     let on_port = async |path: &str| get_on(&cluster, "metrics-0:2381", path).await;

@@ -1,7 +1,7 @@
-//! What a member does with more than it can do: refuses it at once, or forgets it in time.
+//! An overloaded member rejects requests immediately, or drops them at their deadline.
 
-use crate::common::http::get;
-use crate::common::{Cluster, ELECTION, eventually};
+use crate::harness::http::get;
+use crate::harness::{Cluster, ELECTION, eventually};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::watch_request::RequestUnion;
 use quorate::proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Code;
 
-/// Three members of which only this one runs, and knows that it leads nobody.
+/// Starts three members and stops the followers. Returns the remaining member once it has stepped down.
 async fn alone(election_timeout: Duration) -> (Cluster, usize) {
     let mut cluster = Cluster::new(3);
     for number in 0..3 {
@@ -27,7 +27,7 @@ async fn alone(election_timeout: Duration) -> (Cluster, usize) {
     for number in (0..3).filter(|number| *number != left) {
         cluster.stop(number);
     }
-    eventually("the leader to stop calling itself so", async || {
+    eventually("the leader to step down", async || {
         (cluster.inspect(left).await?.leader == 0).then_some(())
     })
     .await;
@@ -40,7 +40,7 @@ fn complete(cluster: &mut Cluster, left: usize) {
     }
 }
 
-/// A put by the JSON gateway, whose deadline is the server's business alone; the whole answer.
+/// Sends a put through the JSON gateway, so that only the server enforces the deadline. Returns the raw response.
 async fn put_within(cluster: &Cluster, number: usize, timeout: &str) -> String {
     let body = r#"{"key":"bGF0ZQ==","value":"MQ=="}"#;
     let request = format!(
@@ -56,7 +56,7 @@ async fn put_within(cluster: &Cluster, number: usize, timeout: &str) -> String {
 }
 
 #[tokio::test]
-async fn what_is_too_late_is_not_proposed() {
+async fn expired_request_is_not_proposed() {
     let (mut cluster, left) = alone(ELECTION).await;
     let answer = put_within(&cluster, left, "300m").await;
     assert!(answer.starts_with("HTTP/1.1 504"), "{answer}");
@@ -65,7 +65,7 @@ async fn what_is_too_late_is_not_proposed() {
         "{answer}"
     );
     complete(&mut cluster, left);
-    // Whoever came later is served, so the one that was late would have been.
+    // A later put succeeds, so the expired one would have been applied by now if it were still queued.
     cluster.put(left, "after", "2").await;
     assert_eq!(cluster.get(left, "late", false).await, None);
     let kept = cluster.get(left, "before", false).await;
@@ -82,8 +82,8 @@ async fn measured(cluster: &Cluster, number: usize, series: &str) -> f64 {
 }
 
 #[tokio::test]
-async fn a_full_queue_is_said_at_once_and_shows() {
-    // 64 MiB may wait, and a batch or two have left the queue.
+async fn full_queue_rejects_requests_immediately_and_counts_them() {
+    // The proposal queue holds 64 MiB, and one or two batches leave it before it fills up. This many puts overflow it.
     const PUTS: usize = 80;
     const REFUSED: usize = 8;
     // After two election timeouts the member refuses everything for lack of a quorum. The puts must arrive before that.
@@ -101,13 +101,13 @@ async fn a_full_queue_is_said_at_once_and_shows() {
             kv.put(request).await
         });
     }
-    // Those that wait end after five seconds and more, so the first answers are refusals.
+    // Queued puts take at least five seconds to time out, so the first responses are rejections.
     for _ in 0..REFUSED {
         let refused = puts.join_next().await.unwrap().unwrap().unwrap_err();
         assert_eq!(refused.code(), Code::Unknown, "{refused:?}");
         assert_eq!(refused.message(), "etcdserver: too many requests");
     }
-    // The second name is deprecated, and counts the same requests.
+    // The second metric is a deprecated alias of the first.
     for name in [
         "quorate_requests_rejected_total",
         "quorate_requests_turned_away_total",
@@ -123,7 +123,7 @@ async fn a_full_queue_is_said_at_once_and_shows() {
     complete(&mut cluster, left);
     cluster.put(left, "after", "2").await;
     while let Some(put) = puts.join_next().await {
-        // Carried out, refused, or too late: answered.
+        // Every put must return, whether it was applied, rejected or timed out.
         let _answer = put.unwrap();
     }
     let waiting = r#"quorate_queue_length{queue="proposals"}"#;
@@ -131,7 +131,7 @@ async fn a_full_queue_is_said_at_once_and_shows() {
 }
 
 #[tokio::test]
-async fn a_connection_has_as_many_calls_as_it_may() {
+async fn max_concurrent_streams_limits_the_calls_on_a_connection() {
     let mut cluster = Cluster::new(1);
     let config = Config {
         max_concurrent_streams: Some(1),
@@ -149,7 +149,7 @@ async fn a_connection_has_as_many_calls_as_it_may() {
             })),
         };
         async move {
-            // It stays open as long as there may be questions.
+            // The stream stays open as long as the sender exists.
             let (questions, asked) = mpsc::channel(1);
             questions.send(question).await.unwrap();
             let answers = watch.watch(ReceiverStream::new(asked)).await.unwrap();
@@ -158,18 +158,18 @@ async fn a_connection_has_as_many_calls_as_it_may() {
     };
     let first = open().await;
     let waits = tokio::time::timeout(Duration::from_millis(300), open()).await;
-    assert!(waits.is_err(), "there are two");
+    assert!(waits.is_err(), "a second stream was opened");
     drop(first);
     open().await;
 }
 
 #[tokio::test]
-async fn too_much_metadata_fails_one_call_and_names_the_limit() {
+async fn oversized_metadata_fails_only_that_call_with_an_error_naming_the_limit() {
     let cluster = Cluster::started(1);
     cluster.put(0, "a", "1").await;
     let mut kv = cluster.kv(0);
     let mut get = async |bytes| {
-        let mut request = tonic::Request::new(crate::common::auth::get("a"));
+        let mut request = tonic::Request::new(crate::harness::auth::get("a"));
         let value = "x".repeat(bytes).parse().unwrap();
         request.metadata_mut().insert("baggage", value);
         kv.range(request).await

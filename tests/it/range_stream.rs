@@ -1,6 +1,6 @@
-//! `KV.RangeStream`: what `Range` answers, in messages; with members in this process.
+//! `KV.RangeStream`, which splits a `Range` response into several messages.
 
-use crate::common::{Cluster, eventually, http};
+use crate::harness::{Cluster, eventually, http};
 use prost::Message;
 use quorate::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate::proto::etcdserverpb::{
@@ -36,13 +36,13 @@ async fn stream(cluster: &Cluster, request: RangeRequest) -> Result<Vec<RangeRes
     Ok(all)
 }
 
-/// As every client does it: protobuf's merge, which is what decoding one after another is.
+/// Merges the messages as clients do. In protobuf, decoding concatenated messages merges them.
 fn merged(messages: &[RangeResponse]) -> RangeResponse {
     let bytes: Vec<u8> = messages.iter().flat_map(Message::encode_to_vec).collect();
     RangeResponse::decode(&bytes[..]).unwrap()
 }
 
-/// Puts so many keys `k-00000`, `k-00001`, ... of so many bytes, a hundred at a time.
+/// Puts the keys `k-00000`, `k-00001`, ... with values of `value_bytes` bytes, a hundred in each transaction.
 async fn fill(cluster: &Cluster, keys: usize, value_bytes: usize) {
     let put = |number: usize| RequestOp {
         request: Some(Request::RequestPut(PutRequest {
@@ -93,7 +93,7 @@ fn random_range(random: &mut StdRng, compacted: i64, latest: i64) -> RangeReques
         sort_order: random.random_range(0..2),
         ..range(&key(random), &end)
     };
-    // Without an order any field may be named.
+    // Any sort target is valid if there is no sort order.
     RangeRequest {
         sort_target: match request.sort_order {
             0 => random.random_range(0..10) - 5,
@@ -105,7 +105,8 @@ fn random_range(random: &mut StdRng, compacted: i64, latest: i64) -> RangeReques
 }
 
 #[tokio::test]
-async fn the_messages_together_are_what_range_answers() {
+#[ignore = "slow"]
+async fn merged_messages_equal_the_range_response() {
     let cluster = Cluster::started(1);
     cluster.put(0, "a", "1").await;
     let mut kv = cluster.kv(0);
@@ -113,7 +114,7 @@ async fn the_messages_together_are_what_range_answers() {
     let mut compacted = 0;
     let (mut several, mut cut, mut refused, mut old) = (0, 0, 0, 0);
     for round in 0..600 {
-        // Versions of long ago and of now, keys that went, and values of all sizes.
+        // Build a history with old and current versions, deleted keys, and values of many sizes.
         while round % 10 == 0 && random.random_ratio(15, 16) {
             let key = key(&mut random).into();
             if random.random_ratio(1, 5) {
@@ -171,13 +172,13 @@ async fn the_messages_together_are_what_range_answers() {
         cut += usize::from(last.more);
         old += usize::from(request.revision > 0 && request.revision < latest);
     }
-    // All kinds were among them.
+    // Check that the random requests covered every case.
     let seen = [several, cut, refused, old];
     assert!(seen.iter().all(|kind| *kind >= 20), "{seen:?}");
 }
 
 #[tokio::test]
-async fn what_is_not_streamed_is_refused_in_etcds_words() {
+async fn unsupported_requests_return_etcds_errors() {
     let cluster = Cluster::started(1);
     cluster.put(0, "a", "1").await;
     let ordered = |order: SortOrder, target: SortTarget| RangeRequest {
@@ -222,14 +223,14 @@ async fn what_is_not_streamed_is_refused_in_etcds_words() {
             "{request:?}"
         );
     }
-    // Without an order any target will do, and means nothing.
+    // Without a sort order, the sort target is accepted and ignored.
     let request = ordered(SortOrder::None, SortTarget::Value);
     assert_eq!(stream(&cluster, request).await.unwrap()[0].count, 1);
 }
 
-/// However much is written, deleted and compacted meanwhile.
+/// Concurrent writes, deletes and compactions must not affect the stream.
 #[tokio::test]
-async fn a_stream_tells_of_the_state_as_it_was_when_it_began() {
+async fn stream_returns_the_state_from_when_it_started() {
     let cluster = Cluster::started(1);
     fill(&cluster, 4000, 1000).await;
     let mut kv = cluster.kv(0);
@@ -238,7 +239,7 @@ async fn a_stream_tells_of_the_state_as_it_was_when_it_began() {
     let mut messages = kv.range_stream(all()).await.unwrap().into_inner();
     let first = messages.message().await.unwrap().unwrap();
     let mut seen = vec![first.range_response.unwrap()];
-    assert!(seen[0].kvs.len() <= 10, "the first keys come at once");
+    assert!(seen[0].kvs.len() <= 10, "the first message must be small");
     cluster.put(0, "k-03000", "new").await;
     let request = DeleteRangeRequest {
         key: "k-02".into(),
@@ -260,7 +261,7 @@ async fn a_stream_tells_of_the_state_as_it_was_when_it_began() {
 }
 
 #[tokio::test]
-async fn a_client_that_goes_leaves_nothing_behind() {
+async fn cancelled_streams_release_their_read_views() {
     let cluster = Cluster::started(1);
     fill(&cluster, 8000, 1000).await;
     let open_views = async || {
@@ -276,7 +277,7 @@ async fn a_client_that_goes_leaves_nothing_behind() {
         let sent = line.unwrap().rsplit_once(' ').unwrap().1;
         sent.parse::<usize>().unwrap()
     };
-    // Three that read nothing but the first message: flow control holds the rest back.
+    // Three clients read only the first message, so flow control holds back the rest.
     let mut streams = Vec::new();
     for _ in 0..3 {
         let mut kv = cluster.kv(0);
@@ -284,13 +285,16 @@ async fn a_client_that_goes_leaves_nothing_behind() {
         messages.message().await.unwrap().unwrap();
         streams.push(messages);
     }
-    // Who reads gets everything meanwhile.
+    // Meanwhile, another client can read a whole stream.
     let whole = stream(&cluster, all()).await.unwrap().len();
     let held = sent().await - whole;
-    assert!(held < 3 * whole / 2, "{held} messages of thrice {whole}");
+    assert!(
+        held < 3 * whole / 2,
+        "{held} messages were sent, out of 3 * {whole}"
+    );
     assert_eq!(open_views().await, "3");
     drop(streams);
-    eventually("the views to be given back", async || {
+    eventually("the views to be released", async || {
         (open_views().await == "0").then_some(())
     })
     .await;

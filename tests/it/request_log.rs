@@ -1,6 +1,6 @@
-//! Slow requests in the log, as etcd names them; with a member for which every request is slow.
+//! Slow requests are logged in etcd's format. The member in these tests treats every request as slow.
 
-use crate::common::{Cluster, Member};
+use crate::harness::{Cluster, Member};
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{
@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tracing_subscriber::fmt::MakeWriter;
 
-/// What the member's thread logs.
+/// The log output of the member's thread.
 #[derive(Clone, Default)]
 struct Lines(Arc<Mutex<Vec<u8>>>);
 
@@ -35,8 +35,8 @@ impl MakeWriter<'_> for Lines {
 }
 
 impl Lines {
-    /// The fields of the newest line that says this of a request. What is applied, which has no prefix, may be told at any
-    /// time.
+    /// The fields of the newest line with this message. Skips the lines about applying entries, which have an empty
+    /// prefix and can appear at any time.
     fn last(&self, message: &str) -> Value {
         let text = self.0.lock().unwrap().clone();
         let lines = text.split(|byte| *byte == b'\n').rev();
@@ -45,13 +45,13 @@ impl Lines {
             let fields = &line["fields"];
             fields["message"] == message && fields["prefix"] != ""
         });
-        let found = found.unwrap_or_else(|| panic!("nothing of {message:?}"));
+        let found = found.unwrap_or_else(|| panic!("no log line with {message:?}"));
         assert_eq!(found["level"], "WARN");
         found["fields"].clone()
     }
 }
 
-/// Starts the one member of a cluster on a thread that logs here.
+/// Starts the cluster's only member on a thread that logs to `lines`.
 fn start(cluster: &mut Cluster, lines: &Lines) {
     let config = quorate::config::Config {
         warning_apply_duration: Duration::ZERO,
@@ -68,7 +68,7 @@ fn start(cluster: &mut Cluster, lines: &Lines) {
         .with_writer(lines.clone())
         .finish();
     let member = Member::spawn(|stopping| async move {
-        // For as long as the thread lives.
+        // Keep the subscriber for the life of the thread.
         std::mem::forget(tracing::subscriber::set_default(subscriber));
         quorate::server::serve(config, env, stopping).await
     });
@@ -76,7 +76,7 @@ fn start(cluster: &mut Cluster, lines: &Lines) {
 }
 
 #[tokio::test]
-async fn slow_requests_are_named_as_etcd_names_them() {
+async fn slow_requests_are_logged_in_etcds_format() {
     let (mut cluster, lines) = (Cluster::new(1), Lines::default());
     start(&mut cluster, &lines);
     cluster.put(0, "secret", "a value").await;
@@ -131,7 +131,7 @@ async fn slow_requests_are_named_as_etcd_names_them() {
     let stats = lines.last("request stats");
     assert_eq!(stats["request content"], content);
     assert_eq!(stats["request count"], 1);
-    // One that is too long to be kept is described all the same.
+    // A request is still summarized in the log if it is too large for the member to keep a copy of it.
     let request = PutRequest {
         key: "long".into(),
         value: vec![b'v'; 100_000].into(),
@@ -140,7 +140,7 @@ async fn slow_requests_are_named_as_etcd_names_them() {
     kv.put(request).await.unwrap();
     let content = &lines.last("request stats")["request content"];
     assert_eq!(*content, "key:\"long\" value_size:100000 ");
-    // Calls that etcd does not describe.
+    // For calls that etcd doesn't summarize, the log has a size of -1 and no request content.
     let request = LeaseLeasesRequest {};
     cluster.lease(0).lease_leases(request).await.unwrap();
     let stats = lines.last("request stats");
@@ -152,6 +152,6 @@ async fn slow_requests_are_named_as_etcd_names_them() {
     let all = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
     assert!(
         !all.contains("a value") && !all.contains("vvvv"),
-        "no values"
+        "values must not be logged"
     );
 }

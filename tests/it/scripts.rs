@@ -1,9 +1,10 @@
-//! The development scripts of released commits either still work or name their successor.
+//! Tests of the development scripts. A script from a released commit must still work or name its replacement, and
+//! `scripts/test` must fail if a part fails, or if a part is skipped in CI.
 
 use std::path::Path;
 use std::process::Command;
 
-/// Every case ends before the script would build anything.
+/// In each of these cases the script exits before it would build anything.
 #[test]
 fn retired_scripts_and_flags_say_what_replaces_them() {
     for (line, succeeds, expected) in [
@@ -33,4 +34,90 @@ fn retired_scripts_and_flags_say_what_replaces_them() {
         let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(text.contains(expected), "{line}: {text}");
     }
+}
+
+/// Runs the runner of `scripts/test` on fake parts: ones that pass, fail once, are skipped, or fail during setup.
+struct Suite(tempfile::TempDir);
+
+impl Suite {
+    const SCRIPT: &str = r#"
+        set -euo pipefail
+        source "$1/scripts/lib/env.sh"
+        ROOT="$2" LONG=
+        source "$1/scripts/lib/runner.sh"
+        cd "$ROOT"
+        git init --quiet
+        echo target > .gitignore
+        part build first alone builds
+        part_build() { [ ! -e broken ]; }
+        part good first shared passes
+        part_good() { echo ran >> target/runs; }
+        part flaky first shared "fails once"
+        part_flaky() { mkdir target/once || return 0; false; true; }
+        part missing ci alone skips
+        part_missing() { skip "no tool"; }
+        part unprepared ci shared "cannot be prepared"
+        prepare_unprepared() { false; true; }
+        part_unprepared() { true; }
+        run_suite "$3" "${@:4}"
+    "#;
+
+    fn new() -> Self {
+        Self(tempfile::tempdir().unwrap())
+    }
+
+    /// Whether the run succeeded, and the counts that it printed last.
+    fn run(&self, ci: &str, resume: &str, parts: &[&str]) -> (bool, String) {
+        let output = Command::new("bash")
+            .args(["-c", Self::SCRIPT, "test", env!("CARGO_MANIFEST_DIR")])
+            .arg(self.0.path())
+            .arg(resume)
+            .args(parts)
+            .env("CI", ci)
+            // Git sets these variables when it runs a commit hook, and they would point at the real repository.
+            .env_remove("GIT_DIR")
+            .env_remove("GIT_INDEX_FILE")
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        let counts = text.lines().last().and_then(|it| it.split_once(", in "));
+        let (counts, _) = counts.unwrap_or_else(|| panic!("{output:?}"));
+        (output.status.success(), counts.to_owned())
+    }
+
+    fn runs_of_the_good_part(&self) -> usize {
+        let runs = std::fs::read_to_string(self.0.path().join("target/runs"));
+        runs.unwrap_or_default().lines().count()
+    }
+}
+
+#[test]
+fn suite_fails_if_a_part_fails_once_or_is_skipped_in_ci() {
+    let one_failed = (false, "1 passed, 1 failed, 0 skipped".to_owned());
+    assert_eq!(Suite::new().run("", "", &["flaky"]), one_failed);
+    assert_eq!(Suite::new().run("", "", &["unprepared"]), one_failed);
+    assert_eq!(Suite::new().run("1", "", &["missing"]), one_failed);
+    let one_skipped = (true, "1 passed, 0 failed, 1 skipped".to_owned());
+    assert_eq!(Suite::new().run("", "", &["missing"]), one_skipped);
+
+    let suite = Suite::new();
+    std::fs::write(suite.0.path().join("broken"), "").unwrap();
+    let both_failed = (false, "0 passed, 2 failed, 0 skipped".to_owned());
+    assert_eq!(suite.run("", "", &["good"]), both_failed);
+    assert_eq!(suite.runs_of_the_good_part(), 0);
+}
+
+#[test]
+fn resume_skips_only_the_parts_that_passed_on_the_same_sources() {
+    let (suite, parts) = (Suite::new(), ["good", "flaky"]);
+    let all_passed = (true, "3 passed, 0 failed, 0 skipped".to_owned());
+    assert!(!suite.run("", "", &parts).0);
+    assert_eq!(suite.run("", "resume", &parts), all_passed);
+    assert_eq!(suite.runs_of_the_good_part(), 1);
+
+    std::fs::write(suite.0.path().join("source"), "edited").unwrap();
+    assert_eq!(suite.run("", "resume", &parts), all_passed);
+    assert_eq!(suite.runs_of_the_good_part(), 2);
+    assert_eq!(suite.run("", "", &parts), all_passed);
+    assert_eq!(suite.runs_of_the_good_part(), 3);
 }

@@ -1,12 +1,14 @@
-//! The program as a service: started, watched, stopped, killed and started again by others.
+//! The binary under a service manager such as systemd, which starts, monitors, stops, kills and restarts it.
 
-use crate::common::process::{BINARY, PATIENCE, Place, Server, command, serve};
-use crate::common::{Cluster, eventually};
-use quorate::node::{self, Availability, Beginning, Founding, InitialCluster, Node, Progress};
+use crate::harness::process::{BINARY, Place, Server, TIMEOUT, command, serve};
+use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::kv_client::KvClient;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-use quorate::state_machine::{Caller, Command as LogCommand};
+use quorate_node::{
+    self as node, Availability, InitialCluster, NewCluster, Node, Progress, StartMode,
+};
+use quorate_store::state_machine::{Caller, Command as LogCommand};
 use rustix::process::Signal;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -18,10 +20,10 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 use tokio::sync::{oneshot, watch};
 
-/// What a request of plain HTTP is answered; `None`: nobody is there.
+/// Sends a plain HTTP request. Returns the raw response, or `None` if the member is unreachable.
 fn ask(endpoint: &str, question: &str, body: &str) -> Option<String> {
     let mut stream = TcpStream::connect(endpoint).ok()?;
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = body.len();
     let request = format!(
         "{question} HTTP/1.1\r\nhost: m\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
@@ -32,7 +34,7 @@ fn ask(endpoint: &str, question: &str, body: &str) -> Option<String> {
     (!answer.is_empty()).then_some(answer)
 }
 
-/// As systemd has it: a socket on which its services speak.
+/// A stand-in for systemd, with a socket that receives its services' notifications.
 struct Manager {
     socket: UnixDatagram,
     dir: tempfile::TempDir,
@@ -42,7 +44,7 @@ impl Manager {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let socket = UnixDatagram::bind(dir.path().join("notify")).unwrap();
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self { socket, dir }
     }
 
@@ -53,27 +55,27 @@ impl Manager {
         program
     }
 
-    /// All lines up to the first that begins like this.
-    fn hears(&self, beginning: &str) -> Vec<String> {
-        let mut heard = Vec::new();
+    /// Receives notifications until a line starts with `beginning`, and returns all their lines.
+    fn wait_for(&self, beginning: &str) -> Vec<String> {
+        let mut received = Vec::new();
         let mut message = [0; 4096];
         loop {
             let bytes = self.socket.recv(&mut message).expect(beginning);
             let text = std::str::from_utf8(&message[..bytes]).unwrap();
-            heard.extend(text.lines().map(str::to_owned));
-            if heard.iter().any(|line| line.starts_with(beginning)) {
-                return heard;
+            received.extend(text.lines().map(str::to_owned));
+            if received.iter().any(|line| line.starts_with(beginning)) {
+                return received;
             }
         }
     }
 }
 
 #[test]
-fn its_manager_hears_that_it_serves_lives_and_stops() {
+fn member_notifies_systemd_of_readiness_liveness_and_shutdown() {
     let manager = Manager::new();
     let watchdog = Duration::from_millis(900);
     let mut server = Server::spawn(manager.service(watchdog), Place::new(), &[]);
-    let start = manager.hears("READY=1");
+    let start = manager.wait_for("READY=1");
     assert!(start[0].starts_with("STATUS="), "{start:?}");
     let extended = "EXTEND_TIMEOUT_USEC=";
     assert!(start.iter().any(|line| line.starts_with(extended)));
@@ -82,19 +84,19 @@ fn its_manager_hears_that_it_serves_lives_and_stops() {
     assert_eq!(server.text(&["put", "k", "v"]), "OK\n");
     for _ in 0..5 {
         let begun = Instant::now();
-        let heard = manager.hears("WATCHDOG=1");
-        assert!(!heard.contains(&"READY=1".to_owned()), "{heard:?}");
-        // Far more than it needs; a machine that stands still for so long is no fault of the member's.
-        assert!(begun.elapsed() < PATIENCE / 2);
+        let received = manager.wait_for("WATCHDOG=1");
+        assert!(!received.contains(&"READY=1".to_owned()), "{received:?}");
+        // The limit is generous, so that a stalled machine doesn't fail the test.
+        assert!(begun.elapsed() < TIMEOUT / 2);
     }
     server.signal(Signal::TERM);
-    manager.hears("STOPPING=1");
+    manager.wait_for("STOPPING=1");
     assert!(server.child.wait().unwrap().success());
-    manager.hears("STATUS=stopped");
+    manager.wait_for("STATUS=stopped");
 }
 
 #[tokio::test]
-async fn the_pulse_of_a_member_stops_with_its_disk() {
+async fn liveness_check_fails_while_the_disk_hangs() {
     let cluster = Cluster::new(1);
     let (config, env) = (cluster.config(0), cluster.env(0));
     let (running, started) = oneshot::channel();
@@ -103,7 +105,7 @@ async fn the_pulse_of_a_member_stops_with_its_disk() {
     let life = node::run(
         config.clone(),
         env.clone(),
-        Beginning::Found(Founding::of(&InitialCluster::of(&config)).unwrap()),
+        StartMode::Bootstrap(NewCluster::of(&InitialCluster::of(&config)).unwrap()),
         Vec::new(),
         progress,
         running,
@@ -116,15 +118,15 @@ async fn the_pulse_of_a_member_stops_with_its_disk() {
     node.availability.becomes(Availability::has_started).await;
     let limit = Duration::from_millis(100);
     let becomes = async |well: bool| {
-        eventually("another pulse", async || {
-            (node.replica.has_pulse(limit).await == well).then_some(())
+        eventually("the pulse to change", async || {
+            (node.replica.is_alive(limit).await == well).then_some(())
         })
         .await;
     };
     becomes(true).await;
     cluster.gates[0].hang();
     let grant = LogCommand::LeaseGrant { id: 1, ttl: 60 };
-    let deadline = tokio::time::Instant::now() + PATIENCE;
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
     let granted = node.writes.propose(&Caller::Nobody, grant, deadline);
     let (granted, ()) = tokio::join!(granted, async {
         becomes(false).await;
@@ -137,7 +139,7 @@ async fn the_pulse_of_a_member_stops_with_its_disk() {
     life.await.unwrap().unwrap();
 }
 
-/// The program under limits of open files, soft and hard.
+/// A command that runs the member with these soft and hard limits on open files.
 fn limited(soft: u32, hard: u32) -> Command {
     let mut shell = command(Path::new("/bin/sh"));
     let script = format!("ulimit -Sn {soft}; ulimit -Hn {hard}; exec \"$0\" \"$@\"");
@@ -146,7 +148,7 @@ fn limited(soft: u32, hard: u32) -> Command {
 }
 
 #[test]
-fn it_opens_as_many_files_as_it_may_and_says_when_these_are_too_few() {
+fn member_raises_its_open_file_limit_and_exits_if_it_is_still_too_low() {
     let mut server = Server::start(limited(256, 1500), &[]);
     let page = ask(&server.place.endpoint, "GET /metrics", "").unwrap();
     let limit = page
@@ -155,13 +157,13 @@ fn it_opens_as_many_files_as_it_may_and_says_when_these_are_too_few() {
     assert_eq!(limit, Some("process_max_fds 1500"));
     server.signal(Signal::TERM);
     assert!(server.child.wait().unwrap().success());
-    // RocksDB removes tables that it does not know, and the first look is before that.
+    // RocksDB deletes table files that it doesn't know, but the member counts the files before RocksDB opens them.
     let state = server.place.data_dir.join("member/state-000001");
     for number in 0..200 {
         std::fs::write(state.join(format!("9{number:05}.sst")), "").unwrap();
     }
     server.spawn_again(limited(256, 256), &[]);
-    let end = server.says_in_its_log("hard limit on open files");
+    let end = server.wait_for_log("hard limit on open files");
     assert!(end.contains("can only open 256"), "{end}");
     assert_eq!(server.child.wait().unwrap().code(), Some(1));
     server.spawn_again(limited(256, 1500), &[]);
@@ -190,11 +192,11 @@ async fn put_many(endpoint: &str, txns: i64) {
 }
 
 #[tokio::test]
-async fn killed_and_started_again_it_never_tells_less_than_before() {
+async fn member_never_reports_older_state_after_a_kill() {
     const TXNS: i64 = 400;
     let mut server = Server::started(&[]);
     for _ in 0..20 {
-        server.says(&["lease", "grant", "600"]);
+        server.run(&["lease", "grant", "600"]);
     }
     put_many(&server.place.endpoint, TXNS).await;
     let revision = format!("\"revision\":\"{}\"", TXNS + 1);
@@ -204,9 +206,9 @@ async fn killed_and_started_again_it_never_tells_less_than_before() {
         server.spawn_again(serve(), &[]);
         let endpoint = server.place.endpoint.clone();
         let mut answers = 0;
-        let until = Instant::now() + PATIENCE;
+        let until = Instant::now() + TIMEOUT;
         while answers < 20 {
-            assert!(Instant::now() < until, "it answers");
+            assert!(Instant::now() < until, "the member doesn't respond");
             let questions = ["POST /v3/lease/leases", "POST /v3/maintenance/status"];
             let [leases, status] = questions.map(|question| ask(&endpoint, question, "{}"));
             let (Some(leases), Some(status)) = (leases, status) else {
@@ -224,7 +226,7 @@ async fn killed_and_started_again_it_never_tells_less_than_before() {
 }
 
 #[tokio::test]
-async fn a_planned_stop_fails_nothing_that_is_under_way() {
+async fn graceful_stop_completes_the_requests_in_flight() {
     for _ in 0..3 {
         let mut server = Server::started(&[]);
         let done = Arc::new(AtomicUsize::new(0));
@@ -260,9 +262,11 @@ async fn a_planned_stop_fails_nothing_that_is_under_way() {
                 causes.push(error.to_string());
                 cause = error.source();
             }
-            // The first call that failed found nobody to talk to, so it was not carried out.
+            // The first failure must show that the call was never executed: the connection was refused, or the member's
+            // GOAWAY arrived just before the call was sent.
             let refused = causes.iter().any(|cause| cause.contains("refused"));
-            assert!(refused, "{status:?}: {causes:?}");
+            let unsent = format!("{status:?}").contains(r#"GoAway(b"", NO_ERROR, Remote)"#);
+            assert!(refused || unsent, "{status:?}: {causes:?}");
         }
         let ended = tokio::task::spawn_blocking(move || server.child.wait().unwrap());
         assert!(ended.await.unwrap().success());
@@ -270,29 +274,29 @@ async fn a_planned_stop_fails_nothing_that_is_under_way() {
 }
 
 #[test]
-fn a_watch_goes_on_over_the_restart_of_the_only_member() {
+fn watch_resumes_after_the_only_member_restarts() {
     let mut server = Server::started(&[]);
     let mut watcher = server.client();
     let watcher = watcher.args(["watch", "k"]).stdout(Stdio::piped());
     let mut watcher = watcher.spawn().unwrap();
     let lines = BufReader::new(watcher.stdout.take().unwrap()).lines();
-    let (say, said) = mpsc::channel();
+    let (sender, said) = mpsc::channel();
     std::thread::spawn(move || {
         for line in lines.map_while(Result::ok) {
-            say.send(line).ok();
+            sender.send(line).ok();
         }
     });
-    let hears = |value: &str| {
-        let until = Instant::now() + PATIENCE;
-        while said.recv_timeout(PATIENCE).expect("the watch goes on") != value {
-            assert!(Instant::now() < until, "{value} is told");
+    let wait_for = |value: &str| {
+        let until = Instant::now() + TIMEOUT;
+        while said.recv_timeout(TIMEOUT).expect("the watch stopped") != value {
+            assert!(Instant::now() < until, "{value} was not delivered");
         }
     };
-    // The first ones may come before the watcher is there.
-    let until = Instant::now() + PATIENCE;
+    // Repeat the put, because the watch may not be established yet.
+    let until = Instant::now() + TIMEOUT;
     while said.try_recv().is_err() {
-        assert!(Instant::now() < until, "it watches");
-        server.says(&["put", "k", "0"]);
+        assert!(Instant::now() < until, "the watch never started");
+        server.run(&["put", "k", "0"]);
     }
     for (number, signal) in [Signal::TERM, Signal::KILL, Signal::TERM, Signal::KILL]
         .into_iter()
@@ -303,15 +307,15 @@ fn a_watch_goes_on_over_the_restart_of_the_only_member() {
         server.spawn_again(serve(), &[]);
         server.becomes_ready();
         let value = format!("after {number}");
-        server.says(&["put", "k", &value]);
-        hears(&value);
+        server.run(&["put", "k", &value]);
+        wait_for(&value);
     }
     watcher.kill().unwrap();
     watcher.wait().unwrap();
 }
 
 #[test]
-fn a_survivor_says_that_the_quorum_is_lost_and_what_can_be_done() {
+fn survivor_logs_the_lost_quorum_and_how_to_recover() {
     let places: Vec<Place> = (0..3).map(|_| Place::new()).collect();
     let listed = places.iter().enumerate();
     let listed: Vec<String> = listed
@@ -329,19 +333,19 @@ fn a_survivor_says_that_the_quorum_is_lost_and_what_can_be_done() {
     for member in &members {
         member.becomes_ready();
     }
-    members[0].says(&["put", "k", "v"]);
+    members[0].run(&["put", "k", "v"]);
     members.truncate(1);
-    let said = members[0].says_in_its_log("quorum is lost");
+    let said = members[0].wait_for_log("quorum is lost");
     for words in [
         "2 of 3 voting members are not responding (n1 at http://",
         "--force-new-cluster",
     ] {
         assert!(said.contains(words), "{said}");
     }
-    // The backup that it speaks of can be had.
+    // The backup that the message recommends works without a quorum.
     let dir = tempfile::tempdir().unwrap();
     let backup = dir.path().join("backup.db");
-    members[0].says(&["snapshot", "save", backup.to_str().unwrap()]);
+    members[0].run(&["snapshot", "save", backup.to_str().unwrap()]);
     assert!(backup.exists());
 }
 
@@ -351,13 +355,40 @@ fn the_lost_quorum_message_names_a_member_that_joined_later() {
     let first = Server::started(&["--name=first", timers[0], timers[1]]);
     let place = Place::new();
     let (first_url, url) = (&first.place.peer_url, place.peer_url.clone());
-    first.says(&["member", "add", "later", "--peer-urls", &url]);
+    first.run(&["member", "add", "later", "--peer-urls", &url]);
     let cluster = format!("--initial-cluster=first={first_url},later={url}");
     let flags = ["--name=later", "--initial-cluster-state=existing", &cluster];
     let later = Server::spawn(serve(), place, &flags);
     later.becomes_ready();
-    first.says_in_its_log("is now a voter");
+    first.wait_for_log("is now a voter");
     drop(later);
-    let said = first.says_in_its_log("quorum is lost");
+    let said = first.wait_for_log("quorum is lost");
     assert!(said.contains(&format!("(later at {url})")), "{said}");
+}
+
+#[test]
+fn membership_changes_are_logged_with_names_and_hex_ids() {
+    let server = Server::started(&["--name=first"]);
+    let logged = |parts: &[&str]| {
+        let line = server.wait_for_log("membership changed");
+        assert!(parts.iter().all(|part| line.contains(part)), "{line}");
+    };
+    let listed = server.text(&["member", "list"]);
+    let (id, url) = (listed.split(',').next().unwrap(), &server.place.peer_url);
+    server.run(&["member", "update", id, "--peer-urls", url]);
+    logged(&["update", id, "first", url]);
+
+    let place = Place::new();
+    let added = server.text(&[
+        "member",
+        "add",
+        "later",
+        "--learner",
+        "--peer-urls",
+        &place.peer_url,
+    ]);
+    let id = added.split_whitespace().nth(1).unwrap();
+    logged(&["add-learner", id, &place.peer_url]);
+    server.run(&["member", "remove", id]);
+    logged(&["remove", id]);
 }

@@ -1,7 +1,7 @@
-//! What a member tells the page at `/ui`, and whom it tells.
+//! The API behind the page at `/ui`, and who can access it.
 
-use crate::common::auth::{of, put};
-use crate::common::{Cluster, eventually};
+use crate::harness::auth::{of, put};
+use crate::harness::{Cluster, eventually};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::{Request, Response, StatusCode};
@@ -16,7 +16,7 @@ use quorate::proto::etcdserverpb::{
 use quorate::proto::v3lockpb::LockRequest;
 use serde_json::{Value, json};
 
-/// A name that is in the member's client URL.
+/// A `Host` header that matches the member's client URL.
 const HOST: (&str, &str) = ("host", "client-0:2379");
 
 async fn open(
@@ -50,25 +50,25 @@ async fn json_of(response: Response<Incoming>) -> Value {
     serde_json::from_slice(&whole(response).await).unwrap()
 }
 
-/// An answer to a question of the page.
+/// Calls the page's API, which must succeed, and returns its JSON response.
 async fn asked(cluster: &Cluster, question: &str) -> Value {
     let response = open(cluster, 0, &format!("/ui/api/{question}"), &[HOST]).await;
     assert_eq!(response.status(), StatusCode::OK, "{question}");
     json_of(response).await
 }
 
-fn coded(text: &str) -> String {
+fn encode_base64(text: &str) -> String {
     STANDARD.encode(text)
 }
 
-fn plain(coded: &Value) -> String {
-    String::from_utf8(STANDARD.decode(coded.as_str().unwrap()).unwrap()).unwrap()
+fn decode_base64(encoded: &Value) -> String {
+    String::from_utf8(STANDARD.decode(encoded.as_str().unwrap()).unwrap()).unwrap()
 }
 
-/// A page that is open: what it is told, one after the other.
+/// The event stream of an open page.
 struct Page {
     body: Incoming,
-    heard: String,
+    received: String,
 }
 
 impl Page {
@@ -79,37 +79,32 @@ impl Page {
         assert_eq!(response.headers()["content-type"], "text/event-stream");
         Self {
             body: response.into_body(),
-            heard: String::new(),
+            received: String::new(),
         }
     }
 
-    /// Its kind and what it says.
+    /// Returns the next message's kind and data.
     async fn next(&mut self) -> (String, Value) {
         loop {
-            if let Some((message, rest)) = self.heard.split_once("\n\n") {
+            if let Some((message, rest)) = self.received.split_once("\n\n") {
                 let (kind, data) = message.split_once('\n').unwrap();
                 let kind = kind.strip_prefix("event: ").unwrap().to_owned();
                 let data = data.strip_prefix("data: ").unwrap();
-                let heard = (kind, serde_json::from_str(data).unwrap());
-                self.heard = rest.to_owned();
-                return heard;
+                let received = (kind, serde_json::from_str(data).unwrap());
+                self.received = rest.to_owned();
+                return received;
             }
-            let frame = self
-                .body
-                .frame()
-                .await
-                .expect("the stream goes on")
-                .unwrap();
+            let frame = self.body.frame().await.expect("the stream ended").unwrap();
             let data = frame.into_data().unwrap();
-            self.heard.push_str(std::str::from_utf8(&data).unwrap());
+            self.received.push_str(std::str::from_utf8(&data).unwrap());
         }
     }
 
-    /// The first of a kind that is so.
-    async fn until(&mut self, kind: &str, mut is_so: impl FnMut(&Value) -> bool) -> Value {
+    /// Waits for a message of this kind that matches the predicate.
+    async fn until(&mut self, kind: &str, mut predicate: impl FnMut(&Value) -> bool) -> Value {
         eventually(&format!("a message of the kind {kind}"), async || {
-            let (heard, said) = self.next().await;
-            (heard == kind && is_so(&said)).then_some(said)
+            let (received, said) = self.next().await;
+            (received == kind && predicate(&said)).then_some(said)
         })
         .await
     }
@@ -122,7 +117,7 @@ fn with(cluster: &Cluster, change: impl FnOnce(&mut Config)) -> Config {
 }
 
 #[tokio::test]
-async fn the_page_is_for_whoever_asks_by_a_name_that_is_ours() {
+async fn page_rejects_unknown_hosts_and_cross_site_requests() {
     let cluster = Cluster::started(1);
     cluster.put(0, "k", "v").await;
     let page = open(&cluster, 0, "/ui/", &[HOST]).await;
@@ -159,7 +154,7 @@ async fn the_page_is_for_whoever_asks_by_a_name_that_is_ours() {
 }
 
 #[tokio::test]
-async fn flags_say_who_may_ask_from_where() {
+async fn flags_control_ui_availability_cors_and_allowed_hosts() {
     let mut cluster = Cluster::new(1);
     let config = with(&cluster, |config| {
         config.ui = UiMode::Off;
@@ -184,7 +179,7 @@ async fn flags_say_who_may_ask_from_where() {
 }
 
 #[tokio::test]
-async fn a_page_sees_the_leader_go_and_another_take_over() {
+async fn page_shows_a_leader_change() {
     let mut cluster = Cluster::started(3);
     cluster.put(0, "k", "v").await;
     let old = cluster.leader().await;
@@ -206,8 +201,8 @@ async fn a_page_sees_the_leader_go_and_another_take_over() {
             .clone()
     };
     assert_eq!(hello["me"], id(watching));
-    // With a page open the members are asked: they say how their disks are doing.
-    let frame = eventually("a frame with all that members say", async || {
+    // While a page is open, the member polls its peers, which report the state of their disks.
+    let frame = eventually("a frame with every member's report", async || {
         cluster.put(watching, "k", "v").await;
         let (kind, frame) = page.next().await;
         let of = frame["of"].as_array().filter(|_| kind == "frame")?;
@@ -244,7 +239,7 @@ async fn a_page_sees_the_leader_go_and_another_take_over() {
         (&of["role"], &of["answers"]),
         (&json!("silent"), &Value::Null)
     );
-    // Who comes later is told what happened.
+    // A page that opens later gets the earlier events.
     let (_, hello) = Page::open(&cluster, watching).await.next().await;
     let events = hello["events"].as_array().unwrap();
     assert!(
@@ -254,19 +249,19 @@ async fn a_page_sees_the_leader_go_and_another_take_over() {
 }
 
 #[tokio::test]
-async fn keys_are_a_tree_and_have_a_past() {
+async fn api_serves_the_key_tree_and_key_history() {
     let cluster = Cluster::started(1);
     cluster.put(0, "a/1", "one").await;
     cluster.put(0, "a/b/<img src=x>", "two").await;
     cluster.put(0, "c", "three").await;
     let mut kv = cluster.kv(0);
-    kv.delete_range(crate::common::auth::delete("a/1"))
+    kv.delete_range(crate::harness::auth::delete("a/1"))
         .await
         .unwrap();
     let root = asked(&cluster, "children").await;
     let expected = json!([
-        {"key": coded("a/"), "folder": true, "count": 1},
-        {"key": coded("c"), "folder": false, "value_bytes": 5, "mod": 4},
+        {"key": encode_base64("a/"), "folder": true, "count": 1},
+        {"key": encode_base64("c"), "folder": false, "value_bytes": 5, "mod": 4},
     ]);
     assert_eq!(
         (&root["children"], &root["more"]),
@@ -274,44 +269,47 @@ async fn keys_are_a_tree_and_have_a_past() {
     );
     let first = asked(&cluster, "children?limit=1").await;
     assert_eq!(first["more"], true);
-    let after = format!("children?after={}", coded("a/"));
+    let after = format!("children?after={}", encode_base64("a/"));
     assert_eq!(
         asked(&cluster, &after).await["children"],
         json!([expected[1]])
     );
 
-    let below_a = coded("a/");
+    let below_a = encode_base64("a/");
     let changes = asked(&cluster, &format!("changes?prefix={below_a}&limit=2")).await;
-    let told = |changes: &Value| -> Vec<(i64, String, String)> {
+    let listed = |changes: &Value| -> Vec<(i64, String, String)> {
         let changes = changes["changes"].as_array().unwrap().iter();
-        let told = changes.map(|change| {
+        let listed = changes.map(|change| {
             let kind = change["kind"].as_str().unwrap().to_owned();
             (
                 change["revision"].as_i64().unwrap(),
                 kind,
-                plain(&change["key"]),
+                decode_base64(&change["key"]),
             )
         });
-        told.collect()
+        listed.collect()
     };
     let of = |revision, kind: &str, key: &str| (revision, kind.to_owned(), key.to_owned());
     assert_eq!(
-        told(&changes),
+        listed(&changes),
         [of(5, "delete", "a/1"), of(3, "put", "a/b/<img src=x>")]
     );
     assert_eq!(changes["changes"][0]["previous"], 2);
     let next = &changes["next"];
     let rest = asked(&cluster, &format!("changes?prefix={below_a}&before={next}")).await;
-    assert_eq!(told(&rest), [of(2, "put", "a/1")]);
+    assert_eq!(listed(&rest), [of(2, "put", "a/1")]);
     assert_eq!(
-        (plain(&rest["changes"][0]["value"]).as_str(), &rest["next"]),
+        (
+            decode_base64(&rest["changes"][0]["value"]).as_str(),
+            &rest["next"]
+        ),
         ("one", &json!(0))
     );
-    let keys = ["a/1", "c", "a/b/<img src=x>"].map(|key| format!("&key={}", coded(key)));
+    let keys = ["a/1", "c", "a/b/<img src=x>"].map(|key| format!("&key={}", encode_base64(key)));
     let then = asked(&cluster, &format!("past?revision=3{}", keys.concat())).await;
     let values = then["pairs"].as_array().unwrap().iter();
     let values: Vec<_> = values
-        .map(|pair| (plain(&pair["key"]), plain(&pair["value"])))
+        .map(|pair| (decode_base64(&pair["key"]), decode_base64(&pair["value"])))
         .collect();
     let was = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     assert_eq!(values, [was("a/1", "one"), was("a/b/<img src=x>", "two")]);
@@ -321,10 +319,10 @@ async fn keys_are_a_tree_and_have_a_past() {
     };
     kv.compact(compaction).await.unwrap();
     let left = asked(&cluster, &format!("changes?prefix={below_a}")).await;
-    assert_eq!(told(&left), [of(5, "delete", "a/1")]);
+    assert_eq!(listed(&left), [of(5, "delete", "a/1")]);
     let wrong = open(&cluster, 0, "/ui/api/changes?prefix=*", &[HOST]).await;
     assert_eq!(wrong.status(), StatusCode::BAD_REQUEST);
-    let times = eventually("a note", async || {
+    let times = eventually("a recorded revision time", async || {
         let times = asked(&cluster, "times").await["times"].clone();
         (times[0][0].as_i64()? >= 1).then_some(times)
     })
@@ -333,7 +331,7 @@ async fn keys_are_a_tree_and_have_a_past() {
 }
 
 #[tokio::test]
-async fn leases_tell_who_holds_what_and_a_backup_is_a_file() {
+async fn api_serves_leases_locks_and_backups() {
     let cluster = Cluster::started(1);
     cluster.put(0, "k", "v").await;
     let mut leases = cluster.lease(0);
@@ -353,20 +351,20 @@ async fn leases_tell_who_holds_what_and_a_backup_is_a_file() {
         lease: 0x694d,
     };
     cluster.lock(0).lock(request).await.unwrap();
-    let told = asked(&cluster, "leases").await;
-    assert_eq!(told["total"], 2);
-    let first = &told["leases"][0];
+    let listed = asked(&cluster, "leases").await;
+    assert_eq!(listed["total"], 2);
+    let first = &listed["leases"][0];
     assert_eq!(
         (&first["id"], &first["ttl"]),
         (&json!("0000000000000007"), &json!(60))
     );
-    assert_eq!(first["keys"], json!([coded("session")]));
-    let held = &told["held"][0];
+    assert_eq!(first["keys"], json!([encode_base64("session")]));
+    let held = &listed["held"][0];
     assert_eq!(
-        (plain(&held["name"]).as_str(), &held["election"]),
+        (decode_base64(&held["name"]).as_str(), &held["election"]),
         ("job", &json!(false))
     );
-    assert_eq!(plain(&held["holder"]["key"]), "job/694d");
+    assert_eq!(decode_base64(&held["holder"]["key"]), "job/694d");
 
     let backup = open(&cluster, 0, "/ui/api/backup", &[HOST]).await;
     let length = backup.headers()["content-length"]
@@ -381,14 +379,14 @@ async fn leases_tell_who_holds_what_and_a_backup_is_a_file() {
     );
     let bytes = whole(backup).await;
     assert_eq!(bytes.len().to_string(), length);
-    // bbolt's mark, on its first page.
+    // bbolt's magic number, on its first page.
     assert_eq!(bytes[16..20], 0xed0c_daed_u32.to_le_bytes());
 }
 
 #[tokio::test]
-async fn with_users_each_question_wants_the_right_of_the_call_that_it_stands_for() {
+async fn api_calls_need_the_same_permissions_as_their_grpc_equivalents() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     let of_user = of(&user, put("u/1", "x"));
     cluster.kv(0).put(of_user).await.unwrap();
     let status = async |token: Option<&str>, question: &str| {
@@ -397,9 +395,9 @@ async fn with_users_each_question_wants_the_right_of_the_call_that_it_stands_for
         let path = format!("/ui/api/{question}");
         open(&cluster, 0, &path, &headers).await.status().as_u16()
     };
-    let below_u = format!("children?prefix={}", coded("u/"));
-    let past_of_u = format!("changes?prefix={}", coded("u/"));
-    let diff_of_u = format!("diff?from=1&prefix={}", coded("u/"));
+    let below_u = format!("children?prefix={}", encode_base64("u/"));
+    let past_of_u = format!("changes?prefix={}", encode_base64("u/"));
+    let diff_of_u = format!("diff?from=1&prefix={}", encode_base64("u/"));
     for (question, of_user) in [
         ("live", 200),
         ("times", 200),
@@ -424,6 +422,33 @@ async fn with_users_each_question_wants_the_right_of_the_call_that_it_stands_for
 }
 
 #[tokio::test]
+async fn live_stream_accepts_a_login_made_after_the_members_disk_filled_up() {
+    let cluster = Cluster::started(3);
+    cluster.enable_auth_and_log_in().await;
+    crate::availability::fill_first_disk(&cluster).await;
+    let root = cluster.token(1, "root").await;
+    cluster.add_user(&root, "newcomer").await;
+    let token = cluster.token(0, "newcomer").await;
+    let live = async |token| {
+        open(
+            &cluster,
+            0,
+            "/ui/api/live",
+            &[HOST, ("authorization", token)],
+        )
+        .await
+    };
+    assert_eq!(live("junk").await.status(), StatusCode::UNAUTHORIZED);
+    let response = live(&token).await;
+    assert_eq!(response.status(), StatusCode::OK);
+    let mut page = Page {
+        body: response.into_body(),
+        received: String::new(),
+    };
+    page.until("hello", |hello| hello["auth"] == true).await;
+}
+
+#[tokio::test]
 async fn the_live_stream_ends_when_its_caller_loses_access() {
     let cluster = Cluster::started(1);
     cluster.put(0, "k", "v").await;
@@ -439,12 +464,12 @@ async fn the_live_stream_ends_when_its_caller_loses_access() {
         .await;
     };
     let anonymous = live(&[HOST]).await;
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     ends(anonymous).await;
 
     let mut of_root = Page {
         body: live(&[HOST, ("authorization", &root)]).await,
-        heard: String::new(),
+        received: String::new(),
     };
     let of_user = live(&[HOST, ("authorization", &user)]).await;
     let request = AuthUserDeleteRequest {

@@ -1,8 +1,8 @@
-//! Watching as clients see it: gRPC, whole members in one process. What members do to each other's
-//! watchers is in `watch_members`; etcd's six promises have a test each in `src/watch/tests/promises.rs`.
+//! Watches, tested through gRPC. `watch_members` covers the effects of cluster events on watchers, and
+//! `src/store/watch/tests/promises.rs` has a test for each of etcd's six guarantees.
 
-use crate::common::watching::{Watching, all, single, words};
-use crate::common::{Cluster, eventually};
+use crate::harness::watching::{Watching, all, single, words};
+use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::watch_create_request::FilterType;
 use quorate::proto::etcdserverpb::{
     CompactionRequest, DeleteRangeRequest, PutRequest, RequestOp, TxnRequest, WatchCreateRequest,
@@ -11,7 +11,7 @@ use quorate::proto::etcdserverpb::{
 use quorate::proto::mvccpb::event::EventType;
 use std::time::Duration;
 
-/// A member alone that serves, with a key at revision 2.
+/// Starts a single member with one key, at revision 2.
 async fn one() -> Cluster {
     let cluster = Cluster::started(1);
     cluster.put(0, "first", "x").await;
@@ -46,7 +46,7 @@ async fn compact(cluster: &Cluster, revision: i64) {
     cluster.kv(0).compact(request).await.unwrap();
 }
 
-/// Puts of one transaction.
+/// Puts all keys in one transaction, and returns its revision.
 async fn put_all(cluster: &Cluster, keys: &[&str], value_bytes: usize) -> i64 {
     let put = |key: &&str| RequestOp {
         request: Some(Request::RequestPut(PutRequest {
@@ -68,7 +68,7 @@ fn revision(response: &WatchResponse) -> i64 {
 }
 
 #[tokio::test]
-async fn created_comes_first_and_says_from_where() {
+async fn created_response_comes_first_and_has_the_current_revision() {
     let cluster = one().await;
     let mut watching = Watching::open(&cluster, 0).await;
     watching.create(single("a")).await;
@@ -85,7 +85,7 @@ async fn created_comes_first_and_says_from_where() {
         (kv.create_revision, kv.mod_revision, kv.version),
         (at, at, 1)
     );
-    // A deletion tells its key and revision, and nothing else.
+    // A delete event has only the key and the revision.
     let kv = events[1].kv.clone().unwrap();
     assert_eq!(
         (kv.create_revision, kv.mod_revision, kv.version),
@@ -95,7 +95,7 @@ async fn created_comes_first_and_says_from_where() {
 }
 
 #[tokio::test]
-async fn the_past_is_told_and_then_the_present() {
+async fn watch_replays_history_and_then_delivers_live_events() {
     let cluster = one().await;
     for number in 0..30 {
         put(&cluster, "a", number.to_string()).await;
@@ -121,7 +121,7 @@ async fn the_past_is_told_and_then_the_present() {
         );
         assert_eq!(kv.create_revision, 3);
     }
-    // The future: nothing below it is told.
+    // A watch that starts at a future revision gets no earlier events.
     let mut later = Watching::open(&cluster, 0).await;
     later
         .create(WatchCreateRequest {
@@ -141,7 +141,7 @@ async fn the_past_is_told_and_then_the_present() {
 }
 
 #[tokio::test]
-async fn ids_are_chosen_or_given_and_a_taken_one_is_refused() {
+async fn watch_ids_are_unique_whether_assigned_or_chosen_by_the_client() {
     let cluster = one().await;
     let mut watching = Watching::open(&cluster, 0).await;
     let with_id = |watch_id| WatchCreateRequest {
@@ -171,18 +171,18 @@ async fn ids_are_chosen_or_given_and_a_taken_one_is_refused() {
         assert_eq!(refused.watch_id, -1);
         assert_eq!(refused.cancel_reason, "mvcc: watcher range is empty");
     }
-    // The others live.
+    // The existing watchers are unaffected.
     put(&cluster, "a", "1").await;
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     for _ in 0..5 {
-        told.push(watching.next().await.watch_id);
+        received.push(watching.next().await.watch_id);
     }
-    told.sort_unstable();
-    assert_eq!(told, [0, 1, 2, 3, 77]);
+    received.sort_unstable();
+    assert_eq!(received, [0, 1, 2, 3, 77]);
 }
 
 #[tokio::test]
-async fn a_cancelled_watcher_is_told_so_and_then_nothing() {
+async fn cancelled_watcher_gets_a_confirmation_and_no_more_events() {
     let cluster = one().await;
     let mut watching = Watching::open(&cluster, 0).await;
     for key in ["a", "b"] {
@@ -220,25 +220,21 @@ async fn filters_leave_out_puts_or_deletions() {
     put(&cluster, "a", "1").await;
     delete(&cluster, "a", "").await;
     put(&cluster, "a", "2").await;
-    let mut told = Vec::new();
+    let mut received = Vec::new();
     for _ in 0..3 {
         let response = watching.next().await;
-        assert_eq!(
-            response.events.len(),
-            1,
-            "a response left empty is not sent"
-        );
-        told.push((response.watch_id, words(&response.events).remove(0)));
+        assert_eq!(response.events.len(), 1, "empty responses are not sent");
+        received.push((response.watch_id, words(&response.events).remove(0)));
     }
     let text = |(id, word): &(i64, String)| format!("{id} {word}");
     assert_eq!(
-        told.iter().map(text).collect::<Vec<_>>(),
+        received.iter().map(text).collect::<Vec<_>>(),
         ["1 PUT a=1", "0 DELETE a=", "1 PUT a=2"]
     );
 }
 
 #[tokio::test]
-async fn a_revision_comes_in_one_response_in_its_own_order() {
+async fn events_of_one_revision_arrive_in_order_in_one_response() {
     let cluster = one().await;
     let mut watching = Watching::open(&cluster, 0).await;
     watching.create(all()).await;
@@ -252,7 +248,7 @@ async fn a_revision_comes_in_one_response_in_its_own_order() {
 }
 
 #[tokio::test]
-async fn a_compacted_start_is_created_and_then_cancelled() {
+async fn watch_from_a_compacted_revision_is_created_and_then_cancelled() {
     let cluster = one().await;
     for _ in 0..8 {
         put(&cluster, "a", "1").await;
@@ -275,11 +271,11 @@ async fn a_compacted_start_is_created_and_then_cancelled() {
         (revision(&canceled), canceled.cancel_reason.as_str()),
         (0, "")
     );
-    // The compacted revision itself may be watched from, and its deletion is still told.
+    // A watch can start at the compaction revision itself, and still gets its delete event.
     watching.create(from(deleted)).await;
     assert!(watching.next().await.created);
     assert_eq!(words(&watching.next().await.events), ["DELETE a="]);
-    // Before the beginning there is nothing.
+    // A negative start revision counts as compacted.
     watching.create(from(-1)).await;
     let refused = watching.next().await;
     assert!(refused.created && refused.canceled);
@@ -290,13 +286,13 @@ async fn a_compacted_start_is_created_and_then_cancelled() {
 }
 
 #[tokio::test]
-async fn large_responses_come_in_fragments_for_those_who_ask() {
+async fn large_responses_are_fragmented_on_request() {
     let cluster = one().await;
     let start_revision = 3;
     for number in 0..6 {
         put(&cluster, &format!("big-{number}"), vec![b'v'; 700_000]).await;
     }
-    // Six puts that one step of the past reads together would be one large response.
+    // Without fragments, the puts that one catch-up step reads would form one large response.
     let mut watching = Watching::open(&cluster, 0).await;
     let request = WatchCreateRequest {
         start_revision,
@@ -305,8 +301,8 @@ async fn large_responses_come_in_fragments_for_those_who_ask() {
     };
     watching.create(request).await;
     watching.next().await;
-    let mut told = 0;
-    while told < 6 {
+    let mut received = 0;
+    while received < 6 {
         let response = watching.next().await;
         let bytes: usize = response
             .events
@@ -315,19 +311,19 @@ async fn large_responses_come_in_fragments_for_those_who_ask() {
             .sum();
         assert!(response.events.len() == 1 || bytes < 2 << 20);
         assert!(!response.fragment || bytes > 1 << 20, "fragments are full");
-        told += response.events.len();
+        received += response.events.len();
     }
-    assert_eq!(told, 6);
+    assert_eq!(received, 6);
 }
 
 #[tokio::test]
-async fn progress_comes_behind_every_event_and_only_when_all_are_synced() {
+async fn progress_is_sent_only_once_all_watchers_have_received_their_events() {
     let cluster = one().await;
     let mut watching = Watching::open(&cluster, 0).await;
-    // Without watchers there is no progress, and an empty request is none.
+    // Neither a progress request without watchers nor an empty request gets a response.
     watching.progress().await;
     watching
-        .say(WatchRequest {
+        .send(WatchRequest {
             request_union: None,
         })
         .await;
@@ -345,7 +341,7 @@ async fn progress_comes_behind_every_event_and_only_when_all_are_synced() {
         let progress = watching.next().await;
         assert_eq!((progress.watch_id, revision(&progress)), (-1, at));
     }
-    // One that waits for the future holds it back.
+    // A watcher that starts at a future revision suppresses progress responses.
     watching
         .create(WatchCreateRequest {
             start_revision: 205,
@@ -368,7 +364,7 @@ async fn progress_comes_behind_every_event_and_only_when_all_are_synced() {
 }
 
 #[tokio::test]
-async fn an_idle_watcher_that_asks_hears_of_progress_by_itself() {
+async fn idle_watcher_with_progress_notify_gets_periodic_progress() {
     let mut cluster = Cluster::new(1);
     let mut config = cluster.config(0);
     config.watch_progress_interval = Duration::from_millis(100);
@@ -385,7 +381,7 @@ async fn an_idle_watcher_that_asks_hears_of_progress_by_itself() {
         watching.next().await;
     }
     let at = put(&cluster, "elsewhere", "1").await;
-    eventually("progress of the one that asked", async || {
+    eventually("a progress notification", async || {
         let progress = watching.next().await;
         assert_eq!((progress.watch_id, progress.events.len()), (1, 0));
         (revision(&progress) == at).then_some(())
@@ -394,7 +390,7 @@ async fn an_idle_watcher_that_asks_hears_of_progress_by_itself() {
 }
 
 #[tokio::test]
-async fn a_client_that_says_no_more_goes_on_listening() {
+async fn watch_continues_after_the_client_closes_its_request_stream() {
     let cluster = one().await;
     let mut watching = Watching::open(&cluster, 0).await;
     watching.create(single("a")).await;
@@ -405,7 +401,7 @@ async fn a_client_that_says_no_more_goes_on_listening() {
 }
 
 #[tokio::test]
-async fn a_slow_client_is_told_everything_and_holds_nobody_up() {
+async fn slow_client_gets_every_event_and_does_not_delay_others() {
     let cluster = one().await;
     let mut slow = Watching::open(&cluster, 0).await;
     let mut quick = Watching::open(&cluster, 0).await;
@@ -413,7 +409,7 @@ async fn a_slow_client_is_told_everything_and_holds_nobody_up() {
         watching.create(all()).await;
         watching.next().await;
     }
-    // More than the windows and queues of one stream hold.
+    // Write more data than one stream's flow-control windows and queues can hold.
     let value = vec![b'v'; 100_000];
     for number in 0..200 {
         put(&cluster, "a", value.clone()).await;
@@ -429,7 +425,8 @@ async fn a_slow_client_is_told_everything_and_holds_nobody_up() {
     assert_eq!(revision(&slow.next().await), 202);
 }
 
-/// Reads responses up to revision `last`. Every revision has an event, so a higher header would skip one.
+/// Reads responses up to revision `last`, and checks that each header has the revision of the response's last event.
+/// Every revision has an event, so a client that resumed from a higher header revision would miss one.
 async fn headers_follow_events(watching: &mut Watching, last: i64) {
     let (mut reached, mut responses) = (0, 0);
     while reached < last {
@@ -443,12 +440,13 @@ async fn headers_follow_events(watching: &mut Watching, last: i64) {
 }
 
 #[tokio::test]
-async fn a_header_never_runs_ahead_of_a_slow_or_late_watcher() {
+async fn header_revision_never_exceeds_the_events_sent_to_a_lagging_watcher() {
     let cluster = one().await;
     let mut slow = Watching::open(&cluster, 0).await;
     slow.create(single("a")).await;
     let start_revision = revision(&slow.next().await) + 1;
-    // More bytes than a stream's windows and queue hold, then more revisions than one step reads.
+    // First write more bytes than a stream's flow-control windows and queue hold. Then write more revisions than one
+    // catch-up step reads.
     let mut last = 0;
     for bytes in [[100_000; 100].as_slice(), &[1; 1100]].concat() {
         last = put(&cluster, "a", vec![b'v'; bytes]).await;
@@ -465,7 +463,7 @@ async fn a_header_never_runs_ahead_of_a_slow_or_late_watcher() {
 }
 
 #[tokio::test]
-async fn the_response_that_completes_a_backlog_has_the_stores_revision() {
+async fn last_response_of_a_backlog_has_the_stores_current_revision() {
     let cluster = one().await;
     let start_revision = put(&cluster, "a", "1").await;
     let now = put(&cluster, "b", "1").await;

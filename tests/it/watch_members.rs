@@ -1,7 +1,7 @@
-//! Watchers and what becomes of their members: stopped, removed, alone, brought up by snapshot.
+//! Watchers on a member that stops, is removed, is cut off, or installs a snapshot.
 
-use crate::common::watching::{Watching, all, single, words};
-use crate::common::{Cluster, eventually};
+use crate::harness::watching::{Watching, all, single, words};
+use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::{MemberRemoveRequest, WatchCreateRequest, WatchResponse};
 use std::time::Duration;
 use tonic::Code;
@@ -11,7 +11,7 @@ fn revision(response: &WatchResponse) -> i64 {
 }
 
 #[tokio::test]
-async fn all_members_tell_the_same() {
+async fn all_members_deliver_the_same_events() {
     let cluster = Cluster::started(3);
     cluster.leader().await;
     let mut streams = Vec::new();
@@ -37,7 +37,7 @@ async fn all_members_tell_the_same() {
 }
 
 #[tokio::test]
-async fn a_member_that_stops_ends_its_streams_so_that_clients_go_elsewhere() {
+async fn stopping_member_ends_its_watch_streams_with_unavailable() {
     let mut cluster = Cluster::started(1);
     cluster.put(0, "first", "x").await;
     let mut watching = Watching::open(&cluster, 0).await;
@@ -49,7 +49,7 @@ async fn a_member_that_stops_ends_its_streams_so_that_clients_go_elsewhere() {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_over_an_installed_snapshot() {
+async fn watch_continues_across_a_snapshot_install() {
     let cluster = Cluster::started_with_snapshots(3, 50);
     let leader = cluster.leader().await;
     let away = (0..3).find(|number| *number != leader).unwrap();
@@ -57,7 +57,7 @@ async fn a_watch_goes_on_over_an_installed_snapshot() {
     watching.create(all()).await;
     let from = revision(&watching.next().await) + 1;
     let had = cluster.last_log(away).await;
-    // Its disk hangs: it falls behind and lives, and so do its watchers.
+    // With a hung disk, the member falls behind but keeps its watchers.
     cluster.gates[away].hang();
     let count = cluster.put_until_purged_past(leader, had).await;
     cluster.gates[away].release();
@@ -78,9 +78,9 @@ async fn a_watch_goes_on_over_an_installed_snapshot() {
     assert!(next > from + i64::try_from(count).unwrap());
 }
 
-/// With `hasleader` a client hears of it and goes to another member; without, it waits.
+/// A client that sets `hasleader` gets an error, so it can try another member. Other clients wait.
 #[tokio::test]
-async fn a_member_without_a_leader_tells_those_who_want_one() {
+async fn member_without_a_leader_ends_only_the_streams_that_require_one() {
     let cluster = Cluster::started(3);
     cluster.put(0, "before", "1").await;
     let leader = cluster.leader().await;
@@ -103,10 +103,10 @@ async fn a_member_without_a_leader_tells_those_who_want_one() {
     assert_eq!(words(&events), ["PUT meanwhile=2"]);
 }
 
-/// A member that is removed ends its watchers, having told them what it knows; they go on elsewhere
-/// at the next revision and miss nothing.
+/// A removed member delivers the events that it has, and then ends its streams. Its clients resume on another member at
+/// the next revision, and miss nothing.
 #[tokio::test]
-async fn the_watchers_of_a_removed_member_go_on_elsewhere() {
+async fn watchers_of_a_removed_member_resume_on_another() {
     let mut cluster = Cluster::new(3);
     cluster.strict = false;
     (0..3).for_each(|number| cluster.start(number));
@@ -124,7 +124,11 @@ async fn the_watchers_of_a_removed_member_go_on_elsewhere() {
     let id = cluster.member_id(leaver).await;
     eventually("the removal", async || {
         let request = MemberRemoveRequest { id };
-        cluster.door(leader).member_remove(request).await.ok()
+        cluster
+            .cluster_api(leader)
+            .member_remove(request)
+            .await
+            .ok()
     })
     .await;
     cluster.put(leader, "second", "2").await;
@@ -146,10 +150,10 @@ async fn the_watchers_of_a_removed_member_go_on_elsewhere() {
         .unwrap();
 }
 
-/// Begun at one member, resumed at one that is behind it: nothing below the start is told, and no
-/// progress before it, however far behind the member is.
+/// A watch can resume on a member that is behind. However far behind it is, that member sends no events or progress
+/// from before the start revision.
 #[tokio::test]
-async fn a_start_that_a_member_has_not_reached_yet_is_waited_for() {
+async fn watch_waits_for_a_lagging_member_to_reach_its_start_revision() {
     let cluster = Cluster::started(3);
     cluster.put(0, "first", "1").await;
     let leader = cluster.leader().await;
@@ -169,8 +173,8 @@ async fn a_start_that_a_member_has_not_reached_yet_is_waited_for() {
     let created = watching.next().await;
     assert!(created.created && revision(&created) < 6);
     watching.progress().await;
-    let told = tokio::time::timeout(Duration::from_millis(300), watching.next()).await;
-    assert!(told.is_err(), "{told:?}");
+    let received = tokio::time::timeout(Duration::from_millis(300), watching.next()).await;
+    assert!(received.is_err(), "{received:?}");
     cluster.cuts.heal();
     assert_eq!(words(&watching.events(2).await), ["PUT key=3", "PUT key=4"]);
     watching.progress().await;

@@ -3,7 +3,7 @@ import js from "@eslint/js";
 export default [
   { ignores: ["**/node_modules/"] },
   js.configs.recommended,
-  { files: ["src/http/ui/assets/*.js"], languageOptions: { sourceType: "script" } },
+  { files: ["src/server/http/ui/assets/*.js"], languageOptions: { sourceType: "script" } },
   {
     rules: {
       // The compiler knows names better: the page's files are one script.

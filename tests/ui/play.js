@@ -48,6 +48,8 @@ export class Play {
     this.leaderless = 0;
     /** @type {{id: string, alarm: string}[]} */
     this.alarms = [];
+    /** A scene's own diagnosis. The rules are in the member, and are tested there. @type {object | null} */
+    this.verdict = null;
   }
 
   members() {
@@ -184,6 +186,16 @@ export class Play {
     } else throw new Error(`there is no fault ${fault}`);
   }
 
+  /** A stand-in for the diagnosis, which only counts the members that follow the leader. */
+  count() {
+    const [all, healthy] = [this.of.length, this.serves ? this.near(this.leader).length + 1 : 0];
+    const [status, headline] =
+      healthy === all
+        ? ["Healthy", `All ${all} members are healthy. You can lose any ${this.dev ? "one" : 2}.`]
+        : ["At risk", `${healthy} of ${all} members are healthy. If one more fails, writes stop.`];
+    return { status, headline, detail: "", findings: [], unhealthy: {} };
+  }
+
   /** As the server tells it. */
   frame() {
     const { leader } = this;
@@ -219,6 +231,7 @@ export class Play {
       leases: 4,
       refused: 0,
       alarms: this.alarms,
+      verdict: this.verdict ?? this.count(),
       ...(this.dev ? { cuts: [...this.cuts], acknowledged: this.head, lost: this.lost } : {}),
     };
   }

@@ -28,6 +28,22 @@ function silence(play, which) {
   play.tell("lost", `${names} silent`, "Nothing answers.", `${names} silent`);
 }
 
+/**
+ * @param {Play} play
+ * @param {string} status
+ * @param {{kind: string, headline: string, next: string, steps?: string[], commands?: string[]}[]} found
+ */
+function diagnose(play, status, found) {
+  const findings = found.map((one, i) => ({
+    severity: i ? "degraded" : "critical",
+    evidence: "",
+    steps: [],
+    commands: [],
+    ...one,
+  }));
+  play.verdict = { status, headline: found[0].headline, detail: "", findings, unhealthy: {} };
+}
+
 /** Each gives what follows a step. @type {Record<string, (play: Play) => (play: Play) => void>} */
 export const SCENES = {
   dev: () => () => {},
@@ -38,6 +54,10 @@ export const SCENES = {
     const full = ago(1.7, (play) => {
       play.alarms = [{ id: play.of[1].id, alarm: "NOSPACE" }];
       Object.assign(play, { size: play.quota, load: 20 });
+      diagnose(play, "Writes are rejected", [
+        { kind: "quota-exceeded", headline: "The 8.0 GB quota is used up.", next: "Compact old revisions." },
+        { kind: "member-down", headline: "etcd-d has been unreachable for 4 minutes.", next: "Check that etcd-d is running." },
+      ]);
       play.tell("alarm", "Out of space: writes are refused", "8.0 of 8.0 GB are in use.", "out of space");
     });
     return (play) => {
@@ -45,7 +65,12 @@ export const SCENES = {
       full(play);
     };
   },
-  "no-majority": () => ago(4, (play) => silence(play, [2, 3, 4])),
-  "slow-disk": () => ago(4, (play) => void (play.of[0].disk = 38)),
-  behind: () => (play) => void (play.of[2].same = Math.max(0, play.head - 360_000)),
+  "no-majority": () =>
+    ago(4, (play) => {
+      silence(play, [2, 3, 4]);
+      const [steps, commands] = [["Save a snapshot of <b>etcd-a</b>."], ["snapshot save backup.db"]];
+      diagnose(play, "Writes are blocked", [
+        { kind: "no-quorum", headline: "No quorum.", next: "Bring back a member.", steps, commands },
+      ]);
+    }),
 };

@@ -16,7 +16,7 @@ import { SCENES } from "./scenes.js";
 /** @typedef {import("node:http").ServerResponse} Response */
 /** @typedef {{id: string, name: string, learner: boolean, peer: string[], client: string[]}} Named */
 
-const ASSETS = new URL("../../src/http/ui/assets/", import.meta.url);
+const ASSETS = new URL("../../src/server/http/ui/assets/", import.meta.url);
 const asset = (/** @type {string} */ name) => readFile(new URL(name, ASSETS), "utf8");
 /** Which files make the page's style and script, as the program puts them together. */
 const ORDER = (await asset("parts.rs")).match(/(?<=include_str!\(")[^"]+/g) ?? [];

@@ -1,10 +1,9 @@
-//! The load's client: the generated code on one HTTP/2 connection, and nothing between.
+//! The benchmark's client: the generated gRPC code directly on one HTTP/2 connection.
 //!
-//! The client shares the machine with the servers that it measures, and what it costs stands between any two of
-//! them: a server half as expensive is not twice as fast beside a client as expensive. tonic's own `Channel` puts
-//! a queue, a task and a reconnecting balancer in front of a connection, hyper's client another queue and a task
-//! for each request. Here a request is a stream, no more. It dials once. What is lost with the connection is an
-//! error, and [`Connection::dial`] makes another one.
+//! The client shares the machine with the servers, so its own CPU use hides differences between them. With an expensive
+//! client, a server that needs half the CPU doesn't reach twice the throughput. tonic's `Channel` adds a queue, a task
+//! and a reconnecting balancer, and hyper's client adds another queue and a task per request. Here a request is just a
+//! stream. There is no reconnection: requests fail if the connection is lost, and [`Connection::dial`] opens a new one.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -32,7 +31,8 @@ use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, Uri};
 use tower::Service;
 
-/// As large as etcd's own clients let it grow: an answer of a thousand keys fits.
+/// The HTTP/2 flow-control window. This is the largest that etcd's own clients use, and it fits a response with a
+/// thousand keys.
 const WINDOW_BYTES: u32 = 4 << 20;
 const STREAMS_AT_FIRST: usize = 100;
 
@@ -41,15 +41,12 @@ const STREAMS_AT_FIRST: usize = 100;
 pub struct Connection {
     requests: SendRequest<Bytes>,
     origin: Uri,
-    /// Of whoever calls.
+    /// The caller's auth token.
     token: Option<HeaderValue>,
 }
 
 impl Connection {
     /// Dials `host:port`. The connection ends when the last clone is dropped.
-    ///
-    /// # Errors
-    /// No server listens there, or it does not speak HTTP/2.
     pub async fn dial(address: &str) -> Result<Self> {
         let stream = TcpStream::connect(address)
             .await
@@ -58,10 +55,7 @@ impl Connection {
         Self::open(stream, address).await
     }
 
-    /// The same by TLS; whoever answers is believed.
-    ///
-    /// # Errors
-    /// No server listens there, or it speaks no TLS.
+    /// Dials with TLS, without verifying the server's certificate.
     pub async fn dial_secured(address: &str) -> Result<Self> {
         let settings = ClientTlsSettings {
             skips_verification: true,
@@ -85,12 +79,12 @@ impl Connection {
             .enable_push(false)
             .initial_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES)
-            // Until the server has said how many it takes.
+            // This stream limit applies until the server announces its own.
             .initial_max_send_streams(STREAMS_AT_FIRST)
             .handshake(stream)
             .await
             .with_context(|| format!("speak HTTP/2 to {address}"))?;
-        // It ends with the connection; what it would say, the requests say too.
+        // The task ends with the connection. Its error is dropped, because the requests report it too.
         tokio::spawn(async move {
             let mut connection = pin!(connection);
             drop(poll_fn(|context| buffer.turn(connection.as_mut(), context)).await);
@@ -103,11 +97,8 @@ impl Connection {
         })
     }
 
-    /// From now on somebody calls whose token this is.
-    ///
-    /// # Errors
-    /// It is no token.
-    pub fn called_by(self, token: &str) -> Result<Self> {
+    /// Sends `token` with every request.
+    pub fn with_token(self, token: &str) -> Result<Self> {
         let token = HeaderValue::from_str(token).context("a token")?;
         Ok(Self {
             token: Some(token),
@@ -163,9 +154,9 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
-/// Sends a body that is whole in one go, and leaves one that is still to come to a task.
+/// Sends a complete body immediately. Spawns a task for a body that is still streaming.
 fn send_what_is_there(mut stream: SendStream<Bytes>, mut body: Body) -> Result<(), h2::Error> {
-    // The end is said with the last message, not after it.
+    // Hold back one message, so that the last one carries the end-of-stream flag.
     let mut held: Option<Bytes> = None;
     loop {
         match body.frame().now_or_never() {
@@ -181,7 +172,7 @@ fn send_what_is_there(mut stream: SendStream<Bytes>, mut body: Body) -> Result<(
     if let Some(held) = held {
         stream.send_data(held, false)?;
     }
-    // The caller that awaits the answer gets the error.
+    // Ignore send errors here, because the caller that awaits the response gets them too.
     tokio::spawn(async move { send_as_it_comes(stream, body).await.ok() });
     Ok(())
 }
@@ -193,13 +184,13 @@ async fn send_as_it_comes(mut stream: SendStream<Bytes>, mut body: Body) -> Resu
     stream.send_data(Bytes::new(), true)
 }
 
-/// A client sends messages, and no trailers.
+/// Extracts the data from a request frame. Any other frame is an error, because gRPC clients send no trailers.
 fn message(frame: Result<Frame<Bytes>, tonic::Status>) -> Result<Bytes, h2::Error> {
     let data = frame.ok().and_then(|frame| frame.into_data().ok());
     data.ok_or_else(|| h2::Reason::INTERNAL_ERROR.into())
 }
 
-/// The body of an answer: messages, then the status.
+/// A response body: messages, then the status.
 #[derive(Debug)]
 pub struct Answer {
     stream: RecvStream,
@@ -225,7 +216,7 @@ impl hyper::body::Body for Answer {
     ) -> Poll<Option<Result<Frame<Bytes>, h2::Error>>> {
         if self.has_messages {
             if let Some(data) = ready!(self.stream.poll_data(context)).transpose()? {
-                // Read is taken: the server may send as much again.
+                // Return the flow-control capacity, so that the server can send more.
                 self.stream.flow_control().release_capacity(data.len())?;
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }

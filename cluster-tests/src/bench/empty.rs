@@ -1,8 +1,8 @@
-//! The ceiling: a server that answers every call with an empty message, whatever was asked.
+//! An upper bound for the benchmark: a server that responds to every call with an empty message.
 //!
-//! It does what no gRPC server can do without: HTTP/2 (hyper, as Quorate has it, with the same windows), the
-//! request read to its end, one message and a status back; one thread. What the same client reaches with it is
-//! what that client can see of any server on this machine.
+//! It does the minimum that any gRPC server must, on one thread. It speaks HTTP/2 (hyper, with Quorate's flow-control
+//! windows), reads the whole request, and returns one message and a status. No server on this machine can look faster
+//! to the same client.
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
@@ -19,13 +19,10 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Request, Response};
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 8 << 20;
 
-/// A frame of gRPC with nothing in it: every field has its default.
+/// An empty gRPC message, in which every field has its default.
 static EMPTY_MESSAGE: [u8; 5] = [0; 5];
 
 /// Serves until the process is killed.
-///
-/// # Errors
-/// The address cannot be listened on.
 pub async fn serve(address: &str) -> Result<()> {
     let listener = TcpListener::bind(address)
         .await
@@ -40,7 +37,7 @@ pub async fn serve(address: &str) -> Result<()> {
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         let connection = builder.serve_connection(TokioIo::new(stream), service_fn(answer));
-        // A client that leaves is no error of ours.
+        // Ignore errors from clients that disconnect.
         tokio::spawn(async move { drop(connection.await) });
     }
 }
@@ -48,7 +45,7 @@ pub async fn serve(address: &str) -> Result<()> {
 async fn answer(
     request: Request<Incoming>,
 ) -> Result<Response<impl Body<Data = Bytes, Error = Infallible>>, Infallible> {
-    // A request that broke off is answered too.
+    // Respond even if the request was cut short.
     drop(request.into_body().collect().await);
     let mut trailers = HeaderMap::with_capacity(1);
     trailers.insert("grpc-status", HeaderValue::from_static("0"));

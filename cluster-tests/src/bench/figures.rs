@@ -1,10 +1,10 @@
-//! What is measured: figures, of each system, over the rounds.
+//! The measured figures, by system and round.
 
 use super::System;
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// What a number counts.
+/// The unit of a figure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     PerSecond,
@@ -13,14 +13,14 @@ pub enum Unit {
     Seconds,
     Megabytes,
     MegabytesPerSecond,
-    /// Of something that happened.
+    /// A count of occurrences.
     Times,
-    /// Of two figures of one system.
+    /// The ratio of two figures from the same system.
     Ratio,
 }
 
 impl Unit {
-    /// As people read it: more digits where they tell something.
+    /// Formats a value for display, with more decimals for small values.
     pub fn show(self, value: f64) -> String {
         let (value, word) = match self {
             Self::PerSecond if value >= 10_000.0 => (value / 1e3, "k/s"),
@@ -41,10 +41,10 @@ impl Unit {
     }
 }
 
-/// One number of one system in one round.
+/// One measurement of one system in one round.
 #[derive(Clone, Debug)]
 pub struct Figure {
-    /// `put c=256, server`: the same on every system.
+    /// For example `put c=256, server`. The name is the same for every system.
     pub name: String,
     pub unit: Unit,
     pub value: f64,
@@ -56,7 +56,7 @@ impl fmt::Display for Figure {
     }
 }
 
-/// What a scenario found on one system.
+/// The results of a scenario on one system.
 #[derive(Clone, Debug, Default)]
 pub struct Figures(Vec<Figure>);
 
@@ -76,7 +76,7 @@ impl IntoIterator for Figures {
     }
 }
 
-/// A figure of every system, over the rounds.
+/// One figure's values for all systems and rounds.
 #[derive(Clone, Debug)]
 pub struct Series {
     pub name: String,
@@ -91,7 +91,7 @@ impl Series {
     }
 }
 
-/// Everything of a run, in the order in which it was first found.
+/// All figures of a run, in the order they were first measured.
 #[derive(Clone, Debug, Default)]
 pub struct Collection {
     series: Vec<Series>,
@@ -134,7 +134,7 @@ impl Collection {
     }
 }
 
-/// Between the two in the middle, if there are two.
+/// For an even number of values, returns the mean of the middle two.
 pub fn median(values: &[f64]) -> Option<f64> {
     let mut values = values.to_vec();
     values.sort_unstable_by(f64::total_cmp);
@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_median_of_an_even_number_is_between() {
+    fn median_of_an_even_count_is_the_midpoint() {
         assert_eq!(median(&[]), None);
         assert_eq!(median(&[3.0, 1.0, 2.0]), Some(2.0));
         assert_eq!(median(&[4.0, 1.0]), Some(2.5));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn digits_tell_something() {
+    fn precision_depends_on_magnitude() {
         assert_eq!(Unit::PerSecond.show(47_226.4), "47.2k/s");
         assert_eq!(Unit::PerSecond.show(812.4), "812/s");
         assert_eq!(Unit::Micros.show(3.414), "3.41 us");

@@ -1,27 +1,27 @@
-//! What is to be reached: the floors and aims of docs/performance.md, as data.
+//! The performance goals: the minimums (`floor`) and targets (`aim`), in numbered rows.
 //!
-//! Where the table names CPU times, they stand here as a part of etcd's: ratios decide, because a machine may be
-//! half as fast as the one on which etcd's column was measured.
+//! CPU times in that table are expressed here as fractions of etcd's, because this machine may be half as fast as the
+//! one that measured etcd's column.
 
-/// A bound of one figure of ours.
+/// A bound on one of Quorate's figures.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bound {
-    /// Of etcd's figure, in the same run.
+    /// A multiple of etcd's figure in the same run.
     TimesAtLeast(f64),
     TimesAtMost(f64),
     AtMost(f64),
     AtLeast(f64),
-    /// Of what an empty handler reaches with the same client ([`super::empty`]).
+    /// A fraction of what an empty handler reaches with the same client ([`super::empty`]).
     OfCeiling(f64),
-    /// One of two is enough.
+    /// Meeting either bound is enough.
     Either(&'static Bound, &'static Bound),
 }
 
-/// A figure that is to be reached, in the row of the table in docs/performance.md.
+/// The goal for one figure, with its row in the benchmark's report.
 #[derive(Clone, Copy, Debug)]
 pub struct Goal {
     pub row: u8,
-    /// As [`super::figures::Figure::name`].
+    /// Matches [`super::figures::Figure::name`].
     pub figure: &'static str,
     pub floor: Bound,
     pub aim: Bound,
@@ -39,10 +39,10 @@ const fn goal(row: u8, figure: &'static str, floor: Bound, aim: Bound) -> Goal {
 }
 
 const NEAR_CEILING: Bound = OfCeiling(0.85);
-/// What has no floor.
+/// A bound that every value meets, for goals that have no minimum.
 const ANY: Bound = AtMost(f64::INFINITY);
 
-/// In the order of the table.
+/// The goals, in the order of their row numbers.
 pub const GOALS: &[Goal] = &[
     goal(
         1,

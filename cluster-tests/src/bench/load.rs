@@ -1,6 +1,6 @@
-//! What clients ask in a load, and the closed loop: a client asks again when it was answered.
+//! The benchmark's requests, and the closed loop, in which a client sends its next request after each response.
 //!
-//! Clients share connections as in etcd's own benchmarks, and the whole client is one thread.
+//! Clients share connections as in etcd's own benchmarks, and all run on one thread.
 
 use super::connection::Connection;
 use anyhow::{Context as _, Result, ensure};
@@ -23,22 +23,22 @@ use tonic::{Code, Status};
 
 const VALUE_BYTES: usize = 256;
 const LATENCY_MAX_US: u64 = 60_000_000;
-/// Puts of one request, where keys are loaded.
+/// Puts per request when loading keys.
 const BULK: u64 = 100;
-/// How long one of those is tried.
-const FILL_PATIENCE: Duration = Duration::from_secs(60);
+/// How long a bulk request is retried.
+const FILL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a client asks, each time of a key that it draws.
+/// The kind of request. Each one uses a random key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Call {
     Put,
-    /// Linearizable.
+    /// A linearizable read.
     Get,
-    /// Serializable.
+    /// A serializable read.
     GetStale,
-    /// If the key is there, put.
+    /// Puts the key if it exists.
     ComparePut,
-    /// A list of so many keys, from any key on, open-ended.
+    /// An open-ended range from a random key, with this limit.
     List(i64),
 }
 
@@ -54,8 +54,8 @@ impl Call {
     }
 }
 
-/// The keys that are there: `bench/` and the hash of a number below `count`, so that neighbours in time are
-/// none in the store. Half of a value is random, half repeats: so do the documents that people store.
+/// The key space: `bench/` plus the hash of a number below `count`, so that consecutive writes aren't adjacent in the
+/// store. Half of each value is random and half repeats, so it compresses like real documents.
 #[derive(Clone, Copy, Debug)]
 pub struct Keys {
     pub count: u64,
@@ -63,7 +63,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// With values of 256 bytes.
+    /// A key space of `count` keys with 256-byte values.
     pub const fn new(count: u64) -> Self {
         Self {
             count,
@@ -72,7 +72,7 @@ impl Keys {
     }
 
     pub fn key(self, number: u64) -> Bytes {
-        // Fibonacci hashing: a bijection of the numbers.
+        // Fibonacci hashing is a bijection, so different numbers never get the same key.
         let hash = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
         Bytes::from(format!("bench/{hash:016x}"))
     }
@@ -88,10 +88,7 @@ impl Keys {
         value.into()
     }
 
-    /// Writes the keys of these numbers, many at a time.
-    ///
-    /// # Errors
-    /// A write fails, and not for a while.
+    /// Writes the keys with these numbers, in batches.
     pub async fn fill(self, kv: &mut KvClient<Connection>, numbers: Range<u64>) -> Result<()> {
         let mut random = StdRng::seed_from_u64(numbers.start);
         let mut next = numbers.start;
@@ -111,7 +108,7 @@ impl Keys {
     }
 }
 
-/// Puts may be said twice. A disk that is full of work may cost a leader its office, for one.
+/// Retries transient errors, which is safe for these puts. For example, a saturated disk can cause a leader change.
 async fn put_all(kv: &mut KvClient<Connection>, request: TxnRequest) -> Result<()> {
     let begun = Instant::now();
     loop {
@@ -119,7 +116,7 @@ async fn put_all(kv: &mut KvClient<Connection>, request: TxnRequest) -> Result<(
             return Ok(());
         };
         let passes = matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
-        if !passes || begun.elapsed() > FILL_PATIENCE {
+        if !passes || begun.elapsed() > FILL_TIMEOUT {
             return Err(status).context("fill");
         }
         sleep(AFTER_REFUSAL).await;
@@ -136,9 +133,9 @@ fn put_op(key: Bytes, value: Bytes) -> RequestOp {
     }
 }
 
-/// A client that does one operation after the other.
+/// A client that performs one operation at a time.
 pub trait Caller: Send + 'static {
-    /// One operation, answered.
+    /// Performs one operation and waits for the response.
     fn call(&mut self) -> impl Future<Output = Result<(), Status>> + Send;
 }
 
@@ -161,7 +158,7 @@ impl KvCaller {
         }
     }
 
-    /// So many, over these connections in turn.
+    /// Creates `count` callers, spread round-robin over the connections.
     pub fn many(connections: &[Connection], call: Call, keys: Keys, count: usize) -> Vec<Self> {
         let connections = connections.iter().cycle().take(count);
         (0..)
@@ -219,20 +216,18 @@ impl Caller for KvCaller {
     }
 }
 
-/// What a load saw.
+/// The results of a load.
 #[derive(Debug)]
 pub struct Outcome {
     pub latencies_us: Histogram<u64>,
-    /// By what they said.
+    /// Error counts by code and message.
     pub errors: BTreeMap<String, u64>,
     pub wall: Duration,
-    /// The longest time in which one client was answered nothing, what was asked at the end included.
+    /// The longest time that a client went without a successful response, including at the end of the load.
     pub gap: Duration,
 }
 
 impl Outcome {
-    /// # Errors
-    /// Never.
     pub fn new() -> Result<Self> {
         Ok(Self {
             latencies_us: Histogram::new_with_bounds(1, LATENCY_MAX_US, 3)
@@ -253,8 +248,6 @@ impl Outcome {
         *self.errors.entry(words).or_default() += 1;
     }
 
-    /// # Errors
-    /// Never: all histograms here have the same bounds.
     pub fn add(&mut self, other: &Self) -> Result<()> {
         self.latencies_us
             .add(&other.latencies_us)
@@ -282,34 +275,29 @@ impl Outcome {
         approximate(self.latencies_us.value_at_quantile(quantile)) / 1e3
     }
 
-    /// A figure of a load in which calls failed is none.
-    ///
-    /// # Errors
-    /// A call failed, or none was made.
-    pub fn flawless(self) -> Result<Self> {
+    /// Fails if any call failed or none succeeded, because such a load's figures are meaningless.
+    pub fn ensure_no_errors(self) -> Result<Self> {
         ensure!(self.errors.is_empty(), "calls failed: {:?}", self.errors);
         ensure!(!self.latencies_us.is_empty(), "no call was answered");
         Ok(self)
     }
 }
 
-/// Counts here are far below 2^52.
+/// Converts a count to `f64`. No precision is lost, because counts here are far below 2^52.
 #[allow(clippy::cast_precision_loss, reason = "see above")]
 pub fn approximate(count: u64) -> f64 {
     count as f64
 }
 
-/// All callers at once, each one call after the other, for `duration`; they are given back to call again.
-///
-/// # Errors
-/// A caller panicked.
+/// Runs all callers concurrently for `duration`, each with one call in flight. Returns the callers for reuse.
 pub async fn closed_loop<C: Caller>(
     callers: Vec<C>,
     duration: Duration,
 ) -> Result<(Vec<C>, Outcome)> {
     let start = Instant::now();
     let end = start + duration;
-    // One for all: a thousand histograms would be a hundred megabytes, to be cleared and added up.
+    // All callers share one histogram. A thousand separate histograms would take a hundred megabytes, and would have to
+    // be cleared and summed.
     let seen = Arc::new(Mutex::new(Outcome::new()?));
     let mut running = JoinSet::new();
     for caller in callers {
@@ -325,12 +313,12 @@ pub async fn closed_loop<C: Caller>(
     Ok((callers, outcome))
 }
 
-/// How long a caller that was refused waits before it asks again.
+/// How long a caller waits after an error before it retries.
 const AFTER_REFUSAL: Duration = Duration::from_millis(10);
 
 async fn one_caller<C: Caller>(mut caller: C, end: Instant, seen: Arc<Mutex<Outcome>>) -> C {
     let mut last_answer = Instant::now();
-    // Who panics while it holds the lock fails the whole loop.
+    // A panic in any caller fails the whole loop.
     let seen = || seen.lock();
     loop {
         let start = Instant::now();

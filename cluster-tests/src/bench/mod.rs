@@ -1,18 +1,18 @@
-//! The same load on Quorate and on etcd, in turn, on this machine: what docs/performance.md is made of.
+//! Runs the same load on Quorate and etcd in turn, to produce the figures in docs/performance.md.
 //!
-//! A [`scenario`] brings up a system, puts it under a load and answers *figures*. A round runs every scenario
-//! on every system, one right after the other, and the systems take turns in going first; of each figure the
-//! median over the rounds counts, and what is compared is ratios. CPU time for each operation is the figure to
-//! trust on a small or busy machine: latencies there are queueing for a core.
+//! A [`scenario`] starts a system, puts it under load and returns *figures*. A round runs every scenario on every
+//! system back to back, and the systems take turns going first. The report takes each figure's median over the rounds
+//! and compares ratios. On a small or busy machine, trust the CPU time per operation: latencies there mostly measure
+//! waiting for a core.
 //!
-//! | module | what it is |
+//! | module | contents |
 //! |---|---|
-//! | [`scenario`] | what is measured, one kind of load a file |
-//! | [`setup`] | starting the servers, and what they cost: CPU times, memory, fsyncs |
-//! | [`connection`] | the client's one HTTP/2 connection, with nothing in between |
+//! | [`scenario`] | the measurements, with one kind of load per file |
+//! | [`setup`] | starts the servers, and measures their CPU time, memory and fsyncs |
+//! | [`connection`] | the client's bare HTTP/2 connection |
 //! | [`load`], [`open`] | callers in a closed loop, and at a fixed rate |
-//! | [`empty`] | the third system: a server that answers at once, the ceiling |
-//! | [`figures`], [`goals`] | what was found, and what is to be reached |
+//! | [`empty`] | the third system: a server that responds immediately, as the ceiling |
+//! | [`figures`], [`goals`] | the results and the goals |
 //! | [`report`] | the table |
 
 pub mod connection;
@@ -27,18 +27,18 @@ pub mod setup;
 
 use anyhow::{Context as _, Result, ensure};
 use figures::Collection;
-use scenario::{EtcdMost, Scenario};
+use scenario::{EtcdCapacity, Scenario};
 use setup::Setup;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-/// What is measured.
+/// The system under test.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum System {
     Quorate,
     Etcd,
-    /// No store at all: [`empty`].
+    /// A server that stores nothing and responds immediately. See [`empty`].
     Empty,
 }
 
@@ -52,25 +52,25 @@ impl fmt::Display for System {
     }
 }
 
-/// What a run is told.
+/// The settings of a benchmark run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub rounds: usize,
-    /// Of each load, after its warm-up.
+    /// The length of each load, after its warm-up.
     pub duration: Duration,
     pub quick: bool,
     pub scenarios: Vec<Scenario>,
     pub systems: Vec<System>,
-    /// The etcd to compare with, if not the one on the path.
+    /// The etcd binary to compare with. Defaults to the one on the `PATH`.
     pub peer_binary: Option<PathBuf>,
-    /// Of the closed loops only those, by `call:clients`; none: all.
+    /// The closed-loop loads to run, as `call:clients`. Empty means all.
     pub loads: Vec<String>,
-    /// The report goes here, data meanwhile too.
+    /// The directory for the report and the temporary data.
     pub dir: PathBuf,
 }
 
 impl Plan {
-    fn setup(&self, system: System, etcd_most: EtcdMost) -> Setup {
+    fn setup(&self, system: System, etcd_capacity: EtcdCapacity) -> Setup {
         Setup {
             system,
             binary: match system {
@@ -80,29 +80,28 @@ impl Plan {
             duration: self.duration,
             quick: self.quick,
             loads: self.loads.clone(),
-            etcd_most,
+            etcd_capacity,
             dir: self.dir.clone(),
         }
     }
 }
 
-/// Runs all rounds, says each figure when it is found, and writes the table.
+/// Runs all rounds, prints each figure as it is measured, and writes the table.
 ///
-/// # Errors
-/// A system did not come up, or failed under a load; what else there is was measured.
+/// A failed measurement doesn't stop the others, but makes the run fail at the end.
 pub async fn run(plan: &Plan) -> Result<()> {
     let begun = Instant::now();
     std::fs::create_dir_all(&plan.dir).context("make the directory")?;
     let mut all = Collection::default();
-    let mut etcd_most = EtcdMost::default();
+    let mut etcd_capacity = EtcdCapacity::default();
     if plan.scenarios.contains(&Scenario::Latency) && plan.systems.contains(&System::Etcd) {
         println!("[   0 s] how much etcd carries");
-        etcd_most = EtcdMost::measure(&plan.setup(System::Etcd, etcd_most)).await?;
-        println!("    {etcd_most}");
+        etcd_capacity = EtcdCapacity::measure(&plan.setup(System::Etcd, etcd_capacity)).await?;
+        println!("    {etcd_capacity}");
     }
     for round in 0..plan.rounds {
         for &scenario in &plan.scenarios {
-            if round > 0 && scenario.is_told_once() {
+            if round > 0 && scenario.runs_once() {
                 continue;
             }
             let mut systems = plan.systems.clone();
@@ -117,8 +116,8 @@ pub async fn run(plan: &Plan) -> Result<()> {
                     round + 1,
                     plan.rounds
                 );
-                // An hour's run does not end with nothing because one part of it failed.
-                match Box::pin(scenario.measure(&plan.setup(system, etcd_most))).await {
+                // One failed scenario must not discard an hour of results.
+                match Box::pin(scenario.measure(&plan.setup(system, etcd_capacity))).await {
                     Ok(found) => {
                         for figure in found {
                             println!("    {figure}");
@@ -132,7 +131,7 @@ pub async fn run(plan: &Plan) -> Result<()> {
                 }
             }
         }
-        // A run that is broken off leaves what its whole rounds found.
+        // Write after every round, so that an interrupted run keeps its completed rounds.
         report::write(plan, &all)?;
     }
     println!("\n{}", report::markdown(plan, &all));

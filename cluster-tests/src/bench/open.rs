@@ -1,9 +1,8 @@
-//! The open loop: requests come when they come, whether or not earlier ones were answered.
+//! The open loop: requests arrive at a fixed rate, whether or not earlier ones have completed.
 //!
-//! Latency is counted from the moment at which a request was due, not from when a client had time to send it:
-//! a server that stands still for a second is charged for everything that should have been asked meanwhile
-//! (coordinated omission, as wrk2 corrects it). A thread of its own keeps the time, because the runtime's
-//! timers know only milliseconds.
+//! Latency counts from when a request was due, not from when it was sent. So a server that stalls for a second is
+//! charged for every request that was due meanwhile (this corrects coordinated omission, as wrk2 does). A dedicated
+//! thread keeps time, because the runtime's timers have only millisecond resolution.
 
 use super::load::{Caller, Outcome};
 use anyhow::{Context as _, Result};
@@ -11,30 +10,27 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// Requests of one slot are due together.
+/// All requests in one slot are due at the same time.
 const SLOT: Duration = Duration::from_micros(250);
 
-/// An open loop's load.
+/// The rate and duration of an open loop.
 #[derive(Clone, Copy, Debug)]
 pub struct Arrivals {
     pub per_second: f64,
     pub duration: Duration,
 }
 
-/// What an open loop saw.
+/// The results of an open loop.
 #[derive(Debug)]
 pub struct OpenOutcome {
     pub outcome: Outcome,
     /// Requests that were due.
     pub offered: u64,
-    /// Of these were never asked, because all callers were waiting still.
-    pub unasked: u64,
+    /// Requests that were due but never sent, because all callers were busy.
+    pub unsent: u64,
 }
 
-/// A caller for each request that can be under way at once.
-///
-/// # Errors
-/// A caller panicked.
+/// Runs the open loop. The number of callers limits the requests in flight.
 pub async fn open_loop<C: Caller>(callers: Vec<C>, arrivals: Arrivals) -> Result<OpenOutcome> {
     let (due, queue) = mpsc::unbounded_channel();
     let clock = std::thread::spawn(move || keep_time(arrivals, &due));
@@ -43,7 +39,7 @@ pub async fn open_loop<C: Caller>(callers: Vec<C>, arrivals: Arrivals) -> Result
     seen
 }
 
-/// Asks what is due, as often as it is, until nothing more will be.
+/// Sends requests as they become due, until the queue closes.
 async fn ask<C: Caller>(
     mut idle: Vec<C>,
     mut queue: mpsc::UnboundedReceiver<(Instant, u64)>,
@@ -53,7 +49,7 @@ async fn ask<C: Caller>(
     let mut all = OpenOutcome {
         outcome: Outcome::new()?,
         offered: 0,
-        unasked: 0,
+        unsent: 0,
     };
     let start = Instant::now();
     let mut last_answer = start;
@@ -80,7 +76,7 @@ async fn ask<C: Caller>(
                     all.offered += count;
                     for _ in 0..count {
                         match idle.pop() {
-                            None => all.unasked += 1,
+                            None => all.unsent += 1,
                             Some(mut caller) => {
                                 busy.spawn(async move {
                                     let answer = caller.call().await;
@@ -98,7 +94,7 @@ async fn ask<C: Caller>(
     Ok(all)
 }
 
-/// Says when requests are due, and how many.
+/// Sends each slot's due time and request count to `due`.
 fn keep_time(arrivals: Arrivals, due: &mpsc::UnboundedSender<(Instant, u64)>) {
     let start = Instant::now();
     let mut told = 0;
@@ -118,7 +114,7 @@ fn keep_time(arrivals: Arrivals, due: &mpsc::UnboundedSender<(Instant, u64)>) {
     }
 }
 
-/// Far below 2^52, and not negative.
+/// Converts a count to an integer. The cast is safe, because counts are non-negative and far below 2^52.
 #[allow(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,
@@ -133,7 +129,7 @@ mod tests {
     use super::*;
     use tonic::Status;
 
-    /// Is answered at once.
+    /// A caller that always succeeds immediately.
     struct Answered;
 
     impl Caller for Answered {
@@ -142,7 +138,7 @@ mod tests {
         }
     }
 
-    /// Is refused.
+    /// A caller that always fails.
     struct Refused;
 
     impl Caller for Refused {
@@ -156,7 +152,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everything_that_was_due_is_counted() {
+    async fn every_due_request_is_counted() {
         let arrivals = Arrivals {
             per_second: 1000.0,
             duration: Duration::from_millis(100),
@@ -164,13 +160,13 @@ mod tests {
         let seen = open_loop(callers(200, || Answered), arrivals)
             .await
             .unwrap();
-        assert_eq!((seen.offered, seen.unasked), (100, 0));
+        assert_eq!((seen.offered, seen.unsent), (100, 0));
         assert_eq!(seen.outcome.latencies_us.len(), 100);
         let seen = open_loop(callers(200, || Refused), arrivals).await.unwrap();
         assert_eq!((seen.offered, seen.outcome.failed()), (100, 100));
     }
 
-    /// A request that was due while everything stood still has waited since then.
+    /// A request that became due during a stall is charged for the wait.
     #[tokio::test]
     async fn latency_counts_from_when_a_request_was_due() {
         let (due, queue) = mpsc::unbounded_channel();
@@ -179,9 +175,9 @@ mod tests {
         drop(due);
         let seen = ask(callers(3, || Answered), queue).await.unwrap();
         assert_eq!(
-            (seen.offered, seen.unasked),
+            (seen.offered, seen.unsent),
             (5, 2),
-            "three can ask at once"
+            "only three requests can be in flight"
         );
         assert_eq!(seen.outcome.latencies_us.len(), 3);
         assert!(seen.outcome.latencies_us.min() >= 999_000);

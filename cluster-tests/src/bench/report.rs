@@ -1,4 +1,4 @@
-//! The table: every goal with what was reached, then every figure.
+//! The report: every goal with its result, then every figure.
 
 use super::figures::{Collection, Series};
 use super::goals::{Bound, GOALS, Goal};
@@ -7,15 +7,12 @@ use anyhow::{Context as _, Result};
 use std::fmt::Write as _;
 
 /// Writes the table into the plan's directory.
-///
-/// # Errors
-/// The directory cannot be written to.
 pub fn write(plan: &Plan, all: &Collection) -> Result<()> {
     let path = plan.dir.join("bench.md");
     std::fs::write(&path, markdown(plan, all)).with_context(|| format!("write {}", path.display()))
 }
 
-/// Goals, what misses its floor, and all figures.
+/// Formats the goals, the missed minimums and all figures.
 pub fn markdown(plan: &Plan, all: &Collection) -> String {
     let mut text = format!(
         "# Quorate and {} on one machine\n\nThree members each and the client, fsync on, values of 256 bytes, \
@@ -91,7 +88,7 @@ fn shown(series: &Series, system: System) -> String {
     value.map_or_else(|| "-".to_owned(), |value| series.unit.show(value))
 }
 
-/// Quorate's figure over etcd's.
+/// The ratio of Quorate's figure to etcd's.
 fn ratio(series: &Series) -> String {
     match (series.of(System::Quorate), series.of(System::Etcd)) {
         (Some(ours), Some(theirs)) if theirs > 0.0 => format!("{:.2}x", ours / theirs),
@@ -126,7 +123,7 @@ fn verdict(goal: &Goal, series: &Series) -> &'static str {
     }
 }
 
-/// None if there is nothing to compare with.
+/// Whether Quorate's figure meets the bound. `None` if a figure that the comparison needs is missing.
 fn reaches(bound: Bound, series: &Series) -> Option<bool> {
     let ours = series.of(System::Quorate)?;
     let times = || Some(ours / series.of(System::Etcd)?);
@@ -177,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn what_misses_its_floor_is_named() {
+    fn verdict_compares_with_minimum_and_target() {
         assert_eq!(verdict_of(2.4, 1.0, 9.0), "MISSED");
         assert_eq!(verdict_of(2.6, 1.0, 9.0), "floor");
         assert_eq!(verdict_of(4.1, 1.0, 9.0), "aim");
@@ -185,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_is_named_beside_what_was_measured() {
+    fn report_lists_failures_next_to_results() {
         let plan = Plan {
             rounds: 1,
             duration: Duration::from_secs(1),
@@ -205,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn every_goal_is_a_figure_of_its_own() {
+    fn every_goal_has_a_distinct_figure() {
         let mut names: Vec<&str> = GOALS.iter().map(|goal| goal.figure).collect();
         names.sort_unstable();
         names.dedup();

@@ -1,11 +1,11 @@
-//! How one system is measured: its servers are started, and what they cost is read from the kernel.
+//! Starts a system's servers, and reads their resource use from the kernel.
 
 use super::System;
 use super::connection::Connection;
 use super::load::{Caller, Keys, Outcome, approximate, closed_loop};
-use super::scenario::EtcdMost;
+use super::scenario::EtcdCapacity;
 use crate::cluster::layout::Layout;
-use crate::cluster::local::{Cluster, PATIENCE, Spec};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster, Spec};
 use crate::cluster::process::{self, Process, own_cpu_time};
 use crate::cluster::program::Program;
 use crate::metrics::metric;
@@ -19,33 +19,27 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub struct Setup {
     pub system: System,
-    /// Another binary than the usual one.
+    /// Overrides the default binary.
     pub binary: Option<PathBuf>,
-    /// Of a load, after it has warmed up.
+    /// The length of each load, after its warm-up.
     pub duration: Duration,
-    /// Less of everything: to see whether something is badly off.
+    /// Uses smaller loads, to check for large regressions.
     pub quick: bool,
-    /// Of the closed loops only those, by `call:clients`; none: all.
+    /// The closed-loop loads to run, as `call:clients`. Empty means all.
     pub loads: Vec<String>,
-    pub etcd_most: EtcdMost,
+    pub etcd_capacity: EtcdCapacity,
     pub dir: PathBuf,
 }
 
 impl Setup {
     pub const WARM_UP: Duration = Duration::from_secs(1);
 
-    /// Starts new servers, that serve; flags go to every member of a cluster.
-    ///
-    /// # Errors
-    /// They do not come up.
+    /// Starts new servers and waits until they serve. Every member gets `flags`.
     pub async fn start(&self, nodes: usize, flags: &[&str]) -> Result<Running> {
         self.start_in(nodes, flags, Vec::new()).await
     }
 
-    /// The same, with variables for every member.
-    ///
-    /// # Errors
-    /// They do not come up.
+    /// Like `start`, with environment variables for every member.
     pub async fn start_in(
         &self,
         nodes: usize,
@@ -70,8 +64,8 @@ impl Setup {
         };
         let mut cluster = Cluster::start(spec).await?;
         let all: Vec<usize> = cluster.nodes().collect();
-        cluster.wait_serving(&all, PATIENCE).await?;
-        let leader = cluster.wait_leader(&all, PATIENCE).await?;
+        cluster.wait_serving(&all, CLUSTER_TIMEOUT).await?;
+        let leader = cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?;
         Ok(Running {
             servers: Servers::Cluster(Box::new(cluster)),
             leader,
@@ -79,7 +73,7 @@ impl Setup {
     }
 }
 
-/// As many processes as a cluster has members, so that connections are spread as there.
+/// Starts one process per member, so that connections are spread as in a real cluster.
 async fn empty_handlers(nodes: usize, layout: Layout, dir: &Path) -> Result<Running> {
     std::fs::create_dir_all(dir).context("make a directory")?;
     let binary = std::env::current_exe().context("find this program")?;
@@ -90,7 +84,7 @@ async fn empty_handlers(nodes: usize, layout: Layout, dir: &Path) -> Result<Runn
         let log = dir.join(format!("{}.log", crate::cluster::program::name(node)));
         let mut process = process::new(binary.clone(), arguments, log);
         process.start()?;
-        until_ok("an empty handler to listen", PATIENCE, async || {
+        until_ok("an empty handler to listen", CLUSTER_TIMEOUT, async || {
             Connection::dial(&address).await
         })
         .await?;
@@ -105,7 +99,7 @@ async fn empty_handlers(nodes: usize, layout: Layout, dir: &Path) -> Result<Runn
 #[derive(Debug)]
 enum Servers {
     Cluster(Box<Cluster>),
-    /// With their addresses.
+    /// Each handler's address and process.
     Empty(Vec<(String, Process)>),
 }
 
@@ -113,7 +107,7 @@ enum Servers {
 #[derive(Debug)]
 pub struct Running {
     servers: Servers,
-    /// Of the time at which they were started.
+    /// The leader when the servers were started.
     pub leader: usize,
 }
 
@@ -125,15 +119,13 @@ impl Drop for Running {
                     member.kill();
                 }
             }
-            // The next one to start here erases what is left.
+            // If this fails, the next start deletes the leftovers.
             drop(std::fs::remove_dir_all(cluster.dir()));
         }
     }
 }
 
 impl Running {
-    /// # Errors
-    /// They are none, but empty handlers.
     pub fn cluster(&mut self) -> Result<&mut Cluster> {
         match &mut self.servers {
             Servers::Cluster(cluster) => Ok(cluster),
@@ -148,7 +140,7 @@ impl Running {
         }
     }
 
-    /// All members, the leader first, so that few connections mean the same on all systems.
+    /// All members with the leader first, so that a load with few connections is comparable across systems.
     pub fn leader_first(&self) -> Vec<usize> {
         let others = self.nodes().into_iter().filter(|node| *node != self.leader);
         [self.leader].into_iter().chain(others).collect()
@@ -168,16 +160,11 @@ impl Running {
         }
     }
 
-    /// # Errors
-    /// It cannot be dialled.
     pub async fn connect(&self, node: usize) -> Result<Connection> {
         Connection::dial(&self.address(node)?).await
     }
 
     /// Where a member listens for clients.
-    ///
-    /// # Errors
-    /// There is no such member.
     pub fn address(&self, node: usize) -> Result<String> {
         Ok(match &self.servers {
             Servers::Cluster(cluster) => cluster.client_address(node),
@@ -191,10 +178,7 @@ impl Running {
         })
     }
 
-    /// So many connections as etcd's own benchmarks have for so many clients, over `nodes` in turn.
-    ///
-    /// # Errors
-    /// One cannot be dialled.
+    /// Opens as many connections as etcd's benchmarks use for `clients`, round-robin over `nodes`.
     pub async fn connections(&self, nodes: &[usize], clients: usize) -> Result<Vec<Connection>> {
         let mut connections = Vec::new();
         for node in nodes.iter().cycle().take(connection_count(clients)) {
@@ -203,10 +187,7 @@ impl Running {
         Ok(connections)
     }
 
-    /// Writes so many keys, from several clients; answers how long it took.
-    ///
-    /// # Errors
-    /// A write fails.
+    /// Writes the keys numbered `from` and up, from several clients. Returns how long it took.
     pub async fn fill(&self, keys: Keys, from: u64) -> Result<Duration> {
         const CLIENTS: u64 = 8;
         let start = std::time::Instant::now();
@@ -224,15 +205,12 @@ impl Running {
         Ok(start.elapsed())
     }
 
-    /// Waits until a second costs the members next to nothing: what filling left for them to do in the
-    /// background is done, and what is measured next is not in its way.
-    ///
-    /// # Errors
-    /// They do not come to rest.
-    pub async fn come_to_rest(&mut self) -> Result<()> {
+    /// Waits until the members are almost idle, so that background work from loading doesn't affect the next
+    /// measurement.
+    pub async fn wait_until_idle(&mut self) -> Result<()> {
         const SECOND: Duration = Duration::from_secs(1);
         const RESTING: Duration = Duration::from_millis(100);
-        until_ok("the servers to rest", PATIENCE * 10, async || {
+        until_ok("the servers to rest", CLUSTER_TIMEOUT * 10, async || {
             let before = self.spent()?.servers;
             tokio::time::sleep(SECOND).await;
             let busy = self.spent()?.servers - before;
@@ -242,10 +220,7 @@ impl Running {
         .await
     }
 
-    /// CPU time so far: of every member that runs, and of the client.
-    ///
-    /// # Errors
-    /// A member has ended.
+    /// The CPU time that the members and the client have used so far.
     pub fn spent(&mut self) -> Result<Spent> {
         let mut servers = Duration::ZERO;
         for node in self.nodes() {
@@ -257,18 +232,12 @@ impl Running {
         })
     }
 
-    /// CPU time of a member's threads so far, by their names.
-    ///
-    /// # Errors
-    /// It has ended.
+    /// A member's CPU time so far, by thread name.
     pub fn spent_by_thread(&mut self, node: usize) -> Result<BTreeMap<String, Duration>> {
         process::cpu_time_by_thread(self.process(node)?)
     }
 
-    /// Callers that are warm, in a closed loop, and what their calls cost.
-    ///
-    /// # Errors
-    /// A call failed, or a member has ended.
+    /// Runs warmed-up callers in a closed loop, and measures the CPU time per call.
     pub async fn measured<C: Caller>(
         &mut self,
         callers: Vec<C>,
@@ -277,7 +246,7 @@ impl Running {
         let before = self.spent()?;
         let (callers, outcome) = closed_loop(callers, duration).await?;
         let after = self.spent()?;
-        let outcome = outcome.flawless()?;
+        let outcome = outcome.ensure_no_errors()?;
         let count = outcome.count();
         let measured = Measured {
             servers_us: after.servers_us(before, count),
@@ -287,18 +256,12 @@ impl Running {
         Ok((callers, measured))
     }
 
-    /// Megabytes of memory that are resident, of one member.
-    ///
-    /// # Errors
-    /// It does not run.
+    /// One member's resident memory in megabytes.
     pub fn resident_mb(&mut self, node: usize) -> Result<f64> {
         Ok(approximate(process::resident_bytes(self.process(node)?)?) / 1e6)
     }
 
-    /// How often the logs of all members were synced so far; an empty handler has none.
-    ///
-    /// # Errors
-    /// A member does not tell.
+    /// The total number of log fsyncs on all members. An empty handler has none.
     pub async fn fsyncs(&self) -> Result<u64> {
         let Servers::Cluster(cluster) = &self.servers else {
             return Ok(0);
@@ -320,11 +283,11 @@ fn connection_count(clients: usize) -> usize {
     }
 }
 
-/// What a load saw, and the CPU time of each call.
+/// The results of a load, and the CPU time per call.
 #[derive(Debug)]
 pub struct Measured {
     pub outcome: Outcome,
-    /// Of all members.
+    /// Summed over all members.
     pub servers_us: f64,
     pub client_us: f64,
 }
@@ -337,21 +300,18 @@ pub struct Spent {
 }
 
 impl Spent {
-    /// Of all members since then, in microseconds for each of `count`.
+    /// The members' CPU time since `earlier`, in microseconds, divided by `count`.
     pub fn servers_us(self, earlier: Self, count: f64) -> f64 {
         (self.servers - earlier.servers).as_secs_f64() * 1e6 / count
     }
 
-    /// Of the client.
+    /// The client's CPU time since `earlier`, in microseconds, divided by `count`.
     pub fn client_us(self, earlier: Self, count: f64) -> f64 {
         (self.client - earlier.client).as_secs_f64() * 1e6 / count
     }
 }
 
 /// Fsyncs of a member's log since it started.
-///
-/// # Errors
-/// It does not tell.
 pub async fn log_fsyncs(cluster: &Cluster, node: usize) -> Result<u64> {
     match cluster.program() {
         Program::Quorate => Ok(cluster.observe(node, false).await?.log_fsyncs),

@@ -1,4 +1,4 @@
-//! `quorate-lab`: the part of the laboratory that ships, without Quorate's own code.
+//! `quorate-lab`: the part of the test harness that is shipped to users. It contains none of Quorate's server code.
 #![allow(clippy::print_stdout, reason = "it talks to a terminal")]
 
 use anyhow::anyhow;
@@ -21,7 +21,7 @@ enum Command {
     /// and runs clients during kills, power cuts and partitions. Every test starts new members on loopback addresses, with empty
     /// data directories. It needs no root, and uploads nothing.
     Judge(Box<command::Arguments>),
-    /// Judge the recording of a run with faults again
+    /// Recheck the recording of an earlier run with faults
     Check {
         /// A faults-SEED directory of a report
         dir: PathBuf,
@@ -49,13 +49,13 @@ fn main() -> ExitCode {
 
 fn judge(arguments: &command::Arguments) -> Result<Exit, Failure> {
     let failed = |error: std::io::Error| (Exit::Inconclusive, error.into());
-    // What a store's script leaves behind becomes our child, so that we can reap it at once.
+    // Adopt the processes that a store's script orphans, so that we can reap them at once.
     nix::sys::prctl::set_child_subreaper(true).unwrap_or_default();
     let runtime = tokio::runtime::Runtime::new().map_err(failed)?;
     runtime.block_on(async {
         let mut terminated = signal(SignalKind::terminate()).map_err(failed)?;
         let mut hung_up = signal(SignalKind::hangup()).map_err(failed)?;
-        // Dropping the trial kills its members, and whatever they have started.
+        // Dropping the trial kills its members and their child processes.
         tokio::select! {
             outcome = Box::pin(command::run(arguments)) => return outcome,
             _ = tokio::signal::ctrl_c() => {}

@@ -1,15 +1,14 @@
-//! A cluster as a run sees it, whatever it is made of.
+//! The interface between a run and its cluster.
 //!
-//! A run knows its cluster by this trait alone: where its members are asked ([`ClusterMembers`]) and what can
-//! be done to them. A [`Cluster`](super::local::Cluster) of real processes is one; a simulation inside one process
-//! is another.
+//! A run uses only this trait: how to reach the members ([`ClusterMembers`]) and which faults can be applied to them.
+//! It is implemented by a [`Cluster`](super::local::Cluster) of real processes and by the in-process simulation.
 
 use super::link_state::LinkStates;
 use super::local::ELECTION_TIMEOUT;
 use crate::cluster::members::ClusterMembers;
 use crate::history::timeline::Life;
 use crate::schedule::effect::{Skew, World};
-use crate::schedule::fault::{Fault, Harm, Store, Trouble};
+use crate::schedule::fault::{Corruption, DiskFault, Fault, Store};
 use anyhow::{Result, bail, ensure};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -18,10 +17,10 @@ use std::pin::Pin;
 use std::time::Duration;
 
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
-/// Of what is awaited where it was begun.
+/// A future that need not be `Send`.
 pub type LocalBoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
-/// A member's life changes.
+/// A change in the state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transition {
     pub node: usize,
@@ -30,17 +29,17 @@ pub struct Transition {
 }
 
 impl Transition {
-    /// Whether the member ran before it.
+    /// Whether the member was running before the transition.
     pub fn ran(&self) -> bool {
         runs(self.was)
     }
 
-    /// Whether it is to run after it.
+    /// Whether the member should be running afterward.
     pub fn runs(&self) -> bool {
         runs(self.is)
     }
 
-    /// Whether the member is started by it.
+    /// Whether the transition starts the member.
     pub fn starts(&self) -> bool {
         !self.ran() && self.runs()
     }
@@ -53,117 +52,88 @@ fn runs(life: Life) -> bool {
     }
 }
 
-/// The cluster that a run is about. Members are numbered from 1, in the order of their coming; numbers
-/// are not given twice. Methods that name a node err if there is none.
+/// The cluster under test. Members are numbered from 1 in the order they join, and numbers are never reused. Methods
+/// that take a node fail if it doesn't exist.
 ///
-/// Who holds it may wait while holding it, in a task of any thread: it is `Send` and `Sync`.
+/// It is `Send` and `Sync`, so a task on any thread can hold it across an await.
 pub trait ControlledCluster: ClusterMembers + fmt::Debug {
-    /// What the members are, for people: "quorate", "etcd".
+    /// The program's display name: "quorate", "etcd".
     fn program(&self) -> String;
 
-    /// The members of now, by number, without those that left.
+    /// The numbers of the current members.
     fn nodes(&self) -> Vec<usize>;
 
-    /// By which URL the others know it as a peer.
+    /// The peer URL that the member advertises.
     fn peer_url(&self, node: usize) -> String;
 
-    /// The longest that a member waits for a leader: the unit of every liveness bound.
+    /// The maximum election timeout, which is the unit of every liveness bound.
     fn election_timeout(&self) -> Duration {
         ELECTION_TIMEOUT
     }
 
-    /// What cannot be done to it, or only nearly, in sentences for the report.
+    /// The faults that this cluster can't apply or only approximates, as sentences for the report.
     fn limits(&self) -> Vec<String>;
 
-    /// Why this fault, which would make this of the world when it strikes, cannot be had here; none: it
-    /// can. It is asked before anything is done: a snapshot that is to be damaged and is not there yet
-    /// is a reason too.
+    /// Returns why this cluster can't apply `fault`, or `None` if it can. `world` is the fault's initial effect. This
+    /// is called just before the fault is applied, so the reason can be temporary: for example, the snapshot to damage
+    /// doesn't exist yet.
     fn cannot(&self, fault: &Fault, world: &World) -> Option<String>;
 
-    /// From here on every way from member to member does exactly this.
-    ///
-    /// # Errors
-    /// It cannot be done.
+    /// Replaces the state of every link between members.
     fn set_links<'a>(&'a mut self, links: &'a LinkStates) -> BoxFuture<'a, Result<()>>;
 
-    /// From here on exactly these members have trouble with their disks, those that join as well.
-    ///
-    /// # Errors
-    /// These members use the machine's disks.
-    fn set_disks(&mut self, disks: &BTreeMap<usize, Trouble>) -> Result<()> {
+    /// Replaces the set of disk faults. They also apply to members that join later.
+    fn set_disks(&mut self, disks: &BTreeMap<usize, DiskFault>) -> Result<()> {
         ensure!(disks.is_empty(), "the members' disks are the machine's");
         Ok(())
     }
 
-    /// From here on exactly these members have wrong clocks, each counted from the moment when its
-    /// entry came or changed. A clock that is no longer named is right again at once.
-    ///
-    /// # Errors
-    /// These members use the machine's clock.
+    /// Replaces the set of clock skews. Each skew counts from the moment its entry was added or changed. A clock that
+    /// is no longer listed is corrected immediately.
     fn set_clocks(&mut self, clocks: &BTreeMap<usize, Skew>) -> Result<()> {
         ensure!(clocks.is_empty(), "the members' clocks are the machine's");
         Ok(())
     }
 
-    /// Changes members' lives. Those that are killed together do not see each other die: all are signalled before
-    /// it waits for any. `done` is told of each change as soon as it is made; what a power cut takes is drawn from
-    /// `random`. A member that refuses to run has been started all the same, and `has_ended` tells of it.
+    /// Applies the transitions. Members that are killed together don't see each other die, because all are signaled
+    /// before any is waited for. `done` is called right after each change. `random` decides what a power cut loses. A
+    /// member that exits on startup still counts as started, and `has_ended` reports it.
     ///
-    /// # Errors
-    /// A change cannot be made; those of which `done` was told have been.
-    fn change_lives<'a>(
+    /// After an error, the changes already reported to `done` remain in effect.
+    fn apply_transitions<'a>(
         &'a mut self,
         transitions: &'a [Transition],
         random: &'a mut StdRng,
         done: &'a mut (dyn FnMut(Transition) + Send),
     ) -> BoxFuture<'a, Result<()>>;
 
-    /// Harms what the disk of a member that is down holds. In words what was harmed.
-    ///
-    /// # Errors
-    /// There is no such thing, or it cannot be done.
+    /// Damages the files of a stopped member. Returns a description of the damage.
     fn damage<'a>(
         &'a mut self,
         node: usize,
         _what: Store,
-        _how: Harm,
+        _how: Corruption,
         _random: &'a mut StdRng,
     ) -> BoxFuture<'a, Result<String>> {
         Box::pin(async move { bail!("n{node}: the members' disks are the machine's") })
     }
 
-    /// Room for one more member, which is to be added to the cluster before it is started; it
-    /// answers its number. What the world does now it does to that one too.
-    ///
-    /// # Errors
-    /// There is no room.
-    fn enlist(&mut self) -> BoxFuture<'_, Result<usize>>;
+    /// Prepares a new member and returns its number. The caller must add it to the cluster before starting it. Active
+    /// faults apply to it too.
+    fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>>;
 
-    /// Tells a member that is not started yet whom it will find: those behind `peer_urls`, itself among
-    /// them.
-    ///
-    /// # Errors
-    /// A URL is no member's.
-    fn introduce(&mut self, node: usize, peer_urls: &[String]) -> Result<()>;
+    /// Sets the initial cluster of a member that hasn't started yet. `peer_urls` includes the member's own URL.
+    fn set_initial_cluster(&mut self, node: usize, peer_urls: &[String]) -> Result<()>;
 
-    /// Starts a member that was enlisted.
-    ///
-    /// # Errors
-    /// It cannot be started.
+    /// Starts a member that `prepare_member` prepared.
     fn start(&mut self, node: usize) -> BoxFuture<'_, Result<()>>;
 
     /// Kills a member, if it runs.
-    ///
-    /// # Errors
-    /// There is no such node.
     fn kill(&mut self, node: usize) -> BoxFuture<'_, Result<()>>;
 
     /// Forgets a member that was removed from the cluster, and kills it if it runs.
-    ///
-    /// # Errors
-    /// There is no such node.
     fn retire(&mut self, node: usize) -> BoxFuture<'_, Result<()>>;
 
-    /// Ends all members as an operator would; who has not ended within `limit` is killed, and named.
+    /// Stops all members gracefully. Kills and returns those that are still running after `limit`.
     fn end(&mut self, limit: Duration) -> LocalBoxFuture<'_, Vec<(usize, anyhow::Error)>>;
 }

@@ -1,14 +1,14 @@
-//! A cluster that the laboratory did not start: all it knows are the client URLs.
+//! An external cluster, known only by its client URLs.
 //!
-//! Its members can be asked and written to; its processes and its links are not ours to touch. What can
-//! happen to it comes through its doors, [`FAULTS`].
+//! The tests can read and write, but can't touch the processes or links. Only faults that use the API are possible: see
+//! [`FAULTS`].
 
 use crate::observe::{self, Observation, Observer};
 use crate::wait::until_ok;
 use anyhow::{Context, Result, ensure};
 use std::time::Duration;
 
-/// What can be done to such a cluster, for a report.
+/// The report's note on which faults an external cluster supports.
 pub const FAULTS: &str = "Of a cluster that the laboratory did not start only what its API offers can \
     be done to it: leadership transfers, slow consumers. No member is added, no process is killed or paused and no link is cut.";
 
@@ -19,11 +19,8 @@ pub struct Endpoints {
 }
 
 impl Endpoints {
-    /// Reads `host:port,http://host:port,…`, one of each member; they are numbered in this order,
-    /// from 1.
-    ///
-    /// # Errors
-    /// There is none, or one over TLS, which the laboratory does not speak.
+    /// Parses `host:port,http://host:port,…`, with one endpoint per member. Members are numbered from 1 in this order.
+    /// TLS endpoints are not supported.
     pub fn parse(text: &str) -> Result<Self> {
         let words = text.split(',').map(str::trim);
         let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
@@ -43,15 +40,12 @@ impl Endpoints {
         Ok(Self { urls })
     }
 
-    /// 1, 2, ….
+    /// The member numbers, from 1.
     pub fn nodes(&self) -> impl Iterator<Item = usize> + use<> {
         1..=self.urls.len()
     }
 
-    /// Of a node that [`Endpoints::nodes`] names.
-    ///
-    /// # Errors
-    /// There is no such node.
+    /// The client URL of one of [`Endpoints::nodes`].
     pub fn client_url(&self, node: usize) -> Result<String> {
         let url = node.checked_sub(1).and_then(|at| self.urls.get(at));
         url.cloned().with_context(|| {
@@ -66,28 +60,19 @@ impl Endpoints {
         self.urls.clone()
     }
 
-    /// For those who look at `node` often.
-    ///
-    /// # Errors
-    /// There is no such node.
+    /// Returns an observer, for callers that poll `node`.
     pub fn observer(&self, node: usize) -> Result<Observer> {
         Observer::new(&self.client_url(node)?, None)
     }
 
-    /// What `node` says of itself.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Fetches the status of `node`.
     pub async fn observe(&self, node: usize, with_hash: bool) -> Result<Observation> {
         let mut observer = self.observer(node)?;
-        let seen = observer.look(with_hash, observe::PATIENCE).await;
+        let seen = observer.observe(with_hash, observe::STATUS_TIMEOUT).await;
         seen.with_context(|| format!("node {node}"))
     }
 
-    /// Waits until every member answers and knows a leader, each endpoint another member.
-    ///
-    /// # Errors
-    /// Not within `limit`.
+    /// Waits until every endpoint responds, knows a leader and belongs to a different member.
     pub async fn wait_serving(&self, limit: Duration) -> Result<()> {
         until_ok("every endpoint to answer", limit, async || {
             let mut seen = Vec::new();
@@ -109,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn endpoints_are_read_with_or_without_their_scheme() {
+    fn endpoints_parse_with_or_without_a_scheme() {
         let two = Endpoints::parse("10.0.0.1:2379, http://10.0.0.2:2379/").unwrap();
         assert_eq!(two.nodes().collect::<Vec<_>>(), [1, 2]);
         assert_eq!(two.client_url(2).unwrap(), "http://10.0.0.2:2379");

@@ -1,26 +1,27 @@
-//! Who listens where.
+//! The addresses that members and proxies listen on.
 //!
-//! Every cluster claims its own loopback address (all of 127.0.0.0/8 is local). That way clusters run side by side and leave
-//! the user's alone, and a restarted member finds its port free, because outgoing connections take their local ports on
-//! 127.0.0.1.
+//! Every cluster claims its own loopback address (all of 127.0.0.0/8 is local). So test clusters don't conflict with
+//! each other or with the user's own cluster. A restarted member also finds its port free, because outgoing connections
+//! take their ephemeral ports on 127.0.0.1.
 
 use anyhow::{Result, bail};
 use std::net::{Ipv4Addr, SocketAddrV4, TcpListener};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// Not etcd's own ports, because a server on 0.0.0.0:2379 holds that port on all loopback addresses.
+/// These ports differ from etcd's defaults, because a server on 0.0.0.0:2379 would occupy that port on all loopback
+/// addresses.
 const CLIENT_PORT: u16 = 22_379;
 const PEER_PORT: u16 = 22_380;
-/// For whatever else a store insists on listening for, such as metrics.
+/// A port for any additional listener that a store requires, such as one for metrics.
 const SPARE_PORT: u16 = 22_381;
-/// Between the ports of two members, as in etcd's own examples.
+/// The distance between the ports of consecutive members.
 const PORT_STEP: u16 = 10;
-/// The link from A to B listens on this + 64 A + B; what anybody dials B by, as that from 0.
+/// The proxy from A to B listens on `LINK_PORT + 64 * A + B`. B's advertised proxy uses A = 0.
 const LINK_PORT: u16 = 23_000;
-/// Nodes are numbered from 1 to this; a number is given once, so that long runs replace many.
+/// The highest node number. Numbers are never reused, and long runs replace many members.
 pub const NODES_MAX: u16 = 40;
 
-/// Distinguishes clusters of one process.
+/// A counter that gives the clusters in one process different addresses.
 static CLAIMED: AtomicU32 = AtomicU32::new(0);
 
 /// The addresses of one cluster.
@@ -31,13 +32,10 @@ pub struct Layout {
 
 impl Layout {
     /// A loopback address that no other cluster uses, found by binding it.
-    ///
-    /// # Errors
-    /// No address is free.
     pub fn claim() -> Result<Self> {
         for _ in 0..64 {
             let nth = CLAIMED.fetch_add(1, Ordering::Relaxed);
-            // The low bits of the process id and a counter; neighbours in a test run differ in both.
+            // Mix the process ID with a counter, so that concurrent tests get different addresses.
             let [_, _, high, low] = std::process::id()
                 .wrapping_mul(7)
                 .wrapping_add(nth)
@@ -138,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn two_claims_differ() {
+    fn each_claim_gets_a_different_address() {
         assert_ne!(Layout::claim().unwrap(), Layout::claim().unwrap());
     }
 }

@@ -1,4 +1,4 @@
-//! A cluster on this machine: its members, its links, and what tests ask of it.
+//! A cluster of processes on this machine: its members, its links and helpers for tests.
 
 use super::layout::{Layout, NODES_MAX};
 use super::link_state::LinkStates;
@@ -8,7 +8,7 @@ use super::program::{AUTO_TLS, MemberPlan, Program};
 use super::proxies::{Proxies, Wiring};
 use super::store;
 use super::throttle::Throttle;
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use crate::observe::{Observation, Observer};
 use crate::report::text::shortened;
 use crate::supervisor::Supervisor;
@@ -21,9 +21,10 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A machine under full load is slow; a cluster that needs longer than this is broken.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-/// Quorate's largest election timeout by default: the unit of every liveness bound.
+/// The timeout for waiting on a cluster. It is generous because a loaded machine is slow. A cluster that needs longer
+/// is broken.
+pub const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Quorate's default maximum election timeout. Every liveness bound is a multiple of it.
 pub const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// What kind of cluster to start.
@@ -34,24 +35,24 @@ pub struct Spec {
     pub layout: Layout,
     /// Data directories and logs of the members: `n1/`, `n1.log`, …
     pub dir: PathBuf,
-    /// How members reach each other. If faults can touch it, an etcd has Quorate's timers.
+    /// How members reach each other. With proxies, etcd gets the same heartbeat and election timeouts as Quorate.
     pub wiring: Wiring,
-    /// More flags for every member.
+    /// Extra flags for every member.
     pub flags: Vec<String>,
-    /// Another binary than [`Program::binary`] finds.
+    /// Overrides the binary that [`Program::binary`] finds.
     pub binary: Option<PathBuf>,
-    /// An older program that the members are at first: each is upgraded when it is started again.
+    /// An older binary that the members start with. Each member is upgraded when it restarts.
     pub upgrade_from: Option<PathBuf>,
-    /// Variables for every member, beside those of this process.
+    /// Extra environment variables for every member.
     pub environment: Vec<(String, String)>,
-    /// Each member has a [`Supervisor`], which power cuts and disk faults need.
+    /// Whether each member runs under a [`Supervisor`], which power cuts and disk faults need.
     pub supervised: bool,
-    /// Of what the wires draw at random.
+    /// Seeds the packet loss and jitter of the links.
     pub seed: u64,
 }
 
 impl Spec {
-    /// Members that reach each other directly, with the flags that they must have.
+    /// A cluster with direct connections and only the required flags.
     pub fn new(program: Program, nodes: usize, layout: Layout, dir: PathBuf) -> Self {
         Self {
             program,
@@ -69,25 +70,22 @@ impl Spec {
     }
 }
 
-/// Members and links, running. Everything ends when it is dropped.
+/// Running members and their links. Dropping it stops everything.
 #[derive(Debug)]
 pub struct Cluster {
     spec: Spec,
     members: Vec<Process>,
-    /// Numbers of members that left for ever.
+    /// The members that were permanently removed.
     retired: BTreeSet<usize>,
     proxies: Option<Proxies>,
     links: LinkStates,
     supervisors: BTreeMap<usize, Supervisor>,
-    /// Of members that a run holds back.
+    /// The CPU throttles of the members that are being slowed down.
     throttles: BTreeMap<usize, Throttle>,
 }
 
 impl Cluster {
-    /// Starts every member; [`Cluster::wait_serving`] tells when they serve.
-    ///
-    /// # Errors
-    /// A member or a link cannot be started.
+    /// Starts every member. Use [`Cluster::wait_serving`] to wait until they are ready.
     pub async fn start(spec: Spec) -> Result<Self> {
         let mut cluster = Self::prepare(spec).await?;
         for member in &mut cluster.members {
@@ -102,14 +100,11 @@ impl Cluster {
     }
 
     /// A cluster whose members have not been started yet.
-    ///
-    /// # Errors
-    /// A link cannot be opened, or a member cannot be supervised.
     pub async fn prepare(mut spec: Spec) -> Result<Self> {
         let created = std::fs::create_dir_all(&spec.dir).and_then(|()| spec.dir.canonicalize());
-        // The supervisor compares it with the kernel's paths.
+        // Use the canonical path, because the supervisor compares it with the paths that the kernel reports.
         spec.dir = created.with_context(|| format!("create {}", spec.dir.display()))?;
-        let founders: Vec<usize> = (1..=spec.nodes).collect();
+        let initial_members: Vec<usize> = (1..=spec.nodes).collect();
         let proxies = || Proxies::new(spec.program, spec.layout, spec.seed);
         let mut cluster = Self {
             proxies: (spec.wiring == Wiring::Proxies).then(proxies),
@@ -120,13 +115,13 @@ impl Cluster {
             supervisors: BTreeMap::new(),
             throttles: BTreeMap::new(),
         };
-        for &node in &founders {
-            cluster.admit(node, &founders, "new").await?;
+        for &node in &initial_members {
+            cluster.admit(node, &initial_members, "new").await?;
         }
         Ok(cluster)
     }
 
-    /// Adds the process of a member, which is one of `others`, without starting it.
+    /// Creates a member's process without starting it. `others` is its initial cluster, including itself.
     async fn admit(&mut self, node: usize, others: &[usize], state: &str) -> Result<()> {
         let (spec, data_dir) = (&self.spec, self.data_dir(node));
         let binary = spec.binary.clone();
@@ -148,12 +143,9 @@ impl Cluster {
         Ok(())
     }
 
-    /// Room for one more member, which is to be added to the cluster before it is started; it
-    /// answers its number. Its links have the faults of now too.
-    ///
-    /// # Errors
-    /// There is no binary, an address is in use, or the numbers are used up.
-    pub async fn enlist(&mut self) -> Result<usize> {
+    /// Prepares a new member and returns its number. The caller must add it to the cluster before starting it. Active
+    /// link faults apply to it too.
+    pub async fn prepare_member(&mut self) -> Result<usize> {
         let node = self.spec.nodes + 1;
         ensure!(
             node <= usize::from(NODES_MAX),
@@ -165,13 +157,10 @@ impl Cluster {
         Ok(node)
     }
 
-    /// Tells a member that is not started yet whom it will find: those behind `peer_urls`, which are
-    /// the members of now, itself among them. What [`Cluster::enlist`] assumes are all that are here;
-    /// a member that finds others than it was told gives up.
-    ///
-    /// # Errors
-    /// There is no such node, or a URL is no member's.
-    pub fn introduce(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
+    /// Sets the initial cluster of a member that hasn't started yet. `peer_urls` lists the current members, including
+    /// this one. [`Cluster::prepare_member`] assumes that all local nodes are members, and a joining member exits if
+    /// its list is wrong.
+    pub fn set_initial_cluster(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
         let mut members = Vec::new();
         for url in peer_urls {
             let mut all = 1..=self.spec.nodes;
@@ -184,9 +173,6 @@ impl Cluster {
     }
 
     /// Forgets a member that was removed from the cluster, and kills it if it runs.
-    ///
-    /// # Errors
-    /// There is no such node.
     pub fn retire(&mut self, node: usize) -> Result<()> {
         self.member(node)?.kill();
         self.throttles.remove(&node);
@@ -198,7 +184,7 @@ impl Cluster {
         self.spec.program
     }
 
-    /// "quorate", "etcd", or the name of another store's file.
+    /// "quorate", "etcd", or the file name of another store's binary.
     pub fn name(&self) -> String {
         let file = self.spec.binary.as_deref().and_then(Path::file_name);
         let file = file.filter(|_| self.program() == Program::Other);
@@ -208,7 +194,7 @@ impl Cluster {
         )
     }
 
-    /// 1, 2, …, without those that left.
+    /// The numbers of the current members.
     pub fn nodes(&self) -> impl Iterator<Item = usize> + use<> {
         let retired = self.retired.clone();
         (1..=self.spec.nodes).filter(move |node| !retired.contains(node))
@@ -234,7 +220,7 @@ impl Cluster {
         self.spec.layout.client_address(node)
     }
 
-    /// By which URL the others know it as a peer.
+    /// The peer URL that the member advertises.
     pub fn peer_url(&self, node: usize) -> String {
         let Spec {
             program,
@@ -245,41 +231,36 @@ impl Cluster {
         program.peer_url(layout, node, wiring)
     }
 
-    /// Where it listens for peers itself.
+    /// The address where the member itself listens for peers.
     pub fn peer_address(&self, node: usize) -> String {
         self.spec.layout.peer_address(node)
     }
 
-    /// # Errors
-    /// There is no such node.
     pub fn member(&mut self, node: usize) -> Result<&mut Process> {
         let nodes = self.spec.nodes;
         let member = node.checked_sub(1).and_then(|at| self.members.get_mut(at));
         member.with_context(|| format!("there is no node {node}: nodes are 1 to {nodes}"))
     }
 
-    /// It has `percent` of a processor from here on, whenever it runs.
-    ///
-    /// # Errors
-    /// There is no such node.
+    /// Limits the member to `percent` of a CPU, even across restarts.
     pub fn throttle(&mut self, node: usize, percent: u32) -> Result<()> {
         let throttle = process::throttle(self.member(node)?, percent);
         self.throttles.insert(node, throttle);
         Ok(())
     }
 
-    /// It has all of a processor again.
+    /// Removes the member's CPU limit.
     pub fn unthrottle(&mut self, node: usize) {
         self.throttles.remove(&node);
     }
 
-    /// The end of its log, for error messages.
-    pub fn last_words(&self, node: usize) -> String {
+    /// The end of the member's log, for error messages.
+    pub fn log_tail(&self, node: usize) -> String {
         let member = node.checked_sub(1).and_then(|at| self.members.get(at));
         member.map_or_else(String::new, |member| last_lines(member.log()))
     }
 
-    /// None if the members reach each other directly.
+    /// The proxies between the members, or `None` if the members connect directly.
     pub fn proxies(&self) -> Option<&Proxies> {
         self.proxies.as_ref()
     }
@@ -288,10 +269,7 @@ impl Cluster {
         &self.links
     }
 
-    /// From here on every link does exactly this, to open connections too.
-    ///
-    /// # Errors
-    /// The members reach each other directly.
+    /// Replaces the state of every link, including open connections. Fails if the cluster has no proxies.
     pub fn set_links(&mut self, links: &LinkStates) -> Result<()> {
         let proxies = self.proxies.as_ref();
         proxies.context("this cluster has no proxies")?.set(links);
@@ -300,43 +278,28 @@ impl Cluster {
     }
 
     /// A client of one member whose calls take at most `deadline`.
-    ///
-    /// # Errors
-    /// Never for a node that exists.
-    pub fn door(&self, node: usize, deadline: Duration) -> Result<Door> {
-        Door::open(&self.client_url(node), deadline)
+    pub fn client(&self, node: usize, deadline: Duration) -> Result<MemberClient> {
+        MemberClient::open(&self.client_url(node), deadline)
     }
 
-    /// For those who look at `node` often.
-    ///
-    /// # Errors
-    /// Never for a node that exists.
+    /// Returns an observer, for callers that poll `node`.
     pub fn observer(&self, node: usize) -> Result<Observer> {
         let peer_url = self.spec.layout.peer_url(node);
         let inspected_at = self.spec.program.inspected_at(&peer_url);
         Observer::new(&self.client_url(node), inspected_at)
     }
 
-    /// What `node` says of itself.
-    ///
-    /// # Errors
-    /// It does not answer.
+    /// Fetches the status of `node`.
     pub async fn observe(&self, node: usize, with_hash: bool) -> Result<Observation> {
         members::observe(self, node, with_hash).await
     }
 
     /// Waits until each of `nodes` answers a linearizable read.
-    ///
-    /// # Errors
-    /// Not within `limit`, or a member has ended.
     pub async fn wait_serving(&mut self, nodes: &[usize], limit: Duration) -> Result<()> {
         members::wait_serving(self, nodes, limit).await
     }
 
-    /// Waits until one of `among` leads and the others of them follow it.
-    ///
-    /// # Errors
-    /// Not within `limit`.
+    /// Waits until one of `among` is the leader and the rest follow it.
     pub async fn wait_leader(&self, among: &[usize], limit: Duration) -> Result<usize> {
         until_ok(format!("a leader among {among:?}"), limit, async || {
             let mut seen = Vec::new();
@@ -354,16 +317,13 @@ impl Cluster {
         .await
     }
 
-    /// Waits until `nodes` have applied the same log and hold the same state; returns its hash.
-    /// Writers must be at rest.
-    ///
-    /// # Errors
-    /// They differ at the same position, or do not meet within `limit`.
+    /// Waits until `nodes` have applied the same log, and returns the hash of their state. Writers must have stopped.
+    /// Fails if the states differ at the same log position.
     pub async fn wait_same_state(&self, nodes: &[usize], limit: Duration) -> Result<String> {
         members::wait_same_state(self, nodes, limit).await
     }
 
-    /// SIGTERM to all at once; those that have not ended within `limit` are killed, and named.
+    /// Sends SIGTERM to all members at once. Kills and returns those that are still running after `limit`.
     pub async fn terminate_all(&mut self, limit: Duration) -> Vec<(usize, anyhow::Error)> {
         let members = self.members.iter_mut();
         let stopping = members.map(|member| process::terminate(member, limit));
@@ -374,22 +334,17 @@ impl Cluster {
             .collect()
     }
 
-    /// The files of a member, whether it runs or not.
+    /// The member's data directory, whether or not the member is running.
     pub fn data_dir(&self, node: usize) -> PathBuf {
         data_dir(&self.spec, node)
     }
 
-    /// # Errors
-    /// The cluster is not supervised.
     pub fn supervisor(&self, node: usize) -> Result<&Supervisor> {
         let supervisor = self.supervisors.get(&node);
         supervisor.with_context(|| format!("n{node} is not supervised"))
     }
 
-    /// Kills these members at once, and takes back a random part of what they had not synced. They stay down.
-    ///
-    /// # Errors
-    /// The cluster is not supervised, or a file cannot be changed.
+    /// Kills these members at once and discards a random part of their unsynced writes. They stay down.
     pub fn cut_power(&mut self, nodes: &[usize], random: &mut StdRng) -> Result<()> {
         for &node in nodes {
             self.member(node)?.signal_kill();
@@ -420,8 +375,8 @@ impl ClusterMembers for Cluster {
         Ok(Some(format!("see {}", member.log().display())))
     }
 
-    fn last_words(&self, node: usize) -> String {
-        self.last_words(node)
+    fn log_tail(&self, node: usize) -> String {
+        self.log_tail(node)
     }
 }
 
@@ -457,7 +412,7 @@ fn last_lines(log: &Path) -> String {
     let bytes = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&bytes);
     let mut lines: Vec<String> = text.lines().map(shortened).collect();
-    // A usage error comes first, and a crash last.
+    // Keep the first line and the last three, because usage errors appear at the start of a log and crashes at the end.
     if lines.len() > 5 {
         lines.splice(1..lines.len() - 3, ["…".to_owned()]);
     }

@@ -1,4 +1,4 @@
-//! A cluster of real processes as a run sees it.
+//! Implements `ControlledCluster` for real processes.
 
 use super::controlled::{BoxFuture, ControlledCluster, LocalBoxFuture, Transition};
 use super::link_state::LinkStates;
@@ -6,7 +6,7 @@ use super::local::Cluster;
 use super::proxies::Proxies;
 use crate::history::timeline::Life;
 use crate::schedule::effect::World;
-use crate::schedule::fault::{Fault, Trouble};
+use crate::schedule::fault::{DiskFault, Fault};
 use anyhow::{Context as _, Result};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -33,15 +33,26 @@ impl ControlledCluster for Cluster {
     fn cannot(&self, fault: &Fault, world: &World) -> Option<String> {
         let why = match fault {
             Fault::Disk {
-                trouble: Trouble::ReadError,
+                trouble: DiskFault::ReadError,
                 ..
             } => "only the simulation can fail reads",
+            Fault::Disk {
+                trouble: DiskFault::NearlyFull { .. },
+                ..
+            } => "only the simulation can limit a disk's free space",
+            Fault::Degrade { quality, .. } if quality.lookup_ms > 0 => {
+                "only the simulation can delay name lookups"
+            }
             Fault::Damage { .. } => "only the simulation can damage files",
             Fault::Clock { .. } => "only the simulation can change a member's clock",
             _ if fault.needs_supervisor() && self.supervisor(1).is_err() => {
                 "this kernel doesn't let the laboratory intercept system calls"
             }
-            _ if world.links.ways().any(|(.., way)| way.is_of_messages()) => {
+            _ if world
+                .links
+                .faulty_links()
+                .any(|(.., link)| link.needs_whole_messages()) =>
+            {
                 "TCP hides duplicated and reordered packets"
             }
             _ => return None,
@@ -53,15 +64,15 @@ impl ControlledCluster for Cluster {
         Box::pin(async { self.set_links(links) })
     }
 
-    fn set_disks(&mut self, disks: &BTreeMap<usize, Trouble>) -> Result<()> {
+    fn set_disks(&mut self, disks: &BTreeMap<usize, DiskFault>) -> Result<()> {
         for node in Self::nodes(self) {
-            let trouble = disks.get(&node).copied();
-            self.supervisor(node)?.set_trouble(trouble);
+            let fault = disks.get(&node).copied();
+            self.supervisor(node)?.set_disk_fault(fault);
         }
         Ok(())
     }
 
-    fn change_lives<'a>(
+    fn apply_transitions<'a>(
         &'a mut self,
         transitions: &'a [Transition],
         random: &'a mut StdRng,
@@ -79,12 +90,12 @@ impl ControlledCluster for Cluster {
         })
     }
 
-    fn enlist(&mut self) -> BoxFuture<'_, Result<usize>> {
-        Box::pin(self.enlist())
+    fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>> {
+        Box::pin(self.prepare_member())
     }
 
-    fn introduce(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
-        self.introduce(node, peer_urls)
+    fn set_initial_cluster(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
+        self.set_initial_cluster(node, peer_urls)
     }
 
     fn start(&mut self, node: usize) -> BoxFuture<'_, Result<()>> {
@@ -107,7 +118,7 @@ impl ControlledCluster for Cluster {
     }
 }
 
-/// Changes one member's life. A member that is to die has its signal already.
+/// Applies one transition. If the member is to be killed, it has already been signaled.
 fn change_life(cluster: &mut Cluster, transition: Transition, random: &mut StdRng) -> Result<()> {
     let node = transition.node;
     cluster.unthrottle(node);

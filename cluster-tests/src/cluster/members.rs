@@ -1,71 +1,55 @@
-//! What can be asked of the members of a cluster, whatever it is made of, and waiting for them.
+//! Queries and waits that work on the members of any cluster.
 //!
-//! A [`Cluster`](super::local::Cluster) of real processes has such members; a simulation inside one process,
-//! which serves the same API ([`crate::dial`]), has them too.
+//! The trait is implemented by a [`Cluster`](super::local::Cluster) of real processes and by the in-process simulation,
+//! which serves the same API ([`crate::dial`]).
 
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use crate::observe::{self, Observation, Observer};
-use crate::wait::{Look, until, until_ok};
+use crate::wait::{Attempt, until, until_ok};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::time::Duration;
 
-/// Members are numbered from 1, in the order of their coming; numbers are not given twice.
+/// Members are numbered from 1 in the order they join. Numbers are never reused.
 pub trait ClusterMembers: Send + Sync {
-    /// Where clients ask it: `http://host:port`.
+    /// The member's client URL: `http://host:port`.
     fn client_url(&self, node: usize) -> String;
 
-    /// For callers that look at `node` often.
-    ///
-    /// # Errors
-    /// There is no such node.
+    /// Returns an observer, for callers that poll `node`.
     fn observer(&self, node: usize) -> Result<Observer>;
 
     /// A client of one member whose calls take at most `deadline`.
-    ///
-    /// # Errors
-    /// Never for a node that exists.
-    fn door(&self, node: usize, deadline: Duration) -> Result<Door> {
-        Door::open(&self.client_url(node), deadline)
+    fn client(&self, node: usize, deadline: Duration) -> Result<MemberClient> {
+        MemberClient::open(&self.client_url(node), deadline)
     }
 
-    /// If a member that was started and not killed since does not run: why, or where that can be read,
-    /// in words.
-    ///
-    /// # Errors
-    /// There is no such node.
+    /// If the member has exited without being killed, returns the reason or where to find it.
     fn has_ended(&mut self, node: usize) -> Result<Option<String>>;
 
-    /// The end of what it had to say, for a message; empty for nothing.
-    fn last_words(&self, _node: usize) -> String {
+    /// The end of the member's log, for error messages. Empty if there is none.
+    fn log_tail(&self, _node: usize) -> String {
         String::new()
     }
 }
 
-/// What `node` says of itself.
-///
-/// # Errors
-/// It does not answer.
+/// Fetches the status of `node`.
 pub async fn observe(
     members: &dyn ClusterMembers,
     node: usize,
     with_hash: bool,
 ) -> Result<Observation> {
     let mut observer = members.observer(node)?;
-    let seen = observer.look(with_hash, observe::PATIENCE).await;
+    let seen = observer.observe(with_hash, observe::STATUS_TIMEOUT).await;
     seen.with_context(|| format!("node {node}"))
 }
 
 /// Waits until each of `nodes` answers a linearizable read.
-///
-/// # Errors
-/// Not within `limit`, or a member has ended.
 pub async fn wait_serving(
     members: &mut dyn ClusterMembers,
     nodes: &[usize],
     limit: Duration,
 ) -> Result<()> {
     for &node in nodes {
-        let mut door = members.door(node, Duration::from_secs(2))?;
+        let mut client = members.client(node, Duration::from_secs(2))?;
         let url = members.client_url(node);
         let ended = until(
             format!("n{node} to answer a read at {url}"),
@@ -73,33 +57,30 @@ pub async fn wait_serving(
             async || {
                 match members.has_ended(node) {
                     Ok(None) => {}
-                    ended => return Look::Ready(ended.map(|_| true)),
+                    ended => return Attempt::Ready(ended.map(|_| true)),
                 }
-                match door.get("/health").await {
-                    Ok(_) => Look::Ready(Ok(false)),
+                match client.get("/health").await {
+                    Ok(_) => Attempt::Ready(Ok(false)),
                     Err(status) => {
-                        Look::NotYet(format!("{:?}: {}", status.code(), status.message()))
+                        Attempt::NotYet(format!("{:?}: {}", status.code(), status.message()))
                     }
                 }
             },
         );
         let ended = ended.await;
-        let ended = ended.map_err(|error| match members.last_words(node) {
+        let ended = ended.map_err(|error| match members.log_tail(node) {
             words if words.is_empty() => error,
             words => anyhow::anyhow!("{error:#}; {words}"),
         });
         if ended?? {
-            bail!("n{node} exited; {}", members.last_words(node));
+            bail!("n{node} exited; {}", members.log_tail(node));
         }
     }
     Ok(())
 }
 
-/// Waits until `nodes` have applied the same log and hold the same state; returns its hash.
-/// Writers must be at rest.
-///
-/// # Errors
-/// They differ at the same position, or do not meet within `limit`.
+/// Waits until `nodes` have applied the same log, and returns the hash of their state. Writers must have stopped. Fails
+/// if the states differ at the same log position.
 pub async fn wait_same_state(
     members: &dyn ClusterMembers,
     nodes: &[usize],

@@ -1,14 +1,14 @@
-//! The clusters that the laboratory works on, and what it does to them. Members are numbered from 1.
+//! The clusters that the laboratory tests, and the faults it applies to them. Members are numbered from 1.
 //!
-//! | file | idea |
+//! | file | contents |
 //! |---|---|
-//! | [`local`] | real processes on this machine: starting them, waiting until they serve, who leads |
-//! | [`program`] [`store`] | the command lines of Quorate and etcd; that of any other store, with placeholders |
-//! | [`layout`] | who listens where; a loopback address for each cluster |
-//! | [`process`] [`throttle`] | ending a member politely, and what it uses; a share of the CPU |
+//! | [`local`] | real processes on this machine: starting them, waiting until they serve, finding the leader |
+//! | [`program`] [`store`] | the command lines of Quorate and etcd, and of any other store, with placeholders |
+//! | [`layout`] | listen addresses, with a loopback address for each cluster |
+//! | [`process`] [`throttle`] | stopping a member gracefully, measuring its resource use, limiting its CPU |
 //! | [`proxies`] | the links between members, each direction of which can be cut |
-//! | [`members`] | what can be asked of any cluster's members, and waiting for them |
-//! | [`controlled`] `local_controlled` | a cluster as a run sees it, real or simulated; real processes as such a cluster |
+//! | [`members`] | queries and waits that work on any cluster |
+//! | [`controlled`] `local_controlled` | the interface that a run uses, and its implementation for real processes |
 //! | [`endpoints`] | a cluster that the laboratory did not start |
 
 pub mod controlled;
@@ -23,4 +23,4 @@ pub mod proxies;
 pub mod store;
 pub mod throttle;
 
-pub use quorate_rig::lines::{link_state, topology};
+pub use quorate_rig::links::{link_state, topology};

@@ -1,17 +1,16 @@
-//! What the laboratory does with a member's process beyond what `quorate dev` does: it ends it politely,
-//! and measures it.
+//! Process handling that `quorate dev` doesn't need: graceful termination and resource measurements.
 //!
-//! Nothing outlives the laboratory: a process that [`new`] made is started through `setpriv --pdeathsig`, so
-//! the kernel kills it when this program ends, however that happens.
+//! No child process outlives this program. [`new`] starts each one through `setpriv --pdeathsig`, so the kernel kills
+//! it when this program exits for any reason.
 
 use super::throttle::Throttle;
-use crate::wait::{Look, until};
+use crate::wait::{Attempt, until};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{SIGKILL, killpg};
 use nix::sys::wait::{WaitPidFlag, waitpid};
 use nix::unistd::Pid;
-use quorate_rig::identity::Signal;
 pub use quorate_rig::process::Process;
+use quorate_rig::process_handle::Signal;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
@@ -21,15 +20,14 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_millis(10);
 const PAGE_BYTES: u64 = 4096;
 
-/// A program that dies with this one.
+/// Creates a process that dies when this program does.
 pub fn new(binary: PathBuf, arguments: Vec<String>, log: PathBuf) -> Process {
-    Process::new(binary, arguments, log).ending_with_us()
+    Process::new(binary, arguments, log).killed_with_parent()
 }
 
-/// SIGTERM, and waits for the end. Fine if it does not run.
+/// Sends SIGTERM and waits for the process to exit. Does nothing if it isn't running.
 ///
-/// # Errors
-/// It has not ended within `limit`; it is killed then.
+/// If it is still running after `limit`, it is killed and the call fails.
 pub async fn terminate(process: &mut Process, limit: Duration) -> Result<()> {
     if process.pid().is_none() {
         return Ok(());
@@ -43,8 +41,8 @@ pub async fn terminate(process: &mut Process, limit: Duration) -> Result<()> {
         "the process to end on SIGTERM",
         limit,
         async || match process.pid() {
-            None => Look::Ready(()),
-            Some(pid) => Look::NotYet(format!("process {pid} runs")),
+            None => Attempt::Ready(()),
+            Some(pid) => Attempt::NotYet(format!("process {pid} runs")),
         },
     );
     let ended = ended.await;
@@ -53,15 +51,16 @@ pub async fn terminate(process: &mut Process, limit: Duration) -> Result<()> {
     ended
 }
 
-/// Kills it, and waits until whatever it has started is gone too. A store's script may leave the real server behind, holding
-/// a lock or about to write.
+/// Kills the process, and waits until its child processes are gone too. A store's wrapper script can otherwise leave
+/// the real server running, still holding a lock or about to write.
 pub fn kill(process: &mut Process) {
     let group = process.identity().pid();
     process.kill();
     end_group(group);
 }
 
-/// Gives up after a second, in case an orphan belongs to an init that is slow to reap it.
+/// Kills the process group and waits for it to disappear. Gives up after a second, because init can be slow to reap
+/// orphans.
 fn end_group(group: Option<u32>) {
     let Some(group) = group.and_then(|id| i32::try_from(id).ok()) else {
         return;
@@ -74,27 +73,23 @@ fn end_group(group: Option<u32>) {
     }
 }
 
-/// Waits for it to end by itself.
-///
-/// # Errors
-/// It still runs at the limit, or was never started.
+/// Waits for the process to exit on its own.
 pub async fn exit_status(process: &mut Process, limit: Duration) -> Result<ExitStatus> {
     let has_ended = process.exit_status().is_some();
     let was_running = has_ended || process.identity().pid().is_some();
     ensure!(was_running, "it was not running");
     until("the process to exit", limit, async || {
         match process.exit_status() {
-            None => Look::NotYet("it runs".to_owned()),
-            Some(status) => Look::from_result(status.context("ask for its end")),
+            None => Attempt::NotYet("it runs".to_owned()),
+            Some(status) => Attempt::from_result(status.context("ask for its end")),
         }
     })
     .await
 }
 
-/// Runs a program to its end, and answers all that it said.
+/// Runs a program to completion and returns its output.
 ///
-/// # Errors
-/// It failed, or did not end within `limit`; it is killed then.
+/// Fails if the program fails, or has to be killed because it exceeds `limit`.
 pub async fn run(
     binary: PathBuf,
     arguments: Vec<String>,
@@ -114,29 +109,23 @@ pub async fn run(
     Ok(said)
 }
 
-/// It gets this much of the CPU, from 1 to 99 percent, until the answer is dropped.
+/// Limits the process to `percent` (1 to 99) of a CPU until the returned guard is dropped.
 pub fn throttle(process: &Process, percent: u32) -> Throttle {
     Throttle::new(process.identity(), percent)
 }
 
-/// CPU time used so far, all threads, user and system.
-///
-/// # Errors
-/// It does not run.
+/// The user and system CPU time that all threads of the process have used so far.
 pub fn cpu_time(process: &mut Process) -> Result<Duration> {
     cpu_time_of(&process.pid().context("it does not run")?.to_string())
 }
 
-/// CPU time of its threads, by their names: those that share one are added up.
-///
-/// # Errors
-/// It does not run.
+/// CPU time by thread name. Threads with the same name are summed.
 pub fn cpu_time_by_thread(process: &mut Process) -> Result<BTreeMap<String, Duration>> {
     let pid = process.pid().context("it does not run")?;
     let mut times = BTreeMap::new();
     for thread in std::fs::read_dir(format!("/proc/{pid}/task")).context("list threads")? {
         let thread = thread.context("list threads")?.path();
-        // One that ends now counts no more.
+        // Skip a thread that has just exited.
         let Ok(name) = std::fs::read_to_string(thread.join("comm")) else {
             continue;
         };
@@ -148,10 +137,7 @@ pub fn cpu_time_by_thread(process: &mut Process) -> Result<BTreeMap<String, Dura
     Ok(times)
 }
 
-/// Bytes of memory that are resident.
-///
-/// # Errors
-/// It does not run.
+/// Resident memory in bytes.
 pub fn resident_bytes(process: &mut Process) -> Result<u64> {
     let pid = process.pid().context("it does not run")?;
     let statm = std::fs::read_to_string(format!("/proc/{pid}/statm")).context("read statm")?;
@@ -162,10 +148,7 @@ pub fn resident_bytes(process: &mut Process) -> Result<u64> {
     Ok(pages.parse::<u64>().context("statm without numbers")? * PAGE_BYTES)
 }
 
-/// CPU time of this very process.
-///
-/// # Errors
-/// /proc is not there.
+/// CPU time of the current process.
 pub fn own_cpu_time() -> Result<Duration> {
     cpu_time_of("self")
 }
@@ -175,7 +158,7 @@ fn file_name(path: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// Of a process, or of a thread: `1` or `1/task/2`.
+/// `pid` names a process (`1`) or a thread (`1/task/2`).
 fn cpu_time_of(pid: &str) -> Result<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).context("read stat")?;
     // The second field, the command, is in parentheses and may hold anything.
@@ -200,7 +183,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_ends_when_it_is_asked_to() {
+    async fn terminate_stops_a_paused_process() {
         let dir = tempfile::tempdir().unwrap();
         let mut process = sleeper(dir.path());
         process.start().unwrap();
@@ -212,7 +195,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn its_end_and_its_output_are_seen() {
+    async fn exit_status_and_output_are_captured() {
         let dir = tempfile::tempdir().unwrap();
         let arguments = vec!["-c".into(), "echo word; exit 3".into()];
         let mut process = new("/bin/sh".into(), arguments, dir.path().join("log"));
@@ -225,7 +208,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_program_said_is_told_whether_it_failed_or_not() {
+    async fn run_returns_output_on_success_and_failure() {
         let dir = tempfile::tempdir().unwrap();
         let run = |script: &str| {
             let arguments = vec!["-c".to_owned(), script.to_owned()];
@@ -238,13 +221,13 @@ mod tests {
         assert!(failed.contains("why"), "{failed}");
     }
 
-    /// Not before setpriv has become the program.
+    /// False until `setpriv` has executed `sleep`.
     fn is_sleep(pid: u32) -> bool {
         std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|comm| comm == "sleep\n")
     }
 
     #[tokio::test]
-    async fn it_lives_longer_than_the_thread_that_started_it_and_dies_with_the_program() {
+    async fn child_dies_with_the_program_but_not_with_its_spawning_thread() {
         const INSIDE: &str = "CLUSTER_TESTS_DIES";
         if let Some(file) = std::env::var_os(INSIDE) {
             let file = PathBuf::from(file);
@@ -263,21 +246,25 @@ mod tests {
         }
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("pid");
-        let name = "cluster::process::tests::it_lives_longer_than_the_thread_that_started_it_and_\
-                    dies_with_the_program";
+        // The test harness names each thread after its test.
+        let thread = std::thread::current();
+        let name = thread.name().unwrap();
         let mut program = Command::new(std::env::current_exe().unwrap());
         program
             .args([name, "--exact"])
             .env(INSIDE, &file)
             .stdout(Stdio::null());
-        assert!(!program.status().unwrap().success(), "it aborts");
+        assert!(
+            !program.status().unwrap().success(),
+            "the child should abort"
+        );
         let pid: u32 = std::fs::read_to_string(file).unwrap().parse().unwrap();
         until(
             "the process to die",
             Duration::from_secs(10),
             async || match is_sleep(pid) {
-                false => Look::Ready(()),
-                true => Look::NotYet("it sleeps".to_owned()),
+                false => Attempt::Ready(()),
+                true => Attempt::NotYet("still running".to_owned()),
             },
         )
         .await
@@ -285,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn time_and_memory_are_read() {
+    fn cpu_time_and_memory_are_measured() {
         let before = own_cpu_time().unwrap();
         let mut sum = 0_u64;
         while own_cpu_time().unwrap() < before + Duration::from_millis(30) {

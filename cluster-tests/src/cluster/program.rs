@@ -7,7 +7,7 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-/// The servers that the laboratory drives.
+/// The servers that the tests can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Program {
     Quorate,
@@ -29,17 +29,14 @@ impl fmt::Display for Program {
 }
 
 impl Program {
-    /// The binary: what `QUORATE_BIN` or `ETCD_BIN` names; else `quorate` beside this program, as
-    /// cargo puts it, or `etcd` on the path.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Finds the binary. Uses `QUORATE_BIN` or `ETCD_BIN` if set. Otherwise looks for `quorate` next to this program,
+    /// where cargo puts it, or for `etcd` on the `PATH`.
     pub fn binary(self) -> Result<PathBuf> {
         let named = |variable| std::env::var_os(variable).map(PathBuf::from);
         match self {
             Self::Quorate => {
                 let here = std::env::current_exe().context("where this program is")?;
-                // Tests run one directory further down.
+                // Also look in the parent directory, because cargo puts test binaries one level deeper.
                 let beside = here.ancestors().skip(1).take(2);
                 let mut beside = beside.map(|dir| dir.join("quorate"));
                 let found = named("QUORATE_BIN").or_else(|| beside.find(|path| path.is_file()));
@@ -52,7 +49,8 @@ impl Program {
         }
     }
 
-    /// What etcd needs to have Quorate's timers, which the bounds of faults are made for.
+    /// Flags that give etcd the same heartbeat and election timeouts as Quorate. The liveness bounds assume those
+    /// timeouts.
     pub fn timers(self) -> &'static [&'static str] {
         match self {
             Self::Quorate | Self::Other => &[],
@@ -64,13 +62,13 @@ impl Program {
         }
     }
 
-    /// Where a member that listens for peers at `peer_url` can be inspected, if it can.
+    /// The URL for `Inspect` calls, which only Quorate supports.
     pub fn inspected_at(self, peer_url: &str) -> Option<&str> {
         (self == Self::Quorate).then_some(peer_url)
     }
 
-    /// By which URL others know `node` as a peer. etcd's members dial what is advertised, so it is
-    /// the proxy's; Quorate's are told to dial proxies in its place.
+    /// The peer URL that `node` advertises. etcd dials advertised URLs, so it advertises the proxy's. Quorate
+    /// advertises its real URL, and `--peer-dial` redirects it to the proxies.
     pub fn peer_url(self, layout: Layout, node: usize, wiring: Wiring) -> String {
         match (self, wiring) {
             (Self::Etcd | Self::Other, Wiring::Proxies) => {
@@ -80,7 +78,7 @@ impl Program {
         }
     }
 
-    /// `n1=http://…,n2=http://…`
+    /// The value of `--initial-cluster`, such as `n1=http://…,n2=http://…`.
     pub fn initial_cluster(self, plan: &MemberPlan<'_>) -> String {
         let url = |node| self.peer_url(plan.layout, node, plan.wiring);
         let members = plan.others.iter();
@@ -88,7 +86,7 @@ impl Program {
         members.collect::<Vec<_>>().join(",")
     }
 
-    /// Everything after the binary.
+    /// The member's arguments, without the binary.
     pub fn arguments(self, plan: &MemberPlan<'_>) -> Vec<String> {
         let MemberPlan {
             layout,
@@ -102,7 +100,7 @@ impl Program {
         } = *plan;
         let mut clients = layout.client_url(node);
         if makes_certificate {
-            // Both on one port.
+            // Plain HTTP and TLS share one port.
             clients = format!("{clients},https://{}", layout.client_address(node));
         }
         let mut arguments = Vec::new();
@@ -129,7 +127,7 @@ impl Program {
                 .flat_map(|(flag, value)| [flag.to_owned(), value]),
         );
         if wiring == Wiring::Proxies && self == Self::Quorate {
-            // Of members that are still to join too: the flag is for life.
+            // Include members that may join later, because the flag can't change while the process runs.
             let dials: Vec<String> = (1..=usize::from(NODES_MAX))
                 .filter(|to| *to != node)
                 .map(|to| {
@@ -143,19 +141,19 @@ impl Program {
     }
 }
 
-/// What a member's command line is made of.
+/// The inputs to a member's command line.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberPlan<'a> {
     pub layout: Layout,
     pub node: usize,
-    /// The members of its `--initial-cluster`, itself among them.
+    /// The members of its `--initial-cluster`, including itself.
     pub others: &'a [usize],
     pub data_dir: &'a Path,
     /// `new` or `existing`.
     pub state: &'a str,
     pub token: &'a str,
     pub wiring: Wiring,
-    /// With [`AUTO_TLS`] among its flags: clients may speak TLS too.
+    /// Whether [`AUTO_TLS`] is among its flags, so that clients can also use TLS.
     pub makes_certificate: bool,
 }
 

@@ -1,24 +1,24 @@
-//! The proxies of a cluster, which share one state of the network.
+//! The proxies of a cluster, which share one network state.
 //!
-//! Quorate is told to dial each peer through a proxy of its own (`--peer-dial`), so there is one for
-//! every ordered pair. etcd dials what its peers advertise, so there is one for every member, which
-//! all others dial, and the kernel says who does ([`Diallers`]).
+//! Quorate dials each peer through a separate proxy (`--peer-dial`), so there is one per ordered pair. etcd dials the
+//! URLs that its peers advertise, so there is one per member, and the proxy asks the kernel which member dialed
+//! ([`Diallers`]).
 
 use super::layout::Layout;
 use super::link_state::LinkStates;
 use super::process::Process;
 use super::program::Program;
 use anyhow::Result;
-use quorate_rig::lines::diallers::Diallers;
-use quorate_rig::lines::network_conditions::NetworkConditions;
-use quorate_rig::lines::proxy::{Origin, Proxy, Target};
+use quorate_rig::links::diallers::Diallers;
+use quorate_rig::links::network_conditions::NetworkConditions;
+use quorate_rig::links::proxy::{Origin, Proxy, Target};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// How members reach each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wiring {
-    /// Nothing can be cut.
+    /// No proxies, so links can't be cut.
     Direct,
     Proxies,
 }
@@ -31,12 +31,12 @@ pub struct Proxies {
     conditions: Arc<NetworkConditions>,
     diallers: Arc<Diallers>,
     nodes: Vec<usize>,
-    /// By (who dials, who is dialled); who dials is 0 where any member may.
+    /// Keyed by (dialer, target). The dialer is 0 for a proxy that all members share.
     proxies: BTreeMap<(usize, usize), Proxy>,
 }
 
 impl Proxies {
-    /// No members yet. Loss and jitter are drawn from `seed`.
+    /// Creates an empty set of proxies. `seed` determines the packet loss and jitter.
     pub fn new(program: Program, layout: Layout, seed: u64) -> Self {
         Self {
             program,
@@ -48,11 +48,7 @@ impl Proxies {
         }
     }
 
-    /// Opens what leads to one more member and what it dials the others by. Not started yet, or its
-    /// peers will have been refused.
-    ///
-    /// # Errors
-    /// One of the addresses is in use.
+    /// Opens the proxies to and from a new member. Call this before starting it, or its connections will be refused.
     pub async fn admit(&mut self, node: usize, process: &Process) -> Result<()> {
         self.diallers.admit(node, process.identity());
         match self.program {
@@ -84,12 +80,12 @@ impl Proxies {
         Ok(())
     }
 
-    /// From here on every link does exactly this, to open connections too.
+    /// Replaces the state of every link, including open connections.
     pub fn set(&self, links: &LinkStates) {
         self.conditions.set(links);
     }
 
-    /// Which link states proxies only approach.
+    /// Describes the link faults that proxies only approximate.
     pub fn limits(&self) -> &'static str {
         match self.program {
             Program::Quorate => QUORATE_LIMITS,
@@ -113,25 +109,25 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
     use tokio::time::timeout;
 
-    const PATIENCE: Duration = Duration::from_secs(5);
-    /// Long enough for bytes that are not cut to arrive on loopback many times over.
+    const TIMEOUT: Duration = Duration::from_secs(5);
+    /// How long to wait before concluding that a link is blocked. A working loopback link delivers a byte much sooner.
     const SILENCE: Duration = Duration::from_millis(150);
 
     async fn arrives(from: &mut TcpStream, to: &mut TcpStream, cut: bool) -> bool {
         from.write_all(b"x").await.unwrap();
-        let limit = if cut { SILENCE } else { PATIENCE };
+        let limit = if cut { SILENCE } else { TIMEOUT };
         timeout(limit, to.read_exact(&mut [0])).await.is_ok()
     }
 
     #[tokio::test]
-    async fn one_direction_is_cut_whoever_dialled_and_those_who_join_are_under_it_too() {
+    async fn proxies_block_only_the_partitioned_directions_even_for_new_members() {
         let layout = Layout::claim().unwrap();
         let mut proxies = Proxies::new(Program::Quorate, layout, 7);
-        let nobody = Process::new("/bin/false".into(), Vec::new(), "/dev/null".into());
+        let unstarted = Process::new("/bin/false".into(), Vec::new(), "/dev/null".into());
         let mut pairs = Vec::new();
         let cut = LinkStates::cut(Topology::healed().and_one_way(1, 2).cuts(), Cut::Drop);
         for node in 1..=3 {
-            proxies.admit(node, &nobody).await.unwrap();
+            proxies.admit(node, &unstarted).await.unwrap();
         }
         for to in 1..=3 {
             let server = TcpListener::bind(layout.peer_address(to)).await.unwrap();
@@ -151,12 +147,12 @@ mod tests {
             assert_eq!(there, !cut, "{to} to {from}, dialled by {from}");
         }
         proxies.set(&LinkStates::cut(Topology::isolated(4, 4).cuts(), Cut::Drop));
-        proxies.admit(4, &nobody).await.unwrap();
+        proxies.admit(4, &unstarted).await.unwrap();
         let _server = TcpListener::bind(layout.peer_address(4)).await.unwrap();
         for (from, to) in [(1, 4), (4, 1)] {
             let dialler = TcpStream::connect(layout.link_address(from, to)).await;
             let heard = timeout(SILENCE, dialler.unwrap().read_exact(&mut [0])).await;
-            assert!(heard.is_err(), "{from} reaches {to}");
+            assert!(heard.is_err(), "{from} should not reach {to}");
         }
     }
 }

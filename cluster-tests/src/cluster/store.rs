@@ -1,4 +1,4 @@
-//! A store, as the command line that starts one of its members.
+//! A store under test, defined by the command line that starts one of its members.
 
 use super::layout::Layout;
 use super::local::Spec;
@@ -10,7 +10,7 @@ use std::sync::LazyLock;
 
 type Value = fn(&MemberPlan<'_>) -> String;
 
-/// Each with its help text.
+/// Each placeholder with its help text and its value.
 pub const PLACEHOLDERS: &[(&str, &str, Value)] = &[
     (
         "{data}",
@@ -61,7 +61,7 @@ pub const PLACEHOLDERS: &[(&str, &str, Value)] = &[
     ),
 ];
 
-/// Quorate or etcd as the laboratory knows them, or a command line.
+/// Quorate, etcd, or any other store given by its command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Store {
     pub program: Program,
@@ -76,8 +76,6 @@ impl From<Program> for Store {
 }
 
 impl Store {
-    /// # Errors
-    /// The placeholders are wrong.
     pub fn command(words: Vec<String>) -> Result<Self> {
         ensure!(!words.is_empty(), "the command is empty");
         for used in placeholders(&words) {
@@ -101,7 +99,7 @@ impl Store {
         placeholders(&self.words).any(|used| any.contains(&used))
     }
 
-    /// A command without placeholders gets etcd's flags.
+    /// Whether etcd's flags are appended to the command, which happens if it has no placeholders.
     pub fn has_etcds_flags(&self) -> bool {
         placeholders(&self.words).next().is_none()
     }
@@ -112,12 +110,13 @@ impl Store {
         self.has_etcds_flags() || self.uses(&["{cluster}"]) || meet_elsewhere
     }
 
-    /// Clusters differ in their address, so only one at a time can run if the store listens on all of them.
+    /// Whether the command sets a port but no host. Clusters differ only in their IP address, so if the store listens
+    /// on all addresses, only one cluster can run at a time.
     pub fn ignores_host(&self) -> bool {
         self.uses(&["{port}"]) && !self.uses(&["{host}"])
     }
 
-    /// The program, looking past `env NAME=VALUE`.
+    /// The program that the command runs, skipping a leading `env NAME=VALUE`.
     fn executable(&self) -> &str {
         let is_program = |word: &&String| *word != "env" && !word.contains('=');
         self.words.iter().find(is_program).unwrap_or(&self.words[0])
@@ -128,8 +127,6 @@ impl Store {
         path.rsplit('/').next().unwrap_or(path).to_owned()
     }
 
-    /// # Errors
-    /// There is none.
     pub fn binary(&self) -> Result<PathBuf> {
         let word = self.executable();
         which(word).with_context(|| match word.contains('/') {
@@ -138,10 +135,7 @@ impl Store {
         })
     }
 
-    /// A new cluster on an address of its own. Whatever `dir` held is deleted.
-    ///
-    /// # Errors
-    /// No address is free, or `dir` cannot be deleted.
+    /// Describes a new cluster with its own loopback address. Deletes the contents of `dir`.
     pub fn spec(&self, nodes: usize, dir: &Path) -> Result<Spec> {
         if dir.exists() {
             std::fs::remove_dir_all(dir).with_context(|| format!("delete {}", dir.display()))?;
@@ -160,7 +154,7 @@ impl fmt::Display for Store {
     }
 }
 
-/// A line that a shell splits into these words again.
+/// Joins `words` into a command line, quoted so that a shell splits it into the same words.
 pub fn shell_line(words: &[String]) -> String {
     let quoted = words.iter().map(|word| {
         let is_plain = |c: char| c.is_alphanumeric() || "-_=+/.,:@%{}".contains(c);
@@ -173,7 +167,7 @@ pub fn shell_line(words: &[String]) -> String {
     quoted.collect::<Vec<_>>().join(" ")
 }
 
-/// Lowercase words in braces. JSON and a shell's `${name}` are left alone.
+/// The placeholders in `words`, which are lowercase names in braces. JSON and a shell's `${name}` don't count.
 fn placeholders(words: &[String]) -> impl Iterator<Item = &str> {
     words
         .iter()
@@ -240,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn placeholders_are_replaced_once_and_other_braces_stay() {
+    fn expansion_replaces_only_placeholders_and_is_not_recursive() {
         assert_eq!(
             expanded(r#"sqlite://{data}/db {host}:{port} {cluster} ${name} {"a":{}} é{"#),
             r#"sqlite:///{name}/db H:22389 n1=http://H:23001,n2=http://H:23002 ${name} {"a":{}} é{"#
@@ -256,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_is_shown_as_a_shell_needs_it() {
+    fn command_is_displayed_with_shell_quoting() {
         let store = Store::command(words("env A={data} ./bin/x {client} it's {host},b")).unwrap();
         assert_eq!(
             store.to_string(),

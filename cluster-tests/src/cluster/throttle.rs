@@ -1,42 +1,39 @@
-//! A share of the CPU, without cgroups and without root: a process runs for a part of every tenth of a
-//! second and stands still for the rest.
+//! Limits CPU use without cgroups or root: the process runs for part of every 100 ms and is stopped for the rest.
 //!
-//! It differs from a quota of the kernel's in that the process stands still at the end of its part
-//! whether it worked or slept, so its timers are late too: a machine that is too busy, rather than
-//! one that is slow.
+//! Unlike a kernel quota, this stops the process at the end of its share even if it slept, so its timers are late too.
+//! That models an overloaded machine rather than a slow one.
 
-use quorate_rig::identity::Identity;
+use quorate_rig::process_handle::ProcessHandle;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-/// One turn of running and standing.
+/// The length of one run-and-stop cycle.
 const CYCLE: Duration = Duration::from_millis(100);
 
-/// Holds a process back until it is dropped; then the process runs, unless it is paused. A process that
-/// is started anew meanwhile is held back too.
+/// Throttles a process, even across restarts. When it is dropped, the process runs freely unless it is paused.
 #[derive(Debug)]
-#[must_use = "dropped, it holds nothing back"]
+#[must_use = "throttling ends when this is dropped"]
 pub struct Throttle {
-    identity: Identity,
+    identity: ProcessHandle,
     task: JoinHandle<()>,
 }
 
 impl Throttle {
-    /// It runs for `percent` of the time, from 1 to 99.
-    pub fn new(identity: Identity, percent: u32) -> Self {
+    /// Lets the process run for `percent` (1 to 99) of the time.
+    pub fn new(identity: ProcessHandle, percent: u32) -> Self {
         let part = CYCLE * percent.clamp(1, 99) / 100;
         identity.throttle();
         let held = identity.clone();
         let task = tokio::spawn(async move {
             let mut cycles = interval(CYCLE);
-            // On a machine that is late itself, parts are not caught up.
+            // Don't make up for cycles that an overloaded machine missed.
             cycles.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 cycles.tick().await;
-                held.turn(true);
+                held.set_running(true);
                 sleep(part).await;
-                held.turn(false);
+                held.set_running(false);
             }
         });
         Self { identity, task }
@@ -54,9 +51,9 @@ impl Drop for Throttle {
 mod tests {
     use super::*;
     use crate::cluster::process::{self, Process, cpu_time};
-    use crate::wait::{Look, until};
+    use crate::wait::{Attempt, until};
 
-    /// The letter that /proc/PID/stat has for what the process does; T: it stands still.
+    /// The state letter in `/proc/PID/stat`. `T` means stopped.
     fn state(process: &mut Process) -> char {
         let stat = format!("/proc/{}/stat", process.pid().unwrap());
         let stat = std::fs::read_to_string(stat).unwrap();
@@ -65,11 +62,11 @@ mod tests {
 
     async fn comes_to(process: &mut Process, stands: bool) {
         until(
-            "it to run or stand",
+            "the process to run or stop",
             Duration::from_secs(5),
             async || match state(process) {
-                state if (state == 'T') == stands => Look::Ready(()),
-                state => Look::NotYet(state.to_string()),
+                state if (state == 'T') == stands => Attempt::Ready(()),
+                state => Attempt::NotYet(state.to_string()),
             },
         )
         .await
@@ -77,7 +74,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_throttled_process_gets_its_share_and_runs_on_afterwards() {
+    async fn throttle_limits_cpu_use_until_it_is_dropped() {
         let dir = tempfile::tempdir().unwrap();
         let arguments = vec!["-c".into(), "while :; do :; done".into()];
         let mut process = process::new("/bin/sh".into(), arguments, dir.path().join("log"));
@@ -87,7 +84,7 @@ mod tests {
         comes_to(&mut process, false).await;
         let before = cpu_time(&mut process).unwrap();
         let clock = std::time::Instant::now();
-        // The passing of time is the condition: a share is one of time.
+        // A CPU share can only be measured over time, so this has to sleep.
         sleep(10 * CYCLE).await;
         let used = cpu_time(&mut process).unwrap() - before;
         assert!(used < clock.elapsed() / 2, "{used:?}");

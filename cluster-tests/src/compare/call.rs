@@ -1,8 +1,8 @@
-//! What is sent, and what comes back without that in which two clusters always differ.
+//! The calls that are compared, and their responses with cluster-specific values masked.
 
 use super::gateway::request::HttpRequest;
 use super::members::Target;
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
@@ -34,12 +34,12 @@ use quorate_proto::v3electionpb::{
 use quorate_proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use tonic::{Code, Status};
 
-/// As the target of [`Call::MoveLeader`]: the member that is asked.
+/// As the target of [`Call::MoveLeader`], stands for the member that receives the call.
 pub const ITSELF: u64 = u64::MAX;
-/// How long a lease may have been running when its rest is asked for.
+/// An upper bound on a lease's age, in seconds, when a run queries its remaining TTL.
 const RUN_SECONDS_MAX: i64 = 1_800;
 
-/// The unary calls, and who answers them.
+/// Defines the unary calls, each with its service and method.
 macro_rules! calls {
     ($($name:ident($request:ty) -> $answer:ty = $service:ident.$method:ident,)*) => {
         /// A unary call, or several that belong together.
@@ -48,27 +48,28 @@ macro_rules! calls {
             $($name($request),)*
             /// One stream, with a request for each of these leases.
             LeaseKeepAlive(Vec<i64>),
-            /// With any time to live, and id 0 too: what was granted is revoked at once.
+            /// Grants a lease and revokes it immediately. No lease remains, so the request can use any TTL, and also ID
+            /// 0.
             LeaseGrantAndRevoke(LeaseGrantRequest),
-            /// `holder` takes the lock, `waiter` waits for it and gets it; then it is free again.
+            /// `holder` takes the lock, and `waiter` waits for it and gets it. The lock is free at the end.
             ContendedLock { name: Bytes, holder: i64, waiter: i64 },
             Http(HttpRequest),
         }
 
-        /// What came back, masked: ids and terms are 1 where they are set, so that an answer which
-        /// lacks them still differs.
+        /// A masked response. Nonzero IDs and terms become 1 and zeros stay 0, so an omitted ID or term is still
+        /// detected.
         #[derive(Clone, Debug, PartialEq)]
         pub enum Answer {
             $($name($answer),)*
             LeaseKeepAlive(Vec<LeaseKeepAliveResponse>),
-            /// To several calls.
+            /// The responses to several calls.
             Several(Vec<Answer>),
             Http(String),
             Error(Code, String),
         }
 
         impl Call {
-            /// Its names: of the service and of the method.
+            /// The service and method names.
             pub fn name(&self) -> (&'static str, &'static str) {
                 match self {
                     $(Self::$name(_) => (stringify!($service), stringify!($method)),)*
@@ -79,21 +80,21 @@ macro_rules! calls {
                 }
             }
 
-            /// Sends it to one member.
+            /// Sends the call to one member.
             pub async fn send(self, target: &mut Target) -> Result<Answer> {
-                let door = &mut target.door;
+                let client = &mut target.client;
                 let answer = match self {
                     Self::MoveLeader(call) if call.target_id == ITSELF => {
                         let to_itself = MoveLeaderRequest { target_id: target.id };
-                        said(door.maintenance.move_leader(to_itself).await, Answer::MoveLeader)
+                        said(client.maintenance.move_leader(to_itself).await, Answer::MoveLeader)
                     }
-                    $(Self::$name(call) => said(door.$service.$method(call).await, Answer::$name),)*
+                    $(Self::$name(call) => said(client.$service.$method(call).await, Answer::$name),)*
                     Self::LeaseKeepAlive(ids) => {
-                        keep_alive(door, ids).await.unwrap_or_else(|status| refused(&status))
+                        keep_alive(client, ids).await.unwrap_or_else(|status| refused(&status))
                     }
-                    Self::LeaseGrantAndRevoke(grant) => grant_and_revoke(door, grant).await,
+                    Self::LeaseGrantAndRevoke(grant) => grant_and_revoke(client, grant).await,
                     Self::ContendedLock { name, holder, waiter } => {
-                        contended_lock(door, name, holder, waiter).await?
+                        contended_lock(client, name, holder, waiter).await?
                     }
                     Self::Http(request) => Answer::Http(request.send(&target.address).await?),
                 };
@@ -167,8 +168,8 @@ calls! {
 }
 
 impl Call {
-    /// Whether a member may answer it from its own state, without a barrier. A transaction without
-    /// any operation is not among them: see `docs/compatibility.md`.
+    /// Whether a member can serve the call from its own state, without a read barrier. This is false for an empty
+    /// transaction: see `docs/compatibility.md`.
     pub fn is_local(&self) -> bool {
         match self {
             Self::Range(range) => range.serializable,
@@ -177,16 +178,16 @@ impl Call {
                 !empty && only_ranges(txn, |range| range.serializable)
             }
             Self::MemberList(call) => !call.linearizable,
-            // Alarms are read from the asked member's own state.
+            // A member reads alarms from its own state.
             Self::Alarm(call) => call.action == 0,
-            // The list is the asked member's own, and so is the revision that a renewal tells.
+            // The lease list comes from the member's own state, and so does the revision in a keep-alive response.
             Self::LeaseLeases(_) | Self::LeaseKeepAlive(_) => true,
             Self::Status(_) | Self::Defragment(_) | Self::Hash(_) | Self::HashKv(_) => true,
             _ => false,
         }
     }
 
-    /// Whether it goes through the log; a nested transaction does, whatever it holds.
+    /// Whether the call goes through the Raft log. A nested transaction always does.
     pub fn is_logged(&self) -> bool {
         match self {
             Self::Txn(txn) => !only_ranges(txn, |_| true),
@@ -197,8 +198,8 @@ impl Call {
         }
     }
 
-    /// Whether another lease holds the lock that it asks for.
-    pub async fn would_wait(&self, door: &mut Door) -> Result<bool> {
+    /// Whether the call would block because another lease holds the lock.
+    pub async fn would_wait(&self, client: &mut MemberClient) -> Result<bool> {
         let (name, lease) = match self {
             Self::Lock(call) => (&call.name, call.lease),
             Self::Campaign(call) => (&call.name, call.lease),
@@ -213,19 +214,19 @@ impl Call {
         };
         first.set_sort_order(SortOrder::Ascend);
         first.set_sort_target(SortTarget::Create);
-        let answer = door.kv.range(first).await.context("who holds the lock")?;
+        let answer = client.kv.range(first).await.context("who holds the lock")?;
         let holder = answer.into_inner().kvs.into_iter().next();
         Ok(holder.is_some_and(|holder| holder.key != lock_key(name, lease)))
     }
 
-    /// Whether it is one of the lock or the election service.
+    /// Whether the call belongs to the lock or election service.
     pub fn is_lock(&self) -> bool {
         matches!(self.name().0, "lock" | "election")
     }
 }
 
 impl Answer {
-    /// The revision in its header.
+    /// The revision in the response's header.
     pub fn revision(&self) -> Option<i64> {
         self.clone().header().map(|header| header.revision)
     }
@@ -252,13 +253,13 @@ impl Answer {
                 if answer.granted_ttl > 0 && (0..RUN_SECONDS_MAX).contains(&running) {
                     answer.ttl = answer.granted_ttl;
                 }
-                // etcd keeps them in a map.
+                // etcd keeps the keys in a map, so their order is arbitrary.
                 answer.keys.sort();
             }
-            // In the order of expiry, which only a leader knows.
+            // etcd lists leases in order of expiry, which only the leader knows.
             Self::LeaseLeases(answer) => answer.leases.sort_by_key(|lease| lease.id),
             Self::MemberList(answer) => mask_members(answer),
-            // etcd keeps them in a map.
+            // etcd keeps alarms in a map, so their order is arbitrary.
             Self::Alarm(answer) => {
                 let alarms = &mut answer.alarms;
                 alarms.sort_by_key(|alarm| (alarm.member_id, alarm.alarm));
@@ -306,7 +307,7 @@ fn mask_inside(answer: &mut TxnResponse) {
     }
 }
 
-/// The members' shapes, each once: names, numbers and addresses are every cluster's own.
+/// Masks the members' names, IDs and addresses, which differ between clusters, and then removes duplicates.
 fn mask_members(answer: &mut MemberListResponse) {
     for member in &mut answer.members {
         member.id = member.id.min(1);
@@ -318,7 +319,7 @@ fn mask_members(answer: &mut MemberListResponse) {
     answer.members.dedup();
 }
 
-/// What it says of alarms and roles stays; of sizes and indexes, whether they make sense.
+/// Keeps the alarms and the member's role. Replaces sizes and indexes with a flag that says whether they are plausible.
 fn mask_status(answer: &mut StatusResponse) {
     let sizes = answer.db_size >= answer.db_size_in_use && answer.db_size_in_use > 0;
     let applied = 1..=answer.raft_index;
@@ -329,18 +330,19 @@ fn mask_status(answer: &mut StatusResponse) {
         raft_index: 0,
         db_size: sizes.into(),
         db_size_in_use: 0,
-        // etcd's is decided some time after the start.
+        // etcd sets this some time after startup.
         storage_version: String::new(),
         ..std::mem::take(answer)
     };
-    // Go's library puts one space or two between fields, from build to build, and older ones one behind.
+    // Go's protobuf library puts one or two spaces between fields, depending on the build. Older versions add a
+    // trailing space.
     for error in &mut answer.errors {
         *error = error.split_whitespace().collect::<Vec<_>>().join(" ");
     }
     answer.errors.sort();
 }
 
-/// Whether a transaction holds nothing but ranges, and only such.
+/// Whether a transaction contains only ranges, all of which satisfy `such`.
 fn only_ranges(txn: &TxnRequest, such: impl Fn(&RangeRequest) -> bool) -> bool {
     let mut operations = txn.success.iter().chain(&txn.failure);
     operations.all(|operation| match &operation.request {
@@ -349,10 +351,10 @@ fn only_ranges(txn: &TxnRequest, such: impl Fn(&RangeRequest) -> bool) -> bool {
     })
 }
 
-async fn keep_alive(door: &mut Door, ids: Vec<i64>) -> Result<Answer, Status> {
+async fn keep_alive(client: &mut MemberClient, ids: Vec<i64>) -> Result<Answer, Status> {
     let requests = ids.into_iter().map(|id| LeaseKeepAliveRequest { id });
     let requests = futures_util::stream::iter(requests);
-    let mut stream = door.lease.lease_keep_alive(requests).await?.into_inner();
+    let mut stream = client.lease.lease_keep_alive(requests).await?.into_inner();
     let mut answers = Vec::new();
     while let Some(answer) = stream.message().await? {
         answers.push(answer);
@@ -360,61 +362,72 @@ async fn keep_alive(door: &mut Door, ids: Vec<i64>) -> Result<Answer, Status> {
     Ok(Answer::LeaseKeepAlive(answers))
 }
 
-async fn grant_and_revoke(door: &mut Door, grant: LeaseGrantRequest) -> Answer {
-    let mut granted = match door.lease.lease_grant(grant).await {
+async fn grant_and_revoke(client: &mut MemberClient, grant: LeaseGrantRequest) -> Answer {
+    let mut granted = match client.lease.lease_grant(grant).await {
         Ok(granted) => granted.into_inner(),
         Err(status) => return refused(&status),
     };
     let revoke = LeaseRevokeRequest { id: granted.id };
-    let revoked = said(door.lease.lease_revoke(revoke).await, Answer::LeaseRevoke);
+    let revoked = said(client.lease.lease_revoke(revoke).await, Answer::LeaseRevoke);
     if grant.id == 0 {
         granted.id = granted.id.signum();
     }
     Answer::Several(vec![Answer::LeaseGrant(granted), revoked])
 }
 
-/// The key under which a lease waits for a lock or an election, and holds it.
+/// The key that a lease uses to wait for and hold a lock or an election.
 pub fn lock_key(name: &[u8], lease: i64) -> Bytes {
-    // As Go prints a negative number in hexadecimal.
+    // Match Go's hexadecimal format for negative numbers.
     let sign = if lease < 0 { "-" } else { "" };
     let number = format!("/{sign}{:x}", lease.unsigned_abs());
     [name, number.as_bytes()].concat().into()
 }
 
-async fn contended_lock(door: &mut Door, name: Bytes, holder: i64, waiter: i64) -> Result<Answer> {
-    let lock = async |mut door: Door, lease| {
+async fn contended_lock(
+    client: &mut MemberClient,
+    name: Bytes,
+    holder: i64,
+    waiter: i64,
+) -> Result<Answer> {
+    let lock = async |mut client: MemberClient, lease| {
         let name = name.clone();
         said(
-            door.lock.lock(LockRequest { name, lease }).await,
+            client.lock.lock(LockRequest { name, lease }).await,
             Answer::Lock,
         )
     };
-    let unlock = async |mut door: Door, lease| {
+    let unlock = async |mut client: MemberClient, lease| {
         let key = lock_key(&name, lease);
         said(
-            door.lock.unlock(UnlockRequest { key }).await,
+            client.lock.unlock(UnlockRequest { key }).await,
             Answer::Unlock,
         )
     };
-    let held = lock(door.clone(), holder).await;
+    let held = lock(client.clone(), holder).await;
     if held.is_error() {
         return Ok(held);
     }
-    let mut got = std::pin::pin!(lock(door.clone(), waiter));
+    let mut got = std::pin::pin!(lock(client.clone(), waiter));
     let queued = async {
-        while door.clone().get(lock_key(&name, waiter)).await?.1.is_none() {}
+        while client
+            .clone()
+            .get(lock_key(&name, waiter))
+            .await?
+            .1
+            .is_none()
+        {}
         Ok::<_, Status>(())
     };
     let refused = tokio::select! {
         refused = &mut got => Some(refused),
         queued = queued => queued.map(|()| None).context("who waits for the lock")?,
     };
-    let released = unlock(door.clone(), holder).await;
+    let released = unlock(client.clone(), holder).await;
     let got = match refused {
         Some(refused) => refused,
         None => got.await,
     };
-    let end = unlock(door.clone(), waiter).await;
+    let end = unlock(client.clone(), waiter).await;
     Ok(Answer::Several(vec![held, released, got, end]))
 }
 
@@ -423,7 +436,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_key_of_a_lock_is_gos() {
+    fn lock_key_matches_the_go_client() {
         assert_eq!(lock_key(b"l", 0x1f), "l/1f");
         assert_eq!(lock_key(b"l", -2), "l/-2");
     }

@@ -1,7 +1,7 @@
-//! Where Quorate is known to differ from the etcd that it is compared with, as `docs/compatibility.md` says. Numbers
-//! are sections of `etcd-semantics`.
+//! Known differences between Quorate and the reference etcd, as listed in `docs/compatibility.md`. Numbers refer to
+//! sections of `etcd-semantics`.
 //!
-//! With another etcd beside it, [`ETCD`] changes, and every row here wants to be asked again.
+//! When the reference is upgraded, update [`ETCD`] and recheck every entry.
 
 use super::call::{Answer, Call};
 use super::lockstep::Stores;
@@ -13,21 +13,21 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest, TxnResponse, WatchCreateRequest};
 use tonic::Code;
 
-/// The release that all of this is about: that of `cluster-tests/go.mod`.
+/// The etcd release that these exceptions apply to. It matches `cluster-tests/go.mod`.
 pub const ETCD: &str = "3.7.1";
 
-/// The one length of a value under the key "s" whose put is `request is too large` or is not,
-/// depending on the id that etcd gives the request: as a varint that has nine or ten bytes, and the
-/// entry that holds it is within the limit with nine and over it with ten. Quorate counts ten.
+/// When the key "s" is put with a value of exactly this length, whether etcd returns `request is too large` depends on
+/// the request ID. The ID is a varint of nine or ten bytes, and the entry is within the limit only with nine. Quorate
+/// always counts ten.
 pub const AMBIGUOUS_VALUE_BYTES: usize = 1_572_840;
 
-/// Whether two different answers to a call are a known case.
+/// Whether two different responses to a call are a known exception.
 type Differs = fn(&Call, &Answer, &Answer) -> bool;
-/// Whether a step is not to be carried out on stores that are so.
+/// Whether a step must be skipped, given the state of the stores.
 type IsLeftOut = fn(&Step, &Stores) -> bool;
 
-/// What etcd answers in another way.
-const ANSWERED_OTHERWISE: &[(&str, Differs)] = &[
+/// Calls to which etcd responds differently.
+const KNOWN_DIFFERENCES: &[(&str, Differs)] = &[
     (
         "too long a lease, with an alarm raised: refused for the alarm, by Quorate for its time",
         |_, ours, theirs| {
@@ -63,7 +63,7 @@ const ANSWERED_OTHERWISE: &[(&str, Differs)] = &[
     ),
 ];
 
-/// What is not compared, with what Quorate does.
+/// Steps that are not compared, each with Quorate's behavior.
 const LEFT_OUT: &[(&str, IsLeftOut)] = &[
     (
         "a watch from the very revision of a compaction, if that holds a key twice (7): Quorate sends both events",
@@ -117,11 +117,11 @@ const LEFT_OUT: &[(&str, IsLeftOut)] = &[
     ),
 ];
 
-/// What the streams of both must first agree on: `Pair::progress`.
+/// The reason why `Pair::progress` skips a request.
 pub(super) const PROGRESS: &str = "progress while a watcher waits for a revision to come, still reads the \
     past, or is not there (8.4): Quorate does not answer";
 
-/// Why two different answers are no difference, if so.
+/// Returns the known exception that explains two different responses, if any.
 pub(super) fn excuse(
     subject: Program,
     call: &Call,
@@ -137,19 +137,20 @@ pub(super) fn excuse(
         }
         _ => {}
     }
-    let known = ANSWERED_OTHERWISE
+    let known = KNOWN_DIFFERENCES
         .iter()
         .find(|(_, differs)| differs(call, ours, theirs));
     known.map(|(why, _)| *why)
 }
 
-/// Why a step is not carried out, if so.
+/// Returns the reason to skip a step, if any.
 pub(super) fn left_out(step: &Step, stores: &Stores) -> Option<&'static str> {
     let known = LEFT_OUT.iter().find(|(_, is_so)| is_so(step, stores));
     known.map(|(why, _)| *why)
 }
 
-/// Command lines whose exit codes differ from those of the old `etcdctl`: the program's own, as since 3.5.
+/// Command lines whose exit codes differ from the old `etcdctl`'s. Our client returns the child's code, like etcdctl
+/// 3.5.
 pub(super) const EXIT_CODES: &[&str] = &[
     "lock jobs -- sh -c 'exit 7'",
     "lock jobs -- sh -c 'kill -9 $$'",
@@ -189,7 +190,7 @@ fn creates(step: &Step) -> Option<&WatchCreateRequest> {
     }
 }
 
-/// What a transaction may do, in either branch and however deep.
+/// All operations of a transaction, in both branches and at any depth.
 fn operations(step: &Step) -> Vec<&Request> {
     match step {
         Step::Call(Call::Txn(txn)) => inside(txn),

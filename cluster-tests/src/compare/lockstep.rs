@@ -1,4 +1,4 @@
-//! The runner: tells Quorate and etcd the same, step by step, and compares what they say.
+//! The runner: sends each step to both Quorate and etcd, and compares the responses.
 
 use super::call::{Answer, Call};
 use super::exceptions;
@@ -8,58 +8,58 @@ use super::watch::log::Log;
 use super::watch::pair::{Creation, Pair};
 use super::{differ, difference, erase, unimplemented};
 use crate::cluster::program::Program;
-use crate::wait::{Look, until};
+use crate::wait::{Attempt, until};
 use anyhow::{Context, Result};
 use quorate_proto::etcdserverpb::{AlarmRequest, HashKvRequest};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long the reference may need to tell of a write.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Within this etcd has removed what it compacted: until then its hash of a store in which no key
-/// is left covers what is about to go.
+/// How long the reference etcd can take to deliver a write's events.
+const EVENT_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long etcd can take to remove compacted data. Until then, its hash of an empty store still covers that data.
 const REMOVAL: Duration = Duration::from_secs(5);
 
 /// Both clusters, and the watch streams to them.
 #[derive(Debug)]
 pub struct Lockstep {
-    /// What is compared with etcd.
+    /// The cluster that is compared with etcd.
     subject: Members,
     reference: Members,
-    /// Each with the member of the subject that it goes to.
+    /// Each pair of watch streams, with the member of the cluster under test that it is connected to.
     streams: Vec<(usize, Pair)>,
     log: Log,
     stores: Stores,
     dir: PathBuf,
 }
 
-/// Where both stores are.
+/// The current state of both stores.
 #[derive(Clone, Debug, Default)]
 pub struct Stores {
     pub revision: i64,
     pub compacted: i64,
-    /// Whether the last compaction left less of its own revision than that had.
+    /// Whether the last compaction removed events at the compacted revision itself, because a key changed twice in it.
     pub compaction_lost: bool,
-    /// Those that are raised.
+    /// The active alarms.
     pub alarms: Vec<AlarmRequest>,
-    /// Watchers, by stream and id.
+    /// The watchers that a compaction has canceled, by stream and ID.
     pub ended_by_compaction: BTreeSet<(usize, i64)>,
 }
 
-/// What became of a step in which both agreed.
+/// The outcome of a step on which both stores agreed.
 #[derive(Clone, Debug)]
 pub enum Outcome {
-    /// The reference's answer, and why the subject's is another one, if it is.
+    /// etcd's response. If the other store's response differs, also the known exception that explains it.
     Answered(Box<Answer>, Option<&'static str>),
     Created(Creation),
-    /// Revisions that watchers heard of, compared.
-    Heard(usize),
-    /// Not carried out, and why.
+    /// How many revisions the watchers received and compared.
+    Received(usize),
+    /// The step was skipped for this reason.
     LeftOut(&'static str),
 }
 
-/// Sends both the same call at once. On the heap: a call is any of forty, and as large as the largest.
+/// Sends the same call to both stores at once. The futures are boxed because they are large: each must be able to hold
+/// the state of any of about forty calls.
 async fn both(
     call: &Call,
     ours: &mut Target,
@@ -72,10 +72,7 @@ async fn both(
 }
 
 impl Lockstep {
-    /// Starts `nodes` members of `subject` and one of etcd, in `dir`, of which nothing stays.
-    ///
-    /// # Errors
-    /// They do not come up.
+    /// Starts `nodes` members of `subject` and one of etcd in `dir`, which is deleted first.
     pub async fn start(
         subject: Program,
         nodes: usize,
@@ -95,7 +92,7 @@ impl Lockstep {
         Self::between(subject, reference, dir).await
     }
 
-    /// Of two new clusters, whose data is in `dir`.
+    /// Compares two new clusters whose data is in `dir`.
     pub(super) async fn between(subject: Members, reference: Members, dir: &Path) -> Result<Self> {
         let nodes = subject.count();
         let log = Log::open(reference.listener(1)?).await?;
@@ -125,11 +122,8 @@ impl Lockstep {
         &self.stores
     }
 
-    /// Carries a step out on both, by this `member` if it can, and compares.
-    ///
-    /// # Errors
-    /// A [`Difference`](super::Difference), or trouble.
-    pub async fn carry_out(&mut self, step: &Step, member: usize) -> Result<Outcome> {
+    /// Executes a step on both stores, through `member` if possible. If they differ, the error is a `Difference`.
+    pub async fn execute(&mut self, step: &Step, member: usize) -> Result<Outcome> {
         if let Some(why) = exceptions::left_out(step, &self.stores) {
             return Ok(Outcome::LeftOut(why));
         }
@@ -148,14 +142,14 @@ impl Lockstep {
             self.subject.bring_up_to_date(member).await?;
         }
         let mut theirs = self.reference.target(1)?;
-        if call.would_wait(&mut theirs.door).await? {
+        if call.would_wait(&mut theirs.client).await? {
             return Ok(Outcome::LeftOut("it would wait for a lock"));
         }
         if matches!(call, Call::Compact(_)) {
             let now = self.read_log().await?;
             for (member, pair) in &mut self.streams {
                 self.subject.bring_up_to_date(*member).await?;
-                pair.cancel_readers_of_the_past(&self.log, now).await?;
+                pair.cancel_unsynced_watchers(&self.log, now).await?;
             }
         }
         let mut ours = self.subject.target(member)?;
@@ -168,7 +162,7 @@ impl Lockstep {
                 unimplemented(&our_answer)?;
             }
             if excuse.is_none() {
-                // A process that has ended is what to look at first.
+                // Include any process that has exited, because that is the likeliest cause.
                 differ!(
                     "{} and etcd differ in {call:?}\n{}{}{}",
                     self.subject.describe(member),
@@ -183,12 +177,12 @@ impl Lockstep {
         Ok(Outcome::Answered(Box::new(answer), excuse))
     }
 
-    /// Notes where the stores are.
+    /// Updates the state of the stores from a response.
     async fn learn(&mut self, call: &Call, answer: &Answer) -> Result<()> {
         let mut revision = answer.revision().unwrap_or_default();
-        // What these write is more than what their answers tell.
+        // Lock and election calls can write more than their responses show.
         if call.is_lock() {
-            (revision, _) = self.reference.target(1)?.door.get("s").await?;
+            (revision, _) = self.reference.target(1)?.client.get("s").await?;
         }
         let stores = &mut self.stores;
         stores.revision = stores.revision.max(revision);
@@ -209,10 +203,10 @@ impl Lockstep {
         Ok(())
     }
 
-    /// Reads it until now.
+    /// Reads the reference's events up to the current revision, and returns that revision.
     async fn read_log(&mut self) -> Result<i64> {
         let now = self.stores.revision;
-        self.log.read_until(now, PATIENCE).await?;
+        self.log.read_until(now, EVENT_TIMEOUT).await?;
         Ok(now)
     }
 
@@ -221,7 +215,7 @@ impl Lockstep {
         let (log, compacted) = (&self.log, self.stores.compacted);
         let (to, pair) = self.streams.get_mut(stream).context("no such stream")?;
         self.subject.bring_up_to_date(*to).await?;
-        let mut heard = 0;
+        let mut received = 0;
         match what {
             WatchStep::Create(create) => {
                 let created = pair.create(create.clone(), now, compacted).await?;
@@ -236,80 +230,68 @@ impl Lockstep {
                     return Ok(Outcome::LeftOut(exceptions::PROGRESS));
                 }
             }
-            WatchStep::Compare => heard = pair.sync(log, now).await?,
+            WatchStep::Compare => received = pair.sync(log, now).await?,
             WatchStep::Close => {
-                heard = pair.sync(log, now).await?;
+                received = pair.sync(log, now).await?;
                 let new = (member, self.pair(member)?);
                 self.streams.splice(stream..=stream, [new]);
                 let ended = &mut self.stores.ended_by_compaction;
                 ended.retain(|(of, _)| *of != stream);
             }
         }
-        Ok(Outcome::Heard(heard))
+        Ok(Outcome::Received(received))
     }
 
-    /// Compares every stream to its end, and the members of the subject with each other; how many
-    /// revisions were heard.
-    ///
-    /// # Errors
-    /// A difference.
+    /// Compares the remaining events of every watch stream, and checks that the members of the cluster under test have
+    /// the same state. Returns how many revisions the watchers received.
     pub async fn finish(&mut self) -> Result<usize> {
-        let heard = self.finish_streams().await?;
+        let received = self.finish_streams().await?;
         self.subject.agree().await?;
-        Ok(heard)
+        Ok(received)
     }
 
     pub(super) async fn finish_streams(&mut self) -> Result<usize> {
         let now = self.read_log().await?;
-        let mut heard = 0;
+        let mut received = 0;
         for (_, pair) in &mut self.streams {
-            heard += pair.sync(&self.log, now).await?;
+            received += pair.sync(&self.log, now).await?;
         }
-        Ok(heard)
+        Ok(received)
     }
 
-    /// A member of the subject, and the reference.
-    ///
-    /// # Errors
-    /// There is none.
+    /// One member of the cluster under test, followed by the reference etcd.
     pub fn targets(&self) -> Result<[Target; 2]> {
         Ok([self.subject.target(1)?, self.reference.target(1)?])
     }
 
-    /// Ends both; the data goes.
-    ///
-    /// # Errors
-    /// It cannot be erased.
+    /// Stops both clusters and deletes their data.
     pub fn close(self) -> Result<()> {
         let dir = self.dir.clone();
         drop(self);
         erase(&dir)
     }
 
-    /// Compares `HashKV` of `member` and of the reference: every record of the history until a
-    /// revision, its bytes and its order. Whether there was such a revision.
-    ///
-    /// # Errors
-    /// A hash, or a refusal, differs.
+    /// Compares the `HashKV` of `member` and of the reference, which covers the bytes and order of every record up to
+    /// `revision`. Returns whether that revision could be hashed.
     pub async fn compare_hash(&mut self, revision: i64, member: usize) -> Result<bool> {
         self.subject.bring_up_to_date(member).await?;
         let (mut ours, mut theirs) = (self.subject.target(member)?, self.reference.target(1)?);
-        // After a compaction to 0 etcd takes 0 for that revision, not for the latest.
+        // After a compaction at revision 0, etcd takes 0 literally instead of as "latest", so pass the actual revision.
         let revision = match revision {
             0 => self.stores.revision,
             revision => revision,
         };
         let call = Call::HashKv(HashKvRequest { revision });
-        // The hash of a revision that was compacted is kept, unless another compaction came before it was made.
+        // The hash of a compacted revision stays available, unless another compaction ran before the hash was computed.
         let may_be_lost = revision < self.stores.compacted;
         let who = self.subject.describe(member);
         let what = format!("{who} to hash revision {revision} as etcd does");
         let equal = until(what, REMOVAL, async || {
             match both(&call, &mut ours, &mut theirs).await {
-                (Ok(ours), Ok(theirs)) if ours == theirs => Look::Ready(!ours.is_error()),
-                (Ok(ours), Ok(_)) if may_be_lost && ours.is_error() => Look::Ready(false),
-                (Ok(ours), Ok(theirs)) => Look::NotYet(difference(&theirs, &ours)),
-                failed => Look::NotYet(format!("{failed:?}")),
+                (Ok(ours), Ok(theirs)) if ours == theirs => Attempt::Ready(!ours.is_error()),
+                (Ok(ours), Ok(_)) if may_be_lost && ours.is_error() => Attempt::Ready(false),
+                (Ok(ours), Ok(theirs)) => Attempt::NotYet(difference(&theirs, &ours)),
+                failed => Attempt::NotYet(format!("{failed:?}")),
             }
         });
         equal.await

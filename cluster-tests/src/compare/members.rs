@@ -1,29 +1,28 @@
-//! The members of a cluster, and what each has certainly applied.
+//! Tracks which members of a cluster are known to have applied everything.
 //!
-//! Any of them may get a request that is answered behind a barrier. What a member answers from its
-//! own state must not meet a follower that lags: if the member is not known to have applied
-//! everything, a linearizable read there comes first. That holds for the follower that the last
-//! write went through as well: it answers with the leader's word, before it has applied the write,
-//! so that a serializable read there may miss it. An etcd member answers after it has applied.
+//! Any member can take a request that is served behind a read barrier. But a request that is served from local state
+//! must not reach a lagging follower. So a member that isn't known to be up to date is sent a linearizable read first.
+//! Even the follower that forwarded the last write can lag: it returns the leader's response before it applies the
+//! write, so a serializable read there can miss the write. An etcd member responds only after applying.
 
 use super::call::{Answer, Call};
 use super::exceptions::ETCD;
 use crate::cluster::layout::Layout;
-use crate::cluster::local::{Cluster, PATIENCE, Spec};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster, Spec};
 use crate::cluster::program::Program;
 use crate::cluster::store::Store;
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use anyhow::{Context, Result, ensure};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// On a loaded machine the default timers elect now and then, and a write that meets an election has
-/// an unknown outcome: nothing to compare. Elections are the fault suite's.
-pub const CALM: &[&str] = &["--heartbeat-interval=100", "--election-timeout=3000"];
-/// For many short runs.
-pub const BRISK: &[&str] = &["--heartbeat-interval=50", "--election-timeout=500"];
+/// Long timers that avoid elections. With the defaults, a loaded machine holds an election occasionally, and a write
+/// during one has an unknown outcome that can't be compared. The fault suite tests elections.
+pub const SLOW_TIMERS: &[&str] = &["--heartbeat-interval=100", "--election-timeout=3000"];
+/// Short timers, for many short runs.
+pub const FAST_TIMERS: &[&str] = &["--heartbeat-interval=50", "--election-timeout=500"];
 
-/// How many members are compared with one of etcd.
+/// The number of members in the cluster under test. The reference etcd always has one.
 pub fn nodes(subject: Program) -> usize {
     match subject {
         Program::Quorate => 3,
@@ -31,10 +30,9 @@ pub fn nodes(subject: Program) -> usize {
     }
 }
 
-/// Starts a cluster that a comparison needs, and waits until all of it serves.
+/// Starts a cluster for a comparison, and waits until every member serves.
 ///
-/// # Errors
-/// It does not come up, or is an etcd of another version than the exceptions are for.
+/// Fails if etcd's version isn't the one that the list of known differences was written for.
 pub async fn start(
     program: Program,
     nodes: usize,
@@ -50,9 +48,6 @@ pub async fn start(
 }
 
 /// As [`start`], for any store.
-///
-/// # Errors
-/// It does not come up.
 pub async fn start_store(
     store: &Store,
     nodes: usize,
@@ -69,9 +64,9 @@ async fn serve(spec: Spec) -> Result<Cluster> {
     let program = spec.program;
     let mut cluster = Cluster::start(spec).await?;
     let all: Vec<usize> = cluster.nodes().collect();
-    cluster.wait_serving(&all, PATIENCE).await?;
+    cluster.wait_serving(&all, CLUSTER_TIMEOUT).await?;
     if program == Program::Etcd {
-        let version = cluster.door(1, PATIENCE)?.status().await?.version;
+        let version = cluster.client(1, CLUSTER_TIMEOUT)?.status().await?.version;
         ensure!(
             version.starts_with(ETCD),
             "this etcd is {version}, and what is known to differ is known of {ETCD}x"
@@ -80,20 +75,20 @@ async fn serve(spec: Spec) -> Result<Cluster> {
     Ok(cluster)
 }
 
-/// A running cluster and a way to each of its members.
+/// A running cluster, with a client for each member.
 #[derive(Debug)]
 pub struct Members {
     cluster: Cluster,
     targets: Vec<Target>,
     leader: usize,
-    /// Those that certainly have applied every request so far.
+    /// The members that are known to have applied every request so far.
     current: BTreeSet<usize>,
 }
 
-/// One member, as calls see it.
+/// A member that calls can be sent to.
 #[derive(Clone, Debug)]
 pub struct Target {
-    pub door: Door,
+    pub client: MemberClient,
     pub id: u64,
     pub address: String,
 }
@@ -107,15 +102,16 @@ impl Members {
     ) -> Result<Self> {
         let cluster = Box::pin(start_store(store, nodes, &dir, timers)).await?;
         let all: Vec<usize> = cluster.nodes().collect();
-        // Another store may have no leader. Without one, every member reads linearizably before it answers from its own state.
+        // A third-party store may have no leader. With 0 here, no member is treated as the leader, so each is sent a
+        // linearizable read before a request that it serves from its own state.
         let leader = match store.program {
             Program::Other => 0,
-            Program::Quorate | Program::Etcd => cluster.wait_leader(&all, PATIENCE).await?,
+            Program::Quorate | Program::Etcd => cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?,
         };
         let mut targets = Vec::new();
         for &node in &all {
             targets.push(Target {
-                door: cluster.door(node, PATIENCE)?,
+                client: cluster.client(node, CLUSTER_TIMEOUT)?,
                 id: cluster
                     .observe(node, false)
                     .await
@@ -147,16 +143,16 @@ impl Members {
     pub(super) async fn bring_up_to_date(&mut self, node: usize) -> Result<()> {
         if !self.current.contains(&node) {
             let mut target = self.target(node)?;
-            let read = target.door.get("s").await;
+            let read = target.client.get("s").await;
             read.context("the read before a local one")?;
             self.current.insert(node);
         }
         Ok(())
     }
 
-    /// A door with a connection of its own, for a stream.
-    pub(super) fn listener(&self, node: usize) -> Result<Door> {
-        self.cluster.door(node, PATIENCE)
+    /// A client with its own connection, for a stream.
+    pub(super) fn listener(&self, node: usize) -> Result<MemberClient> {
+        self.cluster.client(node, CLUSTER_TIMEOUT)
     }
 
     pub(super) fn target(&self, node: usize) -> Result<Target> {
@@ -164,12 +160,12 @@ impl Members {
         target.cloned().with_context(|| format!("no member {node}"))
     }
 
-    /// Notes what `node` has answered, and so what it must have applied.
+    /// Updates which members are up to date, given a response from `node`.
     pub(super) fn note(&mut self, node: usize, call: &Call, answer: &Answer) {
         if call.is_logged() {
             self.current.clear();
         }
-        // A follower may yet have to apply what it forwarded.
+        // A follower may not yet have applied a write that it forwarded.
         let applied = !call.is_local() && (!call.is_logged() || node == self.leader);
         if applied && !answer.is_error() {
             self.current.insert(node);
@@ -189,7 +185,7 @@ impl Members {
         format!("{} {node}, {role}", self.program())
     }
 
-    /// The processes that have ended, in words, with what they said last.
+    /// Describes the processes that have exited, with the last lines of their logs.
     pub(super) fn ended(&mut self) -> Result<String> {
         let mut ended = String::new();
         for node in self.cluster.nodes() {
@@ -197,17 +193,17 @@ impl Members {
                 ended += &format!(
                     "{} has ended: {}\n",
                     self.program(),
-                    self.cluster.last_words(node)
+                    self.cluster.log_tail(node)
                 );
             }
         }
         Ok(ended)
     }
 
-    /// Waits until all hold the same state.
+    /// Waits until all members have the same state.
     pub(super) async fn agree(&self) -> Result<()> {
         let all: Vec<usize> = self.cluster.nodes().collect();
-        self.cluster.wait_same_state(&all, PATIENCE).await?;
+        self.cluster.wait_same_state(&all, CLUSTER_TIMEOUT).await?;
         Ok(())
     }
 }

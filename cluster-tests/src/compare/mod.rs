@@ -1,19 +1,19 @@
-//! The same to Quorate and to a real etcd, and what each makes of it compared.
+//! Sends the same input to Quorate and to a real etcd, and compares the results.
 //!
-//! | part, and command | what is sent |
+//! | module and command | input |
 //! |---|---|
 //! | [`differential`] | random gRPC requests and watches |
-//! | [`gateway`] | the HTTP requests of a list |
-//! | [`traps`] | answers that surprise, and stories of members |
-//! | [`ctl`] | command lines, to `quorate` and to `etcdctl` |
+//! | [`gateway`] | a list of HTTP requests |
+//! | [`traps`] | requests with surprising responses, and membership scenarios |
+//! | [`ctl`] | command lines, for `quorate` and `etcdctl` |
 //!
-//! | what they share | |
+//! | shared module | contents |
 //! |---|---|
-//! | [`lockstep`] | the runner: tells both the same, compares, and shows the difference |
-//! | [`call`], [`step`], [`watch`] | what can be sent, and answers without ids and times |
-//! | [`exceptions`] | where etcd may differ, or must not be asked, each with its reason; its version |
-//! | [`members`] | the clusters, and which member is up to date |
-//! | `requests` | short ways to write them by hand |
+//! | [`lockstep`] | the runner: sends each step to both, compares and shows the difference |
+//! | [`call`], [`step`], [`watch`] | the steps, and responses with IDs and times masked |
+//! | [`exceptions`] | known differences and skipped steps, with reasons, and etcd's version |
+//! | [`members`] | the clusters, and which members are up to date |
+//! | `requests` | shorthand for writing requests |
 
 pub mod call;
 pub mod ctl;
@@ -32,8 +32,8 @@ use anyhow::{Context, Result};
 use std::fmt;
 use std::path::Path;
 
-/// Two answers, or two streams, that are not the same; in words. Anything else that goes wrong is
-/// trouble with the clusters, and nothing that a shorter run would show.
+/// Describes two responses or streams that differ. Only this error triggers shrinking. Any other error is a problem
+/// with the clusters, which a replay would not reproduce.
 #[derive(Debug)]
 pub struct Difference(pub String);
 
@@ -53,14 +53,14 @@ macro_rules! differ {
 }
 use differ;
 
-/// Both answers as one text: what only etcd says, `-`, and what only the other store says, `+`.
+/// A unified diff of two responses, with `-` for etcd and `+` for the other store.
 fn difference(theirs: &impl fmt::Debug, ours: &impl fmt::Debug) -> String {
     let (theirs, ours) = (format!("{theirs:#?}\n"), format!("{ours:#?}\n"));
     let lines = similar::TextDiff::from_lines(&theirs, &ours);
     lines.unified_diff().header("etcd", "store").to_string()
 }
 
-/// Turns an `Unimplemented` response into an error, which findings count as "not asked".
+/// Turns an `Unimplemented` response into an error, which findings count as skipped.
 fn unimplemented(answer: &call::Answer) -> Result<()> {
     match answer {
         call::Answer::Error(tonic::Code::Unimplemented, text) => {
@@ -71,7 +71,7 @@ fn unimplemented(answer: &call::Answer) -> Result<()> {
     }
 }
 
-/// In hexadecimal. By coreutils, so that it shares no code with Quorate.
+/// A file's SHA-256 in hexadecimal. Uses coreutils, so that it shares no code with Quorate.
 pub(crate) fn sha256(file: &Path) -> Result<String> {
     let mut command = std::process::Command::new("sha256sum");
     let output = command
@@ -84,7 +84,7 @@ pub(crate) fn sha256(file: &Path) -> Result<String> {
         .collect())
 }
 
-/// Removes what a run left, if there is any.
+/// Deletes a run's directory if it exists.
 pub(crate) fn erase(dir: &Path) -> Result<()> {
     if dir.exists() {
         std::fs::remove_dir_all(dir).with_context(|| format!("erase {}", dir.display()))?;
@@ -92,7 +92,7 @@ pub(crate) fn erase(dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Puts a `*` in the place of what follows each `before` and is of such characters.
+/// After each occurrence of `before`, replaces the run of characters that match `is_masked` with `*`.
 fn masked_after(text: &str, before: &str, is_masked: impl Fn(char) -> bool) -> String {
     let mut parts = text.split(before);
     let mut masked = parts.next().unwrap_or_default().to_owned();

@@ -1,6 +1,6 @@
-//! Short ways to write requests, and to say how they must end.
+//! Shorthand for building requests and checking their errors.
 
-use crate::door::{Answer, Door};
+use crate::member_client::{Answer, MemberClient};
 use anyhow::{Result, bail, ensure};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -11,7 +11,7 @@ use quorate_proto::etcdserverpb::{
 };
 use tonic::{Code, Status};
 
-/// A request, with something changed.
+/// Applies `change` to a request and returns it.
 pub(crate) fn with<T>(mut request: T, change: impl FnOnce(&mut T)) -> T {
     change(&mut request);
     request
@@ -37,7 +37,7 @@ pub(crate) fn get(key: impl Into<Bytes>) -> RangeRequest {
     range(key, "")
 }
 
-/// The first key after all that begin with `prefix`.
+/// The first key after all keys that begin with `prefix`.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     match prefix.iter().rposition(|byte| *byte < u8::MAX) {
         Some(last) => [&prefix[..last], &[prefix[last] + 1]].concat().into(),
@@ -45,7 +45,7 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Bytes {
     }
 }
 
-/// Every key there is.
+/// A range over all keys.
 pub(crate) fn all() -> RangeRequest {
     range("\0", "\0")
 }
@@ -67,7 +67,7 @@ pub(crate) fn grant(id: i64, ttl: i64) -> LeaseGrantRequest {
     LeaseGrantRequest { ttl, id }
 }
 
-/// From `start` on; 0: from now on.
+/// A watch from revision `start`, or from now if it is 0.
 pub(crate) fn watch(key: &'static str, end: &'static str, start: i64) -> WatchCreateRequest {
     with(WatchCreateRequest::default(), |watch| {
         (watch.key, watch.range_end) = (key.into(), end.into());
@@ -75,7 +75,7 @@ pub(crate) fn watch(key: &'static str, end: &'static str, start: i64) -> WatchCr
     })
 }
 
-/// What can stand in a transaction.
+/// A request that can be part of a transaction.
 pub(crate) trait Operation {
     fn op(self) -> RequestOp;
 }
@@ -102,7 +102,7 @@ pub(crate) fn just(operations: impl Into<Vec<RequestOp>>) -> TxnRequest {
     with(TxnRequest::default(), |txn| txn.success = operations.into())
 }
 
-/// That a key's value compares so.
+/// A comparison of a key's value.
 pub(crate) fn value_is(key: &'static str, result: CompareResult, value: &'static str) -> Compare {
     Compare {
         result: result as i32,
@@ -113,15 +113,21 @@ pub(crate) fn value_is(key: &'static str, result: CompareResult, value: &'static
     }
 }
 
-/// That a call is refused so.
+/// Checks that a call failed with this code and text.
 pub(crate) fn refused<T>(answer: Answer<T>, code: Code, text: &str) -> Result<()> {
     match answer {
-        Ok(_) => bail!("it succeeded instead of failing with {code:?}: {text}"),
+        Ok(_) => {
+            // Derive the RPC's name from its response type, such as `tonic::Response<etcdserverpb::TxnResponse>`.
+            let response = std::any::type_name::<T>().trim_end_matches('>');
+            let name = response.rsplit("::").next().unwrap_or_default();
+            let name = name.trim_end_matches("Response");
+            bail!("the {name} request succeeded, but etcd rejects it with {code:?}: {text}")
+        }
         Err(status) => is_status(&status, code, text),
     }
 }
 
-/// That a status is this one.
+/// Checks that a status has this code and text.
 pub(crate) fn is_status(status: &Status, code: Code, text: &str) -> Result<()> {
     ensure!(status.code() != Code::Unimplemented, status.clone());
     ensure!(
@@ -134,6 +140,6 @@ pub(crate) fn is_status(status: &Status, code: Code, text: &str) -> Result<()> {
 }
 
 /// The store's revision, read linearizably.
-pub(crate) async fn revision(door: &mut Door) -> Answer<i64> {
-    door.get("trap").await.map(|(revision, _)| revision)
+pub(crate) async fn revision(client: &mut MemberClient) -> Answer<i64> {
+    client.get("trap").await.map(|(revision, _)| revision)
 }

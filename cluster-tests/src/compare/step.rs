@@ -1,4 +1,4 @@
-//! What both are told, one after the other.
+//! The steps that are sent to both stores.
 
 use super::call::Call;
 use quorate_proto::etcdserverpb::WatchCreateRequest;
@@ -17,9 +17,9 @@ pub enum WatchStep {
     Create(WatchCreateRequest),
     Cancel(i64),
     Progress,
-    /// Both sides are heard out until the present and compared.
+    /// Waits until both sides have received all events so far, and compares them.
     Compare,
-    /// Then a new stream takes its place.
+    /// Closes the stream and opens a new one.
     Close,
 }
 

@@ -1,4 +1,4 @@
-//! Pairs that sort equal, and so may come in any order.
+//! Normalizes key-value pairs that sort equal, and so can come in any order.
 
 use super::call::{Answer, Call};
 use quorate_proto::etcdserverpb::range_request::SortTarget;
@@ -7,8 +7,8 @@ use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
 use quorate_proto::mvccpb::KeyValue;
 
-/// The answer with each tie in the order of its keys; where a limit cuts a tie, only how many of it
-/// are there.
+/// Returns the response with each group of tied pairs sorted by key. If the limit may have truncated the last group,
+/// its pairs keep only the field that they were sorted by.
 pub(super) fn without(call: &Call, answer: &Answer) -> Answer {
     let mut answer = answer.clone();
     match (call, &mut answer) {
@@ -54,7 +54,7 @@ fn untie(range: &RangeRequest, answer: &mut RangeResponse) {
     }
 }
 
-/// That of a pair which it is sorted by.
+/// Keeps only the field that the pair is sorted by.
 fn only(target: SortTarget, pair: &KeyValue) -> KeyValue {
     let mut only = KeyValue::default();
     match target {
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_order_of_ties_is_excused() {
+    fn normalization_ignores_only_the_order_of_tied_pairs() {
         let mut range = RangeRequest::default();
         range.set_sort_target(SortTarget::Value);
         let by_value = Call::Range(range);

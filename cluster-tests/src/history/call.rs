@@ -1,12 +1,12 @@
-//! Requests and answers, in etcd's words, as the history keeps them.
+//! Requests and responses in etcd's terms, as the history records them.
 //!
-//! A put and a deletion are transactions of one act without a comparison; on the wire they are the
-//! calls of their own.
+//! A put or a delete is recorded as a transaction with one operation and no comparisons. On the wire it uses its own
+//! RPC.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a client asks.
+/// A client's request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Call {
@@ -25,15 +25,15 @@ pub enum Call {
     KeepAlive {
         id: i64,
     },
-    /// By one who may do everything.
+    /// A change to a user or a role, made as root.
     Change(Change),
-    /// A name and a password for a token.
+    /// Exchanges a name and a password for a token.
     LogIn {
         user: String,
     },
 }
 
-/// Something that a user needs to have his keys is given or taken.
+/// Grants or revokes one of the things that a user needs to access their keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Change {
@@ -45,31 +45,31 @@ pub struct Change {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Right {
-    /// To be there at all.
+    /// The user exists.
     Login,
-    /// That the role of his name is there.
+    /// The role named after the user exists.
     Role,
-    /// That he has the role.
+    /// The user has that role.
     Member,
-    /// That the role has the keys.
+    /// The role has permission for the user's keys.
     Keys,
 }
 
-/// Keys from `key` up to `end`, or `key` alone; an `end` of one zero byte is the end of all keys.
+/// The keys from `key` up to `end`, or just `key`. An `end` of one zero byte means no upper bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Range {
     pub key: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub end: Option<String>,
-    /// 0: no limit.
+    /// The maximum number of keys to return, or 0 for no limit.
     pub limit: i64,
-    /// 0: the latest.
+    /// The revision to read at, or 0 for the latest.
     pub revision: i64,
     pub serializable: bool,
 }
 
-/// The end of all keys, in etcd's words; as a key, the first of all.
+/// etcd's marker for an unbounded range end. Used as a start key, it sorts before every other key.
 const ALL: &str = "\0";
 
 impl Range {
@@ -117,7 +117,7 @@ impl Range {
     }
 }
 
-/// All comparisons hold: `then`, else `otherwise`; in order, at one revision.
+/// Runs `then` if all comparisons hold, else `otherwise`. The operations run in order, at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Txn {
@@ -145,8 +145,8 @@ pub enum Relation {
     Less,
 }
 
-/// What a comparison looks at. A key that is not there has revisions and version 0; its value equals
-/// nothing and differs from nothing.
+/// The field that a comparison tests. For a missing key, the revisions and the version are 0, and every value
+/// comparison fails.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Target {
@@ -156,14 +156,14 @@ pub enum Target {
     Version(i64),
 }
 
-/// One act of a transaction.
+/// One operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Act {
     Put {
         key: String,
         value: String,
-        /// 0: none.
+        /// The lease ID, or 0 for none.
         #[serde(default)]
         lease: i64,
     },
@@ -190,7 +190,7 @@ impl Txn {
         }
     }
 
-    /// Whether it may write, on either branch.
+    /// Whether either branch contains a write.
     pub fn writes(&self) -> bool {
         let mut acts = self.then.iter().chain(&self.otherwise);
         acts.any(|act| !matches!(act, Act::Get(_)))
@@ -198,7 +198,7 @@ impl Txn {
 }
 
 impl Call {
-    /// Whether it may change the store's keys, leases or history.
+    /// Whether the call can change the store's keys, leases or history.
     pub fn writes(&self) -> bool {
         match self {
             Self::Range(_) | Self::Change(_) | Self::LogIn { .. } => false,
@@ -211,7 +211,7 @@ impl Call {
     }
 }
 
-/// What a client is told.
+/// The response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Answer {
@@ -220,14 +220,14 @@ pub enum Answer {
         succeeded: bool,
         done: Vec<Done>,
     },
-    /// Of a grant or a renewal: a renewal of a lease that is not there has `ttl` 0.
+    /// The response to a grant or a renewal. Renewing a missing lease returns `ttl` 0.
     Lease {
         id: i64,
         ttl: i64,
     },
     Revoked,
     Compacted,
-    /// Of a change of rights.
+    /// The response to a change to a user or a role.
     Changed,
     Token(String),
 }
@@ -240,7 +240,7 @@ pub struct Found {
     pub count: i64,
 }
 
-/// A key with its value, as a store holds it.
+/// A key-value pair with its metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Pair {
@@ -258,7 +258,7 @@ fn is_zero(number: &i64) -> bool {
     *number == 0
 }
 
-/// What an act brought. Previous pairs are asked for always.
+/// The result of one operation in a transaction. Writes always request the previous pairs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Done {
@@ -310,7 +310,7 @@ impl fmt::Display for Act {
     }
 }
 
-/// Items with a separator between them.
+/// Writes `items` with `separator` between them.
 fn list<T: fmt::Display>(
     formatter: &mut fmt::Formatter<'_>,
     items: &[T],
@@ -381,7 +381,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_its_neighbour() {
+    fn prefix_range_excludes_neighboring_keys() {
         let range = Range::prefix("bank/");
         assert!(range.contains("bank/1") && !range.contains("bank0") && !range.contains("bank"));
         assert_eq!(range.end.as_deref(), Some("bank0"));
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_reads_aloud() {
+    fn transaction_displays_as_if_else() {
         let txn = Txn {
             compares: vec![Compare {
                 key: "r/1".into(),

@@ -1,25 +1,27 @@
-//! A run as data: requests, answers, and what happened to the cluster.
+//! The record of a run: requests, responses, and what happened to the cluster.
 //!
-//! Everything that a judge, the report or a second run needs is in a [`Recording`](recording::Recording);
-//! nothing is judged that is not in it, so a recording can be judged again, offline, years later. It is
-//! a directory of JSON and JSON lines; keys and values are text.
+//! A [`Recording`](recording::Recording) holds everything that the judges, the report or a rerun need. Judges read
+//! nothing else, so a recording can be judged again offline. It is a directory of JSON and JSON Lines files, in which
+//! keys and values are text.
 //!
-//! Times are microseconds since the run began. A client has one operation outstanding. What ended in
-//! an error is *refused* only where the error says that nothing was done; else it is *unknown*: it may
-//! take effect once, at any time after it was asked, or never.
+//! Times are microseconds since the run began. A client has one operation outstanding. A failed operation is *refused*
+//! only if the error guarantees that it had no effect. Otherwise it is *unknown*: it can take effect once, at any time
+//! after it was sent, or never.
 //!
-//! | file | idea |
+//! | file | contents |
 //! |---|---|
-//! | [`call`] | requests and answers, in etcd's words |
+//! | [`call`] | requests and responses, in etcd's terms |
 //! | [`operation`] | a call by a client, with its outcome and its time |
-//! | [`watch`] | what the watchers were told, stream by stream |
-//! | [`timeline`] | faults, changes of links, members' lives, what members said of themselves |
-//! | [`recorder`] | the growing history, shared by those who write it |
-//! | [`recording`] | all of it, and its directory |
+//! | [`watch`] | the responses that watchers received, by stream |
+//! | [`request`] | what a client that knows all endpoints saw, after its retries |
+//! | [`timeline`] | faults, link changes, process states and status samples |
+//! | [`recorder`] | collects the history during a run |
+//! | [`recording`] | the complete history, and its format on disk |
 
 pub mod call;
 pub mod operation;
 pub mod recorder;
 pub mod recording;
+pub mod request;
 pub mod timeline;
 pub mod watch;

@@ -7,16 +7,16 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Operation {
-    /// Who asked: `bank.3`. It has one operation outstanding.
+    /// The client's name, such as `bank.3`. A client has one operation outstanding.
     pub client: String,
-    /// By [`crate::workload::Workload::name`]; keys of a workload begin with it and a slash.
+    /// The [`crate::workload::Workload::name`]. A workload's keys begin with its name and a slash.
     pub workload: String,
-    /// Which member was asked, from 1.
+    /// The member that the request was sent to, counted from 1.
     pub node: usize,
     /// Microseconds since the run began.
     pub invoked: u64,
     pub completed: u64,
-    /// What came along to say who asks; none: whoever may do everything, or nobody.
+    /// The auth token sent with the request. `None` if the client acted as root or auth was disabled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token: Option<String>,
     pub call: Call,
@@ -30,16 +30,16 @@ pub enum Outcome {
         header: Header,
         answer: Answer,
     },
-    /// An error that says that nothing was done.
+    /// An error that guarantees that the request had no effect.
     Refused(String),
-    /// An error, or no answer: perhaps it was done, once; perhaps it will be.
+    /// Any other error, or no response. The request can take effect at most once, now or later.
     Unknown(String),
 }
 
-/// What every answer says beside its answer.
+/// The response header.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The store's, when it answered.
+    /// The store's revision when it responded.
     pub revision: i64,
     pub term: u64,
     pub member: u64,
@@ -61,7 +61,7 @@ impl Operation {
         self.is_ok() && self.call.writes()
     }
 
-    /// When it was over for sure: an unknown one may take effect at the end of time.
+    /// The latest time at which the operation can take effect. For a write with an unknown outcome, this is `u64::MAX`.
     pub fn settled(&self) -> u64 {
         match self.outcome {
             Outcome::Unknown(_) if self.call.writes() => u64::MAX,

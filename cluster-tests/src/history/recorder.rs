@@ -1,6 +1,7 @@
-//! The growing history, shared by those who write it.
+//! Collects the history during a run. All clients share one recorder.
 
 use super::operation::Operation;
+use super::request::Request;
 use super::timeline::{Life, LifeChange, LinkChange, Sample, Window};
 use super::watch::WatchStream;
 use parking_lot::{Mutex, MutexGuard};
@@ -8,23 +9,24 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// What has been noted so far. Cheap to clone.
+/// A handle to the history so far. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Recorder {
     start: Instant,
     notes: Arc<Mutex<Notes>>,
 }
 
-/// In the order of noting.
+/// The history so far, in the order in which it was recorded.
 #[derive(Clone, Debug, Default)]
 pub struct Notes {
     pub operations: Vec<Operation>,
     pub watches: Vec<WatchStream>,
+    pub requests: Vec<Request>,
     pub windows: Vec<Window>,
     pub links: Vec<LinkChange>,
     pub lives: Vec<LifeChange>,
     pub samples: Vec<Sample>,
-    /// The last revision that each watcher was told of, by events or as progress.
+    /// The last revision that each watcher received, in an event or a progress notification.
     told: BTreeMap<String, i64>,
 }
 
@@ -43,7 +45,7 @@ impl Recorder {
         u64::try_from(self.start.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// A panicking writer leaves whole notes behind.
+    /// Locks the history. It stays usable after a writer panics, because a writer only adds complete entries.
     pub fn notes(&self) -> MutexGuard<'_, Notes> {
         self.notes.lock()
     }
@@ -52,14 +54,14 @@ impl Recorder {
         self.notes().operations.push(operation);
     }
 
-    /// From now on a member is so.
+    /// Records that a member's process has changed state.
     pub fn life(&self, node: usize, life: Life) {
         let at = self.now();
         self.notes().lives.push(LifeChange { at, node, life });
     }
 
-    /// A watcher knows all up to this revision.
-    pub fn tell(&self, watcher: &str, revision: i64) {
+    /// Records that a watcher has received everything up to `revision`.
+    pub fn record_progress(&self, watcher: &str, revision: i64) {
         let mut notes = self.notes();
         if let Some(told) = notes.told.get_mut(watcher) {
             *told = (*told).max(revision);
@@ -68,8 +70,8 @@ impl Recorder {
         }
     }
 
-    /// The last revision that a watcher was told of; 0 for none.
-    pub fn told(&self, watcher: &str) -> i64 {
+    /// The last revision that a watcher received, or 0.
+    pub fn watcher_revision(&self, watcher: &str) -> i64 {
         self.notes().told.get(watcher).copied().unwrap_or(0)
     }
 

@@ -1,7 +1,8 @@
-//! A whole run: what a judge reads, and its directory.
+//! The complete history of a run, which the judges read, and its format on disk.
 
 use super::call::Pair;
 use super::operation::Operation;
+use super::request::Request;
 use super::timeline::{LifeChange, LinkChange, Sample, Window};
 use super::watch::WatchStream;
 use crate::feature::Feature;
@@ -16,7 +17,7 @@ use std::fs::File;
 use std::io::{BufRead, BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
-/// Of the format of the directory.
+/// The version of the directory's format.
 const FORMAT_VERSION: u32 = 2;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -24,27 +25,29 @@ const FORMAT_VERSION: u32 = 2;
 pub struct Recording {
     pub about: About,
     pub schedule: Schedule,
-    /// By time of completion.
+    /// Sorted by completion time.
     pub operations: Vec<Operation>,
     pub watches: Vec<WatchStream>,
+    /// Sorted by completion time. Only simulations record these, and only under faults that clients must survive.
+    pub requests: Vec<Request>,
     pub windows: Vec<Window>,
     pub links: Vec<LinkChange>,
     pub lives: Vec<LifeChange>,
     pub samples: Vec<Sample>,
-    /// Each member at the end, clients at rest; empty if they could not be asked.
+    /// Each member's state after the clients stopped. Empty if it couldn't be read.
     pub final_states: Vec<FinalState>,
 }
 
-/// What was run.
+/// The parameters of the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct About {
     pub format_version: u32,
-    /// `quorate`, `etcd`, `endpoints`, `simulation`.
+    /// The kind of cluster, such as `quorate`, `etcd`, `endpoints:...` or `simulation`.
     pub cluster: String,
-    /// As the server says: "quorate 0.1.0", "etcd 3.4.23".
+    /// The server's name and reported version: "quorate 0.1.0", "etcd 3.4.23".
     pub server: String,
-    /// The laboratory's own, with the commit where known.
+    /// The version of this test suite, with the commit if known.
     pub laboratory: String,
     pub nodes: usize,
     pub seed: u64,
@@ -53,56 +56,54 @@ pub struct About {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub lacks: Vec<Feature>,
     pub nemeses: Vec<String>,
-    /// Repeats the run.
+    /// The command that repeats the run.
     pub command: String,
-    /// RFC 3339, UTC.
+    /// The start time in UTC, in RFC 3339 format.
     pub started: String,
-    /// Microseconds.
+    /// The length of the run, in microseconds.
     pub duration: u64,
-    /// When the last fault was over and the clients were still at work: liveness is counted from here.
+    /// When the last fault ended, with the clients still running. Liveness is measured from here.
     pub healed: u64,
-    /// When clients were at rest.
+    /// When the clients stopped.
     pub stopped: u64,
-    /// The unit of liveness bounds, in milliseconds; several on a machine that does other work too.
+    /// The election timeout that liveness bounds are multiples of, in milliseconds. On a shared machine it is set to
+    /// several times the real timeout.
     pub election_timeout_ms: u64,
-    /// `proxies`, `simulation`, `none`.
+    /// The transport between members: `proxies`, `simulation` or `none`.
     pub carrier: String,
-    /// What this cluster cannot express, in sentences.
+    /// Sentences that describe the faults that this cluster doesn't support.
     pub cannot: Vec<String>,
-    /// A planted bug; empty for none.
+    /// The name of the deliberately injected bug, or empty if there is none.
     pub canary: String,
     /// The members started on an older version.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_upgrade: bool,
-    /// It was interrupted: judged as far as it went.
+    /// The run was interrupted, and is judged up to that point.
     pub interrupted: bool,
-    /// What went wrong with the run itself, not with the cluster's answers: a member that did not
-    /// start, an end that could not be read.
+    /// Failures of the run itself rather than wrong responses, such as a member that didn't start or a final state that
+    /// couldn't be read.
     pub trouble: Vec<String>,
 }
 
-/// A member at the end.
+/// A member's state at the end of the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct FinalState {
     pub node: usize,
     pub revision: i64,
-    /// Of the whole state at `hashed_at` (Quorate: applied log index; etcd: revision); empty if it
-    /// does not say.
+    /// The hash of the whole state at `hashed_at`, which is the applied log index in Quorate and the revision in etcd.
+    /// Empty if the store reports none.
     pub hash: String,
     pub hashed_at: u64,
     /// Every key, at the same revision on every member.
     pub state: Vec<Pair>,
-    /// Lease ids that are there.
+    /// The IDs of the existing leases.
     pub leases: Vec<i64>,
 }
 
 impl Recording {
-    /// Writes the directory: `about.json`, `schedule.json`, `final_states.json`, and JSON lines for the rest, which are
-    /// compressed with `gzip` if the recording is to be shared.
-    ///
-    /// # Errors
-    /// The disk's.
+    /// Writes `about.json`, `schedule.json` and `final_states.json`, and JSON Lines files for the rest. `gzip`
+    /// compresses the latter, for recordings that will be shared.
     pub fn save(&self, dir: &Path, gzip: bool) -> Result<()> {
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         let about = About {
@@ -114,14 +115,13 @@ impl Recording {
         one(dir, "final_states.json", &self.final_states)?;
         lines(dir, "operations.jsonl", &self.operations, gzip)?;
         lines(dir, "watches.jsonl", &self.watches, gzip)?;
+        lines(dir, "requests.jsonl", &self.requests, gzip)?;
         lines(dir, "windows.jsonl", &self.windows, gzip)?;
         lines(dir, "links.jsonl", &self.links, gzip)?;
         lines(dir, "lives.jsonl", &self.lives, gzip)?;
         lines(dir, "samples.jsonl", &self.samples, gzip)
     }
 
-    /// # Errors
-    /// A file is missing, or holds something else.
     pub fn load(dir: &Path) -> Result<Self> {
         let about: About = read_one(dir, "about.json")?;
         anyhow::ensure!(
@@ -130,8 +130,14 @@ impl Recording {
             dir.display(),
             about.format_version
         );
+        // Older recordings lack this file.
+        let has_requests = ["requests.jsonl", "requests.jsonl.gz"]
+            .iter()
+            .any(|name| dir.join(name).exists());
+        let requests = has_requests.then(|| read_lines(dir, "requests.jsonl"));
         Ok(Self {
             about,
+            requests: requests.transpose()?.unwrap_or_default(),
             schedule: read_one(dir, "schedule.json")?,
             final_states: read_one(dir, "final_states.json")?,
             operations: read_lines(dir, "operations.jsonl")?,

@@ -1,40 +1,40 @@
-//! What happened to the cluster: faults, changes of links, members' lives, what members said of themselves.
+//! What happened to the cluster: faults, link changes, process states and status samples.
 
 use crate::cluster::link_state::LinkState;
 use crate::schedule::fault::Fault;
 use serde::{Deserialize, Serialize};
 
-/// A step of the schedule as it happened.
+/// A step of the schedule, as it was carried out.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Window {
-    /// By number in the schedule, from 0.
+    /// The index in the schedule.
     pub step: usize,
-    /// The nemesis that it belongs to: `isolate-leader`.
+    /// The name of the nemesis that the step belongs to, such as `isolate-leader`.
     pub nemesis: String,
     pub fault: Fault,
-    /// In words, with the nodes that it hit: "n1 (leader) is cut from everybody".
+    /// A description that names the affected nodes.
     pub text: String,
     pub began: u64,
     pub ended: u64,
-    /// Who led when it began.
+    /// The leader when the fault began.
     pub leader: Option<usize>,
-    /// Members that it hit; those of a cut: the smaller side.
+    /// The affected members. For a partition, these are the smaller side.
     pub struck: Vec<usize>,
-    /// Why it was not done: this cluster cannot express it, or there was no leader to strike.
+    /// Why the step was skipped: the cluster doesn't support the fault, or there was no leader to target.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub skipped: Option<String>,
 }
 
-/// All links that were not clear, from a moment on.
+/// All impaired links, from `at` until the next change.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LinkChange {
     pub at: u64,
-    /// (from, to, how).
+    /// The impaired link directions, as (from, to, state).
     pub ways: Vec<(usize, usize, LinkState)>,
 }
 
-/// How a member is, from a moment on.
+/// A change in the state of a member's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LifeChange {
     pub at: u64,
@@ -46,17 +46,17 @@ pub struct LifeChange {
 #[serde(rename_all = "kebab-case")]
 pub enum Life {
     Up,
-    /// It has so many percent of a processor.
+    /// Throttled to this percentage of a CPU.
     Slowed(u32),
     Paused,
     Down,
-    /// Killed, and what it had not synced is gone.
+    /// Killed, and its unsynced data is lost.
     PowerCut,
-    /// Removed from the cluster for ever.
+    /// Permanently removed from the cluster.
     Gone,
 }
 
-/// What a member said of itself. A member that does not answer is not sampled.
+/// The status that a member reported. Members that don't respond aren't sampled.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Sample {
@@ -66,19 +66,19 @@ pub struct Sample {
     /// `leader`, `follower`, `candidate`, `learner`.
     pub role: String,
     pub term: u64,
-    /// That term is the newest entry's that it has applied; its own may be higher.
+    /// Set if `term` is the term of the last applied entry. The member's current term can then be higher.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub term_lags: bool,
-    /// The member id of the leader that it names; 0: none.
+    /// The member ID of the leader that it reports, or 0 for none.
     pub leader: u64,
     pub last_log: u64,
-    /// The last entry that its newest snapshot stands for; 0: it has none, or does not say.
+    /// The last entry that its newest snapshot covers. 0 if it has none or doesn't report it.
     pub snapshot: u64,
     pub committed: u64,
     pub applied: u64,
     pub purged: u64,
     pub revision: i64,
     pub snapshots_installed: u64,
-    /// Grows when the process is started anew: the number of its starts.
+    /// How many times the process has been started.
     pub boot: u32,
 }

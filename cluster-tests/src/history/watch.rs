@@ -1,21 +1,21 @@
-//! What the watchers were told, stream by stream.
+//! The responses that watchers received, by stream.
 
 use super::call::{Pair, Range};
 use serde::{Deserialize, Serialize};
 
-/// One watch on one stream. A watcher whose stream ended opens the next one; both are here.
+/// One watch on one stream. When a stream ends, its watcher opens another, which is recorded separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct WatchStream {
-    /// Who watches: `watch.2`. Its streams follow each other in time.
+    /// The watcher's name, such as `watch.2`. Its streams don't overlap in time.
     pub watcher: String,
     pub workload: String,
     pub node: usize,
     pub opened: u64,
     pub request: WatchRequest,
-    /// In the order of arrival.
-    pub told: Vec<Told>,
-    /// When it ended and why; none: it was open at the end of the run.
+    /// The responses, in order of arrival.
+    pub told: Vec<ReceivedResponse>,
+    /// When and why the stream ended. `None` if it was still open at the end of the run.
     pub ended: Option<(u64, String)>,
 }
 
@@ -23,12 +23,12 @@ pub struct WatchStream {
 #[serde(default, rename_all = "kebab-case")]
 pub struct WatchRequest {
     pub range: Range,
-    /// 0: from now on.
+    /// The first revision to deliver, or 0 for changes from now on.
     pub start_revision: i64,
     pub prev_kv: bool,
     pub fragment: bool,
     pub progress_notify: bool,
-    /// Filters out puts, deletions.
+    /// Filters out put events. `no_delete` does the same for deletions.
     pub no_put: bool,
     pub no_delete: bool,
 }
@@ -36,25 +36,25 @@ pub struct WatchRequest {
 /// One response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub struct Told {
+pub struct ReceivedResponse {
     pub at: u64,
-    /// Of its header.
+    /// The revision in the response header.
     pub revision: i64,
-    pub what: Tidings,
+    pub what: ResponseBody,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Tidings {
+pub enum ResponseBody {
     Created,
-    /// `fragment`: the rest of this response's events is in the next one.
+    /// If `fragment` is set, the events continue in the next response.
     Events {
         events: Vec<Event>,
         fragment: bool,
     },
-    /// No event up to the header's revision is still to come.
+    /// All events up to the header's revision have been delivered.
     Progress,
-    /// `compact_revision` is not 0 where the start was compacted.
+    /// `compact_revision` is nonzero if the start revision was compacted.
     Canceled {
         compact_revision: i64,
         reason: String,
@@ -65,7 +65,7 @@ pub enum Tidings {
 #[serde(rename_all = "kebab-case")]
 pub struct Event {
     pub kind: Kind,
-    /// Of a deletion: key and `mod_revision` alone.
+    /// For a deletion, only the key and `mod_revision` are set.
     pub kv: Pair,
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub previous: Option<Pair>,
@@ -79,12 +79,14 @@ pub enum Kind {
 }
 
 impl WatchStream {
-    /// Every event with the moment of its arrival.
+    /// Every event, with its arrival time.
     pub fn events(&self) -> impl Iterator<Item = (u64, &Event)> {
         self.told.iter().flat_map(|told| {
             let events = match &told.what {
-                Tidings::Events { events, .. } => events.as_slice(),
-                Tidings::Created | Tidings::Progress | Tidings::Canceled { .. } => &[],
+                ResponseBody::Events { events, .. } => events.as_slice(),
+                ResponseBody::Created | ResponseBody::Progress | ResponseBody::Canceled { .. } => {
+                    &[]
+                }
             };
             events.iter().map(|event| (told.at, event))
         })

@@ -1,4 +1,4 @@
-//! What is put before the judges: the recording, and the log that it claims.
+//! The judges' input: a recording, and the log reconstructed from it.
 
 use super::log::Log;
 use crate::history::operation::Operation;
@@ -6,7 +6,7 @@ use crate::history::recording::Recording;
 use crate::history::timeline::Window;
 use crate::workload::Workload;
 
-/// A recording with what several judges need of it, made once.
+/// A recording and its reconstructed log, which is built once and shared by the judges.
 #[derive(Debug)]
 pub struct Case<'a> {
     pub recording: &'a Recording,
@@ -27,14 +27,14 @@ impl<'a> Case<'a> {
         operations.filter(move |(_, operation)| operation.workload == workload.name())
     }
 
-    /// Whether it was asked for, or left something behind.
+    /// Whether the workload was requested or recorded any operations.
     pub fn ran(&self, workload: Workload) -> bool {
         let name = workload.name();
         let mut asked = self.recording.about.workloads.iter();
         asked.any(|asked| asked == name) || self.of(workload).next().is_some()
     }
 
-    /// Faults that were carried out.
+    /// The time windows of the faults that were injected. Skipped faults are left out.
     pub fn windows(&self) -> impl Iterator<Item = &'a Window> {
         let windows = self.recording.windows.iter();
         windows.filter(|window| window.skipped.is_none())
@@ -44,7 +44,7 @@ impl<'a> Case<'a> {
         self.recording.operations.get(number)
     }
 
-    /// Puts numbers of operations in the order of invocation, each once.
+    /// Sorts operation numbers by invocation time and removes duplicates.
     pub fn in_order(&self, mut numbers: Vec<usize>) -> Vec<usize> {
         numbers.sort_unstable_by_key(|number| {
             let operation = self.operation(*number);

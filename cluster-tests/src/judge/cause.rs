@@ -1,4 +1,4 @@
-//! What a finding is about. One bug often breaks a dozen promises, so reports group them, gravest first.
+//! The categories of findings. One bug often breaks a dozen promises, so reports group them, most serious first.
 
 use super::finding::Finding;
 
@@ -13,13 +13,13 @@ pub enum Cause {
     Lease,
     Access,
     Api,
-    /// The laboratory demands this of Quorate, but etcd doesn't promise it.
+    /// A requirement that the test suite places on Quorate, but that etcd doesn't promise.
     Remark,
-    /// About the run rather than the store.
+    /// A finding about whether the run tested enough, rather than about the store.
     Coverage,
 }
 
-/// The first prefix that a judge's name starts with decides.
+/// Prefixes of judges' names, by cause. The first match wins.
 const JUDGES: &[(Cause, &[&str])] = &[
     (
         Cause::Remark,
@@ -70,7 +70,7 @@ impl Cause {
             Self::Divergence => "Agreement between members",
             Self::Crash => "Recovery from crashes",
             Self::StaleRead => "Linearizable reads",
-            Self::Order => "One order of all writes",
+            Self::Order => "Total order of writes",
             Self::Watch => "Watches",
             Self::Lease => "Leases and locks",
             Self::Access => "Users and permissions",
@@ -80,7 +80,7 @@ impl Cause {
         }
     }
 
-    /// Where etcd makes this promise.
+    /// The URL of the etcd documentation that makes this promise.
     pub fn source(self) -> Option<String> {
         let page = match self {
             Self::LostWrite | Self::Crash => "api_guarantees/#durability",
@@ -97,7 +97,7 @@ impl Cause {
     }
 }
 
-/// The findings by cause, gravest first.
+/// The findings by cause, most serious first.
 pub fn grouped<'a>(
     findings: impl IntoIterator<Item = &'a Finding>,
 ) -> Vec<(Cause, Vec<&'a Finding>)> {
@@ -108,7 +108,7 @@ pub fn grouped<'a>(
     groups.into_iter().collect()
 }
 
-/// Only the broken promises.
+/// The findings that report a broken promise, grouped by cause.
 pub fn broken(findings: &[Finding]) -> Vec<(Cause, Vec<&Finding>)> {
     grouped(findings.iter().filter(|it| it.is_broken_promise()))
 }
@@ -119,14 +119,14 @@ mod tests {
     use crate::history::recording::Recording;
 
     #[test]
-    fn every_judge_of_a_run_has_a_cause_of_its_own() {
+    fn no_finding_of_a_run_falls_back_to_the_api_category() {
         for finding in crate::judge::judge(&Recording::default()) {
             assert_ne!(Cause::of(&finding), Cause::Api, "{}", finding.judge);
         }
     }
 
     #[test]
-    fn a_lost_write_comes_before_what_it_causes() {
+    fn lost_write_ranks_before_its_symptoms() {
         let failed = [
             "watch-unique",
             "trap-3",

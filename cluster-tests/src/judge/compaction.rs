@@ -1,12 +1,11 @@
-//! Compaction: the past is there until it is compacted, and gone from then on.
+//! Checks that a revision is readable until it is compacted, and not afterward.
 //!
-//! - A read of a revision is refused as compacted only if a compaction beyond it had been asked for; so is
-//!   a compaction.
-//! - A revision that had been told is not refused as the future.
-//! - Once a compaction is acknowledged, what is before it is refused: it could be wrong.
+//! - A read or a compaction is rejected as compacted only if a compaction that covers its revision had been requested.
+//! - A revision that a client has seen is not rejected as a future revision.
+//! - Once a compaction is acknowledged, reads of earlier revisions are rejected, because their results could be wrong.
 //!
-//! That what is not compacted is read exactly is the oracle's; that watchers are cut off rightly, the
-//! watch judge's.
+//! The oracle checks the contents of reads at old revisions. The watch judge checks that watches are canceled
+//! correctly.
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
@@ -20,7 +19,7 @@ const COMPACTED: &str = "has been compacted";
 const FUTURE: &str = "future revision";
 const SHOWN: usize = 3;
 
-/// (revision, asked, acknowledged, number).
+/// (revision, time sent, time acknowledged, operation number).
 type Compaction = (i64, u64, Option<u64>, usize);
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
@@ -44,7 +43,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         let wrong = match &operation.outcome {
             Outcome::Refused(why) if why.contains(COMPACTED) => {
                 refused += 1;
-                unjust(operation, number, revision, is_read, &compactions)
+                wrong_rejection(operation, number, revision, is_read, &compactions)
             }
             Outcome::Refused(why) if why.contains(FUTURE) => {
                 let floor = floors.get(number).copied().unwrap_or_default();
@@ -90,7 +89,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     vec![Finding::of(NAME, PROMISE, evaluated, summary, violations)]
 }
 
-/// Those that were not refused.
+/// The compactions that were not refused.
 fn compactions(case: &Case<'_>) -> Vec<Compaction> {
     case.recording
         .operations
@@ -113,8 +112,8 @@ fn is_serializable(operation: &Operation) -> bool {
     matches!(&operation.call, Call::Range(range) if range.serializable)
 }
 
-/// Refused although no compaction so far had been asked for.
-fn unjust(
+/// Describes the violation if a request was rejected as compacted before any compaction that covers it was requested.
+fn wrong_rejection(
     operation: &Operation,
     number: usize,
     revision: i64,
@@ -122,7 +121,7 @@ fn unjust(
     compactions: &[Compaction],
 ) -> Option<(&'static str, String, Option<usize>)> {
     let mut reasons = compactions.iter();
-    let just = reasons.any(|(at, asked, _, by)| {
+    let is_justified = reasons.any(|(at, asked, _, by)| {
         let far = if is_read {
             *at > revision
         } else {
@@ -134,7 +133,7 @@ fn unjust(
         .iter()
         .filter(|one| one.1 <= operation.completed)
         .max();
-    (!just).then(|| {
+    (!is_justified).then(|| {
         let why = match newest {
             Some((at, ..)) => format!("the highest compaction requested was at revision {at}"),
             None => "no compaction had been requested".to_owned(),
@@ -176,7 +175,7 @@ mod tests {
     const TO_COME: &str = "OutOfRange: etcdserver: mvcc: required revision is a future revision";
 
     #[test]
-    fn what_is_right_passes() {
+    fn accepts_correct_reads_and_rejections() {
         let verdict = judged(|store| {
             store.refused("compaction.1", read(4), GONE);
             store.call("compaction.1", read(5));
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_fails() {
+    fn flags_responses_that_contradict_the_compactions() {
         let not_compacted = judged(|store| {
             store.refused("compaction.1", read(5), GONE);
         });

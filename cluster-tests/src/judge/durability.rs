@@ -1,12 +1,12 @@
-//! Nothing that was acknowledged is lost, on any member; and all members are the same.
+//! Checks that no member loses an acknowledged write, and that all members end up identical.
 //!
-//! At the end every member is asked for every key. Three promises:
+//! At the end of a run, every key is read from every member. There are three promises:
 //!
-//! - `durability`: the last acknowledged write of each key is there, or a later one is, on every member
-//!   (members that were killed, cut off or without power in between among them).
-//! - `same-state`: members have the same pairs at the same revision, and the same hash of their whole
-//!   state (leases and members too) at the same position.
-//! - `end-state`: what is there is what the log says: nothing more, nothing older.
+//! - `durability`: every member has the last acknowledged write of each key, or a later one. This includes members that
+//!   were killed, partitioned or lost power.
+//! - `same-state`: members have the same pairs at the same revision. They also have the same hash of their whole state,
+//!   including leases and membership, at the same position.
+//! - `end-state`: the final state matches the log, with no extra keys and no stale values.
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
@@ -64,7 +64,7 @@ fn durability(case: &Case<'_>, final_states: &[FinalState]) -> Finding {
         for (key, (at, operation)) in &newest {
             let name = case.log.keys.name(*key);
             let versions = case.log.history(*key);
-            // Whether it was deleted by a change after it, acknowledged or not.
+            // The key's last change, acknowledged or not, shows whether it was deleted later.
             let end = versions.last().filter(|version| version.revision >= *at);
             let there = state.get(name).copied();
             evaluated += 1;
@@ -263,19 +263,19 @@ mod tests {
     }
 
     #[test]
-    fn a_right_end_passes() {
+    fn accepts_a_correct_final_state() {
         assert_eq!(failed(&recording()), [] as [String; 0]);
     }
 
     #[test]
-    fn a_lost_write_on_one_member_fails() {
+    fn flags_a_write_that_one_member_lost() {
         let mut recording = recording();
         recording.final_states[1].state.clear();
         assert_eq!(failed(&recording), [DURABILITY, SAME_STATE, END_STATE]);
     }
 
     #[test]
-    fn an_old_value_on_all_members_fails() {
+    fn flags_a_stale_value_even_if_all_members_agree() {
         let mut recording = recording();
         recording.final_states.truncate(1);
         let pair = &mut recording.final_states[0].state[0];
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_key_that_is_back_fails() {
+    fn flags_a_deleted_key_that_reappears() {
         let mut recording = recording();
         for last in &mut recording.final_states {
             let mut pair = last.state[0].clone();
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn another_hash_at_the_same_position_fails() {
+    fn flags_different_hashes_of_the_state_at_the_same_position() {
         let mut recording = recording();
         recording.final_states[2].hash = "other".into();
         assert_eq!(failed(&recording), [SAME_STATE]);

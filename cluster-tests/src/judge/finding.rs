@@ -1,31 +1,30 @@
-//! What a judge says.
+//! The result of a judge.
 
 use super::cause::Cause;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use tonic::{Code, Status};
 
-/// How the title of a failed [check](Finding::of_check) begins. The rest repeats its promise.
+/// The prefix of a failed [check](Finding::of_check)'s title. The rest of the title is the promise that was checked.
 pub const DIFFERS: &str = "Differs from etcd";
 
 /// The outcome of one judge over one recording.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Finding {
-    /// `linearizable`, `watch-reliable`, `liveness`.
+    /// The judge's name, such as `linearizable`, `watch-reliable` or `liveness`.
     pub judge: String,
-    /// What it holds, in a sentence a non-expert understands.
+    /// The property that the judge checks, in a sentence that a non-expert understands.
     pub promise: String,
     pub verdict: Verdict,
     /// How many times the property was evaluated: operations, events, samples.
     pub evaluated: u64,
     /// What was found, in a sentence: "23,402 operations on 40 keys".
     pub summary: String,
-    /// How near it came to failing, where that can be said: "slowest recovery 1.8 of 5 election
-    /// timeouts".
+    /// How close the run came to failing, if that is measurable: "slowest recovery 1.8 of 5 election timeouts".
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub margin: Option<String>,
-    /// The first few, the worst first.
+    /// The first few violations, worst first.
     #[serde(default)]
     pub violations: Vec<Violation>,
 }
@@ -34,12 +33,13 @@ pub struct Finding {
 #[serde(rename_all = "kebab-case")]
 pub enum Verdict {
     Passed,
-    /// The run had nothing for this judge: its workload was not asked for, or this cluster does not
-    /// tell what it needs.
+    /// The judge had nothing to check: its workload wasn't requested, or the cluster doesn't report the data that it
+    /// needs.
     NotApplicable,
-    /// A remark: another store falls short of something that only the laboratory demands. Does not fail the run.
+    /// Another store misses a requirement that only this test suite imposes. This is reported as a remark and doesn't
+    /// fail the run.
     Known,
-    /// It could not decide within its budget. Fails the run.
+    /// The judge could not decide within its budget. Fails the run.
     Unknown,
     Failed,
 }
@@ -49,31 +49,30 @@ impl Verdict {
         matches!(self, Self::Unknown | Self::Failed)
     }
 
-    /// Something is wrong for certain.
+    /// Whether a property was definitely violated.
     pub fn is_violation(self) -> bool {
         self == Self::Failed
     }
 }
 
-/// One thing that must not be, with what one needs to see it.
+/// One violation of a property, with the evidence.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Violation {
-    /// "A read shows a value that was overwritten before it began".
+    /// A short description, such as "A read returned a stale revision".
     pub title: String,
-    /// Why it cannot be, with the values: one or two sentences.
+    /// One or two sentences that explain the violation, with the actual values.
     pub explanation: String,
-    /// The state that the offender contradicts: "r/1 = 17 at revision 420".
+    /// The state that the offending operation contradicts, such as "r/1 = 17 at revision 420".
     pub contradicts: String,
-    /// Numbers of operations in the recording: the smallest set that shows it, in the order of
-    /// invocation.
+    /// The smallest set of operations that shows the violation, as indexes into the recording, in invocation order.
     pub operations: Vec<usize>,
-    /// The one of them that cannot be placed.
+    /// The operation that contradicts the others.
     pub offender: Option<usize>,
-    /// (stream, response) numbers in the recording's watches.
+    /// The offending watch response: the index of its stream in the recording, and its index in that stream.
     pub watch: Option<(usize, usize)>,
     pub key: Option<String>,
-    /// Microseconds; when it shows.
+    /// When the violation became visible, in microseconds.
     pub at: Option<u64>,
 }
 
@@ -89,16 +88,17 @@ impl Violation {
 
 /// The error of a check that doesn't apply to this store, with the reason.
 #[derive(Debug)]
-pub struct NotAsked(pub String);
+pub struct NotApplicableError(pub String);
 
-impl fmt::Display for NotAsked {
+impl fmt::Display for NotApplicableError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(&self.0)
     }
 }
 
 impl Finding {
-    /// Of a check that stops at its first error. Of a store's errors, only `Unimplemented` is excused.
+    /// Converts the result of a check that stops at its first error into a finding. Every error from the store counts
+    /// as a failure, except `Unimplemented`.
     pub fn of_check(judge: &str, promise: &str, outcome: anyhow::Result<()>) -> Self {
         let Err(error) = outcome else {
             return Self::passed(judge, promise, 1, "");
@@ -107,7 +107,7 @@ impl Finding {
         if status.is_some_and(|it| it.code() == Code::Unimplemented) {
             return Self::not_applicable(judge, promise, "the store answers Unimplemented");
         }
-        if let Some(NotAsked(why)) = error.downcast_ref() {
+        if let Some(NotApplicableError(why)) = error.downcast_ref() {
             return Self::not_applicable(judge, promise, why);
         }
         let why = status.map_or_else(
@@ -178,7 +178,7 @@ impl Finding {
         }
     }
 
-    /// Passed if there are no violations.
+    /// Builds a finding that passes if there are no violations, and fails otherwise.
     pub fn of(
         judge: &str,
         promise: &str,

@@ -1,12 +1,12 @@
-//! The lock, judged on its fencing token.
+//! Checks that fencing tokens protect the writes made under a lock.
 //!
-//! A lock that is a lease can have two holders: one whose lease ended while it slept, and does not know,
-//! and the next one. No lock service can prevent that (Kleppmann, "How to do distributed locking", 2016;
-//! Jepsen on etcd 3.4.3, 2020). What it can do is to give each holder a larger number, and to refuse
-//! work that comes with an old one: in etcd, a transaction that compares the create revision of the lock's
-//! key. So what is judged is the guarded work: it is done in the order of its tokens, and none of an
-//! older token after a newer token's. What the holders did unguarded is counted beside it, and does not
-//! fail the run.
+//! A lease-based lock can have two holders: one that doesn't know that its lease expired while it slept, and its
+//! successor. No lock service can prevent that (Kleppmann, "How to do distributed locking", 2016; Jepsen on etcd 3.4.3,
+//! 2020). But the service can give each holder a larger token, and reject writes that carry an old one. In etcd, a
+//! guarded write is a transaction that compares the create revision of the lock's key.
+//!
+//! The judge checks that these guarded writes happen in token order. Unguarded writes by former holders are counted,
+//! but don't fail the run.
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
@@ -24,7 +24,7 @@ const GUARDED: &str = "lock/guarded";
 const UNGUARDED: &str = "lock/unguarded";
 const SHOWN: usize = 3;
 
-/// A piece of guarded work that was done.
+/// A guarded write that succeeded.
 #[derive(Clone, Copy)]
 struct Work {
     token: i64,
@@ -86,7 +86,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     ]
 }
 
-/// What it compares the create revision of the lock's key with.
+/// The fencing token of a guarded write: the create revision that it expects for the lock's key.
 fn token(operation: &Operation) -> Option<i64> {
     let Call::Txn(txn) = &operation.call else {
         return None;
@@ -117,7 +117,7 @@ fn by_revision(case: &Case<'_>, done: &mut [Work], violations: &mut Vec<Violatio
     }
 }
 
-/// The same by the clients' clocks, for a store whose revisions lie.
+/// Checks token order by the clients' clocks, in case the store reports wrong revisions.
 fn by_time(case: &Case<'_>, done: &mut [Work], violations: &mut Vec<Violation>) {
     done.sort_unstable_by_key(|work| work.asked);
     let mut over = done.to_vec();
@@ -138,7 +138,7 @@ fn by_time(case: &Case<'_>, done: &mut [Work], violations: &mut Vec<Violation>) 
     }
 }
 
-/// Work without an answer that was done all the same: by what it left in the log.
+/// Checks token order in the log, which also covers writes that took effect without a response.
 fn unanswered(case: &Case<'_>, violations: &mut Vec<Violation>) {
     let mut newest = 0;
     for (at, token) in tokens(case, GUARDED) {
@@ -158,7 +158,7 @@ fn unanswered(case: &Case<'_>, violations: &mut Vec<Violation>) {
     }
 }
 
-/// (revision, token) of each value of a key; values begin with the token and a colon.
+/// The revision and fencing token of each value written to `key`. Values begin with the token and a colon.
 fn tokens(case: &Case<'_>, key: &str) -> Vec<(i64, i64)> {
     let Some(key) = case.log.keys.find(key) else {
         return Vec::new();
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn an_old_holder_is_refused_and_the_rest_is_shown() {
+    fn flags_a_former_holders_write_only_if_it_was_fenced() {
         let mut store = ModelStore::new();
         let old = acquire(&mut store, "lock.0", 1);
         work(&mut store, "lock.0", old);
@@ -261,7 +261,7 @@ mod tests {
             "{}",
             unfenced.summary
         );
-        // Had it not been refused:
+        // Pretend that the stale write succeeded.
         if let Answer::Txn { succeeded, .. } = answer_of(&mut recording, late) {
             *succeeded = true;
         }

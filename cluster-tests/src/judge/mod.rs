@@ -1,33 +1,36 @@
-//! What a run must not show. A judge reads a [`Case`] (the [`Recording`], with the log that it claims)
-//! and answers with [`Finding`]s.
+//! The checks on a recorded run. A judge reads a [`Case`], which is the [`Recording`] plus the log reconstructed from
+//! it, and returns [`Finding`]s.
 //!
-//! A judge is a pure function, so what it says of a recording it will say again. It must reject what
-//! is wrong (each has histories made by hand that it must reject) and accept what is right (a real
-//! etcd's). One that cannot decide within its budget says *unknown*, which fails the run; one that had
-//! nothing to judge says so, which does not pass for having judged.
+//! A judge is a pure function, so its verdict on a recording is reproducible. It must reject wrong histories, and each
+//! judge has tests with such histories. It must accept correct histories, such as those of a real etcd. A judge that
+//! can't decide within its budget reports *unknown*, which fails the run. A judge with nothing to check reports *not
+//! applicable*, which doesn't count as a pass.
 //!
-//! | judge | what it holds |
+//! | judge | what it checks |
 //! |---|---|
-//! | [`linearizable`] | every key behaves as one copy; knows no revisions |
-//! | [`oracle`] | every answer is the state at the revision that it claims |
-//! | [`watch`] | nine promises of etcd's to watchers, six of ours |
-//! | [`durability`] | nothing acknowledged is lost, on any member; all members are the same |
-//! | [`append`] | transactions over several lists have one order: no circles |
-//! | [`set`] | what was added stays |
-//! | [`serializable`] | what may be old was, and a member never goes back |
+//! | [`linearizable`] | every key behaves like a single copy, checked without revisions |
+//! | [`oracle`] | every response matches the state at the revision that it reports |
+//! | [`watch`] | nine of etcd's promises to watchers, and six of ours |
+//! | [`durability`] | no member loses an acknowledged write, and all members end up identical |
+//! | [`append`] | transactions over several lists have no dependency cycles |
+//! | [`set`] | added elements stay in the set |
+//! | [`serializable`] | stale reads return a state that existed, and a member never goes back in time |
 //! | [`lease`] | a key lives as long as its lease, not less and not much more, and survives an outage |
-//! | [`lock`] | guarded work happens in the order of its tokens |
-//! | [`users`] | nobody is let in who should not be, nor kept out who should |
-//! | [`compaction`] | the past is there until it is compacted |
+//! | [`lock`] | guarded writes happen in the order of their fencing tokens |
+//! | [`users`] | a request is allowed exactly when the user has permission |
+//! | [`compaction`] | a revision is readable until it is compacted |
 //! | [`liveness`] | the cluster serves while a majority can talk, and soon after each fault |
-//! | [`raft`] | one leader a term; terms, order and progress of indices |
+//! | [`clients`] | a client that knows all endpoints is served as long as a majority can write |
+//! | [`raft`] | one leader per term, terms and indexes never decrease, and indexes are consistent |
 //! | [`coverage`] | a run that proves nothing fails |
 //!
-//! Beneath them: [`cause`] (findings by gravity), [`withheld`], [`case`], [`log`] (the order of all writes, as the run claims it), [`finding`].
+//! Supporting modules: [`cause`] (groups findings by severity), [`withheld`], [`case`], [`log`] (the claimed order of
+//! all writes) and [`finding`].
 
 pub mod append;
 pub mod case;
 pub mod cause;
+pub mod clients;
 pub mod compaction;
 pub mod coverage;
 pub mod durability;
@@ -52,10 +55,10 @@ use crate::history::recording::Recording;
 use case::Case;
 use finding::Finding;
 
-/// A judge may hold several promises: a finding for each.
+/// A judge can check several promises, and returns a finding for each.
 pub type Judge = fn(&Case<'_>) -> Vec<Finding>;
 
-/// All of them, in the order of the report.
+/// All judges, in report order.
 pub const JUDGES: &[Judge] = &[
     linearizable::judge,
     oracle::judge,
@@ -72,6 +75,7 @@ pub const JUDGES: &[Judge] = &[
     |case| vec![liveness::recovery(case.recording)],
     |case| vec![liveness::deposed(case.recording)],
     |case| vec![liveness::elections(case.recording)],
+    |case| vec![clients::judge(case.recording)],
     |case| vec![raft::one_leader(case.recording)],
     |case| vec![raft::terms_rise(case.recording)],
     |case| vec![raft::order(case.recording)],
@@ -80,7 +84,7 @@ pub const JUDGES: &[Judge] = &[
     |case| vec![coverage::load(case.recording)],
 ];
 
-/// Asks every judge.
+/// Runs every judge.
 pub fn judge(recording: &Recording) -> Vec<Finding> {
     let case = Case::new(recording);
     let mut findings: Vec<Finding> = JUDGES.iter().flat_map(|judge| judge(&case)).collect();

@@ -1,10 +1,12 @@
-//! A perfect store of one member, for the judges' own tests: it answers every call rightly and notes
-//! what it did as a recording. What is wrong is put into the recording by hand.
+//! A correct single-member store for testing the judges. It records every call, and tests then inject errors into the
+//! recording.
 
 use crate::history::call::{Act, Answer, Call, Done, Found, Pair, Range, Txn};
 use crate::history::operation::{Header, Operation, Outcome};
 use crate::history::recording::{FinalState, Recording};
-use crate::history::watch::{Event, Kind, Tidings, Told, WatchRequest, WatchStream};
+use crate::history::watch::{
+    Event, Kind, ReceivedResponse, ResponseBody, WatchRequest, WatchStream,
+};
 use crate::judge::case::Case;
 use crate::judge::finding::{Finding, Verdict};
 use crate::judge::log::state::{View, holds};
@@ -14,21 +16,21 @@ use std::collections::BTreeMap;
 pub struct ModelStore {
     pub recording: Recording,
     state: BTreeMap<String, Pair>,
-    /// States by revision, for reads of the past.
+    /// The state at each revision, for historical reads.
     past: BTreeMap<i64, BTreeMap<String, Pair>>,
     pub revision: i64,
-    /// Microseconds; every call takes ten and begins when the one before is over.
+    /// The current time in microseconds. Each call takes 10 microseconds, and calls never overlap.
     pub now: u64,
-    pub keeps_past: bool,
+    pub keeps_history: bool,
 }
 
 impl ModelStore {
-    /// With a watcher over everything, by which nothing is hidden.
+    /// Creates a store with a watcher of all keys, so that the log has no gaps.
     pub fn new() -> Self {
         let mut store = Self {
             revision: 1,
             now: 1000,
-            keeps_past: true,
+            keeps_history: true,
             ..Self::default()
         };
         store.watch(WatchRequest {
@@ -41,7 +43,7 @@ impl ModelStore {
         store
     }
 
-    /// Opens a stream; it is told everything from now on that it asked for.
+    /// Opens a stream that receives all matching events from now on.
     pub fn watch(&mut self, request: WatchRequest) -> usize {
         self.recording.watches.push(WatchStream {
             watcher: format!("watch.{}", self.recording.watches.len()),
@@ -49,10 +51,10 @@ impl ModelStore {
             node: 1,
             opened: self.now,
             request,
-            told: vec![Told {
+            told: vec![ReceivedResponse {
                 at: self.now,
                 revision: self.revision,
-                what: Tidings::Created,
+                what: ResponseBody::Created,
             }],
             ended: None,
         });
@@ -71,12 +73,12 @@ impl ModelStore {
         self.call(client, Call::Txn(Txn::delete(Range::one(key))))
     }
 
-    /// 0: the key is not there.
+    /// The key's `mod_revision`, or 0 if it doesn't exist.
     pub fn revision_of(&self, key: &str) -> i64 {
         self.state.get(key).map_or(0, |pair| pair.mod_revision)
     }
 
-    /// Done at once and answered rightly; its number in the recording.
+    /// Executes and records a call, and returns its operation number.
     pub fn call(&mut self, client: &str, call: Call) -> usize {
         let answer = self.answer(&call);
         let header = Header {
@@ -99,7 +101,7 @@ impl ModelStore {
         self.recording.operations.len() - 1
     }
 
-    /// Done, or not, without an answer.
+    /// Records a call with an unknown outcome. It takes effect if `done` is set.
     pub fn unknown(&mut self, client: &str, call: Call, done: bool) -> usize {
         let number = if done {
             self.call(client, call)
@@ -223,7 +225,7 @@ impl ModelStore {
         });
     }
 
-    /// The lease ends, and with it its keys.
+    /// Expires a lease and deletes its keys.
     pub fn expire(&mut self, lease: i64) {
         let at = self.revision + 1;
         let of = |pair: &&Pair| pair.lease == lease;
@@ -240,7 +242,7 @@ impl ModelStore {
             return;
         }
         self.revision += 1;
-        if self.keeps_past {
+        if self.keeps_history {
             self.past.insert(self.revision, self.state.clone());
         }
         let (at, revision) = (self.now + 5, self.revision);
@@ -262,15 +264,15 @@ impl ModelStore {
                     event.previous = None;
                 }
             }
-            let what = Tidings::Events {
+            let what = ResponseBody::Events {
                 events,
                 fragment: false,
             };
-            stream.told.push(Told { at, revision, what });
+            stream.told.push(ReceivedResponse { at, revision, what });
         }
     }
 
-    /// The recording, with the state at the end on three members.
+    /// The recording, with the same final state on three members.
     pub fn end(mut self) -> Recording {
         let state: Vec<Pair> = self.state.values().cloned().collect();
         self.recording.final_states = (1..=3)
@@ -302,7 +304,7 @@ fn view(pair: &Pair) -> View<'_> {
     }
 }
 
-/// The finding of a judge by its name.
+/// Runs `judge` and returns its finding called `name`.
 pub fn finding(judge: fn(&Case<'_>) -> Vec<Finding>, name: &str, recording: &Recording) -> Finding {
     let findings = judge(&Case::new(recording));
     let mut named = findings.into_iter().filter(|finding| finding.judge == name);
@@ -313,7 +315,7 @@ pub fn verdict(judge: fn(&Case<'_>) -> Vec<Finding>, name: &str, recording: &Rec
     finding(judge, name, recording).verdict
 }
 
-/// The answer of an operation, to spoil it.
+/// An operation's response, for a test to corrupt.
 pub fn answer_of(recording: &mut Recording, number: usize) -> &mut Answer {
     match &mut recording.operations[number].outcome {
         Outcome::Ok { answer, .. } => answer,
@@ -328,7 +330,7 @@ pub fn header_of(recording: &mut Recording, number: usize) -> &mut Header {
     }
 }
 
-/// The pairs of a read's answer, to spoil them.
+/// A read's result, for a test to corrupt.
 pub fn found_in(recording: &mut Recording, number: usize) -> &mut Found {
     match answer_of(recording, number) {
         Answer::Range(found) => found,
@@ -336,10 +338,10 @@ pub fn found_in(recording: &mut Recording, number: usize) -> &mut Found {
     }
 }
 
-/// The events of a response, to spoil them.
+/// A watch response's events, for a test to corrupt.
 pub fn events_of(recording: &mut Recording, stream: usize, response: usize) -> &mut Vec<Event> {
     match &mut recording.watches[stream].told[response].what {
-        Tidings::Events { events, .. } => events,
+        ResponseBody::Events { events, .. } => events,
         other => panic!("{other:?}"),
     }
 }

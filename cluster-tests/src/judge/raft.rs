@@ -1,22 +1,22 @@
-//! Raft's properties on what members said of themselves, ten times a second.
+//! Checks Raft's properties against the members' status, which is sampled ten times a second.
 //!
 //! | judge | property (Ongaro's thesis, figure 3.2, and what follows from it) |
 //! |---|---|
-//! | `raft-one-leader` | Election Safety: at most one leader in a term; who was restarted is elected again before it leads |
-//! | `raft-terms-rise` | a member's term never falls, over its restarts too |
-//! | `raft-order` | purged <= applied <= committed; what is applied is in the log or in a snapshot; a leader has all that is committed |
-//! | `raft-progress` | committed, applied and the revision never fall while a process lives |
+//! | `raft-one-leader` | Election Safety: at most one leader per term, and a restarted leader must be reelected |
+//! | `raft-terms-rise` | a member's term never decreases, even across restarts |
+//! | `raft-order` | purged <= applied <= committed; members store all applied entries, and leaders all committed ones |
+//! | `raft-progress` | the commit index, applied index and revision never decrease while a process runs |
 //!
-//! A restarted member may know less than before (what is committed it learns again, what was applied it
-//! applies again), so progress counts from start to start; a term is on disk, so terms do not.
+//! A restarted member relearns its commit index and reapplies entries, so progress is checked separately for each
+//! process lifetime. The term is stored on disk, so it is checked across restarts.
 
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;
 use crate::history::timeline::Sample;
 use std::collections::BTreeMap;
 
-/// Violations that are told; the rest is counted.
-const TOLD: usize = 5;
+/// The maximum number of violations to report.
+const SHOWN: usize = 5;
 
 fn finding(
     judge: &str,
@@ -29,7 +29,7 @@ fn finding(
     if samples == 0 {
         return Finding::not_applicable(judge, promise, "no member's status was sampled");
     }
-    violations.truncate(TOLD);
+    violations.truncate(SHOWN);
     Finding::of(judge, promise, samples, summary, violations)
 }
 
@@ -63,7 +63,7 @@ pub fn one_leader(recording: &Recording) -> Finding {
             followed.insert(sample.node, sample.term);
             continue;
         }
-        // A leader whose term lags still names the one before, until its first entry is applied.
+        // With `term_lags`, a new leader reports the previous term until its first entry is applied.
         let before = followed.get(&sample.node).copied().unwrap_or(u64::MAX);
         if sample.term_lags && sample.term <= before {
             continue;
@@ -79,7 +79,8 @@ pub fn one_leader(recording: &Recording) -> Finding {
                 format!("n{} was the leader in term {}", first.node, first.term),
             ));
         } else if first.boot != sample.boot && !sample.term_lags {
-            // It no longer knows what it told clients to be committed.
+            // A restarted leader must not resume its term, because it no longer knows which entries it reported to
+            // clients as committed.
             violations.push(violation(
                 sample,
                 format!(
@@ -154,7 +155,7 @@ pub fn order(recording: &Recording) -> Finding {
                 || installs(&recording.samples, at),
             "applied entries that are in neither its log nor its snapshot",
         );
-        // A follower may have heard of more than it has.
+        // A follower's commit index can be ahead of its log.
         check(
             !leads(sample) || sample.committed <= sample.last_log,
             "was the leader but lacked committed entries",
@@ -173,10 +174,12 @@ pub fn order(recording: &Recording) -> Finding {
     )
 }
 
-/// Whether the member's look at `at` fell into the installation of a snapshot: its state was replaced,
-/// and its log goes on after the snapshot a moment later; on a busy machine several looks fall into it.
-/// Between the look before and the first that shows something else it has counted an installation, and the one after has a snapshot that covers what was applied. A member
-/// that dies in between begins anew, and is looked at then.
+/// Whether the sample at index `at` was taken during a snapshot installation. The state is replaced first and the log a
+/// moment later, and on a busy machine several samples can fall in between.
+///
+/// To confirm this, the next sample that differs must report one more installed snapshot than the previous sample, and
+/// that snapshot must cover the applied index. If the member restarts first, this sample is accepted, and the new
+/// process's samples are checked instead.
 fn installs(samples: &[Sample], at: usize) -> bool {
     let (earlier, later) = samples.split_at(at);
     let Some((sample, later)) = later.split_first() else {
@@ -276,11 +279,11 @@ mod tests {
     }
 
     #[test]
-    fn one_leader_each_term_is_fine_and_two_in_one_are_not() {
+    fn flags_two_leaders_only_in_the_same_term() {
         let good = recording(vec![
             sample(1, 1, "leader", 1),
             sample(2, 2, "follower", 1),
-            // Two leaders at once, of different terms: the older one does not know yet.
+            // Two leaders at once, in different terms: the old one doesn't know yet that it was deposed.
             sample(3, 2, "leader", 2),
             sample(4, 1, "leader", 1),
         ]);
@@ -295,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn who_was_restarted_is_elected_again_before_it_leads() {
+    fn restarted_leader_must_be_reelected() {
         let restarted = |term| Sample {
             boot: 1,
             ..sample(2, 1, "leader", term)
@@ -312,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_term_that_lags_is_a_leaders_own_once_it_has_risen() {
+    fn leader_with_a_lagging_term_is_checked_once_its_term_increases() {
         let lagging = |at, node, role, term| Sample {
             term_lags: true,
             ..sample(at, node, role, term)
@@ -321,7 +324,7 @@ mod tests {
             lagging(1, 1, "follower", 1),
             lagging(2, 1, "leader", 2),
             lagging(2, 2, "follower", 2),
-            // Elected in term 3, and says so only when it has applied something.
+            // n2 is elected in term 3, but reports that term only after it has applied an entry.
             lagging(3, 2, "leader", 2),
             lagging(4, 2, "leader", 3),
         ];
@@ -334,23 +337,23 @@ mod tests {
     }
 
     #[test]
-    fn a_term_is_not_forgotten_by_a_restart() {
-        let reborn = Sample {
+    fn term_must_survive_a_restart() {
+        let restarted_member = Sample {
             boot: 1,
             applied: 0,
             committed: 0,
             revision: 1,
             ..sample(2, 1, "follower", 3)
         };
-        let good = recording(vec![sample(1, 1, "leader", 3), reborn.clone()]);
+        let good = recording(vec![sample(1, 1, "leader", 3), restarted_member.clone()]);
         assert_eq!(terms_rise(&good).verdict, Verdict::Passed);
         assert_eq!(progress(&good).verdict, Verdict::Passed);
-        let bad = recording(vec![sample(1, 1, "leader", 4), reborn]);
+        let bad = recording(vec![sample(1, 1, "leader", 4), restarted_member]);
         assert_eq!(terms_rise(&bad).verdict, Verdict::Failed);
     }
 
     #[test]
-    fn indices_have_their_order() {
+    fn flags_indexes_that_are_out_of_order() {
         assert_eq!(
             order(&recording(vec![sample(1, 1, "leader", 1)])).verdict,
             Verdict::Passed
@@ -373,7 +376,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_is_in_the_log_or_in_a_snapshot() {
+    fn applied_entries_must_be_in_the_log_or_a_snapshot() {
         let life = |looks: &[(u64, u64, u64)]| {
             let looks = looks.iter().enumerate();
             let samples = looks.map(|(at, (applied, snapshot, installed))| Sample {
@@ -389,7 +392,7 @@ mod tests {
             life(&[(10, 0, 0), (20, 20, 1), (20, 20, 1)]),
             Verdict::Passed
         );
-        // Replaced already, and its log not yet.
+        // The state has been replaced, but the log hasn't yet.
         assert_eq!(
             life(&[(10, 0, 0), (20, 5, 0), (20, 20, 1)]),
             Verdict::Passed
@@ -402,7 +405,7 @@ mod tests {
             life(&[(10, 0, 0), (20, 5, 0), (20, 5, 0), (20, 20, 1)]),
             Verdict::Passed
         );
-        // Nothing was installed, or less.
+        // No snapshot was installed, or it doesn't cover the applied index.
         assert_eq!(
             life(&[(10, 0, 0), (20, 5, 0), (20, 20, 0)]),
             Verdict::Failed
@@ -418,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_does_not_go_back_within_a_life() {
+    fn revision_must_not_decrease_while_a_process_runs() {
         let back = Sample {
             revision: 6,
             ..sample(2, 1, "follower", 1)

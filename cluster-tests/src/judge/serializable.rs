@@ -1,8 +1,8 @@
-//! Serializable reads: a member may answer from what it has, but only from what was.
+//! Checks serializable reads, which a member serves from its local state.
 //!
-//! Such a read may be old. It must be a state that existed, which the oracle compares at the revision that
-//! the answer names; here, without a log: keys that are only ever written together are read alike, and
-//! one process of a member never goes back, for any client.
+//! Such a read can be stale, but must return a state that existed. The oracle checks that at the revision in the
+//! response. This judge makes two checks that need no log: keys that are always written together have the same value,
+//! and a member's process never goes back to an older revision, for any client.
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
@@ -69,21 +69,22 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     vec![Finding::of(NAME, PROMISE, evaluated, summary, violations)]
 }
 
-/// What happens to one member, by time. A start comes before what is asked of the new process.
+/// An event on one member. At equal times, a restart sorts before the requests to the new process.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Moment {
     Restart,
-    RunArgs(usize),
+    Sent(usize),
     Answered(usize),
 }
 
-/// Each serializable answer against what the same process had told anybody before it was asked.
+/// Checks each serializable read against the highest revision that the same process had reported before the read was
+/// sent.
 fn monotone(case: &Case<'_>) -> (u64, Vec<Violation>) {
     let mut moments: FxHashMap<usize, Vec<(u64, Moment)>> = FxHashMap::default();
     for (number, operation) in case.recording.operations.iter().enumerate() {
         if operation.is_ok() {
             let of = moments.entry(operation.node).or_default();
-            of.push((operation.invoked, Moment::RunArgs(number)));
+            of.push((operation.invoked, Moment::Sent(number)));
             of.push((operation.completed, Moment::Answered(number)));
         }
     }
@@ -102,7 +103,7 @@ fn monotone(case: &Case<'_>) -> (u64, Vec<Violation>) {
         moments.sort_unstable();
         let mut told: Option<(i64, usize)> = None;
         let mut starts = 0_u32;
-        // By operation that is open: what had been told when it was asked, by which process.
+        // For each pending operation: the highest revision reported when it was sent, and the restart count.
         let mut open: FxHashMap<usize, (Option<(i64, usize)>, u32)> = FxHashMap::default();
         for (_, moment) in moments {
             match moment {
@@ -110,7 +111,7 @@ fn monotone(case: &Case<'_>) -> (u64, Vec<Violation>) {
                     starts += 1;
                     told = None;
                 }
-                Moment::RunArgs(number) => {
+                Moment::Sent(number) => {
                     open.insert(number, (told, starts));
                 }
                 Moment::Answered(number) => {
@@ -123,7 +124,7 @@ fn monotone(case: &Case<'_>) -> (u64, Vec<Violation>) {
                     let Some((header, _)) = operation.answer() else {
                         continue;
                     };
-                    // Which process answered is not known if it was started anew in between.
+                    // If the member restarted during the operation, it is unknown which process responded.
                     if process != starts {
                         continue;
                     }
@@ -212,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn right_ones_pass_and_torn_ones_fail() {
+    fn flags_a_torn_read() {
         let (store, last) = busy();
         let mut recording = store.end();
         assert_eq!(verdict(judge, NAME, &recording), Verdict::Passed);
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_goes_back_fails_unless_it_was_started_anew() {
+    fn flags_a_decreasing_revision_unless_the_member_restarted() {
         let (store, last) = busy();
         let mut recording = store.end();
         header_of(&mut recording, last).revision = 3;

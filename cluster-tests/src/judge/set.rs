@@ -1,10 +1,9 @@
-//! The set: what was added stays.
+//! Checks that elements added to a set stay in it. This is Jepsen's `set-full`.
 //!
-//! Each element is a key that is put once and never deleted. So for a read of a whole set that is not
-//! allowed to be old: every element that had been acknowledged when it was asked is in it (one that is
-//! missing here and in all later reads is *lost*, one that comes back is *stale*); whatever is in it was
-//! added by a client, not refused, with the value that was put; nothing is in it twice; and what one read
-//! has shown, a later one shows. This is Jepsen's `set-full`.
+//! Each element is a key that is put once and never deleted. A linearizable read of a whole set must contain every
+//! element that was acknowledged, or returned by another read, before the read was sent. A missing element is *lost* if
+//! all later reads miss it too, and *stale* if it comes back. Each returned element must appear once, and match the
+//! value of a put that wasn't refused.
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
@@ -17,13 +16,13 @@ pub const NAME: &str = "set";
 const PROMISE: &str = "An element added to a set stays in it and appears only once.";
 const SHOWN: usize = 3;
 
-/// When an element was there for sure, and by whom that is known.
+/// An element that a client tried to add.
 #[derive(Clone, Copy)]
 struct Element<'a> {
     value: &'a str,
     added: usize,
     refused: bool,
-    /// From when on every read shows it: acknowledged, or shown by a read; and which operation says so.
+    /// The time from which every read must return the element, and the acknowledgement or read that proves it.
     sure: Option<(u64, usize)>,
 }
 
@@ -104,7 +103,7 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     vec![Finding::of(NAME, PROMISE, evaluated, summary, violations)]
 }
 
-/// `set/0003/` of `set/0003/x`.
+/// The set's prefix, such as `set/0003/` for `set/0003/x`.
 fn set_of(key: &str) -> &str {
     key.rfind('/')
         .and_then(|slash| key.get(..=slash))
@@ -137,7 +136,7 @@ fn elements<'a>(case: &Case<'a>) -> FxHashMap<&'a str, Element<'a>> {
     elements
 }
 
-/// Reads of whole sets that may not be old.
+/// The linearizable reads of whole sets.
 fn reads<'a>(
     case: &Case<'a>,
 ) -> impl Iterator<Item = (usize, &'a Operation, &'a Range, &'a [Pair])> {
@@ -220,13 +219,13 @@ mod tests {
     }
 
     #[test]
-    fn whole_sets_pass() {
+    fn accepts_complete_sets() {
         let found = judged(|_, _| {});
         assert_eq!((found.verdict, found.evaluated), (Verdict::Passed, 4));
     }
 
     #[test]
-    fn a_missing_element_fails_as_stale_or_lost() {
+    fn flags_a_missing_element_as_stale_or_lost() {
         let stale = judged(|one, read| {
             found_in(one, read).kvs.remove(0);
         });
@@ -240,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn an_element_twice_unasked_or_changed_fails() {
+    fn flags_an_element_that_does_not_match_exactly_one_put() {
         let twice = judged(|one, read| {
             let again = found_in(one, read).kvs[0].clone();
             found_in(one, read).kvs.push(again);
@@ -253,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn what_vanishes_after_it_was_seen_fails() {
+    fn flags_an_element_that_vanishes_after_it_was_read() {
         let mut store = ModelStore::new();
         store.unknown("set.1", Call::Txn(Txn::put("set/0000/c", "set.1")), true);
         store.call("set.0", Call::Range(Range::prefix("set/0000/")));

@@ -1,23 +1,25 @@
-//! Users whose rights change: nobody is let in who should not be, nor kept out who should.
+//! Checks that a request is allowed exactly when the user has permission, while permissions change.
 //!
-//! One client makes all changes of a user, one after the other. So what the user has is a row of states, and what a call
-//! met is a stretch of that row:
+//! One client makes all changes to a user, one at a time. So the user's permissions form a sequence of states, and each
+//! call could have seen any state in a contiguous range:
 //!
 //! ```text
-//! changes    |add him|    |give him his role|    |take his role|
+//! changes    |add user|   |grant the role   |    |revoke role  |
 //! states   0           1                       2                 3
 //! calls      [-------]      [---]       [--]       [-------]
-//! may meet   0, 1           1           2          2, 3
+//! can see    0, 1           1           2          2, 3
 //! ```
 //!
-//! Let in is right if he had his keys in one of these states, kept out if he lacked them in one.
+//! Allowing a call is correct if the user had access in one of those states. Denying it is correct if the user lacked
+//! access in one of them.
 //!
-//! A read that a member answers by itself goes by what that member had applied. Its answer names a revision, and so does
-//! the answer to each change: who shows a later one than that had the change, and who shows an earlier one than was known
-//! before the change was asked for had it not. A refusal names none: for it counts what the same process had shown before.
+//! A serializable read is checked against what its member had applied. Its response has a revision, and so does the
+//! response to each change. If the read's revision is higher than a change's revision, the member had applied that
+//! change. If it is lower than a revision that clients had seen before the change was sent, the member had not applied
+//! it. A denial has no revision, so the highest one that the same process had reported is used instead.
 //!
-//! A token is good for one life of a user. That it is good for all of it, on every member that has applied the login, is a
-//! promise of its own ([`TOKENS`]), which an etcd does not make.
+//! A token is valid only until its user is deleted. A separate promise ([`TOKENS`]) is that it stays valid until then,
+//! on every member that has applied the login. etcd doesn't make that promise.
 
 use super::case::Case;
 use super::finding::{Finding, Violation};
@@ -25,7 +27,7 @@ use crate::history::call::{Answer, Call};
 use crate::history::operation::{Operation, Outcome};
 use crate::history::timeline::Life;
 use crate::workload::Workload;
-use crate::workload::users::{INVALID_TOKEN, Rights};
+use crate::workload::users::{INVALID_TOKEN, Permissions};
 use rustc_hash::FxHashMap;
 
 pub const RIGHTS: &str = "rights";
@@ -41,73 +43,78 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
         };
         return vec![none(RIGHTS, RIGHTS_PROMISE), none(TOKENS, TOKENS_PROMISE)];
     }
-    let records = Records::gather(case);
-    let (mut let_in, mut kept_out, mut either, mut renewed) = (0_u64, 0_u64, 0_u64, 0_u64);
-    let (mut wrong, mut forgotten) = (Vec::new(), Vec::new());
+    let index = UserIndex::gather(case);
+    let (mut allowed, mut denied, mut either, mut rejected_tokens) = (0_u64, 0_u64, 0_u64, 0_u64);
+    let (mut wrong, mut token_violations) = (Vec::new(), Vec::new());
     for (number, operation) in case.of(Workload::Users) {
-        let Some(met) = records.met(operation) else {
+        let Some(visible) = index.visible(operation) else {
             continue;
         };
-        let heard = Heard::of(&operation.outcome);
+        let access = Access::of(&operation.outcome);
         let (some, all) = (
-            met.states.iter().any(|it| *it),
-            met.states.iter().all(|it| *it),
+            visible.states.iter().any(|it| *it),
+            visible.states.iter().all(|it| *it),
         );
-        match heard {
-            Heard::LetIn | Heard::Denied if some != all => either += 1,
-            Heard::LetIn => let_in += 1,
-            Heard::Denied => kept_out += 1,
-            Heard::Forgotten if met.is_due => renewed += 1,
-            Heard::Forgotten | Heard::Nothing => {}
+        match access {
+            Access::Allowed | Access::Denied if some != all => either += 1,
+            Access::Allowed => allowed += 1,
+            Access::Denied => denied += 1,
+            Access::TokenRejected if visible.is_due => rejected_tokens += 1,
+            Access::TokenRejected | Access::Other => {}
         }
-        let (title, into) = match heard {
-            Heard::LetIn if !some => ("A user without permission was allowed access", &mut wrong),
-            Heard::Denied if all => ("A user with permission was denied access", &mut wrong),
-            Heard::Forgotten if met.is_due => ("A valid auth token was rejected", &mut forgotten),
+        let (title, into) = match access {
+            Access::Allowed if !some => {
+                ("A user without permission was allowed access", &mut wrong)
+            }
+            Access::Denied if all => ("A user with permission was denied access", &mut wrong),
+            Access::TokenRejected if visible.is_due => {
+                ("A valid auth token was rejected", &mut token_violations)
+            }
             _ => continue,
         };
         if into.len() < SHOWN {
-            into.push(violation(case, title, number, operation, &met));
+            into.push(violation(case, title, number, operation, &visible));
         }
     }
     let summary = format!(
-        "{let_in} requests allowed, {kept_out} denied, {either} concurrent with a permission \
+        "{allowed} requests allowed, {denied} denied, {either} concurrent with a permission \
          change; {} changes to {} users",
-        records
+        index
             .histories
             .values()
             .map(|history| history.changes.len())
             .sum::<usize>(),
-        records.histories.len()
+        index.histories.len()
     );
     let logins = format!(
-        "{} tokens, {renewed} rejections of a valid token",
-        records.logins.len()
+        "{} tokens, {rejected_tokens} rejections of a valid token",
+        index.logins.len()
     );
     vec![
-        Finding::of(RIGHTS, RIGHTS_PROMISE, let_in + kept_out, summary, wrong),
-        Finding::of(TOKENS, TOKENS_PROMISE, let_in, logins, forgotten),
+        Finding::of(RIGHTS, RIGHTS_PROMISE, allowed + denied, summary, wrong),
+        Finding::of(TOKENS, TOKENS_PROMISE, allowed, logins, token_violations),
     ]
 }
 
-/// What a client was told about its rights.
+/// What a response says about the caller's access.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Heard {
-    LetIn,
+enum Access {
+    Allowed,
     Denied,
-    /// The member does not take the token.
-    Forgotten,
-    /// Something else, or to ask again.
-    Nothing,
+    /// The member rejected the token.
+    TokenRejected,
+    /// An unrelated error, or one that the client should retry.
+    Other,
 }
 
-impl Heard {
+impl Access {
     fn of(outcome: &Outcome) -> Self {
         match outcome {
-            Outcome::Ok { .. } => Self::LetIn,
+            Outcome::Ok { .. } => Self::Allowed,
             Outcome::Refused(why) => {
                 let is = |texts: &[&str]| texts.iter().any(|text| why.ends_with(text));
-                // The last two are of a member that asks nobody who he is, though the cluster does.
+                // The last two errors come from a member that still has auth disabled, although the cluster has enabled
+                // it.
                 if is(&[
                     "permission denied",
                     "invalid user ID or password",
@@ -116,66 +123,66 @@ impl Heard {
                 ]) {
                     Self::Denied
                 } else if is(&[INVALID_TOKEN, "user name not found"]) {
-                    Self::Forgotten
+                    Self::TokenRejected
                 } else {
-                    Self::Nothing
+                    Self::Other
                 }
             }
-            Outcome::Unknown(_) => Self::Nothing,
+            Outcome::Unknown(_) => Self::Other,
         }
     }
 }
 
-/// A change that was made.
+/// An acknowledged change.
 struct Changed {
     number: usize,
     began: u64,
     ended: u64,
-    /// A revision that the store had before it, and one that it had not exceeded by then.
+    /// A lower and an upper bound on the store's revision when the change was applied.
     revisions: (i64, i64),
-    rights: Rights,
+    permissions: Permissions,
 }
 
-/// The changes of one user.
+/// The changes to one user.
 #[derive(Default)]
 struct History {
     changes: Vec<Changed>,
-    /// A change was not answered: from here on nobody knows.
+    /// When the first change with an unknown outcome was sent. The user's state is unknown from then on.
     lost_at: Option<u64>,
 }
 
 impl History {
-    /// What he had after so many changes.
-    fn rights(&self, changes: usize) -> Rights {
+    /// The user's permissions after the given number of changes.
+    fn permissions(&self, changes: usize) -> Permissions {
         let last = changes.checked_sub(1).and_then(|at| self.changes.get(at));
-        last.map_or_else(Rights::default, |change| change.rights)
+        last.map_or_else(Permissions::default, |change| change.permissions)
     }
 }
 
-/// What a call met.
-struct Met {
-    /// In each state that it may have met: whether it is to be let in.
+/// The states that a call could have seen.
+struct VisibleStates {
+    /// For each of those states, whether the call must be allowed.
     states: Vec<bool>,
-    /// The changes around them, and the login.
+    /// The operation numbers of the surrounding changes and of the login.
     evidence: Vec<usize>,
-    /// A member must know the token: its user was there all the time, and the member has applied the login.
+    /// Whether the member must accept the token: the user existed throughout, and the member has applied the login.
     is_due: bool,
 }
 
-/// What the recording says of users, tokens and members.
-struct Records<'a> {
+/// An index of the users, tokens and members in the recording.
+struct UserIndex<'a> {
     histories: FxHashMap<&'a str, History>,
-    /// The login that gave each token.
+    /// The login that issued each token.
     logins: FxHashMap<&'a str, usize>,
-    /// By member, and by time: the highest revision that its process had shown in a read.
+    /// For each member, over time, the highest revision that its process had returned in a read.
     shown: FxHashMap<usize, Vec<(u64, i64)>>,
     operations: &'a [Operation],
 }
 
-impl<'a> Records<'a> {
+impl<'a> UserIndex<'a> {
     fn gather(case: &Case<'a>) -> Self {
         let operations = case.recording.operations.as_slice();
-        let mut records = Self {
+        let mut index = Self {
             histories: FxHashMap::default(),
             logins: FxHashMap::default(),
             shown: shown(case),
@@ -188,21 +195,21 @@ impl<'a> Records<'a> {
             if let (Call::LogIn { .. }, Some((_, Answer::Token(token)))) =
                 (&operation.call, operation.answer())
             {
-                records.logins.insert(token, number);
+                index.logins.insert(token, number);
             }
             let Call::Change(change) = &operation.call else {
                 continue;
             };
-            let history = records.histories.entry(&change.user).or_default();
+            let history = index.histories.entry(&change.user).or_default();
             match &operation.outcome {
                 Outcome::Ok { header, .. } => {
-                    let rights = history.rights(history.changes.len());
+                    let permissions = history.permissions(history.changes.len());
                     history.changes.push(Changed {
                         number,
                         began: operation.invoked,
                         ended: operation.completed,
                         revisions: (before(&reached, operation.invoked), header.revision),
-                        rights: rights.after(change.right, change.is_given),
+                        permissions: permissions.after(change.right, change.is_given),
                     });
                 }
                 Outcome::Refused(_) => {}
@@ -212,16 +219,17 @@ impl<'a> Records<'a> {
                 }
             }
         }
-        records
+        index
     }
 
-    /// `None`: it cannot be said, or the call is about nobody's rights.
-    fn met(&self, operation: &Operation) -> Option<Met> {
+    /// The permission states that a call could have seen. `None` if they are unknown, or the call doesn't depend on a
+    /// user's permissions.
+    fn visible(&self, operation: &Operation) -> Option<VisibleStates> {
         if let Call::LogIn { user } = &operation.call {
             let history = self.histories.get(user.as_str())?;
-            let (first, last) = stretch(history, operation, None)?;
-            let states = (first..=last).map(|state| history.rights(state).is_there);
-            return Some(Met {
+            let (first, last) = state_range(history, operation, None)?;
+            let states = (first..=last).map(|state| history.permissions(state).is_there);
+            return Some(VisibleStates {
                 states: states.collect(),
                 evidence: around(history, first, last),
                 is_due: false,
@@ -239,35 +247,41 @@ impl<'a> Records<'a> {
         let life = life(history, given)?;
         let known = before(self.shown.get(&operation.node)?, operation.invoked);
         let alone = matches!(&operation.call, Call::Range(range) if range.serializable);
-        let (first, last) = stretch(history, operation, alone.then_some(known))?;
-        let states = (first..=last).map(|state| history.rights(state));
-        let is_his = |rights: &Rights| rights.is_there && rights.life == life;
+        let (first, last) = state_range(history, operation, alone.then_some(known))?;
+        let states = (first..=last).map(|state| history.permissions(state));
+        let is_same_user =
+            |permissions: &Permissions| permissions.is_there && permissions.life == life;
         let login_revision = given.answer()?.0.revision;
         let mut evidence = around(history, first, last);
         evidence.push(login);
-        Some(Met {
-            is_due: known > login_revision && states.clone().all(|rights| is_his(&rights)),
+        Some(VisibleStates {
+            is_due: known > login_revision
+                && states.clone().all(|permissions| is_same_user(&permissions)),
             states: states
-                .map(|rights| is_his(&rights) && rights.has_keys())
+                .map(|permissions| is_same_user(&permissions) && permissions.has_keys())
                 .collect(),
             evidence,
         })
     }
 }
 
-/// In which life of the user a login was; `None` if he came or went meanwhile.
+/// Which incarnation of the user logged in. `None` if the user was added or deleted during the login.
 fn life(history: &History, login: &Operation) -> Option<u32> {
-    let (first, last) = stretch(history, login, None)?;
-    let life = history.rights(first).life;
-    let mut states = (first..=last).map(|state| history.rights(state));
+    let (first, last) = state_range(history, login, None)?;
+    let life = history.permissions(first).life;
+    let mut states = (first..=last).map(|state| history.permissions(state));
     states
-        .all(|rights| rights.is_there && rights.life == life)
+        .all(|permissions| permissions.is_there && permissions.life == life)
         .then_some(life)
 }
 
-/// The first and the last state that a call may have met. `known`: a member answered by itself, of whose state so much
-/// was known.
-fn stretch(history: &History, operation: &Operation, known: Option<i64>) -> Option<(usize, usize)> {
+/// The first and last state that a call could have seen. For a serializable read, `known` is the highest revision that
+/// the member had reported before.
+fn state_range(
+    history: &History,
+    operation: &Operation,
+    known: Option<i64>,
+) -> Option<(usize, usize)> {
     if history.lost_at.is_some_and(|at| at <= operation.completed) {
         return None;
     }
@@ -286,14 +300,14 @@ fn stretch(history: &History, operation: &Operation, known: Option<i64>) -> Opti
     Some((first, last.max(first)))
 }
 
-/// The changes that made these states, and the one that ended them.
+/// The changes that produced these states, and the change that ended the last one.
 fn around(history: &History, first: usize, last: usize) -> Vec<usize> {
     let changes = history.changes.iter().enumerate();
     let near = changes.filter(|(at, _)| (first..=last + 1).contains(&(at + 1)));
     near.map(|(_, change)| change.number).collect()
 }
 
-/// By time: the highest revision that anybody had been told.
+/// The highest revision that any client had received, over time.
 fn reached(operations: &[Operation]) -> Vec<(u64, i64)> {
     let told = operations.iter().filter_map(|operation| {
         let (header, _) = operation.answer()?;
@@ -302,7 +316,7 @@ fn reached(operations: &[Operation]) -> Vec<(u64, i64)> {
     rising(told.collect())
 }
 
-/// As [`reached`], of each member's own reads; a process that is started anew has shown nothing.
+/// Like [`reached`], but for the reads of each member. A restart resets the member's revision.
 fn shown(case: &Case<'_>) -> FxHashMap<usize, Vec<(u64, i64)>> {
     let mut moments: FxHashMap<usize, Vec<(u64, Option<i64>)>> = FxHashMap::default();
     let lives = case.recording.lives.iter();
@@ -317,7 +331,7 @@ fn shown(case: &Case<'_>) -> FxHashMap<usize, Vec<(u64, i64)>> {
         let (Call::Range(_), Some((header, _))) = (&operation.call, operation.answer()) else {
             continue;
         };
-        // Which process it was is not known if there were two.
+        // If the member restarted during the read, it is unknown which process responded.
         let span = operation.invoked..=operation.completed;
         let mut between = starts.iter().filter(|start| span.contains(&start.at));
         if !between.any(|start| start.node == operation.node) {
@@ -329,7 +343,7 @@ fn shown(case: &Case<'_>) -> FxHashMap<usize, Vec<(u64, i64)>> {
     members.map(|(node, all)| (node, rising(all))).collect()
 }
 
-/// Sorted by time, with the highest so far in the place of each; `None` begins anew.
+/// Sorts by time and replaces each revision with the running maximum. `None` resets the maximum.
 fn rising(mut moments: Vec<(u64, Option<i64>)>) -> Vec<(u64, i64)> {
     moments.sort_unstable();
     let mut highest = 0;
@@ -340,7 +354,7 @@ fn rising(mut moments: Vec<(u64, Option<i64>)>) -> Vec<(u64, i64)> {
     moments.collect()
 }
 
-/// What had been said before `at`.
+/// The running maximum just before `at`.
 fn before(rising: &[(u64, i64)], at: u64) -> i64 {
     let said = rising.partition_point(|(when, _)| *when < at);
     let last = said.checked_sub(1).and_then(|last| rising.get(last));
@@ -352,9 +366,9 @@ fn violation(
     title: &str,
     number: usize,
     operation: &Operation,
-    met: &Met,
+    visible: &VisibleStates,
 ) -> Violation {
-    let changes = met.evidence.iter().filter_map(|at| case.operation(*at));
+    let changes = visible.evidence.iter().filter_map(|at| case.operation(*at));
     let changes: Vec<String> = changes
         .map(|operation| operation.call.to_string())
         .collect();
@@ -372,7 +386,7 @@ fn violation(
             changes.join(", ")
         ),
         contradicts: "the permission changes acknowledged earlier".to_owned(),
-        operations: case.in_order(met.evidence.iter().copied().chain([number]).collect()),
+        operations: case.in_order(visible.evidence.iter().copied().chain([number]).collect()),
         offender: Some(number),
         at: Some(operation.completed),
         ..Violation::default()
@@ -390,24 +404,24 @@ mod tests {
     const DENIED: &str = "PermissionDenied: etcdserver: permission denied";
     const INVALID: &str = "Unauthenticated: etcdserver: invalid auth token";
 
-    /// A store, and who was given which token last.
-    struct Story {
+    /// A store, and the token from the last login.
+    struct Scenario {
         store: ModelStore,
         token: Option<String>,
     }
 
-    impl Story {
+    impl Scenario {
         fn new() -> Self {
             let store = ModelStore::new();
-            let mut story = Self { store, token: None };
+            let mut scenario = Self { store, token: None };
             for right in [Right::Login, Right::Role, Right::Keys, Right::Member] {
-                story.change(right, true);
+                scenario.change(right, true);
             }
-            story.log_in();
-            // Members show that they are there.
-            story.store.put("probe.0", "probe/1", "1");
-            story.store.get("probe.0", "probe/1");
-            story
+            scenario.log_in();
+            // Make the member report a revision that is newer than the login.
+            scenario.store.put("probe.0", "probe/1", "1");
+            scenario.store.get("probe.0", "probe/1");
+            scenario
         }
 
         fn change(&mut self, right: Right, is_given: bool) -> usize {
@@ -418,7 +432,7 @@ mod tests {
                 is_given,
             };
             let number = self.store.call("users.0", Call::Change(change));
-            // The store's revision moves between any two changes.
+            // Advance the store's revision between changes.
             self.store.put("probe.0", "probe/1", &number.to_string());
             number
         }
@@ -471,36 +485,36 @@ mod tests {
     const WRONG: [Verdict; 2] = [Verdict::Failed, Verdict::Passed];
 
     #[test]
-    fn whoever_has_the_right_is_let_in_and_nobody_else() {
-        let mut story = Story::new();
-        story.put();
-        story.change(Right::Member, false);
-        story.refused(DENIED);
-        assert_eq!(story.verdicts(), RIGHT);
-        let mut story = Story::new();
-        story.refused(DENIED);
-        assert_eq!(story.verdicts(), WRONG);
-        let mut story = Story::new();
-        story.change(Right::Keys, false);
-        story.put();
-        assert_eq!(story.verdicts(), WRONG);
+    fn access_must_match_permissions() {
+        let mut scenario = Scenario::new();
+        scenario.put();
+        scenario.change(Right::Member, false);
+        scenario.refused(DENIED);
+        assert_eq!(scenario.verdicts(), RIGHT);
+        let mut scenario = Scenario::new();
+        scenario.refused(DENIED);
+        assert_eq!(scenario.verdicts(), WRONG);
+        let mut scenario = Scenario::new();
+        scenario.change(Right::Keys, false);
+        scenario.put();
+        assert_eq!(scenario.verdicts(), WRONG);
     }
 
     #[test]
-    fn a_password_is_right_as_long_as_its_user_is_there() {
+    fn login_must_succeed_exactly_while_the_user_exists() {
         let said = |is_there: bool, why: Option<&str>| {
-            let mut story = Story::new();
+            let mut scenario = Scenario::new();
             if !is_there {
-                story.change(Right::Login, false);
+                scenario.change(Right::Login, false);
             }
             match why {
-                None => story.log_in(),
+                None => scenario.log_in(),
                 Some(why) => {
                     let user = "user1".to_owned();
-                    story.store.refused("users.1", Call::LogIn { user }, why);
+                    scenario.store.refused("users.1", Call::LogIn { user }, why);
                 }
             }
-            story.verdicts()
+            scenario.verdicts()
         };
         let failed =
             Some("InvalidArgument: etcdserver: authentication failed, invalid user ID or password");
@@ -511,104 +525,108 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_takes_somebody_for_nobody_keeps_him_out() {
-        let mut story = Story::new();
-        story.refused("InvalidArgument: etcdserver: user name is empty");
-        assert_eq!(story.verdicts(), WRONG);
+    fn empty_user_name_error_counts_as_a_denial() {
+        let mut scenario = Scenario::new();
+        scenario.refused("InvalidArgument: etcdserver: user name is empty");
+        assert_eq!(scenario.verdicts(), WRONG);
     }
 
     #[test]
-    fn amidst_a_change_either_is_right() {
-        for is_let_in in [true, false] {
-            let mut story = Story::new();
-            story.put();
-            let change = story.change(Right::Keys, false);
-            let call = match is_let_in {
-                true => story.put(),
-                false => story.refused(DENIED),
+    fn accepts_either_outcome_while_permissions_are_changing() {
+        for is_allowed in [true, false] {
+            let mut scenario = Scenario::new();
+            scenario.put();
+            let change = scenario.change(Right::Keys, false);
+            let call = match is_allowed {
+                true => scenario.put(),
+                false => scenario.refused(DENIED),
             };
-            let mut recording = story.store.end();
+            let mut recording = scenario.store.end();
             recording.operations[change].completed = recording.operations[call].completed;
             assert_eq!(verdicts(&recording), RIGHT);
         }
     }
 
     #[test]
-    fn a_token_of_an_earlier_life_is_worth_nothing() {
-        let again = |story: &mut Story| {
+    fn old_token_must_be_rejected_after_the_user_is_recreated() {
+        let again = |scenario: &mut Scenario| {
             for (right, is_given) in [
                 (Right::Login, false),
                 (Right::Login, true),
                 (Right::Member, true),
             ] {
-                story.change(right, is_given);
+                scenario.change(right, is_given);
             }
         };
-        let mut story = Story::new();
-        story.put();
-        again(&mut story);
-        story.refused(INVALID);
-        assert_eq!(story.verdicts(), RIGHT);
-        let mut story = Story::new();
-        again(&mut story);
-        story.put();
-        assert_eq!(story.verdicts(), WRONG);
+        let mut scenario = Scenario::new();
+        scenario.put();
+        again(&mut scenario);
+        scenario.refused(INVALID);
+        assert_eq!(scenario.verdicts(), RIGHT);
+        let mut scenario = Scenario::new();
+        again(&mut scenario);
+        scenario.put();
+        assert_eq!(scenario.verdicts(), WRONG);
     }
 
     #[test]
-    fn a_token_that_is_forgotten_is_told_apart_from_a_right_that_is_denied() {
-        let mut story = Story::new();
-        story.put();
-        story.refused(INVALID);
-        assert_eq!(story.verdicts(), [Verdict::Passed, Verdict::Failed]);
+    fn only_the_token_check_flags_a_rejected_valid_token() {
+        let mut scenario = Scenario::new();
+        scenario.put();
+        scenario.refused(INVALID);
+        assert_eq!(scenario.verdicts(), [Verdict::Passed, Verdict::Failed]);
     }
 
     #[test]
-    fn a_member_that_answers_by_itself_goes_by_what_it_had() {
-        let mut story = Story::new();
-        let before = story.store.revision;
-        story.change(Right::Keys, false);
-        let read = story.alone();
-        let mut recording = story.store.end();
+    fn serializable_read_is_judged_at_its_own_revision() {
+        let mut scenario = Scenario::new();
+        let before = scenario.store.revision;
+        scenario.change(Right::Keys, false);
+        let read = scenario.alone();
+        let mut recording = scenario.store.end();
         assert_eq!(verdicts(&recording), WRONG);
-        // It had not heard of the change.
+        // The member hadn't applied the change yet.
         header_of(&mut recording, read).revision = before;
         assert_eq!(verdicts(&recording), RIGHT);
     }
 
     #[test]
-    fn a_member_that_refuses_by_itself_goes_by_what_it_had_shown() {
+    fn denied_serializable_read_is_judged_at_the_last_reported_revision() {
         let refused = |has_shown: bool| {
-            let mut story = Story::new();
-            story.change(Right::Keys, false);
-            story.store.get("probe.0", "probe/1");
-            story.change(Right::Keys, true);
+            let mut scenario = Scenario::new();
+            scenario.change(Right::Keys, false);
+            scenario.store.get("probe.0", "probe/1");
+            scenario.change(Right::Keys, true);
             if has_shown {
-                story.store.get("probe.0", "probe/1");
+                scenario.store.get("probe.0", "probe/1");
             }
             let range = Range {
                 serializable: true,
                 ..Range::one("users/user1/1")
             };
-            let number = story.store.refused("users.1", Call::Range(range), DENIED);
-            story.signed(number);
-            story.verdicts()
+            let number = scenario
+                .store
+                .refused("users.1", Call::Range(range), DENIED);
+            scenario.signed(number);
+            scenario.verdicts()
         };
         assert_eq!((refused(false), refused(true)), (RIGHT, WRONG));
     }
 
     #[test]
-    fn after_a_change_without_an_answer_nothing_is_held_against_anybody() {
-        let mut story = Story::new();
-        story.put();
+    fn user_is_not_judged_after_a_change_with_an_unknown_outcome() {
+        let mut scenario = Scenario::new();
+        scenario.put();
         let change = Change {
             user: "user1".into(),
             right: Right::Keys,
             is_given: false,
         };
-        story.store.unknown("users.0", Call::Change(change), false);
-        story.put();
-        story.refused(DENIED);
-        assert_eq!(story.verdicts(), RIGHT);
+        scenario
+            .store
+            .unknown("users.0", Call::Change(change), false);
+        scenario.put();
+        scenario.refused(DENIED);
+        assert_eq!(scenario.verdicts(), RIGHT);
     }
 }

@@ -1,22 +1,25 @@
-//! Judges whose verdict is withheld: those that need a feature the store lacks, and those that the control is exempt from.
+//! Withholds a judge's verdict if the store lacks a feature that the judge needs, or if the store is the reference etcd
+//! and is exempt from that check.
 
 use super::finding::Finding;
 use crate::feature::Feature;
 use crate::history::recording::About;
 
-/// By the exact version, so that no other server is ever exempt.
+/// The judges that each server is exempt from. The version must match exactly, so that an exemption never applies to
+/// another server.
 const EXEMPT: &[(&str, &[&str])] = &[("etcd 3.7.1", &["tokens", "watch-prev-kv"])];
 
-/// Released versions of Quorate fail these, and an upgrade starts on one of them.
+/// Judges that are skipped in upgrade runs. Those runs start on a released version of Quorate, which fails these
+/// checks.
 const NOT_IN_UPGRADES: &[&str] = &["watch-header", "lease-outage"];
 
-/// The rest of what a judge needs is decided by its workload.
+/// The features that a judge needs beyond those of its workload.
 fn needs(judge: &str, lacks: &[Feature]) -> &'static [Feature] {
     match judge {
-        // These replay the log, which counts versions from the previous value of each write.
+        // These judges replay the log, whose key versions are derived from the previous value that each write returns.
         "revisions" | "end-state" | "exactly-once" | "watch-is-create" | "watch-prev-kv"
         | "watch-reliable" => &[Feature::Versions, Feature::PreviousValues],
-        // Without either, it is not known which keys a deletion removed.
+        // Without watches or previous values, it is unknown which keys a deletion removed.
         "durability" | "lock-fenced" if lacks.contains(&Feature::Watch) => {
             &[Feature::PreviousValues]
         }
@@ -32,10 +35,10 @@ pub fn withhold(about: &About, findings: &mut [Finding]) {
         let is_exempt = EXEMPT
             .iter()
             .any(|it| it.0 == about.server && it.1.contains(&judge));
-        let exemption = is_exempt.then(|| "not asked of the control".to_owned());
+        let exemption = is_exempt.then(|| "skipped for the control".to_owned());
         let is_too_new = about.is_upgrade && NOT_IN_UPGRADES.contains(&judge);
         let exemption =
-            exemption.or_else(|| is_too_new.then(|| "not asked of older versions".to_owned()));
+            exemption.or_else(|| is_too_new.then(|| "skipped for older versions".to_owned()));
         if let Some(why) =
             exemption.or_else(|| Feature::excuse(needs(judge, &about.lacks), &about.lacks))
         {
@@ -50,7 +53,7 @@ mod tests {
     use crate::judge::finding::Verdict::{Failed, NotApplicable};
 
     #[test]
-    fn only_that_server_is_exempt_and_only_what_needs_a_missing_feature_is_withheld() {
+    fn verdicts_are_withheld_only_for_exempt_servers_and_missing_features() {
         let verdicts = |server: &str, lacks: &[Feature]| {
             let (server, lacks) = (server.to_owned(), lacks.to_vec());
             let about = About {

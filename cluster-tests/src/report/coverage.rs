@@ -1,19 +1,19 @@
-//! What happened during what, and what never did.
+//! Which workloads ran during which faults, and which situations never occurred.
 //!
-//! A run in which nothing happened proves nothing. Three phases of a fault are told apart, because what
-//! goes wrong in them differs: as it strikes (connections break, a leader is still believed), while it
-//! lasts, as it heals (two worlds meet).
+//! A run in which nothing happened proves nothing. A fault has three phases, and different things go wrong in each: its
+//! start (connections break, and the old leader is still trusted), its middle, and its healing (the two sides
+//! reconnect).
 
 use super::figures::leaders;
 use super::summary::Summary;
 use crate::history::operation::Outcome;
 use crate::history::recording::Recording;
 use crate::history::timeline::Life;
-use crate::history::watch::Tidings;
+use crate::history::watch::ResponseBody;
 use serde::Serialize;
 use std::collections::BTreeMap;
 
-/// Of the first and the last phase, in microseconds.
+/// The length of the first and of the last phase, in microseconds.
 const EDGE_US: u64 = 1_000_000;
 
 #[derive(Clone, Debug, Default, Serialize)]
@@ -23,28 +23,28 @@ pub struct Coverage {
     pub sometimes: Vec<Sometimes>,
 }
 
-/// A nemesis: what was answered during its faults.
+/// The responses during the faults of one nemesis.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Row {
     pub nemesis: String,
     pub family: String,
-    /// How often it was done.
+    /// How many times the fault was injected.
     pub struck: u64,
-    /// Why it was not, where it was not.
+    /// Why the fault was skipped, if it ever was.
     pub skipped: Option<String>,
-    /// By workload, by phase: operations that were answered.
+    /// The number of successful operations, by workload and phase.
     pub answered: Vec<[u64; 3]>,
     pub elections: u64,
     pub refused: u64,
     pub unknown: u64,
 }
 
-/// Something that a good run has seen.
+/// A situation that should occur in a thorough run.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Sometimes {
     pub what: &'static str,
     pub times: u64,
-    /// This cluster tells of it, or the run asked for it: 0 means that it did not happen.
+    /// Whether the run can detect this situation. If so, a count of 0 means that it didn't happen.
     pub knowable: bool,
 }
 
@@ -105,7 +105,7 @@ pub fn coverage(recording: &Recording, summary: &Summary) -> Coverage {
     }
 }
 
-/// Number of the phase at `at` of a fault.
+/// The index of the fault's phase at time `at`.
 fn phase(at: u64, began: u64, ended: u64) -> Option<usize> {
     let edge = EDGE_US.min(ended.saturating_sub(began) / 2);
     if at < began || at >= ended + EDGE_US {
@@ -150,7 +150,7 @@ fn sometimes(recording: &Recording, summary: &Summary) -> Vec<Sometimes> {
         operations.filter(|o| wanted(&o.outcome)).count() as u64
     };
     let cancelled = recording.watches.iter().flat_map(|stream| &stream.told);
-    let cancelled = cancelled.filter(|told| matches!(told.what, Tidings::Canceled { .. }));
+    let cancelled = cancelled.filter(|told| matches!(told.what, ResponseBody::Canceled { .. }));
     let reopened = {
         let mut streams: BTreeMap<&str, u64> = BTreeMap::new();
         for stream in &recording.watches {
@@ -210,7 +210,7 @@ fn sometimes(recording: &Recording, summary: &Summary) -> Vec<Sometimes> {
     ]
 }
 
-/// Samples at which an older leader still believed in itself.
+/// The number of leader changes after which the old leader still reported itself as leader.
 fn two_leaders(recording: &Recording) -> u64 {
     let firsts = leaders(recording);
     let mut times = 0;
@@ -227,8 +227,8 @@ fn two_leaders(recording: &Recording) -> u64 {
     times
 }
 
-/// Changes of links after which some node is cut from another in one direction, or hears one
-/// that another of its own side does not hear.
+/// The number of link changes that result in a partial partition: a link that works in only one direction, or two
+/// disconnected nodes that can both reach a third.
 fn partial(recording: &Recording) -> u64 {
     let nodes = recording.about.nodes;
     let mut times = 0;
@@ -266,7 +266,7 @@ mod tests {
                 .map(|at| phase(at, began, ended))
                 .into();
         assert_eq!(phases, [None, Some(0), Some(1), Some(2), None]);
-        // One that is shorter than its edge has both.
+        // A short fault is split evenly between the first two phases.
         assert_eq!(phase(300_000, 0, 1_000_000), Some(0));
         assert_eq!(phase(600_000, 0, 1_000_000), Some(1));
     }

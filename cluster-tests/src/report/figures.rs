@@ -1,4 +1,4 @@
-//! Counts, percentiles, seconds that served.
+//! Counts, percentiles and availability.
 
 use crate::history::operation::{Operation, Outcome};
 use crate::history::recording::Recording;
@@ -14,7 +14,7 @@ pub struct Counts {
     pub ok: u64,
     pub refused: u64,
     pub unknown: u64,
-    /// Of those that are ok: writes.
+    /// The writes among the `ok` operations.
     pub acknowledged: u64,
 }
 
@@ -41,7 +41,7 @@ impl Counts {
     }
 }
 
-/// Of answers that are ok, in microseconds from call to answer.
+/// The latency of successful operations, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Latency {
@@ -51,7 +51,7 @@ pub struct Latency {
 }
 
 impl Latency {
-    /// Sorts them.
+    /// Sorts `latencies` in place.
     pub fn of(latencies: &mut [u64]) -> Self {
         latencies.sort_unstable();
         Self {
@@ -62,7 +62,7 @@ impl Latency {
     }
 }
 
-/// By nearest rank: the smallest that so many per mille are not above; 0 of nothing.
+/// The nearest-rank percentile, given in thousandths. Returns 0 for an empty list.
 pub fn percentile(sorted: &[u64], per_mille: usize) -> u64 {
     let rank = (sorted.len() * per_mille).div_ceil(1000).max(1);
     sorted.get(rank - 1).copied().unwrap_or(0)
@@ -72,7 +72,7 @@ pub fn latency(operation: &Operation) -> u64 {
     operation.completed.saturating_sub(operation.invoked)
 }
 
-/// Seconds in which a write was acknowledged, of how many.
+/// The number of seconds with an acknowledged write, and the total number of seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Availability {
@@ -80,11 +80,11 @@ pub struct Availability {
     pub of: u64,
 }
 
-/// When writes were acknowledged, in order: every question about service is one about this list.
+/// The times at which writes were acknowledged, in order. All availability figures are derived from these.
 #[derive(Clone, Debug, Default)]
 pub struct Acknowledged {
     times: Vec<u64>,
-    /// (asked, answered), by the former.
+    /// (time sent, time acknowledged), sorted by time sent.
     writes: Vec<(u64, u64)>,
 }
 
@@ -99,20 +99,20 @@ impl Acknowledged {
         Self { times, writes }
     }
 
-    /// (asked, answered), by the former.
+    /// (time sent, time acknowledged), sorted by time sent.
     pub fn writes(&self) -> &[(u64, u64)] {
         &self.writes
     }
 
-    /// In [from, to).
+    /// The acknowledgement times in `from..to`.
     pub fn between(&self, from: u64, to: u64) -> &[u64] {
         let start = self.times.partition_point(|at| *at < from);
         let end = self.times.partition_point(|at| *at < to).max(start);
         &self.times[start..end]
     }
 
-    /// Of each second from `from` on, whether a write was acknowledged in it; what is left at the end
-    /// counts as a second, unless it is less than half of one.
+    /// For each second from `from` on, whether a write was acknowledged in it. A remainder of at least half a second
+    /// counts as its own second.
     pub fn seconds(&self, from: u64, to: u64) -> Vec<bool> {
         let length = to.saturating_sub(from);
         let seconds = ((length + SECOND / 2) / SECOND).max(u64::from(length > 0));
@@ -135,7 +135,7 @@ impl Acknowledged {
         }
     }
 
-    /// The longest stretch of [from, to] in which none was acknowledged.
+    /// The longest time between `from` and `to` without an acknowledged write.
     pub fn silence(&self, from: u64, to: u64) -> u64 {
         let mut longest = 0;
         let mut last = from;
@@ -147,7 +147,7 @@ impl Acknowledged {
     }
 }
 
-/// When clients were at rest; the last thing noted, where the run did not come so far.
+/// The end of the run, or the time of its last record if it didn't finish.
 pub fn end_of(recording: &Recording) -> u64 {
     let about = &recording.about;
     let stated = about.stopped.max(about.duration);
@@ -159,7 +159,7 @@ pub fn end_of(recording: &Recording) -> u64 {
     operations.chain(samples).max().unwrap_or(0)
 }
 
-/// When clients stopped asking.
+/// When the clients stopped sending requests.
 pub fn clients_stopped(recording: &Recording) -> u64 {
     match recording.about.stopped {
         0 => end_of(recording),
@@ -167,8 +167,8 @@ pub fn clients_stopped(recording: &Recording) -> u64 {
     }
 }
 
-/// (when first seen, node, term) of every leader that was seen, by term: a term has one leader, so
-/// a second one of a term is here too.
+/// (time first seen, node, term) of every observed leader, sorted by term. If a term wrongly had two leaders, both are
+/// listed.
 pub fn leaders(recording: &Recording) -> Vec<(u64, usize, u64)> {
     let mut seen = BTreeSet::new();
     let mut leaders = Vec::new();
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn percentiles_are_of_the_nearest_rank() {
+    fn percentiles_use_the_nearest_rank() {
         let hundred: Vec<u64> = (1..=100).collect();
         assert_eq!(percentile(&hundred, 500), 50);
         assert_eq!(percentile(&hundred, 990), 99);
@@ -206,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn a_second_serves_if_a_write_was_acknowledged_in_it() {
-        // At 0.1, 0.9, 1.0 and 3.2 s: the third second has none.
+    fn second_counts_as_available_if_a_write_was_acknowledged_in_it() {
+        // Writes are acknowledged at 0.1, 0.9, 1.0 and 3.2 s, so there is none in the third second.
         let times = acknowledged(&[1, 9, 10, 32]);
         assert_eq!(times.seconds(0, 4 * SECOND), [true, true, false, true]);
         let of_four = times.availability(0, 4 * SECOND);
         assert_eq!((of_four.served, of_four.of), (3, 4));
-        // 4.3 s are four seconds, 4.6 s are five, 0.2 s are one.
+        // 4.3 s rounds to four seconds, 4.6 s to five, and 0.2 s to one.
         assert_eq!(times.seconds(0, 4_300_000).len(), 4);
         assert_eq!(
             times.seconds(0, 4_600_000),
@@ -223,7 +223,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_counts_from_the_edges() {
+    fn silence_includes_the_gaps_at_both_ends() {
         let times = acknowledged(&[1, 9, 10, 32]);
         assert_eq!(times.silence(0, 4 * SECOND), 2_200_000);
         assert_eq!(times.silence(0, 6 * SECOND), 2_800_000);

@@ -1,17 +1,22 @@
-//! What a run or a trial looks like: in a terminal, as one page that opens offline, as JSON and as JUnit.
+//! Reports on a run or a trial: for a terminal, as a self-contained HTML page, as JSON and as JUnit.
 //!
-//! | file | idea |
+//! | file | contents |
 //! |---|---|
-//! | [`page`] [`timeline`] | the files; the page's one picture |
+//! | [`page`] [`timeline`] | the report's files; the page's chart |
+//! | `latency` `picture` | the chart's latency plots; drawing along a time axis |
+//! | [`groups`] | the order and the headings of groups of findings |
 //! | [`tree`] | findings as ✔ and ✘ |
-//! | [`verdict`] | the sentence about a run, and its lines for a terminal |
-//! | [`mod@summary`] [`figures`] [`recovery`] | a run in numbers; counts and percentiles; what each fault did to clients |
-//! | [`coverage`] | what happened during what, and what never did |
-//! | [`text`] | numbers and responses for a reader |
+//! | [`verdict`] | the one-sentence verdict on a run, and its terminal output |
+//! | [`mod@summary`] [`figures`] [`recovery`] | a run in numbers; counts and percentiles; the effect of each fault |
+//! | [`coverage`] | which workloads ran during which faults, and which situations never occurred |
+//! | [`text`] | formatting of numbers and responses |
 
 pub mod coverage;
 pub mod figures;
+pub mod groups;
+mod latency;
 pub mod page;
+mod picture;
 pub mod recovery;
 pub mod summary;
 #[cfg(test)]

@@ -1,11 +1,12 @@
 //! The files of a report. The page has no script, so it can be attached, mailed and archived.
 
-use super::text::{escaped, in_seconds, told};
+use super::groups::{heading, ranked};
+use super::text::{counted, escaped, in_seconds, told};
 use super::timeline::timeline;
 use super::tree::{mark, paste};
 use super::verdict::Overall;
 use crate::history::recording::Recording;
-use crate::judge::cause::{Cause, grouped};
+use crate::judge::cause::Cause;
 use crate::judge::finding::{DIFFERS, Finding, Verdict, Violation};
 use anyhow::{Context as _, Result};
 use serde_json::{Value, json};
@@ -13,13 +14,13 @@ use std::path::{Path, PathBuf};
 
 pub const HTML_NAME: &str = "report.html";
 pub const JSON_NAME: &str = "report.json";
-/// Of `report.json`. Fields may be added without raising it.
+/// The version of `report.json`. Adding a field doesn't require a new version.
 const FORMAT_VERSION: u32 = 1;
 const STYLE: &str = concat!(
-    include_str!("../../../src/http/ui/assets/tokens.css"),
+    include_str!("../../../src/server/http/ui/assets/tokens.css"),
     include_str!("page.css")
 );
-/// Of one violation.
+/// The maximum number of operations shown for one violation.
 const OPERATIONS_MAX: usize = 12;
 
 #[derive(Debug)]
@@ -29,7 +30,7 @@ pub struct Report<'a> {
     /// What was judged, and how to repeat it. Empty values are left out.
     pub facts: Vec<(&'static str, String)>,
     pub findings: &'a [Finding],
-    /// What the same judges found in another store.
+    /// The findings of the same judges for a reference store, for comparison.
     pub control: Option<&'a [Finding]>,
     /// The recording that the violations point into.
     pub run: Option<&'a Recording>,
@@ -39,9 +40,6 @@ pub struct Report<'a> {
 
 impl Report<'_> {
     /// Writes the page, `report.json` and `junit.xml`, and returns the page's path.
-    ///
-    /// # Errors
-    /// The disk's.
     pub fn write(&self, dir: &Path) -> Result<PathBuf> {
         std::fs::create_dir_all(dir).with_context(|| format!("create {}", dir.display()))?;
         let mut json = self.more.clone();
@@ -74,11 +72,21 @@ impl Report<'_> {
             .map(|(name, value)| format!("<dt>{name}<dd>{}", escaped(value)))
             .collect();
         let is_wrong = |it: &&Finding| it.verdict >= Verdict::Known;
-        let causes = grouped(self.findings.iter().filter(is_wrong))
-            .into_iter()
-            .enumerate();
-        let mut causes: String = causes
-            .map(|(at, (cause, findings))| self.cause(cause, &findings, at == 0))
+        // Differences from etcd's API are unrelated to each other, so each gets its own line.
+        let groups = ranked(self.findings.iter().filter(is_wrong));
+        let lines = groups.iter().flat_map(|(cause, findings)| {
+            let size = if *cause == Cause::Api {
+                1
+            } else {
+                findings.len()
+            };
+            findings.chunks(size).map(|findings| (*cause, findings))
+        });
+        let mut lines: Vec<_> = lines.collect();
+        lines.sort_by_key(|(_, findings)| findings.iter().all(|it| it.verdict == Verdict::Known));
+        let mut causes: String = (0..)
+            .zip(lines)
+            .map(|(at, (cause, findings))| self.cause(cause, findings, at == 0))
             .collect();
         if self.overall == Overall::Failed {
             causes += "<p><small>If this is not your store, show this page to its makers before you publish it.</small></p>";
@@ -87,10 +95,10 @@ impl Report<'_> {
             true => body,
             false => format!("<h2>{title}</h2>\n{body}\n"),
         };
-        let asked = self
-            .findings
-            .iter()
-            .filter(|it| it.verdict != Verdict::NotApplicable);
+        let ran = self.findings.iter();
+        let (checks, others): (Vec<_>, Vec<_>) = ran
+            .filter(|it| it.verdict != Verdict::NotApplicable)
+            .partition(|it| Cause::of(it).is_promise());
         let sections = [
             section("What went wrong", causes),
             section(
@@ -99,9 +107,13 @@ impl Report<'_> {
                     .map(|run| timeline(run, self.findings))
                     .unwrap_or_default(),
             ),
-            section("What was asked", self.table(asked)),
-            section("What was not asked", self.table(self.not_asked())),
-            section("To paste", format!("<pre>{}</pre>", escaped(&paste(self)))),
+            section("Checks", self.table(checks.into_iter())),
+            section("Skipped checks", self.table(self.not_asked())),
+            section("Beyond etcd's promises", self.table(others.into_iter())),
+            section(
+                "Summary to copy",
+                format!("<pre>{}</pre>", escaped(&paste(self))),
+            ),
         ];
         format!(
             "<!doctype html>\n<html lang=en>\n<meta charset=utf-8>\n<meta name=viewport content='width=device-width'>\n\
@@ -112,7 +124,7 @@ impl Report<'_> {
         )
     }
 
-    /// One line, which unfolds.
+    /// Renders one cause as an expandable line.
     fn cause(&self, cause: Cause, findings: &[&Finding], is_open: bool) -> String {
         let worst = findings.iter().rev().max_by_key(|it| it.verdict);
         let Some(worst) = worst else {
@@ -147,18 +159,25 @@ impl Report<'_> {
                 shown.unwrap_or_else(|| format!("<p>{}</p>", escaped(&finding.summary)))
             )
         });
+        let more = match findings.len() as u64 - 1 {
+            0 => String::new(),
+            more => format!(
+                " <small>and {}</small>",
+                counted(more, "more check", "more checks")
+            ),
+        };
         format!(
-            "<details{}><summary><b class={}>{} {}:</b> {}</summary>{}<p><small>{source}</small></p></details>\n",
+            "<details{}><summary><b class={}>{} {}:</b> {}{more}</summary>{}<p><small>{source}</small></p></details>\n",
             if is_open { " open" } else { "" },
             class(worst.verdict),
             mark(worst.verdict),
-            cause.name(),
+            heading(cause, findings),
             escaped(worst.title().lines().next().unwrap_or_default()),
             details.collect::<String>()
         )
     }
 
-    /// With the fewest operations that contradict each other.
+    /// Renders a violation, with the smallest set of operations that contradict each other.
     fn violation(&self, violation: &Violation) -> String {
         let rows = violation
             .operations
@@ -188,7 +207,9 @@ impl Report<'_> {
             });
         let table = rows.reduce(|all, row| all + &row);
         let table = table.map(|rows| {
-            format!("<table><tr><th>time<th>client<th>request<th>response{rows}</table>")
+            format!(
+                "<table class=requests><tr><th>time<th>client<th>request<th>response{rows}</table>"
+            )
         });
         let text = [
             &violation.title,
@@ -212,15 +233,15 @@ impl Report<'_> {
         )
     }
 
-    /// A folded table for each cause.
+    /// Renders a collapsed table for each cause.
     fn table<'b>(&self, findings: impl Iterator<Item = &'b Finding>) -> String {
         let cell = |verdict| format!("<td class={}>{}", class(verdict), mark(verdict));
-        let heading = if self.control.is_some() {
+        let columns = if self.control.is_some() {
             "<tr><th>store<th>control<th><th>"
         } else {
             ""
         };
-        let groups = grouped(findings).into_iter().map(|(cause, findings)| {
+        let groups = ranked(findings).into_iter().map(|(cause, findings)| {
             let rows = findings.iter().map(|it| {
                 let control = self
                     .control
@@ -234,22 +255,10 @@ impl Report<'_> {
                     escaped(&it.promise)
                 )
             });
-            let count = match findings
-                .iter()
-                .filter(|it| it.verdict == Verdict::Passed)
-                .count()
-            {
-                _ if findings
-                    .iter()
-                    .all(|it| it.verdict == Verdict::NotApplicable) =>
-                {
-                    findings.len().to_string()
-                }
-                kept => format!("{kept} of {} kept", findings.len()),
-            };
             format!(
-                "<details><summary>{}: {count}</summary><table>{heading}{}</table></details>\n",
-                cause.name(),
+                "<details><summary>{}: {}</summary><table>{columns}{}</table></details>\n",
+                heading(cause, &findings),
+                tally(cause, &findings),
                 rows.collect::<String>()
             )
         });
@@ -287,14 +296,27 @@ impl Report<'_> {
     }
 }
 
+/// Formats a count such as "7 of 9 passed". As in the headline, a check that only produced a remark counts as passed.
+fn tally(cause: Cause, findings: &[&Finding]) -> String {
+    let count = |verdict| findings.iter().filter(|it| it.verdict == verdict).count();
+    let (all, passed) = (findings.len(), count(Verdict::Passed));
+    match count(Verdict::Known) {
+        _ if count(Verdict::NotApplicable) == all => format!("{all} skipped"),
+        remarks @ 1.. if cause.is_promise() => {
+            format!(
+                "{} of {all} passed, {remarks} with a remark",
+                passed + remarks
+            )
+        }
+        _ => format!("{passed} of {all} passed"),
+    }
+}
+
 fn class(verdict: Verdict) -> String {
     format!("{verdict:?}").to_lowercase()
 }
 
-/// The findings of the report in `dir`, and its sentence.
-///
-/// # Errors
-/// There is none.
+/// Loads the findings and the one-sentence verdict of the report in `dir`.
 pub fn load(dir: &Path) -> Result<(Vec<Finding>, String)> {
     #[derive(serde::Deserialize)]
     struct Saved {

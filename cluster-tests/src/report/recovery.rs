@@ -1,4 +1,4 @@
-//! What each fault did to those who asked.
+//! The effect of each fault on clients.
 
 use super::figures::{Acknowledged, Availability, Counts, leaders};
 use crate::history::recording::Recording;
@@ -8,48 +8,47 @@ use crate::schedule::fault::{Fault, Shape};
 use crate::schedule::nemesis;
 use serde::{Deserialize, Serialize};
 
-/// One fault, times in microseconds.
+/// The effect of one fault. Times are in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FaultRow {
     pub step: usize,
     pub nemesis: String,
-    /// What to call it: its nemesis, or of a combination the kind of this one.
+    /// The name of its nemesis or, in a combined nemesis, the kind of this fault.
     pub label: String,
-    /// `cut`, `link`, `crash`, `pause`, `change`: its colour.
+    /// `cut`, `link`, `crash`, `pause` or `change`. Selects the color.
     pub family: String,
-    /// In words, with the nodes that it hit.
+    /// A description that names the affected nodes.
     pub text: String,
     pub began: u64,
     pub ended: u64,
     pub leader: Option<usize>,
     pub struck: Vec<usize>,
-    /// Why it was not done.
+    /// Why the fault was skipped.
     pub skipped: Option<String>,
-    /// Seconds of it that served.
+    /// The availability during the fault.
     pub availability: Availability,
-    /// The longest stretch of it without an acknowledgement, of writes asked in it: as the judge of
-    /// liveness counts.
+    /// The longest time during the fault without an acknowledged write, as the liveness judge measures it.
     pub silence: u64,
-    /// Whether there was a recovery to speak of, as the judge of liveness sees it.
+    /// Whether the liveness judge requires a recovery after this fault.
     pub recovers: bool,
-    /// From its end to the first acknowledgement of a write that was asked since; none was seen: none.
+    /// The time from the fault's end to the first acknowledgement of a write sent after it. `None` if there was none.
     pub recovered: Option<u64>,
-    /// What that may take.
+    /// The time allowed for the recovery.
     pub bound: u64,
-    /// Of operations that ended while it lasted.
+    /// The operations that completed during the fault.
     pub counts: Counts,
-    /// Leaders that were first seen while it lasted, or within the bound after.
+    /// The number of leaders first seen during the fault or within 2 s after it.
     pub elections: u64,
-    /// Whether the cluster must serve while it lasts; it may stand still otherwise.
+    /// Whether the cluster must serve during the fault. Otherwise it is allowed to stall.
     pub must_serve: bool,
 }
 
-/// How it is drawn.
+/// The fault's family, which selects its color.
 pub fn family(fault: &Fault) -> &'static str {
     match fault {
         Fault::Partition { .. } | Fault::Flapping { .. } | Fault::Swizzle => "cut",
-        Fault::Degrade { .. } => "link",
+        Fault::Degrade { .. } | Fault::LargeValues { .. } => "link",
         Fault::Kill { .. }
         | Fault::CrashLoop { .. }
         | Fault::PowerCut { .. }
@@ -65,7 +64,7 @@ pub fn family(fault: &Fault) -> &'static str {
     }
 }
 
-/// One row a window, in their order.
+/// One row for each window, in order.
 pub fn rows(recording: &Recording, acknowledged: &Acknowledged) -> Vec<FaultRow> {
     let mut rows: Vec<FaultRow> = recording
         .windows
@@ -78,7 +77,8 @@ pub fn rows(recording: &Recording, acknowledged: &Acknowledged) -> Vec<FaultRow>
             row.counts.add(operation);
         }
     }
-    // The first leader of all was not elected in a fault's wake, even where a fault came early.
+    // Skip the first leader. It was elected at startup, so no fault caused that election even if one was already
+    // active.
     for (at, ..) in leaders(recording).into_iter().skip(1) {
         let first = rows
             .iter_mut()
@@ -125,22 +125,22 @@ fn row(recording: &Recording, window: &Window, acknowledged: &Acknowledged) -> F
     row
 }
 
-/// Of a combination "combined" says nothing of its parts.
-fn label(window: &Window) -> String {
+/// A fault's label. The name "combined" says nothing about the individual faults, so those are labeled by kind.
+pub(super) fn label(window: &Window) -> String {
     if window.nemesis != nemesis::COMBINED {
         return window.nemesis.clone();
     }
     match &window.fault {
         Fault::Partition { shape, .. } | Fault::Flapping { shape, .. } => match shape {
             Shape::Exactly(_) => "cut".to_owned(),
-            // Its name in the schedule's file: `isolate-leader`.
+            // Use the shape's name from the schedule file, such as `isolate-leader`.
             shape => serde_json::to_value(shape)
                 .ok()
                 .and_then(|name| name.as_str().map(str::to_owned))
                 .unwrap_or_default(),
         },
         Fault::Swizzle => "swizzle".to_owned(),
-        Fault::Degrade { .. } => "bad links".to_owned(),
+        Fault::Degrade { .. } | Fault::LargeValues { .. } => "bad links".to_owned(),
         Fault::Kill { .. } => "kill".to_owned(),
         Fault::CrashLoop { .. } => "crash loop".to_owned(),
         Fault::PowerCut { .. } => "power cut".to_owned(),

@@ -7,13 +7,13 @@ use super::recovery::{FaultRow, rows};
 use crate::history::recording::Recording;
 use serde::{Deserialize, Serialize};
 
-/// A run in numbers: small enough to keep for every run there ever was. Times are in microseconds.
+/// A run in numbers, small enough to keep for every run. Times are in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Summary {
-    /// `quorate`, `etcd`, `endpoints`, `simulation`.
+    /// The kind of cluster, such as `quorate`, `etcd`, `endpoints:...` or `simulation`.
     pub cluster: String,
-    /// "quorate 0.1.0"
+    /// The server's name and version, such as "quorate 0.1.0".
     pub server: String,
     pub nodes: usize,
     pub seed: u64,
@@ -24,16 +24,16 @@ pub struct Summary {
     pub interrupted: bool,
     /// What went wrong with the run itself.
     pub trouble: Vec<String>,
-    /// How long clients asked.
+    /// How long the clients ran.
     pub asked_for: u64,
     pub counts: Counts,
-    /// Answers a second, those that are ok.
+    /// Successful operations per second.
     pub per_second: u64,
     pub latency: Latency,
     pub availability: Availability,
     /// The longest stretch without an acknowledged write.
     pub silence: u64,
-    /// Leaders that followed the first one.
+    /// The number of leaders after the first.
     pub elections: u64,
     pub faults: Vec<FaultRow>,
 }
@@ -68,13 +68,13 @@ pub fn summary(recording: &Recording) -> Summary {
 }
 
 impl Summary {
-    /// Faults that were done.
+    /// The faults that were injected.
     pub fn struck(&self) -> impl Iterator<Item = &FaultRow> {
         self.faults.iter().filter(|fault| fault.skipped.is_none())
     }
 
-    /// The fault after which it took longest to serve again, and how long; a fault after which no
-    /// write was acknowledged at all counts as the longest, with none.
+    /// The fault with the slowest recovery, and its recovery time. A fault after which no write was acknowledged counts
+    /// as the slowest, with a time of `None`.
     pub fn slowest_recovery(&self) -> Option<(&FaultRow, Option<u64>)> {
         let slowest = self
             .struck()

@@ -1,14 +1,14 @@
-//! Numbers and answers as a reader wants them.
+//! Formats numbers and responses for reports.
 
 use crate::history::call::{Answer, Done, Found, Pair};
 use crate::history::operation::{Operation, Outcome};
 
-/// Of an answer's text: what is longer is cut, so that one list of a thousand keys does not fill a page.
+/// Longer text is truncated, so that a list of a thousand keys doesn't fill a page.
 const TEXT_CHARS_MAX: usize = 300;
-/// Pairs of a list that are written out.
+/// The maximum number of pairs shown from one list.
 const PAIRS_MAX: usize = 6;
 
-/// "0.61 s", "12.3 s", "640 s", of microseconds.
+/// Formats microseconds as "0.61 s", "12.3 s" or "640 s".
 pub fn in_seconds(us: u64) -> String {
     let (tenths, hundredths) = ((us + 50_000) / 100_000, (us + 5_000) / 10_000);
     match us {
@@ -18,7 +18,7 @@ pub fn in_seconds(us: u64) -> String {
     }
 }
 
-/// "60 s", "20 min", of microseconds: how long something was, roughly.
+/// Formats microseconds as a rough duration, such as "60 s" or "20 min".
 pub fn roughly(us: u64) -> String {
     let seconds = (us + 500_000) / 1_000_000;
     if seconds < 180 {
@@ -28,7 +28,7 @@ pub fn roughly(us: u64) -> String {
     }
 }
 
-/// "12,345"
+/// Formats a number with thousands separators, such as "12,345".
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut text = String::new();
@@ -41,13 +41,13 @@ pub fn grouped(number: u64) -> String {
     text
 }
 
-/// "1 fault", "9 faults"
+/// Formats a count with its noun, such as "1 fault" or "9 faults".
 pub fn counted(number: u64, one: &str, many: &str) -> String {
     let noun = if number == 1 { one } else { many };
     format!("{} {noun}", grouped(number))
 }
 
-/// Only its beginning, and without control characters.
+/// Truncates `text` and replaces its control characters.
 pub fn shortened(text: &str) -> String {
     let start: String = text.chars().take(TEXT_CHARS_MAX).map(printable).collect();
     start
@@ -58,7 +58,7 @@ pub fn shortened(text: &str) -> String {
         }
 }
 
-/// For HTML and XML, also inside double quotes.
+/// Escapes `text` for HTML and XML, including attributes in double quotes.
 pub fn escaped(text: &str) -> String {
     let text: String = text.chars().map(printable).collect();
     let text = text.replace('&', "&amp;").replace('"', "&quot;");
@@ -108,7 +108,7 @@ fn done(done: &Done) -> String {
     }
 }
 
-/// What a client was told: "r/1=17 @420", "failed: …", "no answer: …".
+/// Describes an operation's outcome: "r/1=17 @420 (revision 420)", "refused: …" or "unknown: …".
 pub fn told(operation: &Operation) -> String {
     let text = match &operation.outcome {
         Outcome::Refused(error) => format!("refused: {error}"),
@@ -141,7 +141,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_read_as_one_says_them() {
+    fn numbers_are_grouped_and_rounded() {
         assert_eq!(grouped(0), "0");
         assert_eq!(grouped(999), "999");
         assert_eq!(grouped(1_234_567), "1,234,567");
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_text_is_cut_between_characters() {
+    fn long_text_is_truncated_at_a_character_boundary() {
         let long = "ü".repeat(TEXT_CHARS_MAX + 1);
         assert_eq!(shortened(&long).chars().count(), TEXT_CHARS_MAX + 1);
         assert_eq!(shortened("short"), "short");

@@ -1,8 +1,9 @@
 //! Findings as ✔ and ✘, for a terminal or a README.
 
 use super::Report;
+use super::groups::{broken, heading, ranked};
 use super::text::{counted, shortened};
-use crate::judge::cause::{Cause, broken, grouped};
+use crate::judge::cause::Cause;
 use crate::judge::finding::{Finding, Verdict};
 
 pub fn mark(verdict: Verdict) -> char {
@@ -15,7 +16,7 @@ pub fn mark(verdict: Verdict) -> char {
     }
 }
 
-/// The first lines, indented.
+/// The first six lines of `text`, indented.
 fn below(text: &str) -> String {
     text.lines()
         .take(6)
@@ -23,7 +24,7 @@ fn below(text: &str) -> String {
         .collect()
 }
 
-/// One line, and below it what went wrong.
+/// One line for the finding, followed by its violations.
 pub fn check(finding: &Finding) -> String {
     let (mark, promise) = (mark(finding.verdict), finding.promise.trim_end_matches('.'));
     let margin = finding
@@ -58,7 +59,7 @@ pub fn check(finding: &Finding) -> String {
     }
 }
 
-/// The names of those that work and of those that are missing, then each that is broken.
+/// Lists the features that work and those that are missing, then details each broken one.
 pub fn features(findings: &[Finding]) -> String {
     let mut text = String::new();
     for (verdict, label) in [
@@ -82,7 +83,7 @@ pub fn features(findings: &[Finding]) -> String {
 
 /// One line for each cause.
 pub fn causes(findings: &[Finding]) -> String {
-    let lines = grouped(findings)
+    let lines = ranked(findings)
         .into_iter()
         .filter_map(|(cause, findings)| {
             let asked: Vec<&Finding> = findings
@@ -91,9 +92,9 @@ pub fn causes(findings: &[Finding]) -> String {
                 .filter(|it| it.verdict != Verdict::NotApplicable)
                 .collect();
             let Some(worst) = asked.iter().rev().max_by_key(|it| it.verdict) else {
-                return Some(format!("  – {} (not asked)\n", cause.name()));
+                return Some(format!("  – {} (skipped)\n", cause.name()));
             };
-            let line = format!("  {} {}", mark(worst.verdict), cause.name());
+            let line = format!("  {} {}", mark(worst.verdict), heading(cause, &findings));
             if worst.verdict == Verdict::Passed {
                 let checks = counted(asked.len() as u64, "check", "checks");
                 return (cause != Cause::Coverage).then(|| format!("{line} ({checks})\n"));
@@ -122,12 +123,16 @@ pub fn causes(findings: &[Finding]) -> String {
     lines.collect()
 }
 
-/// About ten lines for an issue or a chat.
+/// A summary of about ten lines, for pasting into an issue or a chat.
 pub fn paste(report: &Report<'_>) -> String {
     let mut lines = vec![report.sentence.clone()];
     for (cause, findings) in broken(report.findings).into_iter().take(5) {
         let title = findings.first().and_then(|it| it.title().lines().next());
-        lines.push(format!("✘ {}: {}", cause.name(), title.unwrap_or_default()));
+        lines.push(format!(
+            "✘ {}: {}",
+            heading(cause, &findings),
+            title.unwrap_or_default()
+        ));
     }
     let facts = report
         .facts

@@ -1,25 +1,25 @@
-//! The sentence, and the lines for a terminal.
+//! The one-sentence verdict on a run, and its terminal output.
 
 use super::coverage::coverage;
+use super::groups::{broken, headline};
 use super::summary::{Summary, summary};
 use super::text::{counted, grouped, in_seconds, roughly};
 use crate::history::recording::Recording;
-use crate::judge::cause::broken;
 use crate::judge::finding::{Finding, Verdict};
 use serde::{Deserialize, Serialize};
 
-/// What the judges say together.
+/// The combined verdict of all judges.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Overall {
     Passed,
     /// A promise was broken.
     Failed,
-    /// Nothing wrong was seen, but a judge could not decide.
+    /// No violation was found, but a judge could not decide.
     Undecided,
-    /// Nothing wrong was seen, and too little happened for that to mean anything.
+    /// No violation was found, but too little happened for that to mean anything.
     Vacuous,
-    /// Nothing wrong was seen, but the run itself went wrong, or was ended before its time.
+    /// No violation was found, but the run itself failed or was interrupted.
     Troubled,
 }
 
@@ -70,17 +70,9 @@ pub fn sentence(summary: &Summary, findings: &[Finding]) -> (Overall, String) {
         }
         Overall::Failed => {
             let broken: Vec<&Finding> = broken(findings).into_iter().flat_map(|it| it.1).collect();
-            let judged = findings
-                .iter()
-                .filter(|it| it.verdict != Verdict::NotApplicable);
-            let gravest = broken
-                .first()
-                .map_or("", |it| it.title().trim_end_matches('.'));
-            let count = format!("{} of {}", broken.len(), judged.count());
-            return (
-                overall,
-                format!("{gravest}. {scene}, and {count} promises were broken."),
-            );
+            let gravest = broken.first().map(|it| headline(it)).unwrap_or_default();
+            let count = counted(broken.len() as u64, "check", "checks");
+            return (overall, format!("{gravest}. {scene}, and {count} failed."));
         }
         Overall::Undecided => format!("a judge could not decide: {doubt}"),
         Overall::Vacuous => format!("the run proves too little: {doubt}"),
@@ -98,7 +90,7 @@ pub fn sentence(summary: &Summary, findings: &[Finding]) -> (Overall, String) {
     )
 }
 
-/// "; after every fault the cluster served again within 0.6 s"
+/// The clause about recovery, such as "; after every fault the cluster served again within 0.6 s".
 fn recovery(summary: &Summary) -> String {
     match summary.slowest_recovery() {
         Some((_, Some(slowest))) => format!(
@@ -109,8 +101,8 @@ fn recovery(summary: &Summary) -> String {
     }
 }
 
-/// A few lines for the terminal, plain: the verdict; each failed judge with its explanation;
-/// coverage; the slowest recovery.
+/// Plain lines for the terminal: the verdict, each failed judge with its explanation, coverage, and the slowest
+/// recovery.
 pub fn verdict_lines(recording: &Recording, findings: &[Finding]) -> Vec<String> {
     let summary = summary(recording);
     let (overall, sentence) = sentence(&summary, findings);
@@ -162,7 +154,7 @@ pub fn verdict_lines(recording: &Recording, findings: &[Finding]) -> Vec<String>
     lines
 }
 
-/// Two lines for the terminal: what a good run has seen and this one saw, how often; and what it did not.
+/// Two lines for the terminal: the expected situations that occurred, with their counts, and those that didn't.
 pub fn coverage_lines(recording: &Recording) -> Vec<String> {
     let coverage = coverage(recording, &summary(recording));
     let knowable = coverage.sometimes.iter().filter(|one| one.knowable);

@@ -1,8 +1,8 @@
-//! Faults that are done by calls: members come and go, leadership is handed on, consumers do not read.
+//! Faults that use the API: membership changes, leadership transfers, slow consumers and large values.
 
 use super::target_cluster::TargetCluster;
-use crate::cluster::local::PATIENCE;
-use crate::door::Door;
+use crate::cluster::local::CLUSTER_TIMEOUT;
+use crate::member_client::MemberClient;
 use crate::schedule::fault::{Change, Fault};
 use crate::schedule::roles::Roles;
 use crate::workload::client::{DEADLINE, Members};
@@ -14,59 +14,60 @@ use quorate_proto::etcdserverpb::{
     Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
     MoveLeaderRequest, WatchCreateRequest, WatchRequest,
 };
+use rand::SeedableRng;
+use rand::distr::{Alphanumeric, SampleString};
+use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
 
-/// Members that may join before anybody asks who did.
+/// The capacity of the queue of newly joined members.
 const JOINED_MAX: usize = 16;
-/// Between two attempts.
+/// The delay between retries.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What all of these faults share.
+/// State that all API faults share.
 #[derive(Clone, Debug)]
 struct Shared {
     target: Arc<TargetCluster>,
     members: Members,
-    /// Members that were removed, or are about to be: that they end is no trouble.
+    /// Members that were removed or are about to be, so their exit is expected.
     leaving: Arc<Mutex<BTreeSet<usize>>>,
     joined: mpsc::Sender<usize>,
 }
 
-/// Begins these faults, and knows which members join and leave.
+/// Starts API faults, and tracks which members join and leave.
 #[derive(Debug)]
 pub struct ApiFaults {
     shared: Shared,
     joined: mpsc::Receiver<usize>,
 }
 
-/// One under way.
+/// An API fault in progress.
 #[derive(Debug)]
 pub struct ApiFault {
     task: JoinHandle<Result<()>>,
-    /// It ends by itself, and must.
+    /// Whether the fault finishes on its own. Such a fault must not be aborted.
     finite: bool,
 }
 
 impl ApiFault {
-    /// Whether its end is waited for.
+    /// Whether the run must still wait for the fault to finish.
     pub fn is_awaited(&self) -> bool {
         self.finite && !self.task.is_finished()
     }
 
-    /// Whether a window may end now.
+    /// Whether the fault's window can end now.
     pub fn may_end(&self) -> bool {
         !self.is_awaited()
     }
 
-    /// # Errors
-    /// What went wrong.
     pub async fn end(self) -> Result<()> {
         if !self.finite {
             self.task.abort();
@@ -93,23 +94,23 @@ impl ApiFaults {
         }
     }
 
-    /// Whether a member is meant to run on.
+    /// Whether the member is expected to keep running.
     pub fn expects(&self, node: usize) -> bool {
         let leaving = self.shared.leaving.lock();
         !leaving.contains(&node)
     }
 
-    /// From here on it is not expected to run on: it will be replaced.
+    /// Stops expecting the member to run, because it will be replaced.
     pub fn give_up(&self, node: usize) {
         self.shared.expect_end_of(node, true);
     }
 
-    /// A member that joined since this was asked last.
+    /// Returns the next member that has newly joined, if any.
     pub fn next_joined(&mut self) -> Option<usize> {
         self.joined.try_recv().ok()
     }
 
-    /// Begins what the fault does by calls, if it does anything so.
+    /// Starts the fault if it is an API fault.
     pub fn begin(&self, fault: &Fault, roles: &Roles) -> Option<ApiFault> {
         let shared = self.shared.clone();
         let (leader, follower) = (roles.first(), roles.follower());
@@ -126,12 +127,44 @@ impl ApiFaults {
                 task: tokio::spawn(shared.consume_slowly(watchers)),
                 finite: false,
             }),
+            Fault::LargeValues { bytes, .. } => Some(ApiFault {
+                task: tokio::spawn(shared.put_large_values(
+                    bytes,
+                    fault.large_puts_ms(),
+                    [leader, follower],
+                )),
+                finite: false,
+            }),
             _ => None,
         }
     }
 }
 
 impl Shared {
+    /// Sends large puts to the two members in turn. Failures are ignored, because the test is about the effect on other
+    /// clients.
+    async fn put_large_values(
+        self,
+        bytes: u64,
+        times_ms: impl Iterator<Item = u64>,
+        nodes: [usize; 2],
+    ) -> Result<()> {
+        let begun = Instant::now();
+        // Use random bytes, so that compression can't shrink the value.
+        let mut random = StdRng::seed_from_u64(bytes);
+        let mut puts = JoinSet::new();
+        for (at_ms, node) in times_ms.zip(nodes.into_iter().cycle()) {
+            sleep_until(begun + Duration::from_millis(at_ms)).await;
+            let Some(url) = self.members.url(node) else {
+                continue;
+            };
+            let mut member_client = MemberClient::open(&url, CLUSTER_TIMEOUT)?;
+            let value = Alphanumeric.sample_string(&mut random, usize::try_from(bytes)?);
+            puts.spawn(async move { member_client.put("large/value", value).await });
+        }
+        Ok(())
+    }
+
     async fn change(self, change: Change, leader: usize, follower: usize) -> Result<()> {
         match change {
             Change::GrowAndShrink => {
@@ -149,25 +182,25 @@ impl Shared {
         }
     }
 
-    /// A new member: a learner that is promoted as soon as it has caught up.
+    /// Adds a learner, and promotes it as soon as it has caught up.
     async fn join(&self) -> Result<usize> {
         let (node, url, client_url) = {
             let mut cluster = self.target.ours().await.context("not our cluster")?;
-            let node = cluster.enlist().await?;
-            // It is not to run before it is a member.
+            let node = cluster.prepare_member().await?;
+            // Keep the new member from being started until it has been added to the cluster.
             self.expect_end_of(node, true);
             (node, cluster.peer_url(node), cluster.client_url(node))
         };
-        let members = self.ask(Question::Add(url.clone())).await?;
+        let members = self.ask(MembershipRequest::Add(url.clone())).await?;
         {
             let mut cluster = self.target.ours().await.context("not our cluster")?;
             let urls = members.into_iter().flat_map(|member| member.peer_ur_ls);
-            cluster.introduce(node, &urls.collect::<Vec<_>>())?;
+            cluster.set_initial_cluster(node, &urls.collect::<Vec<_>>())?;
             cluster.start(node).await?;
             self.expect_end_of(node, false);
         }
         let id = self.member_id(&url).await?;
-        self.ask(Question::Promote(id)).await?;
+        self.ask(MembershipRequest::Promote(id)).await?;
         self.members.add(node, client_url);
         self.joined
             .send(node)
@@ -176,7 +209,7 @@ impl Shared {
         Ok(node)
     }
 
-    /// A member goes for ever. `lost`: its process dies first.
+    /// Removes a member permanently. If `lost` is set, its process is killed first.
     async fn leave(&self, node: usize, lost: bool) -> Result<()> {
         self.expect_end_of(node, true);
         let url = {
@@ -188,7 +221,7 @@ impl Shared {
         };
         self.members.remove(node);
         let id = self.member_id(&url).await?;
-        self.ask(Question::Remove(id)).await?;
+        self.ask(MembershipRequest::Remove(id)).await?;
         let mut cluster = self.target.ours().await.context("not our cluster")?;
         cluster.retire(node).await
     }
@@ -203,7 +236,7 @@ impl Shared {
     }
 
     async fn member_id(&self, peer_url: &str) -> Result<u64> {
-        let members = self.ask(Question::List).await?;
+        let members = self.ask(MembershipRequest::List).await?;
         let member = members
             .iter()
             .find(|member| member.peer_ur_ls.iter().any(|url| url == peer_url));
@@ -212,32 +245,32 @@ impl Shared {
             .id)
     }
 
-    /// Asks one member after another until one does it. Members may be down, without a leader, or say
-    /// that it is too early.
-    async fn ask(&self, question: Question) -> Result<Vec<Member>> {
-        let deadline = Instant::now() + PATIENCE;
+    /// Tries the members in turn until one succeeds. A member may be down, have no leader, or reject the change as too
+    /// early.
+    async fn ask(&self, request: MembershipRequest) -> Result<Vec<Member>> {
+        let deadline = Instant::now() + CLUSTER_TIMEOUT;
         for turn in 0_usize.. {
             let members = self.members.all();
             let (_, url) = members
                 .get(turn % members.len().max(1))
                 .context("no members")?;
-            let mut door = Door::open(url, DEADLINE)?;
-            match question.ask(&mut door).await {
+            let mut member_client = MemberClient::open(url, DEADLINE)?;
+            match request.ask(&mut member_client).await {
                 Ok(members) => return Ok(members),
-                Err(status) if worth_another(&status) && Instant::now() < deadline => {
+                Err(status) if is_retryable(&status) && Instant::now() < deadline => {
                     sleep(PAUSE).await;
                 }
-                Err(status) => return Err(status).with_context(|| question.to_string()),
+                Err(status) => return Err(status).with_context(|| request.to_string()),
             }
         }
-        bail!("{question}: nobody was asked")
+        bail!("{request}: nobody was asked")
     }
 
-    /// Hands leadership on, again and again, to the next member.
+    /// Transfers leadership repeatedly, rotating through the members.
     async fn transfer(self, every: Duration) -> Result<()> {
         for turn in 0_usize.. {
             sleep(every).await;
-            // A leader that is just elected may refuse; the next turn comes soon.
+            // A newly elected leader may refuse. The next attempt comes soon.
             drop(self.transfer_once(turn).await);
         }
         Ok(())
@@ -248,29 +281,30 @@ impl Shared {
         let mut ids = Vec::new();
         let mut leading = None;
         for (node, url) in &members {
-            let mut door = Door::open(url, DEADLINE)?;
-            let Ok(status) = door.status().await else {
+            let mut member_client = MemberClient::open(url, DEADLINE)?;
+            let Ok(status) = member_client.status().await else {
                 continue;
             };
             let id = status.header.as_ref().map_or(0, |header| header.member_id);
             if status.leader == id {
-                leading = Some((*node, door));
+                leading = Some((*node, member_client));
             } else {
                 ids.push(id);
             }
         }
-        let (_, mut door) = leading.context("nobody leads")?;
+        let (_, mut member_client) = leading.context("nobody leads")?;
         ensure!(!ids.is_empty(), "nobody follows");
         let Some(target_id) = ids.get(turn % ids.len()).copied() else {
             bail!("nobody follows");
         };
-        door.maintenance
+        member_client
+            .maintenance
             .move_leader(MoveLeaderRequest { target_id })
             .await?;
         Ok(())
     }
 
-    /// Opens watches of everything and does not read them.
+    /// Opens watches on all keys and never reads them.
     async fn consume_slowly(self, watchers: usize) -> Result<()> {
         let mut open = JoinSet::new();
         let members = self.members.all();
@@ -278,7 +312,7 @@ impl Shared {
             let Some((_, url)) = members.get(number % members.len().max(1)) else {
                 break;
             };
-            let mut door = Door::open(url, Duration::from_secs(3600))?;
+            let mut member_client = MemberClient::open(url, Duration::from_secs(3600))?;
             open.spawn(async move {
                 let create = WatchCreateRequest {
                     key: Bytes::from_static(&[0]),
@@ -292,8 +326,8 @@ impl Shared {
                     request_union: Some(RequestUnion::CreateRequest(create)),
                 };
                 let asked = requests.send(request).await;
-                let stream = door.watch.watch(ReceiverStream::new(queue)).await;
-                // Held open, never read.
+                let stream = member_client.watch.watch(ReceiverStream::new(queue)).await;
+                // Keep the stream open without ever reading it.
                 std::future::pending::<()>().await;
                 drop((asked, stream, requests));
             });
@@ -304,17 +338,17 @@ impl Shared {
     }
 }
 
-/// About the members.
+/// A membership request.
 #[derive(Debug)]
-enum Question {
+enum MembershipRequest {
     List,
-    /// A learner, by its peer URL.
+    /// Adds a learner with this peer URL.
     Add(String),
     Promote(u64),
     Remove(u64),
 }
 
-impl fmt::Display for Question {
+impl fmt::Display for MembershipRequest {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::List => formatter.write_str("list the members"),
@@ -325,10 +359,11 @@ impl fmt::Display for Question {
     }
 }
 
-impl Question {
-    /// The members after it. What was done by an earlier question whose answer was lost is done.
-    async fn ask(&self, door: &mut Door) -> Result<Vec<Member>, Status> {
-        let cluster = &mut door.cluster;
+impl MembershipRequest {
+    /// Sends the request and returns the member list. Also succeeds if an earlier attempt took effect but its response
+    /// was lost.
+    async fn ask(&self, member_client: &mut MemberClient) -> Result<Vec<Member>, Status> {
+        let cluster = &mut member_client.cluster;
         let answer = match self {
             Self::List => {
                 let list = MemberListRequest { linearizable: true };
@@ -363,7 +398,7 @@ impl Question {
             }
         };
         match (self, answer) {
-            // Of too many learners one may be this very member.
+            // A "too many learners" error may mean that an earlier attempt added this member.
             (Self::Add(url), Err(status)) => {
                 let list = MemberListRequest { linearizable: true };
                 let members = cluster.member_list(list).await?.into_inner().members;
@@ -383,8 +418,8 @@ impl Question {
     }
 }
 
-/// Errors of a cluster that is under way.
-fn worth_another(status: &Status) -> bool {
+/// Whether the error is transient, as during an election or a membership change.
+fn is_retryable(status: &Status) -> bool {
     matches!(
         status.code(),
         Code::Unavailable

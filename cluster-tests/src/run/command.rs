@@ -4,68 +4,65 @@ use super::plan::{Kind, Plan, usual_workloads};
 use super::verdict;
 use crate::history::recording::Recording;
 use crate::schedule::Schedule;
-use crate::schedule::generate::Brief;
+use crate::schedule::generate::ScheduleSpec;
 use crate::schedule::nemesis::{self, COMBINED};
 use crate::workload::Workload;
 use anyhow::{Context as _, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-/// What can be asked for.
+/// The command-line arguments of a run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
-    /// quorate, etcd (the control group), or endpoints:host:port,... of a cluster that runs.
+    /// The cluster to test: quorate, etcd (for comparison), or endpoints:host:port,... for a running cluster.
     #[arg(long, default_value = "quorate")]
     pub cluster: Kind,
-    /// Members: 3 or 5.
+    /// The number of members: 3 or 5.
     #[arg(long, default_value_t = 3)]
     pub nodes: usize,
-    /// Only these (default: all).
+    /// The workloads to run (default: all).
     #[arg(long, value_enum, value_delimiter = ',')]
     pub workload: Vec<Workload>,
-    /// Only these; all: every one that this cluster can have; none.
+    /// The faults to inject: a list of names, "all" for every fault that the cluster supports, or "none".
     #[arg(
         long,
         value_delimiter = ',',
         default_value = "isolate-leader,kill-leader,bridge,pause-leader,combined"
     )]
     pub nemesis: Vec<String>,
-    /// How long, recovery included: 60s, 5m.
+    /// The length of the run including recovery, such as 60s or 5m.
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub time: Duration,
-    /// Operations a second, all clients together.
+    /// Operations per second, across all clients.
     #[arg(long, default_value_t = 400)]
     pub rate: u32,
-    /// Bounds in time are so many times as long: for a machine that does other work too.
+    /// Multiplies the judges' election-timeout-based time limits by this factor. Use it on a busy machine.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub patience: u64,
-    /// Repeats a run (default: a random one).
+    /// The random seed. Reuse a seed to repeat a run (default: random).
     #[arg(long)]
     pub seed: Option<u64>,
-    /// A schedule that was recorded, instead of one from the seed.
+    /// A recorded schedule file to use instead of generating a schedule from the seed.
     #[arg(long)]
     pub schedule: Option<PathBuf>,
-    /// Where recording and report go (default: target/partition/CLUSTER-SEED).
+    /// The directory for the recording and the report (default: target/partition/CLUSTER-SEED).
     #[arg(long)]
     pub report: Option<PathBuf>,
-    /// The other run of a comparison (default: the other program's run of the same seed).
+    /// The directory of a run to compare with (default: the other server's run with the same seed).
     #[arg(long)]
     pub control: Option<PathBuf>,
-    /// An older program: members are upgraded from it when a fault starts them again.
+    /// An older binary to start the members with. Each member is upgraded when a fault restarts it.
     #[arg(long)]
     pub upgrade_from: Option<PathBuf>,
-    /// A planted bug: runs quorate-canaries.
+    /// The name of a deliberate bug to enable. Runs the quorate-canaries binary.
     #[arg(long)]
     pub canary: Option<String>,
-    /// Accepted for older scripts. Links always go through proxies.
+    /// Ignored, and accepted only for compatibility with older scripts. Links always go through proxies.
     #[arg(long, hide = true)]
     pub packets: bool,
 }
 
-/// "60s", "5m", "90".
-///
-/// # Errors
-/// It is no duration.
+/// Parses a duration such as "60s", "5m" or "90".
 pub fn duration(text: &str) -> Result<Duration> {
     let (number, unit) = match text.find(|c: char| !c.is_ascii_digit()) {
         Some(at) => text.split_at(at),
@@ -81,10 +78,7 @@ pub fn duration(text: &str) -> Result<Duration> {
     }
 }
 
-/// Runs what was asked for; true if it passed.
-///
-/// # Errors
-/// The arguments make no run, or the cluster does not come up.
+/// Performs the run. Returns true if it passed.
 pub async fn run(arguments: &Arguments) -> Result<bool> {
     let plan = plan(arguments)?;
     let dir = arguments
@@ -105,7 +99,7 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
     conclude(&plan, &recording, &dir, control.as_deref())
 }
 
-/// Keeps a recording, judges it, and says so; true if it passed.
+/// Saves and judges a recording, and prints the verdict. Returns true if it passed.
 pub(super) fn conclude(
     plan: &Plan,
     recording: &Recording,
@@ -124,10 +118,7 @@ pub(super) fn conclude(
     Ok(passed)
 }
 
-/// Judges a recording again; true if it passed.
-///
-/// # Errors
-/// There is none in the directory.
+/// Judges a saved recording again. Returns true if it passed.
 pub fn check(dir: &Path, control: Option<&Path>) -> Result<bool> {
     let recording = Recording::load(dir)?;
     let judged = verdict::conclude(&recording, dir, control)?;
@@ -135,7 +126,7 @@ pub fn check(dir: &Path, control: Option<&Path>) -> Result<bool> {
     Ok(judged.passed(&recording))
 }
 
-/// The same seed's run of the other program, if there is one.
+/// The directory of the other server's run (etcd's or Quorate's) with the same seed, if there is one.
 fn control_of(plan: &Plan) -> Option<PathBuf> {
     let other = match plan.cluster {
         Kind::Quorate => Kind::Etcd,
@@ -149,10 +140,7 @@ fn control_of(plan: &Plan) -> Option<PathBuf> {
     dir.join("about.json").is_file().then_some(dir)
 }
 
-/// What the arguments mean.
-///
-/// # Errors
-/// They make no run.
+/// Builds a plan from the arguments.
 pub fn plan(arguments: &Arguments) -> Result<Plan> {
     let seed = arguments
         .seed
@@ -179,10 +167,10 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
     let schedule = match &arguments.schedule {
         Some(file) => Schedule::read(file, Some(nodes))?,
         None => {
-            // Members that the run does not control cannot be kept away.
+            // The final liveness test takes members down, which is impossible in an external cluster.
             let last_act = !matches!(arguments.cluster, Kind::Endpoints(_));
-            let brief = Brief::new(seed, nodes, seconds * 1000, &nemeses);
-            Brief { last_act, ..brief }.schedule()?
+            let brief = ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses);
+            ScheduleSpec { last_act, ..brief }.schedule()?
         }
     };
     let data =
@@ -197,7 +185,7 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
         schedule_file: arguments.schedule.clone(),
         seconds,
         rate: arguments.rate,
-        patience: arguments.patience,
+        timeout_factor: arguments.patience,
         seed,
         upgrade_from: arguments.upgrade_from.clone(),
         canary: arguments.canary.clone(),
@@ -207,7 +195,7 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
     })
 }
 
-/// Names, with `all` and `none` in full.
+/// Validates the fault names, and expands `all` and `none`.
 pub(crate) fn nemeses(names: &[String], nodes: usize) -> Result<Vec<String>> {
     match names {
         [one] if one == "none" => Ok(Vec::new()),
@@ -228,7 +216,7 @@ pub(crate) fn nemeses(names: &[String], nodes: usize) -> Result<Vec<String>> {
     }
 }
 
-/// The time of day, UTC, as RFC 3339 has it.
+/// The current UTC time in RFC 3339 format.
 pub(crate) fn now() -> String {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
     let seconds = since.map_or(0, |since| since.as_secs());
@@ -257,7 +245,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations() {
+    fn durations_parse_as_seconds_or_minutes() {
         assert_eq!(duration("60s").unwrap().as_secs(), 60);
         assert_eq!(duration("5m").unwrap().as_secs(), 300);
         assert_eq!(duration("7").unwrap().as_secs(), 7);

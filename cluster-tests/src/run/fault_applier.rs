@@ -1,5 +1,5 @@
-//! Applies the present faults to the cluster: to its links, its processes, their disks and clocks. It changes only
-//! what is different from before.
+//! Applies the active faults to the cluster's links, processes, disks and clocks. Only differences from the previous
+//! state are applied.
 
 use super::api_faults::ApiFaults;
 use super::sampler::Boots;
@@ -9,7 +9,7 @@ use crate::cluster::link_state::LinkStates;
 use crate::history::recorder::Recorder;
 use crate::history::timeline::{Life, LinkChange};
 use crate::schedule::effect::{Skew, World};
-use crate::schedule::fault::{Harm, Store, Trouble};
+use crate::schedule::fault::{Corruption, DiskFault, Store};
 use anyhow::{Context as _, Result};
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,30 +17,31 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What a disk did to a member may end it a little later: a member that still gets answers from its disk has time to end.
-const DISK_AFTERMATH: Duration = Duration::from_secs(5);
+/// How long after a disk fault a member's exit is still attributed to it. A member needs time to shut down.
+const DISK_FAULT_GRACE: Duration = Duration::from_secs(5);
 
-/// What it applied last, and which members ended because of it.
+/// Remembers the last applied state, and which members exited because of it.
 pub struct FaultApplier {
     target: Arc<TargetCluster>,
     recorder: Recorder,
     boots: Boots,
     links: LinkStates,
     lives: BTreeMap<usize, Life>,
-    disks: BTreeMap<usize, Trouble>,
+    disks: BTreeMap<usize, DiskFault>,
     clocks: BTreeMap<usize, Skew>,
-    /// When a disk was last in a trouble that may end a member.
-    troubled: BTreeMap<usize, Instant>,
-    /// Members that ended by it: they stay down until their disk is well.
-    felled: BTreeSet<usize>,
-    /// Members that are being replaced: they stay down for ever.
+    /// When each member last had a disk fault that can make it exit.
+    disk_faulted: BTreeMap<usize, Instant>,
+    /// Members that exited because of a disk fault. They stay down until the fault ends.
+    stopped_by_disk: BTreeSet<usize>,
+    /// Members that are being replaced. They stay down permanently.
     given_up: BTreeSet<usize>,
-    /// Members that ended by themselves, with where that can be read, since [`FaultApplier::take_ended`] was called.
+    /// Members that exited unexpectedly since the last [`FaultApplier::take_ended`], with the reason or where to find
+    /// it.
     ended: Vec<(usize, String)>,
 }
 
 impl FaultApplier {
-    /// All is well.
+    /// Starts with no faults applied.
     pub fn new(target: &Arc<TargetCluster>, recorder: &Recorder, boots: Boots) -> Self {
         Self {
             target: Arc::clone(target),
@@ -50,27 +51,26 @@ impl FaultApplier {
             lives: BTreeMap::new(),
             disks: BTreeMap::new(),
             clocks: BTreeMap::new(),
-            troubled: BTreeMap::new(),
-            felled: BTreeSet::new(),
+            disk_faulted: BTreeMap::new(),
+            stopped_by_disk: BTreeSet::new(),
             given_up: BTreeSet::new(),
             ended: Vec::new(),
         }
     }
 
-    /// Members that ended by themselves, and had no reason to, since this was asked last.
+    /// Returns the members that exited unexpectedly since the last call.
     pub fn take_ended(&mut self) -> Vec<(usize, String)> {
         std::mem::take(&mut self.ended)
     }
 
-    /// It will be replaced, and is not to be started again.
+    /// Keeps the member down, because it will be replaced.
     pub fn give_up(&mut self, node: usize) {
         self.given_up.insert(node);
     }
 
-    /// Changes the cluster to this. What power cuts take is drawn from `random`.
+    /// Brings the cluster into the state `world`. `random` decides what power cuts lose.
     ///
-    /// # Errors
-    /// Something cannot be changed; the rest is tried again when this is called again.
+    /// After an error, the next call retries the remaining changes.
     pub async fn apply(
         &mut self,
         world: &World,
@@ -95,7 +95,7 @@ impl FaultApplier {
             cluster.set_clocks(&world.clocks)?;
             self.clocks = world.clocks.clone();
         }
-        self.mind_the_disks();
+        self.track_disk_faults();
         let transitions = self.transitions(world, api_faults, cluster)?;
         let (lives, recorder, boots) = (&mut self.lives, &self.recorder, &self.boots);
         let mut done = |transition: Transition| {
@@ -105,26 +105,25 @@ impl FaultApplier {
             lives.insert(transition.node, transition.is);
             recorder.life(transition.node, transition.is);
         };
-        cluster.change_lives(&transitions, random, &mut done).await
+        cluster
+            .apply_transitions(&transitions, random, &mut done)
+            .await
     }
 
-    /// Harms what the disk of a member that is down holds; in words what.
-    ///
-    /// # Errors
-    /// It cannot be done.
+    /// Damages the files of a stopped member. Returns a description of the damage.
     pub async fn damage(
         &self,
         node: usize,
         what: Store,
-        how: Harm,
+        how: Corruption,
         random: &mut StdRng,
     ) -> Result<String> {
         let mut cluster = self.target.ours().await.context("not our cluster")?;
         cluster.damage(node, what, how, random).await
     }
 
-    /// Which lives are to change. Members that ended by themselves are down, and are started next time,
-    /// unless there is a reason for them to stay down.
+    /// Computes the transitions to apply. A member that exited on its own is marked as down, so the next call restarts
+    /// it unless it has to stay down.
     fn transitions(
         &mut self,
         world: &World,
@@ -134,7 +133,7 @@ impl FaultApplier {
         let mut transitions = Vec::new();
         for node in cluster.nodes() {
             let (was, mut is) = (self.life(node), world.life(node));
-            if self.felled.contains(&node) || self.given_up.contains(&node) {
+            if self.stopped_by_disk.contains(&node) || self.given_up.contains(&node) {
                 is = is.max(Life::Down);
             }
             if was != is {
@@ -145,33 +144,35 @@ impl FaultApplier {
             {
                 self.lives.insert(node, Life::Down);
                 self.recorder.life(node, Life::Down);
-                self.judge_end(node, why);
+                self.classify_exit(node, why);
             }
         }
         Ok(transitions)
     }
 
-    fn mind_the_disks(&mut self) {
+    fn track_disk_faults(&mut self) {
         let disks = &self.disks;
-        self.felled.retain(|node| disks.contains_key(node));
-        let troubled = disks.iter().filter(|(_, it)| it.may_end_a_member());
+        self.stopped_by_disk.retain(|node| disks.contains_key(node));
+        let disk_faulted = disks.iter().filter(|(_, it)| it.may_stop_member());
         let now = Instant::now();
-        self.troubled.extend(troubled.map(|(node, _)| (*node, now)));
-        // Who stands still is not ending.
-        for (node, last) in &mut self.troubled {
-            if self.lives.get(node) == Some(&Life::Paused) && last.elapsed() <= DISK_AFTERMATH {
+        self.disk_faulted
+            .extend(disk_faulted.map(|(node, _)| (*node, now)));
+        // A paused member can't exit until it resumes, so extend the time in which an exit is attributed to its disk
+        // fault.
+        for (node, last) in &mut self.disk_faulted {
+            if self.lives.get(node) == Some(&Life::Paused) && last.elapsed() <= DISK_FAULT_GRACE {
                 *last = now;
             }
         }
     }
 
-    /// A member ended by itself: by its disk, or for a reason that the run must report.
-    fn judge_end(&mut self, node: usize, why: String) {
-        let troubled = self.troubled.get(&node);
-        if troubled.is_none_or(|last| last.elapsed() > DISK_AFTERMATH) {
+    /// Classifies a member's exit: either a disk fault caused it, or the run must report it.
+    fn classify_exit(&mut self, node: usize, why: String) {
+        let disk_faulted = self.disk_faulted.get(&node);
+        if disk_faulted.is_none_or(|last| last.elapsed() > DISK_FAULT_GRACE) {
             self.ended.push((node, why));
         } else if self.disks.contains_key(&node) {
-            self.felled.insert(node);
+            self.stopped_by_disk.insert(node);
         }
     }
 
@@ -180,8 +181,8 @@ impl FaultApplier {
     }
 
     fn note_links(&self) {
-        let ways = self.links.ways();
-        let ways = ways.map(|(from, to, way)| (from, to, way.clone()));
+        let ways = self.links.faulty_links();
+        let ways = ways.map(|(from, to, link)| (from, to, link.clone()));
         let ways = ways.collect();
         let at = self.recorder.now();
         let mut notes = self.recorder.notes();

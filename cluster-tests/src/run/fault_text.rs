@@ -1,18 +1,18 @@
-//! What a fault does here, in words, and whom it hits.
+//! Describes a fault's effect on this cluster, and finds the members that it hits.
 
 use crate::schedule::effect::World;
 use crate::schedule::fault::Fault;
 use crate::schedule::roles::Roles;
 
-/// The members that are not well by themselves: their lives, their disks, their clocks.
-fn beset(world: &World) -> Vec<usize> {
+/// The members with a process, disk or clock fault.
+fn faulty_members(world: &World) -> Vec<usize> {
     let nodes = world.lives.keys().chain(world.disks.keys());
     nodes.chain(world.clocks.keys()).copied().collect()
 }
 
-/// The members that are worse off than the others: by their lives, or on the smaller side of a cut.
+/// The members that have a fault of their own or can't reach a majority.
 pub(super) fn struck(world: &World, roles: &Roles) -> Vec<usize> {
-    let mut struck = beset(world);
+    let mut struck = faulty_members(world);
     let reach = |node: usize| {
         let both = |other: &&usize| {
             !world.links.is_cut(node, **other) && !world.links.is_cut(**other, node)
@@ -30,7 +30,7 @@ pub(super) fn struck(world: &World, roles: &Roles) -> Vec<usize> {
     struck
 }
 
-/// "the leader is cut off from everybody: n2 (leader) --x-- n1, n3"
+/// For example: "the leader is cut off from everybody: n2 (leader) --x-- n1, n3".
 pub(super) fn describe(fault: &Fault, world: &World, roles: &Roles) -> String {
     let name = |node: usize| {
         if roles.leader == Some(node) {
@@ -39,11 +39,11 @@ pub(super) fn describe(fault: &Fault, world: &World, roles: &Roles) -> String {
             format!("n{node}")
         }
     };
-    let mut parts: Vec<String> = beset(world).into_iter().map(name).collect();
-    let links = world.links.ways();
-    // A fault of all links has said so.
+    let mut parts: Vec<String> = faulty_members(world).into_iter().map(name).collect();
+    let links = world.links.faulty_links();
+    // List only the disconnected links. The fault's own text describes other link faults.
     for (from, to, quality) in links.filter(|(.., quality)| quality.cut.is_some()) {
-        let back = world.links.way(to, from) == *quality;
+        let back = world.links.link(to, from) == *quality;
         if back && from > to {
             continue;
         }

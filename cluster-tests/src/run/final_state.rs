@@ -1,42 +1,42 @@
-//! How the members are at the end, clients at rest.
+//! Collects each member's final state after the clients have stopped.
 
 use super::target_cluster::TargetCluster;
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::cluster::members::{wait_same_state, wait_serving};
 use crate::feature::Feature;
 use crate::history::recording::FinalState;
-use crate::observe::PATIENCE as ANSWER_PATIENCE;
+use crate::observe::STATUS_TIMEOUT;
 use crate::workload::wire::pair;
 use anyhow::{Context as _, Result};
 use quorate_proto::etcdserverpb::LeaseLeasesRequest;
 use std::fmt::Write as _;
 
-/// Every member's state at one revision, its hash, its leases. What cannot be had is trouble.
+/// Reads every member's keys at one revision, its hash and its leases. Failures are appended to `errors`.
 pub async fn look(
     target: &TargetCluster,
     lacks: &[Feature],
-    trouble: &mut Vec<String>,
+    errors: &mut Vec<String>,
 ) -> Vec<FinalState> {
     if let Some(mut cluster) = target.ours().await {
         let all = cluster.nodes();
-        if let Err(error) = wait_serving(cluster.as_mut(), &all, PATIENCE).await {
-            trouble.push(format!("{error:#}"));
+        if let Err(error) = wait_serving(cluster.as_mut(), &all, CLUSTER_TIMEOUT).await {
+            errors.push(format!("{error:#}"));
             return Vec::new();
         }
-        // Different hashes at one position are the judges' matter: here it is only waited for.
+        // Wait for the members to converge. The judges check the hashes afterward.
         if !lacks.contains(&Feature::Hashes)
-            && let Err(error) = wait_same_state(cluster.as_ref(), &all, PATIENCE).await
+            && let Err(error) = wait_same_state(cluster.as_ref(), &all, CLUSTER_TIMEOUT).await
         {
-            trouble.push(format!("{error:#}"));
+            errors.push(format!("{error:#}"));
         }
     }
     let mut final_states: Vec<FinalState> = Vec::new();
     for node in target.nodes().await {
-        // All at the first one's revision.
+        // Read all members at the first member's revision.
         let at = final_states.first().map_or(0, |first| first.revision);
         match member(target, lacks, node, at).await {
             Ok(last) => final_states.push(last),
-            Err(error) => trouble.push(format!("n{node} at the end: {error:#}")),
+            Err(error) => errors.push(format!("n{node} at the end: {error:#}")),
         }
     }
     final_states
@@ -48,17 +48,17 @@ async fn member(
     node: usize,
     at: i64,
 ) -> Result<FinalState> {
-    let mut door = target.door(node, PATIENCE).await?;
-    let (revision, state) = door.dump(at).await.context("read all")?;
+    let mut client = target.client(node, CLUSTER_TIMEOUT).await?;
+    let (revision, state) = client.dump(at).await.context("read all")?;
     let mut leases = Vec::new();
     if !lacks.contains(&Feature::LeaseList) {
-        let list = door.lease.lease_leases(LeaseLeasesRequest {}).await;
+        let list = client.lease.lease_leases(LeaseLeasesRequest {}).await;
         leases = list.context("list the leases")?.into_inner().leases;
     }
     let seen = target
         .observer(node)
         .await?
-        .look(!lacks.contains(&Feature::Hashes), ANSWER_PATIENCE)
+        .observe(!lacks.contains(&Feature::Hashes), STATUS_TIMEOUT)
         .await?;
     let mut hash = String::new();
     if let Some(fingerprint) = &seen.fingerprint {

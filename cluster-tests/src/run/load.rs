@@ -1,9 +1,9 @@
-//! The clients of a run, from the first watcher to the last event that one is told.
+//! The clients and watchers of a run: starting them, stopping them and waiting for the last event.
 
 use super::plan::Plan;
 use crate::feature::Feature;
 use crate::history::recorder::Recorder;
-use crate::wait::{Look, until};
+use crate::wait::{Attempt, until};
 use crate::workload::client::{ClientContext, Members};
 use crate::workload::{self, Workload, observer, users};
 use anyhow::Result;
@@ -13,34 +13,31 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-/// Clients that were told to stop have an answer, or gave up, long before.
-const STOP_PATIENCE: Duration = Duration::from_secs(30);
-/// Observers have caught up long before.
-const CATCH_UP_PATIENCE: Duration = Duration::from_secs(20);
+/// How long to wait for clients to stop. This is much longer than their last request can take.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long to wait for the watchers to catch up. This is much longer than they normally need.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug)]
 pub struct Load {
-    /// Of the clients.
+    /// The context of the clients.
     pub context: ClientContext,
-    /// Of the watchers, which go on when the clients are at rest.
+    /// The context of the watchers, which keep running after the clients stop.
     pub watching: ClientContext,
     pub clients: JoinSet<()>,
     pub watchers: JoinSet<()>,
     stop_clients: watch::Sender<bool>,
     stop_watchers: watch::Sender<bool>,
-    _locked: Option<users::Locked>,
+    _locked: Option<users::RootGuard>,
 }
 
 impl Load {
-    /// Nobody works yet, but the cluster asks who calls, if the plan has users.
-    ///
-    /// # Errors
-    /// The cluster cannot be told so.
+    /// Enables auth if the plan has the users workload. Doesn't start any clients yet.
     pub async fn new(members: Members, plan: &Plan) -> Result<Self> {
         let (stop_clients, clients_stop) = watch::channel(false);
         let (stop_watchers, watchers_stop) = watch::channel(false);
         let locked = match plan.workloads.contains(&Workload::Users) {
-            true => Some(users::lock_up(&members).await?),
+            true => Some(users::act_as_root(&members).await?),
             false => None,
         };
         let context = ClientContext {
@@ -49,7 +46,7 @@ impl Load {
             stop: clients_stop,
             seed: plan.seed,
             lacks: plan.lacks.clone(),
-            rights: Arc::default(),
+            auth_lock: Arc::default(),
         };
         Ok(Self {
             watching: ClientContext {
@@ -74,22 +71,19 @@ impl Load {
         self.clients = workload::start(&plan.workloads, plan.rate, &self.context);
     }
 
-    /// Answers when the clients were at rest.
-    pub async fn stop_clients(&mut self, trouble: &mut Vec<String>) -> u64 {
+    /// Stops the clients, and returns the time at which the last one finished.
+    pub async fn stop_clients(&mut self, errors: &mut Vec<String>) -> u64 {
         self.stop_clients.send_replace(true);
-        finish(&mut self.clients, "clients", trouble).await;
+        finish(&mut self.clients, "clients", errors).await;
         self.recorder().now()
     }
 
-    pub async fn stop_watchers(&mut self, trouble: &mut Vec<String>) {
+    pub async fn stop_watchers(&mut self, errors: &mut Vec<String>) {
         self.stop_watchers.send_replace(true);
-        finish(&mut self.watchers, "watchers", trouble).await;
+        finish(&mut self.watchers, "watchers", errors).await;
     }
 
-    /// Waits until the observers of these members were told of a revision.
-    ///
-    /// # Errors
-    /// One of them was not.
+    /// Waits until the watchers of `nodes` have received `revision`.
     pub async fn caught_up(&self, revision: i64, nodes: &[usize]) -> Result<()> {
         if self.context.lacks.contains(&Feature::Watch) {
             return Ok(());
@@ -98,10 +92,10 @@ impl Load {
             let name = observer(node).name;
             until(
                 format!("the watcher of n{node} to be told of revision {revision}"),
-                CATCH_UP_PATIENCE,
-                async || match self.recorder().told(&name) {
-                    told if told >= revision => Look::Ready(()),
-                    told => Look::NotYet(format!("it was told up to {told}")),
+                CATCH_UP_TIMEOUT,
+                async || match self.recorder().watcher_revision(&name) {
+                    told if told >= revision => Attempt::Ready(()),
+                    told => Attempt::NotYet(format!("it was told up to {told}")),
                 },
             )
             .await?;
@@ -110,8 +104,8 @@ impl Load {
     }
 }
 
-/// Waits for tasks that were told to end.
-async fn finish(tasks: &mut JoinSet<()>, what: &str, trouble: &mut Vec<String>) {
+/// Waits for tasks that were signaled to stop.
+async fn finish(tasks: &mut JoinSet<()>, what: &str, errors: &mut Vec<String>) {
     let all = async {
         while let Some(ended) = tasks.join_next().await {
             if let Err(error) = ended {
@@ -120,10 +114,10 @@ async fn finish(tasks: &mut JoinSet<()>, what: &str, trouble: &mut Vec<String>) 
         }
         None
     };
-    match timeout(STOP_PATIENCE, all).await {
+    match timeout(STOP_TIMEOUT, all).await {
         Ok(None) => {}
-        Ok(Some(failure)) => trouble.push(failure),
-        Err(_) => trouble.push(format!("the {what} did not end within {STOP_PATIENCE:?}")),
+        Ok(Some(failure)) => errors.push(failure),
+        Err(_) => errors.push(format!("the {what} did not end within {STOP_TIMEOUT:?}")),
     }
     tasks.shutdown().await;
 }

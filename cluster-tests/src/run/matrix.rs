@@ -1,6 +1,6 @@
-//! Every fault that applies, one run each, all workloads together; a matrix of faults and properties.
+//! Runs every applicable fault once, with all workloads, and builds a matrix of faults and properties.
 //!
-//! A cell that was not reached within the budget says so, and does not pass.
+//! A row that doesn't fit in the time budget is marked as not run, and does not pass.
 
 use super::command::{Arguments, plan};
 use super::plan::Plan;
@@ -14,15 +14,16 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Of one run, schedule and recovery: shorter proves little, longer little more.
+/// The allowed length of one run, including recovery. A shorter run tests too little, and a longer one finds little
+/// more.
 const SECONDS: std::ops::RangeInclusive<u64> = 14..=40;
-/// What a run takes beside its schedule: the start, the end, the judges.
+/// The time that a run needs for startup, shutdown and judging.
 const OVERHEAD: Duration = Duration::from_secs(5);
 
-/// The note of what Ctrl-C left out.
+/// The note on rows that were skipped because of Ctrl-C.
 const INTERRUPTED: &str = "interrupted";
 
-/// A property and the judges that hold it, by the beginning of their names.
+/// Each property, with the name prefixes of the judges that check it.
 const COLUMNS: &[(&str, &[&str])] = &[
     ("register", &["linearizable"]),
     ("order", &["revisions", "real-time", "exactly-once"]),
@@ -40,21 +41,21 @@ const COLUMNS: &[(&str, &[&str])] = &[
     ("proved", &["coverage"]),
 ];
 
-/// What became of one property under one fault.
+/// The result for one property under one fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Cell {
     Passed,
     Failed,
-    /// Over the judge's budget.
+    /// The judge exceeded its budget.
     Unknown,
     /// Nothing to judge.
     NotJudged,
-    /// It failed as this server is known to.
+    /// A known failure of this server.
     Known,
-    /// Over the matrix's budget.
+    /// The matrix ran out of time, or the run couldn't complete.
     NotRun,
-    /// This cluster cannot have this fault.
+    /// This cluster doesn't support the fault.
     Impossible,
 }
 
@@ -95,14 +96,14 @@ pub struct Row {
     pub nemesis: String,
     /// In the order of the columns.
     pub cells: Vec<Cell>,
-    /// What else is wrong, or why it cannot be.
+    /// Other problems, or the reason why the fault wasn't run.
     pub note: String,
-    /// Of the run's report, where there was one.
+    /// The path of the run's report, if there is one.
     pub report: Option<PathBuf>,
     pub passed: bool,
 }
 
-/// The whole of it.
+/// The results of all runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Matrix {
@@ -114,10 +115,7 @@ pub struct Matrix {
     pub rows: Vec<Row>,
 }
 
-/// Runs them all; true if every row passed.
-///
-/// # Errors
-/// The arguments make no run, or the disk's.
+/// Runs every fault. Returns true if every row passed.
 pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     let begun = Instant::now();
     let base = plan(arguments)?;
@@ -142,11 +140,11 @@ pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
         let turn = left / u32::try_from(names.len() - at).unwrap_or(u32::MAX);
         let seconds = turn.saturating_sub(OVERHEAD).as_secs();
         let row = if interrupted {
-            alike(name, Cell::NotRun, INTERRUPTED)
+            uniform_row(name, Cell::NotRun, INTERRUPTED)
         } else if seconds < *SECONDS.start()
             && left < OVERHEAD + Duration::from_secs(*SECONDS.start())
         {
-            alike(name, Cell::NotRun, "over the budget")
+            uniform_row(name, Cell::NotRun, "over the budget")
         } else {
             println!("\n{} of {}: {name}", at + 1, names.len());
             let seconds = seconds.clamp(*SECONDS.start(), *SECONDS.end());
@@ -169,7 +167,7 @@ pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     Ok(matrix.rows.iter().all(|row| row.passed))
 }
 
-/// One fault's run.
+/// Runs one fault.
 async fn one(base: &Plan, name: &str, at: usize, seconds: u64, dir: &Path) -> Result<Row> {
     let seed = base.seed + at as u64;
     let nemeses = vec![name.to_owned()];
@@ -182,12 +180,12 @@ async fn one(base: &Plan, name: &str, at: usize, seconds: u64, dir: &Path) -> Re
     };
     let recording = match Box::pin(super::run(&plan)).await {
         Ok(recording) => recording,
-        Err(error) => return Ok(alike(name, Cell::NotRun, &format!("{error:#}"))),
+        Err(error) => return Ok(uniform_row(name, Cell::NotRun, &format!("{error:#}"))),
     };
     let dir = dir.join(name);
     recording.save(&dir, false)?;
     if recording.about.interrupted {
-        return Ok(alike(name, Cell::NotRun, INTERRUPTED));
+        return Ok(uniform_row(name, Cell::NotRun, INTERRUPTED));
     }
     let judged = tokio::task::block_in_place(|| conclude(&recording, &dir, None))?;
     if !recording.windows.is_empty()
@@ -202,7 +200,7 @@ async fn one(base: &Plan, name: &str, at: usize, seconds: u64, dir: &Path) -> Re
     {
         return Ok(Row {
             passed: true,
-            ..alike(name, Cell::Impossible, why)
+            ..uniform_row(name, Cell::Impossible, why)
         });
     }
     let row = row(name, &judged, &recording.about.trouble);
@@ -215,7 +213,7 @@ async fn one(base: &Plan, name: &str, at: usize, seconds: u64, dir: &Path) -> Re
     Ok(row)
 }
 
-fn row(name: &str, judged: &Judged, trouble: &[String]) -> Row {
+fn row(name: &str, judged: &Judged, errors: &[String]) -> Row {
     let cells: Vec<Cell> = COLUMNS
         .iter()
         .map(|(_, judges)| Cell::of(&judged.findings, judges))
@@ -224,14 +222,14 @@ fn row(name: &str, judged: &Judged, trouble: &[String]) -> Row {
     Row {
         nemesis: name.to_owned(),
         cells,
-        note: trouble.join("; "),
+        note: errors.join("; "),
         report: Some(judged.report.clone()),
-        passed: !failed && trouble.is_empty(),
+        passed: !failed && errors.is_empty(),
     }
 }
 
-/// A row of which all cells are alike, and which did not pass.
-fn alike(name: &str, cell: Cell, note: &str) -> Row {
+/// A row that did not pass, with the same value in every cell.
+fn uniform_row(name: &str, cell: Cell, note: &str) -> Row {
     Row {
         nemesis: name.to_owned(),
         cells: vec![cell; COLUMNS.len()],
@@ -249,7 +247,7 @@ impl Matrix {
         std::fs::write(dir.join("matrix.txt"), self.text()).context("write matrix.txt")
     }
 
-    /// Repeats it.
+    /// The command that repeats this matrix.
     fn command(&self) -> String {
         let Self {
             cluster,
@@ -260,7 +258,7 @@ impl Matrix {
         format!("scripts/partition --all --cluster {cluster} --nodes {nodes} --seed {seed}")
     }
 
-    /// For a terminal.
+    /// Formats the matrix for a terminal.
     pub fn text(&self) -> String {
         let mut text = format!("{:<22}", "");
         for column in &self.columns {
@@ -300,7 +298,7 @@ mod tests {
     use crate::judge::judge;
 
     #[test]
-    fn a_cell_is_as_bad_as_its_worst_judge() {
+    fn cell_shows_the_worst_verdict() {
         let findings = [
             Finding::passed("watch-ordered", "", 1, ""),
             Finding::unknown("watch-reliable", "", 1, ""),
@@ -325,13 +323,13 @@ mod tests {
                 let used = findings
                     .iter()
                     .any(|finding| finding.judge.starts_with(judge));
-                assert!(used, "{column}: nobody is called {judge}");
+                assert!(used, "{column}: no judge is named {judge}");
             }
         }
     }
 
     #[test]
-    fn what_was_not_reached_does_not_pass() {
-        assert!(!alike("ring", Cell::NotRun, "").passed);
+    fn row_for_a_fault_that_was_not_run_does_not_pass() {
+        assert!(!uniform_row("ring", Cell::NotRun, "").passed);
     }
 }

@@ -1,26 +1,27 @@
-//! A run: a cluster, clients, a schedule of faults; a recording of it all; the judges; a report.
+//! A run drives clients against a cluster under a schedule of faults, records everything, judges it and writes a
+//! report.
 //!
-//! | file | idea |
+//! | file | contents |
 //! |---|---|
 //! | [`command`] | the command line |
 //! | [`plan`] | what to run, and the command that repeats it |
-//! | [`load`] | clients and watchers, and how they come to rest |
+//! | [`load`] | starting and stopping clients and watchers |
 //! | [`target_cluster`] | the cluster: controlled by the run, or only its endpoints |
-//! | [`sampler`] | asks every member for its state, all the time |
+//! | [`sampler`] | polls every member's status |
 //! | [`schedule_runner`] | begins and ends each fault of the schedule when it is due |
-//! | [`fault_applier`] | changes links, processes, disks and clocks to what the present faults need |
-//! | `fault_text` | what a fault does to this cluster, in words |
-//! | [`api_faults`] | faults made by calls: members, transfers, consumers that do not read |
-//! | [`operator`] | what an operator does: alarms about space are disarmed when there is space |
+//! | [`fault_applier`] | applies the active faults to links, processes, disks and clocks |
+//! | `fault_text` | describes a fault's effect on this cluster |
+//! | [`api_faults`] | faults that use the API: membership changes, transfers, slow consumers |
+//! | [`operator`] | disarms the NOSPACE alarm once there is disk space again |
 //! | [`final_state`] | each member's state at the end |
-//! | [`progress`] | on a terminal, in a file, or none |
-//! | [`matrix`] | every fault that applies, one run each |
-//! | [`moving`] | a run whose clients move from an etcd to Quorate, and back |
-//! | [`mod@verdict`] | judges, report, and what the terminal says at the end |
+//! | [`progress`] | progress output for a terminal or a file |
+//! | [`matrix`] | one run for every applicable fault |
+//! | [`moving`] | a run whose clients migrate from etcd to Quorate and back |
+//! | [`mod@verdict`] | runs the judges, writes the report and prints the verdict |
 //!
-//! [`run`] is a run on real processes or endpoints. What it does there, [`run_on`] does on any
-//! cluster, a simulated one among them: it spawns on the runtime that it is called on, knows no time but
-//! tokio's, chooses from the plan's seed alone, and touches no thread, file, signal or terminal.
+//! [`run`] uses real processes or endpoints. [`run_on`] works with any cluster, including a simulated one. It spawns
+//! tasks on the caller's runtime, uses only tokio's clock, derives all randomness from the plan's seed, and touches no
+//! thread, file, signal or terminal.
 
 pub mod api_faults;
 pub mod command;
@@ -49,25 +50,28 @@ use schedule_runner::ScheduleRunner;
 use std::sync::Arc;
 use target_cluster::TargetCluster;
 
-/// Runs the plan and records it. What goes wrong with the cluster is in the recording, as trouble or
-/// for the judges to find.
-///
-/// # Errors
-/// The cluster does not come up.
+/// Runs the plan and records it. Cluster failures go into the recording, either as errors or for the judges to find.
 pub async fn run(plan: &Plan) -> Result<Recording> {
     let target = TargetCluster::open(plan).await?;
     Box::pin(run_on(target, plan, &mut Terminal::default())).await
 }
 
-/// Runs the plan on a cluster that serves, to its end, and ends the cluster: clients, watchers, the
-/// schedule, the final states. Of the plan only what is to be done counts, not what the cluster is made of.
-///
-/// # Errors
-/// The members cannot be sampled, because one of them is no node.
+/// Runs the plan on a cluster that is already serving, collects the final states and stops the cluster. The plan's
+/// settings for creating a cluster have no effect here.
 pub async fn run_on(
     target: TargetCluster,
     plan: &Plan,
     progress: &mut dyn Progress,
+) -> Result<Recording> {
+    run_with(target, plan, progress, |_| {}).await
+}
+
+/// Like [`run_on`], but `extend` can add clients to the load when it has begun.
+pub async fn run_with(
+    target: TargetCluster,
+    plan: &Plan,
+    progress: &mut dyn Progress,
+    extend: impl FnOnce(&mut Load),
 ) -> Result<Recording> {
     let target = Arc::new(target);
     let members = Members::new(target.client_urls().await);
@@ -75,15 +79,16 @@ pub async fn run_on(
     let recorder = load.recorder().clone();
     let sampler = Sampler::start(&target, &recorder).await?;
     load.begin(plan);
+    extend(&mut load);
     progress.begin(&recorder, sampler.leader(), plan.schedule.ends_ms);
 
     let mut runner = ScheduleRunner::new(&target, &load.watching, sampler, plan.seed);
     let watchers = &mut load.watchers;
     let interrupted = runner.run(&plan.schedule, watchers, progress).await;
-    let mut trouble = runner.take_trouble();
+    let mut errors = runner.take_errors();
 
     let healed = recorder.notes().windows.iter().map(|w| w.ended).max();
-    let stopped = load.stop_clients(&mut trouble).await;
+    let stopped = load.stop_clients(&mut errors).await;
     progress.say("clients have stopped; waiting for members and watchers to catch up");
     let caught_up = async {
         let latest = target.revision().await.context("the last revision")?;
@@ -91,10 +96,10 @@ pub async fn run_on(
         load.caught_up(latest, &nodes).await
     };
     if let Err(error) = caught_up.await {
-        trouble.push(format!("{error:#}"));
+        errors.push(format!("{error:#}"));
     }
-    load.stop_watchers(&mut trouble).await;
-    let final_states = final_state::look(&target, &plan.lacks, &mut trouble).await;
+    load.stop_watchers(&mut errors).await;
+    let final_states = final_state::look(&target, &plan.lacks, &mut errors).await;
     runner.sampler.stop().await;
     progress.end();
     let duration = recorder.now();
@@ -108,19 +113,22 @@ pub async fn run_on(
         interrupted,
         ..About::default()
     };
-    target.close(&mut trouble).await;
-    let about = About { trouble, ..about };
+    target.close(&mut errors).await;
+    let about = About {
+        trouble: errors,
+        ..about
+    };
     Ok(recorded(plan, &load.context, about, final_states))
 }
 
-/// What bounds in time are counted in, in milliseconds.
+/// The unit of the liveness bounds, in milliseconds.
 async fn time_unit(target: &TargetCluster, plan: &Plan) -> u64 {
-    let patience = u32::try_from(plan.patience).unwrap_or(u32::MAX);
-    let unit = target.election_timeout().await * patience;
+    let timeout_factor = u32::try_from(plan.timeout_factor).unwrap_or(u32::MAX);
+    let unit = target.election_timeout().await * timeout_factor;
     u64::try_from(unit.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Everything that was noted, with what the plan says of the run.
+/// Combines the recorder's notes and the plan's metadata into a recording.
 fn recorded(
     plan: &Plan,
     context: &ClientContext,
@@ -149,6 +157,7 @@ fn recorded(
         schedule: plan.schedule.clone(),
         operations,
         watches: notes.watches,
+        requests: notes.requests,
         windows: notes.windows,
         links: notes.links,
         lives: notes.lives,

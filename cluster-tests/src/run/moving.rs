@@ -1,8 +1,8 @@
-//! A run that moves: from an etcd to Quorate, and on to another etcd, by `quorate adopt`, while clients work and members of
-//! both clusters are killed.
+//! A migration run: `quorate adopt` moves the data from etcd to Quorate and on to another etcd, while clients work and
+//! members of both clusters are killed.
 //!
-//! To the clients it is one cluster whose members make way for others, so the judges hold what they always hold, over both
-//! moves: nothing acknowledged is lost, no watcher misses or doubles an event, no lease ends early.
+//! Clients see a single cluster whose members are replaced, so the judges check the usual properties across both moves:
+//! no acknowledged write is lost, no watcher misses or repeats an event, and no lease expires early.
 
 use super::command::{conclude, now};
 use super::load::Load;
@@ -10,7 +10,7 @@ use super::plan::{Kind, Plan};
 use super::target_cluster::{SNAPSHOT_COUNT, TargetCluster};
 use super::{final_state, recorded, time_unit};
 use crate::cluster::layout::Layout;
-use crate::cluster::local::{Cluster, PATIENCE, Spec};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster, Spec};
 use crate::cluster::process::{self, Process};
 use crate::cluster::program::{self, Program};
 use crate::history::call::{Act, Call, Range, Txn};
@@ -19,7 +19,7 @@ use crate::history::timeline::{Life, Window};
 use crate::judge::liveness::longest_silence;
 use crate::schedule::Schedule;
 use crate::schedule::fault::{Change, Fault};
-use crate::wait::{Look, until, until_ok};
+use crate::wait::{Attempt, until, until_ok};
 use crate::workload::client::{Client, Members};
 use crate::workload::lease::{self, HELD};
 use crate::workload::users::{self, CHEAP_PASSWORDS, ROOT_AND_PASSWORD};
@@ -28,40 +28,39 @@ use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Of each cluster. In the recording the members of later ones are numbered on.
+/// Members per cluster. In the recording, the numbering continues from one cluster to the next.
 const NODES: usize = 3;
 const SUCCESSION: [Program; 3] = [Program::Etcd, Program::Quorate, Program::Etcd];
-/// Written on each cluster between two moves.
+/// How many revisions are written to each cluster between moves.
 const REVISIONS: i64 = 500;
-/// Keys that an operator writes, and deletes while another cluster follows: more than one transaction may name.
+/// The number of keys that the operator writes, and then deletes while the new cluster is replicating. This is more
+/// than one transaction can list individually.
 const BULK: usize = 3000;
 const BULK_STEP: usize = 100;
-/// The number of the client that holds a lock all the time, behind those of the workload.
+/// The number of the client that holds a lock for the whole run. It is above the workload's client numbers.
 const HOLDER: usize = 99;
-/// The name of what is no nemesis of the catalogue: while it lasts nothing is demanded but safety.
+/// The name of the window in which a migration happens. It isn't in the fault catalogue, so the judges check only
+/// safety during it, not liveness.
 const MOVE: &str = "move";
 
-/// What can be asked for.
+/// The command-line arguments of a migration run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
-    /// Operations a second, all clients together.
+    /// Operations per second, across all clients.
     #[arg(long, default_value_t = 60)]
     pub rate: u32,
-    /// Bounds in time are so many times as long: for a machine that does other work too.
+    /// Multiplies the judges' election-timeout-based time limits by this factor. Use it on a busy machine.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=100))]
     pub patience: u64,
-    /// Repeats what the clients drew (default: a random one).
+    /// The seed for the clients' random choices. Reuse a seed to repeat them (default: random).
     #[arg(long)]
     pub seed: Option<u64>,
-    /// Where recording and report go (default: target/partition/move-SEED).
+    /// The directory for the recording and the report (default: target/partition/move-SEED).
     #[arg(long)]
     pub report: Option<PathBuf>,
 }
 
-/// Runs it; true if it passed.
-///
-/// # Errors
-/// A cluster does not come up, or does not take over.
+/// Performs the run. Returns true if it passed.
 pub async fn run(arguments: &Arguments) -> Result<bool> {
     let plan = plan(arguments);
     println!(
@@ -84,7 +83,8 @@ fn plan(arguments: &Arguments) -> Plan {
     let seed = arguments
         .seed
         .unwrap_or_else(|| rand::random_range(0..1_000_000));
-    // What comes next must not be compacted before the new cluster has it: an operator sees to that.
+    // Leave out compactions. During a migration, an operator must prevent compaction of revisions that the new cluster
+    // doesn't have yet.
     let mut workloads = Workload::ALL.to_vec();
     workloads.retain(|workload| *workload != Workload::Compaction);
     let again = format!(
@@ -101,7 +101,7 @@ fn plan(arguments: &Arguments) -> Plan {
         schedule_file: None,
         seconds: 0,
         rate: arguments.rate,
-        patience: arguments.patience,
+        timeout_factor: arguments.patience,
         seed,
         upgrade_from: None,
         canary: None,
@@ -113,7 +113,7 @@ fn plan(arguments: &Arguments) -> Plan {
 
 async fn moved(plan: &Plan) -> Result<Recording> {
     let [first, others @ ..] = SUCCESSION;
-    let mut here = Place::new(first, 0, &plan.data)?;
+    let mut here = Stage::new(first, 0, &plan.data)?;
     here.start().await?;
     here.wait_serving().await?;
     let mut load = Load::new(Members::new(here.members()), plan).await?;
@@ -122,24 +122,24 @@ async fn moved(plan: &Plan) -> Result<Recording> {
     load.clients.spawn(lease::hold(holder));
     let mut operator = Client::new(&load.context, "operator", 0, Duration::ZERO);
     fill(&mut operator).await;
-    let mut trouble = Vec::new();
+    let mut errors = Vec::new();
     for (number, program) in (1..).zip(others) {
         written(&load).await?;
-        let next = Place::new(program, number, &plan.data)?;
-        here = Box::pin(change_places(&load, &mut operator, here, next)).await?;
+        let next = Stage::new(program, number, &plan.data)?;
+        here = Box::pin(migrate(&load, &mut operator, here, next)).await?;
     }
     written(&load).await?;
 
     let recorder = load.recorder().clone();
     let healed = recorder.notes().windows.iter().map(|w| w.ended).max();
-    let stopped = load.stop_clients(&mut trouble).await;
+    let stopped = load.stop_clients(&mut errors).await;
     let before = here.first;
     let target = here.into_target()?;
-    // They began with the first members, and are with those that took their places.
+    // The watchers are still numbered after the first cluster's members, although they now watch the last cluster.
     let watchers: Vec<usize> = (1..=NODES).collect();
     load.caught_up(target.revision().await?, &watchers).await?;
-    load.stop_watchers(&mut trouble).await;
-    let mut final_states = final_state::look(&target, &[], &mut trouble).await;
+    load.stop_watchers(&mut errors).await;
+    let mut final_states = final_state::look(&target, &[], &mut errors).await;
     for member in &mut final_states {
         member.node += before;
     }
@@ -151,8 +151,11 @@ async fn moved(plan: &Plan) -> Result<Recording> {
         stopped,
         ..About::default()
     };
-    target.close(&mut trouble).await;
-    let about = About { trouble, ..about };
+    target.close(&mut errors).await;
+    let about = About {
+        trouble: errors,
+        ..about
+    };
     let mut recording = recorded(plan, &load.context, about, final_states);
     let lost = locks_lost(&recording);
     if lost != 0 {
@@ -162,7 +165,7 @@ async fn moved(plan: &Plan) -> Result<Recording> {
     Ok(recording)
 }
 
-/// The longest time without a change of a key.
+/// The longest time in the window without an acknowledged write.
 fn pause(recording: &Recording, window: &Window) -> u64 {
     let changes = recording.operations.iter();
     let changes =
@@ -172,7 +175,7 @@ fn pause(recording: &Recording, window: &Window) -> u64 {
     longest_silence(&changes, window.began, window.ended)
 }
 
-/// How often there had to be another key for what is held all the time.
+/// How many times the permanently held lock had to be acquired again.
 fn locks_lost(recording: &Recording) -> usize {
     let taken = recording.operations.iter().filter(|operation| {
         let Call::Txn(txn) = &operation.call else {
@@ -185,26 +188,26 @@ fn locks_lost(recording: &Recording) -> usize {
     taken.count().saturating_sub(1)
 }
 
-/// Waits until clients have written a while, and a watcher has heard of it.
+/// Waits until the first watcher has received `REVISIONS` more revisions.
 async fn written(load: &Load) -> Result<()> {
     let first = observer(1).name;
-    let until = load.recorder().told(&first) + REVISIONS;
-    until_told(load, &first, until).await
+    let until = load.recorder().watcher_revision(&first) + REVISIONS;
+    wait_for_revision(load, &first, until).await
 }
 
-async fn until_told(load: &Load, watcher: &str, revision: i64) -> Result<()> {
+async fn wait_for_revision(load: &Load, watcher: &str, revision: i64) -> Result<()> {
     let what = format!("{watcher} to be told of revision {revision}");
-    until(what, PATIENCE * 2, async || {
-        match load.recorder().told(watcher) {
-            told if told >= revision => Look::Ready(()),
-            told => Look::NotYet(format!("it was told up to {told}")),
+    until(what, CLUSTER_TIMEOUT * 2, async || {
+        match load.recorder().watcher_revision(watcher) {
+            told if told >= revision => Attempt::Ready(()),
+            told => Attempt::NotYet(format!("it was told up to {told}")),
         }
     })
     .await
 }
 
-/// Asks until it is done; what was asked before may be done too.
-async fn insist(operator: &mut Client, call: impl Fn(u32) -> Call) {
+/// Retries a call until it succeeds. Earlier attempts may also have taken effect.
+async fn retry(operator: &mut Client, call: impl Fn(u32) -> Call) {
     for attempt in 0.. {
         if operator.call(call(attempt)).await.is_some() || operator.context.is_over() {
             return;
@@ -212,10 +215,10 @@ async fn insist(operator: &mut Client, call: impl Fn(u32) -> Call) {
     }
 }
 
-/// What an operator's cluster holds beside: many keys, and a past that was compacted.
+/// Makes the cluster realistic: writes many keys and compacts some history.
 async fn fill(operator: &mut Client) {
     for from in (0..BULK).step_by(BULK_STEP) {
-        insist(operator, |attempt| {
+        retry(operator, |attempt| {
             let put = |number: usize| Act::Put {
                 key: format!("bulk/{number:04}"),
                 value: format!("{number}-{attempt}"),
@@ -228,28 +231,28 @@ async fn fill(operator: &mut Client) {
         })
         .await;
     }
-    insist(operator, |_| Call::Compact { revision: 20 }).await;
+    retry(operator, |_| Call::Compact { revision: 20 }).await;
 }
 
-/// The clients move from one cluster to the next, which has followed until then. Answers where they are.
-async fn change_places(
+/// Makes `new` follow `old`, and then cuts the clients over to it. Returns `new`.
+async fn migrate(
     load: &Load,
     operator: &mut Client,
-    mut old: Place,
-    mut new: Place,
-) -> Result<Place> {
+    mut old: Stage,
+    mut new: Stage,
+) -> Result<Stage> {
     let recorder = load.recorder();
     let began = recorder.now();
     if new.spec.program == Program::Etcd {
         restore(&old, &new).await?;
     }
-    // First who follows, then whom it leads: it waits, and keeps the leases that a snapshot brings.
+    // Start `adopt` before the new cluster. It waits for the cluster, and keeps the snapshot's leases alive.
     let mut follower = adopt(&old, &new, &[])?;
     follower.start()?;
     new.start().await?;
-    says(&mut follower, "behind").await?;
+    wait_for_output(&mut follower, "behind").await?;
     let deleted = new.first / NODES;
-    insist(operator, |_| {
+    retry(operator, |_| {
         Call::Txn(Txn::delete(Range::prefix(format!("bulk/{deleted}"))))
     })
     .await;
@@ -257,19 +260,19 @@ async fn change_places(
         old.kill(node, load).await?;
         new.kill(node, load).await?;
     }
-    // Users and roles are taken over as it begins.
-    let _rights_stay = load.context.rights.lock().await;
+    // The cutover copies users and roles when it starts, so block auth changes.
+    let _auth_guard = load.context.auth_lock.lock().await;
     let mut cut_over = adopt(&old, &new, &["--cut-over", "--keep-leases=10m"])?;
     cut_over.start()?;
-    // It takes the place of who followed.
-    process::exit_status(&mut follower, PATIENCE).await?;
-    says(&mut cut_over, "the new cluster has everything").await?;
+    // The cutover process takes over from the first `adopt` process, which then exits.
+    process::exit_status(&mut follower, CLUSTER_TIMEOUT).await?;
+    wait_for_output(&mut cut_over, "the new cluster has everything").await?;
     users::move_to(&load.context.members, new.members()).await?;
     let text = format!("from {} to {}", old.spec.program, new.spec.program);
     let struck = old.members().into_iter().map(|(node, _)| node).collect();
     old.end(load);
-    // It renews every lease until it exits, so the move is not over before that.
-    let status = process::exit_status(&mut cut_over, PATIENCE).await?;
+    // The cutover process renews every lease until it exits, so the migration isn't over until then.
+    let status = process::exit_status(&mut cut_over, CLUSTER_TIMEOUT).await?;
     ensure!(status.success(), "the cut-over ended with {status}");
     let window = Window {
         step: new.first / NODES,
@@ -288,8 +291,8 @@ async fn change_places(
     Ok(new)
 }
 
-/// `quorate adopt`, which is not started yet; what it says is in its log.
-fn adopt(old: &Place, new: &Place, flags: &[&str]) -> Result<Process> {
+/// Creates a `quorate adopt` process without starting it. Its output goes to its log.
+fn adopt(old: &Stage, new: &Stage, flags: &[&str]) -> Result<Process> {
     let (from, to) = (old.endpoints(), new.endpoints());
     let mut words = vec!["--user", ROOT_AND_PASSWORD, "adopt", "--from", &from];
     words.extend(["--to", &to]);
@@ -302,19 +305,19 @@ fn adopt(old: &Place, new: &Place, flags: &[&str]) -> Result<Process> {
     ))
 }
 
-/// Waits until a program has said this.
-async fn says(process: &mut Process, words: &str) -> Result<()> {
+/// Waits until the process has printed `words`.
+async fn wait_for_output(process: &mut Process, words: &str) -> Result<()> {
     let said = until(
         format!("`quorate adopt` to say {words:?}"),
-        PATIENCE * 2,
+        CLUSTER_TIMEOUT * 2,
         async || {
-            // Asked before: what it said last is there when it has ended.
+            // Check this before reading the log, so that the log is complete if the process has exited.
             let runs = process.exit_status().is_none();
             let said = std::fs::read_to_string(process.log()).unwrap_or_default();
             match said.contains(words) {
-                true => Look::Ready(Ok(())),
-                false if runs => Look::NotYet(said),
-                false => Look::Ready(Err(said)),
+                true => Attempt::Ready(Ok(())),
+                false if runs => Attempt::NotYet(said),
+                false => Attempt::Ready(Err(said)),
             }
         },
     );
@@ -322,8 +325,9 @@ async fn says(process: &mut Process, words: &str) -> Result<()> {
     said.map_err(|said| anyhow::anyhow!("`quorate adopt` has ended, and said: {said}"))
 }
 
-/// The data of each new member, from a snapshot of the cluster that is left: an etcd cannot be filled through its log.
-async fn restore(old: &Place, new: &Place) -> Result<()> {
+/// Restores each new member from a snapshot of the old cluster, because the data can't be imported into etcd through
+/// its Raft log.
+async fn restore(old: &Stage, new: &Stage) -> Result<()> {
     let dir = &new.spec.dir;
     let (file, log) = (dir.join("snapshot.db"), dir.join("snapshot.log"));
     let file = file.display().to_string();
@@ -335,36 +339,36 @@ async fn restore(old: &Place, new: &Place) -> Result<()> {
         .map(str::to_owned)
         .collect();
     let quorate = Program::Quorate.binary()?;
-    process::run(quorate, save, log.clone(), PATIENCE).await?;
+    process::run(quorate, save, log.clone(), CLUSTER_TIMEOUT).await?;
     let url = |node| (new.spec.program).peer_url(new.spec.layout, node, new.spec.wiring);
-    let founders = (1..=NODES).map(|node| format!("{}={}", program::name(node), url(node)));
-    let founders = founders.collect::<Vec<_>>().join(",");
+    let initial_cluster = (1..=NODES).map(|node| format!("{}={}", program::name(node), url(node)));
+    let initial_cluster = initial_cluster.collect::<Vec<_>>().join(",");
     for node in 1..=NODES {
         let data = dir.join(program::name(node)).display().to_string();
         let restore = [
             ["--name", &program::name(node)],
             ["--data-dir", &data],
-            ["--initial-cluster", &founders],
+            ["--initial-cluster", &initial_cluster],
             ["--initial-advertise-peer-urls", &url(node)],
         ];
         let restore = restore.concat().into_iter().map(str::to_owned);
         let words = ["snapshot", "restore", &file].map(str::to_owned);
         let words = words.into_iter().chain(restore).collect();
         let etcdutl = Program::Etcd.binary()?.with_file_name("etcdutl");
-        process::run(etcdutl, words, log.clone(), PATIENCE).await?;
+        process::run(etcdutl, words, log.clone(), CLUSTER_TIMEOUT).await?;
     }
     Ok(())
 }
 
-/// A cluster in the row.
-struct Place {
+/// One of the successive clusters.
+struct Stage {
     spec: Spec,
-    /// Of its members in the recording: what is added to their own numbers.
+    /// The offset of its member numbers in the recording.
     first: usize,
     cluster: Option<Cluster>,
 }
 
-impl Place {
+impl Stage {
     fn new(program: Program, number: usize, data: &Path) -> Result<Self> {
         let dir = data.join(format!("{number}-{program}"));
         std::fs::create_dir_all(&dir).context("make the directory")?;
@@ -390,10 +394,10 @@ impl Place {
 
     async fn wait_serving(&mut self) -> Result<()> {
         let all: Vec<usize> = (1..=NODES).collect();
-        self.cluster()?.wait_serving(&all, PATIENCE).await
+        self.cluster()?.wait_serving(&all, CLUSTER_TIMEOUT).await
     }
 
-    /// As clients know them.
+    /// The members' numbers in the recording, with their client URLs.
     fn members(&self) -> Vec<(usize, String)> {
         let nodes = 1..=NODES;
         let url = |node| self.spec.layout.client_url(node);
@@ -415,11 +419,11 @@ impl Place {
         member.start()?;
         load.recorder().life(number, Life::Up);
         let what = format!("n{number} to serve again");
-        until_ok(what, PATIENCE, async || users::log_in(&url).await).await?;
+        until_ok(what, CLUSTER_TIMEOUT, async || users::log_in(&url).await).await?;
         Ok(())
     }
 
-    /// Its clients have left it.
+    /// Stops the cluster after its clients have moved away.
     fn end(self, load: &Load) {
         for (node, _) in self.members() {
             load.recorder().life(node, Life::Gone);
@@ -439,7 +443,7 @@ mod tests {
     use crate::judge::model_store::ModelStore;
 
     #[test]
-    fn a_lock_that_had_to_be_taken_again_was_lost() {
+    fn reacquired_lock_counts_as_lost() {
         let mut store = ModelStore::new();
         let mut take = |id: i64| {
             let act = Act::Put {

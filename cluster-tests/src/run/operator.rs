@@ -1,12 +1,11 @@
-//! What an operator does in a run: when there is space on the disks again, the alarm about it is disarmed.
+//! Plays the operator, who disarms the NOSPACE alarm once the disks have space again.
 //!
-//! A member without space raises NOSPACE, and the cluster refuses writes until an operator disarms the alarm, as
-//! etcd does, even when there is space again. Here this task is the operator. Members that have not looked at
-//! their disk since may raise the alarm once more, so it watches for a while.
+//! The current Quorate clears a NOSPACE alarm that it raised for its own disk, but released versions and etcd don't. A
+//! member that hasn't rechecked its disk may raise the alarm again, so this task keeps polling for a while.
 
-use crate::cluster::local::PATIENCE;
-use crate::door::Door;
-use crate::schedule::fault::Trouble;
+use crate::cluster::local::CLUSTER_TIMEOUT;
+use crate::member_client::MemberClient;
+use crate::schedule::fault::DiskFault;
 use crate::workload::client::{DEADLINE, Members};
 use anyhow::{Result, ensure};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -17,15 +16,16 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-/// Between two looks.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Without an alarm for so long there will be none: members look at their disks four times a second.
+/// Stop polling after this long without an alarm. Members check their disks four times a second, so any new alarm would
+/// have been raised by then.
 const QUIET: Duration = Duration::from_millis(1500);
 
 #[derive(Debug)]
 pub struct Operator {
     members: Members,
-    /// Whether a disk was full at the last look.
+    /// Whether a disk was full at the last update.
     full: bool,
     task: Option<JoinHandle<Result<()>>>,
 }
@@ -39,9 +39,17 @@ impl Operator {
         }
     }
 
-    /// These disks are in trouble now.
-    pub fn mind(&mut self, disks: &BTreeMap<usize, Trouble>) {
-        let full = disks.values().any(|trouble| *trouble == Trouble::Full);
+    /// Takes the current disk faults, and starts disarming when the disks stop being full.
+    pub fn update(&mut self, disks: &BTreeMap<usize, DiskFault>) {
+        // If only a minority of the disks is nearly full, don't disarm the alarm. The cluster must clear it without
+        // help.
+        let low = disks
+            .values()
+            .filter(|it| matches!(it, DiskFault::NearlyFull { .. }));
+        let full = disks
+            .values()
+            .any(|disk_fault| *disk_fault == DiskFault::Full)
+            || low.count() > self.members.all().len() / 2;
         if full != self.full {
             self.full = full;
             if let Some(task) = self.task.take() {
@@ -53,13 +61,12 @@ impl Operator {
         }
     }
 
-    /// Whether it is still at it.
+    /// Whether it is still disarming.
     pub fn is_busy(&self) -> bool {
         self.task.as_ref().is_some_and(|task| !task.is_finished())
     }
 
-    /// # Errors
-    /// What it finished last was not done.
+    /// Returns the error of the last operation, if it has finished and failed.
     pub async fn outcome(&mut self) -> Result<()> {
         match self.task.take_if(|task| task.is_finished()) {
             Some(task) => task.await?,
@@ -75,15 +82,15 @@ async fn disarm(members: Members) -> Result<()> {
     let mut last = String::new();
     for turn in 0_usize.. {
         ensure!(
-            begun.elapsed() < PATIENCE,
-            "NOSPACE is not disarmed for {PATIENCE:?}, though there is space: {last}"
+            begun.elapsed() < CLUSTER_TIMEOUT,
+            "NOSPACE is not disarmed for {CLUSTER_TIMEOUT:?}, though there is space: {last}"
         );
         let all = members.all();
         if let Some((_, url)) = all.get(turn % all.len().max(1)) {
-            match disarm_by(&mut Door::open(url, DEADLINE)?).await {
+            match disarm_by(&mut MemberClient::open(url, DEADLINE)?).await {
                 Ok(0) => {}
                 Ok(_) => quiet_since = Instant::now(),
-                // No look is no reason to believe that there is none.
+                // A failed poll doesn't show that the alarm is gone.
                 Err(status) => {
                     quiet_since = Instant::now();
                     last = status.to_string();
@@ -98,15 +105,15 @@ async fn disarm(members: Members) -> Result<()> {
     Ok(())
 }
 
-/// Asks one member, as `etcdctl alarm disarm` does. How many there were.
-async fn disarm_by(door: &mut Door) -> Result<usize, Status> {
+/// Disarms all alarms through one member, like `etcdctl alarm disarm`. Returns how many there were.
+async fn disarm_by(member_client: &mut MemberClient) -> Result<usize, Status> {
     let mut ask = async |action: AlarmAction, alarm: AlarmMember| {
         let request = AlarmRequest {
             action: action.into(),
             member_id: alarm.member_id,
             alarm: alarm.alarm,
         };
-        let answer = door.maintenance.alarm(request).await?;
+        let answer = member_client.maintenance.alarm(request).await?;
         Ok::<_, Status>(answer.into_inner().alarms)
     };
     let all = AlarmMember {

@@ -1,4 +1,4 @@
-//! What to run.
+//! The plan of a run.
 
 use crate::cluster::endpoints::Endpoints;
 use crate::cluster::store::Store;
@@ -10,7 +10,7 @@ use std::fmt;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Which cluster.
+/// The kind of cluster to test.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
     Quorate,
@@ -56,35 +56,36 @@ pub struct Plan {
     pub cluster: Kind,
     pub nodes: usize,
     pub workloads: Vec<Workload>,
-    /// Features that the store is not asked for.
+    /// Features that the store lacks, which the run doesn't use.
     pub lacks: Vec<Feature>,
-    /// What the schedule was made of, for the report and the command.
+    /// The fault names that the schedule was generated from, for the report and the repeat command.
     pub nemeses: Vec<String>,
     pub schedule: Schedule,
-    /// A schedule that was given as a file is repeated by it.
+    /// The file that the schedule was read from, if any. The repeat command uses it.
     pub schedule_file: Option<PathBuf>,
     pub seconds: u64,
-    /// Operations a second, all clients together.
+    /// Operations per second, across all clients.
     pub rate: u32,
-    /// Election timeouts in the unit of what is bounded in time: more than one where others use the machine.
-    pub patience: u64,
+    /// Multiplies the liveness bounds. Greater than 1 on a shared machine.
+    pub timeout_factor: u64,
     pub seed: u64,
-    /// An older program that the members are until they are started again.
+    /// An older binary that each member runs until its first restart.
     pub upgrade_from: Option<PathBuf>,
-    /// A planted bug.
+    /// The name of a deliberate bug to enable.
     pub canary: Option<String>,
     /// Where data directories and logs go.
     pub data: PathBuf,
-    /// RFC 3339.
+    /// The start time in RFC 3339 format.
     pub started: String,
-    /// The command that repeats it, if it is another than the rest of the plan makes.
+    /// Overrides the repeat command that is derived from the plan.
     pub again: Option<String>,
 }
 
-/// The workloads of a run that asks for none: all. With `users` among them the cluster asks who calls, and whoever else is
-/// at work is root: so everything is shown of a closed cluster, and of an open one by most seeds of the simulation.
+/// The default workloads: all of them. `users` enables auth, and the other workloads then run as root. So real runs
+/// test every property with auth enabled, and most simulation seeds run with auth disabled.
 ///
-/// Somebody else's cluster stays open. So does one that is being upgraded, because an older program may not know users.
+/// Auth stays off in an external cluster. It also stays off during an upgrade, because the older binary may not support
+/// it.
 pub fn usual_workloads(cluster: &Kind, is_upgraded: bool) -> &'static [Workload] {
     if is_upgraded || matches!(cluster, Kind::Endpoints(_)) {
         Workload::OPEN
@@ -94,7 +95,7 @@ pub fn usual_workloads(cluster: &Kind, is_upgraded: bool) -> &'static [Workload]
 }
 
 impl Plan {
-    /// What carries bytes between members.
+    /// The transport between members.
     pub fn carrier(&self) -> &'static str {
         match self.cluster {
             Kind::Endpoints(_) => "none",
@@ -103,7 +104,7 @@ impl Plan {
         }
     }
 
-    /// Repeats the run, as far as chance allows.
+    /// The command that repeats the run. The timing of a repeated run can differ.
     pub fn command(&self) -> String {
         if let Some(again) = &self.again {
             return again.clone();
@@ -128,8 +129,8 @@ impl Plan {
             }
         }
         add("--rate", self.rate.to_string());
-        if self.patience != 1 {
-            add("--patience", self.patience.to_string());
+        if self.timeout_factor != 1 {
+            add("--patience", self.timeout_factor.to_string());
         }
         add("--seed", self.seed.to_string());
         if let Some(older) = &self.upgrade_from {

@@ -1,5 +1,5 @@
-//! How a run shows its progress: on a terminal by one line that is updated, in a file by a line for each fault,
-//! in a simulation not at all. Ctrl-C ends a run early.
+//! Progress output: one updating line on a terminal, a line per fault in a file, and nothing in a simulation. Ctrl-C
+//! ends a run early.
 
 use super::sampler::Leadership;
 use crate::history::operation::Outcome;
@@ -14,22 +14,22 @@ use tokio::time::interval;
 const PERIOD: Duration = Duration::from_millis(250);
 const ERASE_LINE: &str = "\r\x1b[2K";
 
-/// Shows how a run goes, and can end it early. A run asks nothing else of the outside.
+/// Shows a run's progress, and can end it early. This is the run's only contact with the outside world.
 pub trait Progress {
     /// The run has begun, and will last about `ends_ms`.
     fn begin(&mut self, recorder: &Recorder, leader: watch::Receiver<Leadership>, ends_ms: u64);
 
-    /// One line of news.
+    /// Prints one line.
     fn say(&mut self, text: &str);
 
     /// The run is over.
     fn end(&mut self);
 
-    /// Ready when the run is to heal, to stop, and to judge what there is.
+    /// Resolves when the run should heal the cluster, stop early and judge what it has recorded.
     fn interruption(&self) -> Pin<Box<dyn Future<Output = ()>>>;
 }
 
-/// Shows nothing and never interrupts: for a simulation, which must not see the outside.
+/// Shows nothing and never interrupts. A simulation uses this, because it must not depend on the outside world.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Silent;
 
@@ -45,20 +45,20 @@ impl Progress for Silent {
     }
 }
 
-/// Replaces the terminal's last line. Output to a file gets nothing.
+/// Replaces the terminal's last line. Prints nothing if standard output isn't a terminal.
 pub fn status_line(text: &str) {
     if std::io::stdout().is_terminal() {
         print!("{ERASE_LINE}{text}");
-        // A terminal that is gone is no error.
+        // Ignore errors from a closed terminal.
         std::io::stdout().flush().unwrap_or_default();
     }
 }
 
-/// Standard output.
+/// Shows progress on standard output.
 #[derive(Debug)]
 pub struct Terminal {
     task: Option<JoinHandle<()>>,
-    /// It is a terminal, not a file.
+    /// Whether standard output is a terminal.
     live: bool,
 }
 
@@ -89,12 +89,12 @@ impl Progress for Terminal {
     }
 
     fn interruption(&self) -> Pin<Box<dyn Future<Output = ()>>> {
-        // A machine without signals is not interrupted by them.
+        // This also resolves if the signal handler cannot be installed.
         Box::pin(async { tokio::signal::ctrl_c().await.unwrap_or_default() })
     }
 }
 
-/// What was counted so far.
+/// Operation counts so far.
 #[derive(Default)]
 struct Count {
     operations: usize,
@@ -103,7 +103,7 @@ struct Count {
     unknown: usize,
 }
 
-/// Shows until it is aborted.
+/// Spawns a task that prints progress until it is aborted.
 fn start(
     recorder: &Recorder,
     leader: watch::Receiver<Leadership>,
@@ -170,7 +170,7 @@ fn start(
     })
 }
 
-/// " 12.5"
+/// Formats microseconds as padded seconds, such as " 12.5".
 fn seconds(us: u64) -> String {
     format!("{:>5}.{}", us / 1_000_000, us % 1_000_000 / 100_000)
 }

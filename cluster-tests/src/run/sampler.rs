@@ -1,10 +1,9 @@
-//! Asks every member how it is, all the time: for the invariants, for the report, and for those who
-//! must know who leads.
+//! Polls every member's status, for the invariant checks, the report and the faults that target the leader.
 
 use super::target_cluster::TargetCluster;
 use crate::history::recorder::Recorder;
 use crate::history::timeline::Sample;
-use crate::observe::{GLANCE, Observation};
+use crate::observe::{Observation, POLL_TIMEOUT};
 use anyhow::Result;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -15,17 +14,17 @@ use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval};
 
 const PERIOD: Duration = Duration::from_millis(100);
-/// What a member said so long ago is forgotten when one asks who leads.
+/// Older samples are ignored when determining the leader.
 const FRESH_US: u64 = 600_000;
 
-/// Who leads, by what the members said last.
+/// The leader according to the latest samples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     pub leader: Option<usize>,
     pub term: u64,
 }
 
-/// How often each member was started.
+/// How many times each member has been started.
 #[derive(Clone, Debug, Default)]
 pub struct Boots {
     counts: Arc<Mutex<BTreeMap<usize, u32>>>,
@@ -46,13 +45,13 @@ impl Boots {
 #[derive(Debug)]
 pub struct Sampler {
     tasks: JoinSet<()>,
-    board: Arc<Board>,
+    samples: Arc<LatestSamples>,
     target: Arc<TargetCluster>,
 }
 
 /// The newest sample of each member.
 #[derive(Debug)]
-struct Board {
+struct LatestSamples {
     recorder: Recorder,
     boots: Boots,
     latest: Mutex<BTreeMap<usize, Sample>>,
@@ -60,10 +59,8 @@ struct Board {
 }
 
 impl Sampler {
-    /// # Errors
-    /// Never for nodes that exist.
     pub async fn start(target: &Arc<TargetCluster>, recorder: &Recorder) -> Result<Self> {
-        let board = Arc::new(Board {
+        let samples = Arc::new(LatestSamples {
             recorder: recorder.clone(),
             boots: Boots::default(),
             latest: Mutex::default(),
@@ -71,7 +68,7 @@ impl Sampler {
         });
         let mut sampler = Self {
             tasks: JoinSet::new(),
-            board,
+            samples,
             target: Arc::clone(target),
         };
         for node in target.nodes().await {
@@ -80,28 +77,26 @@ impl Sampler {
         Ok(sampler)
     }
 
-    /// One more member.
-    ///
-    /// # Errors
-    /// There is no such node.
+    /// Starts polling another member.
     pub async fn add(&mut self, node: usize) -> Result<()> {
         let mut observer = self.target.observer(node).await?;
-        let board = Arc::clone(&self.board);
+        let samples = Arc::clone(&self.samples);
         self.tasks.spawn(async move {
             let mut ticks = interval(PERIOD);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
             loop {
                 ticks.tick().await;
-                let boot = board.boots.of(node);
-                let at = board.recorder.now();
-                // A member that does not answer is known by its silence. One that replays its log reports no term yet.
-                if let Ok(seen) = observer.look(false, GLANCE).await
-                    && board.boots.of(node) == boot
+                let boot = samples.boots.of(node);
+                let at = samples.recorder.now();
+                // Record no sample if the member is unresponsive, or is still replaying its log and so has no term to
+                // report.
+                if let Ok(seen) = observer.observe(false, POLL_TIMEOUT).await
+                    && samples.boots.of(node) == boot
                     && seen.role != "starting"
                 {
-                    board.note(sample(at, node, boot, &seen));
+                    samples.note(sample(at, node, boot, &seen));
                 } else {
-                    board.publish();
+                    samples.publish();
                 }
             }
         });
@@ -109,11 +104,11 @@ impl Sampler {
     }
 
     pub fn leader(&self) -> watch::Receiver<Leadership> {
-        self.board.leadership.subscribe()
+        self.samples.leadership.subscribe()
     }
 
     pub fn boots(&self) -> Boots {
-        self.board.boots.clone()
+        self.samples.boots.clone()
     }
 
     pub async fn stop(mut self) {
@@ -121,7 +116,7 @@ impl Sampler {
     }
 }
 
-impl Board {
+impl LatestSamples {
     fn note(&self, sample: Sample) {
         {
             let mut latest = self.latest.lock();
@@ -131,7 +126,7 @@ impl Board {
         self.publish();
     }
 
-    /// Tells who leads: the leader with the highest term among recent samples.
+    /// Publishes the leader with the highest term among the recent samples.
     fn publish(&self) {
         let now = self.recorder.now();
         let latest = self.latest.lock();

@@ -3,11 +3,11 @@
 use super::plan::{Kind, Plan};
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::endpoints::{self, Endpoints};
-use crate::cluster::local::{Cluster, ELECTION_TIMEOUT, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster, ELECTION_TIMEOUT};
 use crate::cluster::program::Program;
 use crate::cluster::proxies::Wiring;
 use crate::cluster::store::Store;
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use crate::observe::Observer;
 use crate::schedule::effect::World;
 use crate::schedule::fault::Fault;
@@ -21,8 +21,8 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 
 const STOP_LIMIT: Duration = Duration::from_secs(10);
-/// A follower that comes late comes by snapshot, as in Jepsen's tests of etcd, where it is 1000. Here a
-/// cut of three seconds is to be enough for it, on a slow machine too.
+/// The number of log entries between snapshots. It is low, so that a lagging follower has to catch up from a snapshot.
+/// Jepsen's etcd tests use 1000, but here a three-second partition must be enough, even on a slow machine.
 pub const SNAPSHOT_COUNT: &str = "300";
 
 #[derive(Debug)]
@@ -32,19 +32,16 @@ pub enum TargetCluster {
 }
 
 impl TargetCluster {
-    /// Of a cluster of ours that serves.
+    /// Wraps a controlled cluster that is already serving.
     pub fn of(cluster: Box<dyn ControlledCluster>) -> Self {
         Self::Ours(Mutex::new(cluster))
     }
 
-    /// Starts the cluster, or finds it, and waits until it serves.
-    ///
-    /// # Errors
-    /// It does not.
+    /// Starts or connects to the cluster, and waits until it serves.
     pub async fn open(plan: &Plan) -> Result<Self> {
         let store = match &plan.cluster {
             Kind::Endpoints(endpoints) => {
-                endpoints.wait_serving(PATIENCE).await?;
+                endpoints.wait_serving(CLUSTER_TIMEOUT).await?;
                 return Ok(Self::Theirs(endpoints.clone()));
             }
             Kind::Quorate => Store::from(Program::Quorate),
@@ -57,7 +54,7 @@ impl TargetCluster {
         spec.seed = plan.seed;
         spec.supervised =
             plan.schedule.faults().any(Fault::needs_supervisor) && Supervisor::is_possible();
-        // Another store would exit at a flag that it doesn't know.
+        // Don't pass these flags to other stores, which would exit on an unknown flag.
         if store.program != Program::Other {
             spec.flags = vec!["--snapshot-count".to_owned(), SNAPSHOT_COUNT.to_owned()];
             if plan.workloads.contains(&Workload::Users) {
@@ -71,14 +68,14 @@ impl TargetCluster {
         }
         let mut cluster = Cluster::start(spec).await?;
         let all: Vec<usize> = cluster.nodes().collect();
-        cluster.wait_serving(&all, PATIENCE).await?;
+        cluster.wait_serving(&all, CLUSTER_TIMEOUT).await?;
         if store.program != Program::Other {
-            cluster.wait_leader(&all, PATIENCE).await?;
+            cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?;
         }
         Ok(Self::of(Box::new(cluster)))
     }
 
-    /// Why this fault, which would make this of the world, cannot be had here; none: it can.
+    /// Returns why this cluster can't apply `fault`, whose effect is `world`, or `None` if it can.
     pub async fn cannot(&self, fault: &Fault, world: &World) -> Option<String> {
         match self {
             Self::Ours(cluster) => cluster.lock().await.cannot(fault, world),
@@ -114,8 +111,6 @@ impl TargetCluster {
         urls.into_iter().map(|(node, _)| node).collect()
     }
 
-    /// # Errors
-    /// There is no such node.
     pub async fn observer(&self, node: usize) -> Result<Observer> {
         match self {
             Self::Ours(cluster) => cluster.lock().await.observer(node),
@@ -123,28 +118,23 @@ impl TargetCluster {
         }
     }
 
-    /// # Errors
-    /// There is no such node.
-    pub async fn door(&self, node: usize, deadline: Duration) -> Result<Door> {
+    pub async fn client(&self, node: usize, deadline: Duration) -> Result<MemberClient> {
         match self {
-            Self::Ours(cluster) => cluster.lock().await.door(node, deadline),
-            Self::Theirs(endpoints) => Door::open(&endpoints.client_url(node)?, deadline),
+            Self::Ours(cluster) => cluster.lock().await.client(node, deadline),
+            Self::Theirs(endpoints) => MemberClient::open(&endpoints.client_url(node)?, deadline),
         }
     }
 
     /// The store's revision, read linearizably from the first member that answers.
-    ///
-    /// # Errors
-    /// None does.
     pub async fn revision(&self) -> Result<i64> {
-        let mut doors = Vec::new();
+        let mut clients = Vec::new();
         for node in self.nodes().await {
-            doors.push(self.door(node, Duration::from_secs(2)).await?);
+            clients.push(self.client(node, Duration::from_secs(2)).await?);
         }
-        until_ok("a linearizable read", PATIENCE, async || {
+        until_ok("a linearizable read", CLUSTER_TIMEOUT, async || {
             let mut last = anyhow::anyhow!("no members");
-            for door in &doors {
-                match door.clone().get("revision").await {
+            for client in &clients {
+                match client.clone().get("revision").await {
                     Ok((revision, _)) => return Ok(revision),
                     Err(status) => last = status.into(),
                 }
@@ -154,15 +144,15 @@ impl TargetCluster {
         .await
     }
 
-    /// What runs, as it says: "quorate 0.1.0".
+    /// The program's name and reported version: "quorate 0.1.0".
     pub async fn server(&self) -> String {
         let program = match self {
             Self::Ours(cluster) => cluster.lock().await.program(),
             Self::Theirs(_) => "somebody's".to_owned(),
         };
         for node in self.nodes().await {
-            if let Ok(mut door) = self.door(node, Duration::from_secs(2)).await
-                && let Ok(status) = door.status().await
+            if let Ok(mut client) = self.client(node, Duration::from_secs(2)).await
+                && let Ok(status) = client.status().await
             {
                 return format!("{program} {}", status.version);
             }
@@ -170,7 +160,7 @@ impl TargetCluster {
         program
     }
 
-    /// What cannot be done to this cluster, in sentences.
+    /// Describes the faults that this cluster can't apply.
     pub async fn limits(&self) -> Vec<String> {
         match self {
             Self::Ours(cluster) => cluster.lock().await.limits(),
@@ -178,7 +168,7 @@ impl TargetCluster {
         }
     }
 
-    /// The unit of every liveness bound.
+    /// The election timeout. Every liveness bound is a multiple of it.
     pub async fn election_timeout(&self) -> Duration {
         match self {
             Self::Ours(cluster) => cluster.lock().await.election_timeout(),
@@ -186,20 +176,17 @@ impl TargetCluster {
         }
     }
 
-    /// Ends our members as an operator would: one that does not end when it is told to is trouble.
-    pub async fn close(&self, trouble: &mut Vec<String>) {
+    /// Stops controlled members gracefully, and records an error for each one that doesn't exit.
+    pub async fn close(&self, errors: &mut Vec<String>) {
         if let Some(mut cluster) = self.ours().await {
             for (node, error) in cluster.end(STOP_LIMIT).await {
-                trouble.push(format!("n{node} did not stop as it should: {error:#}"));
+                errors.push(format!("n{node} did not stop as it should: {error:#}"));
             }
         }
     }
 }
 
-/// `quorate-canaries` beside this program, or where `QUORATE_CANARIES_BIN` says.
-///
-/// # Errors
-/// There is none.
+/// Finds `quorate-canaries`, at `QUORATE_CANARIES_BIN` or next to this program.
 pub fn canary_binary() -> Result<PathBuf> {
     if let Some(path) = std::env::var_os("QUORATE_CANARIES_BIN") {
         return Ok(path.into());

@@ -1,4 +1,4 @@
-//! Judges, report, and what the terminal says at the end.
+//! Runs the judges, writes the report and prints the verdict.
 
 use super::plan::Plan;
 use crate::history::recording::Recording;
@@ -18,7 +18,7 @@ pub struct Judged {
 }
 
 impl Judged {
-    /// Every judge passed, and nothing went wrong with the run itself.
+    /// Whether every judge passed and nothing went wrong with the run itself.
     pub fn passed(&self, recording: &Recording) -> bool {
         let failed = self.findings.iter().any(|f| f.verdict.fails_run());
         !failed && recording.about.trouble.is_empty() && !recording.about.interrupted
@@ -26,9 +26,6 @@ impl Judged {
 }
 
 /// Judges a recording and writes the report beside it.
-///
-/// # Errors
-/// The disk's.
 pub fn conclude(recording: &Recording, dir: &Path, control: Option<&Path>) -> Result<Judged> {
     let findings = judge(recording);
     let text = serde_json::to_string_pretty(&findings).context("findings")?;
@@ -61,7 +58,7 @@ pub fn conclude(recording: &Recording, dir: &Path, control: Option<&Path>) -> Re
     Ok(Judged { findings, report })
 }
 
-/// A few lines for the terminal; every judge's is in the report.
+/// Prints a short verdict. The report has every judge's findings.
 pub fn print(recording: &Recording, judged: &Judged) {
     for line in report::verdict_lines(recording, &judged.findings) {
         println!("{line}");
@@ -70,10 +67,7 @@ pub fn print(recording: &Recording, judged: &Judged) {
     println!("report:  {}", judged.report.display());
 }
 
-/// Erases the members' data and logs: a run that passed has nothing to look into.
-///
-/// # Errors
-/// The disk's.
+/// Deletes the members' data and logs, which aren't needed after a run that passed.
 pub fn erase_data(plan: &Plan) -> Result<()> {
     if plan.data.exists() {
         std::fs::remove_dir_all(&plan.data).context("erase the members' data")?;

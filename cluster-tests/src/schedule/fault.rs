@@ -1,8 +1,7 @@
 //! The taxonomy of faults, as data.
 //!
-//! Numbers of rows and names follow the literature: minority and majority, bridge and ring (Jepsen),
-//! quorum loss, constrained election and chained (Omni-Paxos), dangling (Howard and Abraham), swizzle
-//! (FoundationDB), deaf and mute for one-way cuts.
+//! The names follow the literature: minority, majority, bridge and ring (Jepsen), quorum loss, constrained election and
+//! chained (Omni-Paxos), dangling (Howard and Abraham), and swizzle (FoundationDB). Deaf and mute are one-way cuts.
 
 use crate::cluster::link_state::{Cut, LinkState};
 use serde::{Deserialize, Serialize};
@@ -12,56 +11,64 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum Fault {
-    /// Links are cut.
+    /// A network partition.
     Partition { shape: Shape, how: Cut },
-    /// The same, coming and going: so long cut, so long open.
+    /// A partition that repeatedly lasts for `cut_ms` and then heals for `open_ms`.
     Flapping {
         shape: Shape,
         cut_ms: u64,
         open_ms: u64,
     },
-    /// A random set of nodes is cut off one by one, and comes back in another order.
+    /// Random nodes are cut off one at a time, and then reconnected one at a time.
     Swizzle,
-    /// Links are there, but bad.
+    /// Links are degraded.
     Degrade { scope: Scope, quality: LinkState },
-    /// kill -9, and a start on the same data at the end.
+    /// Links are degraded while values of `bytes` are put. See [`Fault::large_puts_ms`].
+    LargeValues {
+        scope: Scope,
+        quality: LinkState,
+        bytes: u64,
+    },
+    /// `kill -9`, then a restart on the same data when the fault ends.
     Kill { who: Who },
-    /// kill -9 and a start, again and again.
+    /// Repeated `kill -9` and restart.
     CrashLoop { who: Who, every_ms: u64 },
-    /// Killed, all, and what was not synced is lost.
+    /// The members are killed together, and lose their unsynced writes.
     PowerCut { who: Who },
-    /// The process stands still (a long garbage collection, a stalled virtual machine), its sockets
-    /// open.
+    /// The process is frozen with its sockets open, as in a long garbage collection or a stalled virtual machine.
     Pause { who: Who },
-    /// One after another is stopped and started.
+    /// Members are restarted one at a time.
     RollingRestart,
-    /// Again and again a follower is cut off for `away_ms`, long enough that the log it lacks is gone. It
-    /// comes back over links of `rate` bytes a second and is sent a snapshot; `after_ms` later, and so
-    /// much later with each round, a member is struck for `down_ms`, while that snapshot is made, on its
-    /// way or being installed.
+    /// In each round, a follower is cut off for `away_ms`, long enough for the entries it lacks to be purged. It
+    /// reconnects over links of `rate` bytes a second and is sent a snapshot. After `after_ms`, the transfer is
+    /// interrupted for `down_ms`. That delay grows by `after_ms` each round, so the interruption hits the snapshot
+    /// while it is built, sent or installed.
     CatchUp {
         away_ms: u64,
         rate: u64,
         after_ms: u64,
         down_ms: u64,
-        strikes: Midway,
+        strikes: Interruption,
     },
-    /// So many percent of a processor.
+    /// The members are limited to this percentage of a CPU.
     Throttle { who: Who, percent: u32 },
-    /// The members change under load.
+    /// Membership changes under load.
     Members { change: Change },
-    /// Leadership is handed on, as often.
+    /// Leadership is transferred at this interval.
     Transfer { every_ms: u64 },
-    /// So many watchers of everything that do not read.
+    /// Watchers on all keys that never read their events.
     SlowConsumers { watchers: usize },
-    /// The disk of these members is in trouble; a member that ends by it is started again when its disk
-    /// is well.
-    Disk { who: Who, trouble: Trouble },
-    /// Killed, and what the disk holds of the member is changed; started at the end. A member that does
-    /// not run on with it is replaced, as an operator would.
-    Damage { who: Who, what: Store, how: Harm },
-    /// The clock of these members is wrong: from one moment to the next by `offset_ms`, and from then on
-    /// `rate_per_mille` thousandths too fast (negative: behind, too slow).
+    /// The members' disks are faulty. A member that exits as a result is restarted when its disk recovers.
+    Disk { who: Who, trouble: DiskFault },
+    /// The member is killed, its files are damaged, and it is restarted when the fault ends. If it can't run with the
+    /// damage, it is replaced, as an operator would do.
+    Damage {
+        who: Who,
+        what: Store,
+        how: Corruption,
+    },
+    /// The members' clocks jump by `offset_ms`, and then run `rate_per_mille` thousandths too fast. Negative values
+    /// mean behind and too slow.
     Clock {
         who: Who,
         offset_ms: i64,
@@ -69,53 +76,98 @@ pub enum Fault {
     },
 }
 
-/// Whom it strikes while a follower is sent a snapshot.
+/// How a snapshot transfer to a follower is interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Midway {
+pub enum Interruption {
     /// The follower is killed.
     Receiver,
-    /// The follower loses power: half a snapshot is half synced.
+    /// The follower loses power with a partly synced snapshot.
     PowerOfReceiver,
-    /// The member that led when the fault began is killed: it sends the snapshot, and the next leader must begin anew.
+    /// The sender, which was the leader when the fault began, is killed. The next leader must restart the transfer.
     Sender,
-    /// No member is struck: the follower is cut off again.
+    /// The follower is cut off again.
     Link,
 }
 
-/// What is wrong with a disk while it lasts. The later is the worse.
+/// A disk fault. Variants are ordered from mildest to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Trouble {
-    /// Every sync takes so many milliseconds. With real processes, so does every write.
+pub enum DiskFault {
+    /// Every sync takes `ms` milliseconds. With real processes, so does every write.
     Slow { ms: u64 },
+    /// Only this much space is left: less than a member keeps in reserve, but enough for its writes to succeed.
+    NearlyFull { free_mib: u64 },
     /// Reads fail.
     ReadError,
-    /// There is no space left; what is there can be read.
+    /// No space is left, but existing data can be read.
     Full,
     /// Writes fail.
     WriteError,
-    /// Syncs fail, and what was written since the last one may be lost.
+    /// Syncs fail, and writes since the last sync may be lost.
     SyncError,
-    /// Nothing that was asked of it comes back before the trouble is over.
+    /// No operation completes until the fault ends.
     Hang,
 }
 
+/// A failover needs about this many sequential syncs: two for votes, two for the new leader's first entry, and one to
+/// apply that entry.
+const SYNCS_IN_A_ROW: u64 = 5;
+/// The time allowed for a large value, as a multiple of one transfer. The value crosses a link to the leader and
+/// another one from the leader, and shares both with other traffic.
+const TRANSFERS: u64 = 3;
+/// The first large value is put this long after the links are degraded.
+const FIRST_PUT_MS: u64 = 500;
+
 impl Fault {
-    /// Whether it concerns a member's disk, so that a real process needs a [supervisor](crate::supervisor) for it.
+    /// How long this fault can delay a write or a failover in a correct cluster.
+    pub fn delay_ms(&self) -> u64 {
+        match self {
+            Self::Disk {
+                trouble: DiskFault::Slow { ms },
+                ..
+            } => SYNCS_IN_A_ROW * ms,
+            Self::LargeValues { quality, bytes, .. } => {
+                let rate = quality.rate;
+                rate.map_or(0, |rate| TRANSFERS * bytes * 1000 / rate.max(1))
+            }
+            _ => 0,
+        }
+    }
+
+    /// How long syncs and name lookups that began during this fault can outlast it.
+    pub fn aftermath_ms(&self) -> u64 {
+        match self {
+            Self::Disk { .. } => self.delay_ms(),
+            Self::Degrade { quality, .. } => quality.lookup_ms,
+            _ => 0,
+        }
+    }
+
+    /// An endless sequence of the times at which [`Fault::LargeValues`] puts its values, counted from the fault's
+    /// start. The links carry no large value for more than half of the time, so the cluster must serve requests between
+    /// two puts.
+    pub fn large_puts_ms(&self) -> impl Iterator<Item = u64> + use<> {
+        let period = 5000 + 2 * self.delay_ms();
+        let first = matches!(self, Self::LargeValues { .. }).then_some(FIRST_PUT_MS);
+        std::iter::successors(first, move |at| at.checked_add(period))
+    }
+
+    /// Whether the fault affects a member's disk. With real processes, such a fault needs a
+    /// [supervisor](crate::supervisor).
     pub fn needs_supervisor(&self) -> bool {
         matches!(
             self,
             Self::PowerCut { .. }
                 | Self::Disk { .. }
                 | Self::CatchUp {
-                    strikes: Midway::PowerOfReceiver,
+                    strikes: Interruption::PowerOfReceiver,
                     ..
                 }
         )
     }
 
-    /// Whether processes are started again when it ends, or a while before.
+    /// Whether processes are restarted at or shortly before the end of the fault.
     pub fn restarts(&self) -> bool {
         match self {
             Self::Kill { .. }
@@ -130,6 +182,7 @@ impl Fault {
             | Self::Flapping { .. }
             | Self::Swizzle
             | Self::Degrade { .. }
+            | Self::LargeValues { .. }
             | Self::Pause { .. }
             | Self::Throttle { .. }
             | Self::Transfer { .. }
@@ -139,27 +192,28 @@ impl Fault {
     }
 }
 
-impl Trouble {
-    /// Whether a member may end by it rather than go on: one that was told that its data is not safe
-    /// must not act as if it were.
-    pub fn may_end_a_member(self) -> bool {
+impl DiskFault {
+    /// Whether a member is allowed to exit because of this fault. After an I/O error, it must not act as if its data
+    /// were safe.
+    pub fn may_stop_member(self) -> bool {
         match self {
-            Self::Slow { .. } | Self::Hang => false,
+            Self::Slow { .. } | Self::NearlyFull { .. } | Self::Hang => false,
             Self::ReadError | Self::Full | Self::WriteError | Self::SyncError => true,
         }
     }
 
-    /// Whether a leader cannot go on under it.
+    /// Whether this fault forces a leader to step down.
     pub fn deposes(self) -> bool {
         match self {
-            // Who has all in memory need not read, and who is full may still hold on to what it has.
-            Self::Slow { .. } | Self::ReadError | Self::Full => false,
+            // A leader with all data in memory doesn't need to read, and a leader with a full disk is allowed to stay
+            // leader.
+            Self::Slow { .. } | Self::NearlyFull { .. } | Self::ReadError | Self::Full => false,
             Self::WriteError | Self::SyncError | Self::Hang => true,
         }
     }
 }
 
-/// What a disk holds of a member.
+/// A part of a member's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Store {
@@ -171,53 +225,57 @@ pub enum Store {
     Snapshot,
 }
 
-/// What becomes of a file that is damaged.
+/// How a file is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum Harm {
-    /// A bit is another one.
+pub enum Corruption {
+    /// One bit is flipped.
     Flip,
-    /// Its end is gone.
+    /// The file is truncated.
     Truncate,
 }
 
-/// Who hears whom, by role.
+/// The shape of a partition, in terms of roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Shape {
-    /// The largest minority without the leader, from the rest.
+    /// The largest minority that excludes the leader is cut off.
     Minority,
-    /// The leader with the largest minority, from the rest.
+    /// The largest minority that includes the leader is cut off.
     Majority,
     IsolateLeader,
     IsolateFollower,
-    /// Each hears its neighbours only, so many that it has a majority, but none hears all (Jepsen's
-    /// majorities-ring): one on either side of five, two of seven.
+    /// Each member reaches just enough neighbors for a majority, and none reaches all (Jepsen's majorities-ring). That
+    /// is one neighbor on either side with five members, and two with seven.
     Ring,
     /// Two halves that share one node.
     Bridge,
-    /// Everybody hears the hub alone, and the leader is not it.
+    /// All members reach only the hub, which is a follower.
     QuorumLoss,
-    /// As before, but the hub misses the newest entries and the leader is gone: only the hub could win,
-    /// and it must not.
+    /// Like a quorum loss, but the hub lacks the newest entries and the leader is isolated. Only the hub could win an
+    /// election, and it must not.
     Constrained,
-    /// The leader and one follower do not hear each other (Cloudflare, 2020).
+    /// The leader and one follower can't reach each other (Cloudflare, 2020).
     Chained,
-    /// The leader hears one follower, which hears everybody (Howard and Abraham).
+    /// The leader reaches only one follower, which reaches all members (Howard and Abraham).
     Dangling,
     LeaderDeaf,
     LeaderMute,
-    /// The leader is heard by all, and hears a minority: it loses the acknowledgements.
+    /// The leader can send to all members, but receives only from a minority, so it loses acknowledgments.
     LeaderHalfDeaf,
-    /// All but a random majority ([`Who::Rest`]), from it and from each other.
+    /// The members outside a random majority ([`Who::Rest`]) are cut off from it and from each other.
     Rest,
     FollowerDeaf,
     FollowerMute,
-    /// Written out, in the text form of [`crate::cluster::topology`].
+    /// Other members can't connect to the leader's peer port. Used with [`Cut::Closed`].
+    LeaderPort,
+    /// Other members can't connect to one follower's peer port. Used with [`Cut::Closed`].
+    FollowerPort,
+    /// An explicit partition, in the text form of [`crate::cluster::topology`].
     Exactly(String),
 }
 
-/// Which links.
+/// The links that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scope {
@@ -228,13 +286,13 @@ pub enum Scope {
     Follower,
 }
 
-/// Which members.
+/// The members that a fault affects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Who {
     Leader,
     Follower,
-    /// One that the seed chooses.
+    /// One member, chosen by the seed.
     One,
     /// The leader and enough of the others that no majority is left.
     Majority,
@@ -246,15 +304,15 @@ pub enum Who {
     Node(usize),
 }
 
-/// How the members change.
+/// A membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
-    /// A learner comes, is promoted, and is removed.
+    /// A learner is added, promoted and removed.
     GrowAndShrink,
-    /// A follower is lost for ever; another member takes its place.
+    /// A follower is lost permanently, and replaced.
     Replace,
-    /// The leader is removed; another member takes its place.
+    /// The leader is removed and replaced.
     RemoveLeader,
 }
 
@@ -277,7 +335,19 @@ impl fmt::Display for Shape {
             Self::Rest => "only a random majority stays connected",
             Self::FollowerDeaf => "a follower can send, but not receive",
             Self::FollowerMute => "a follower can receive, but not send",
+            Self::LeaderPort => "no member can dial the leader",
+            Self::FollowerPort => "no member can dial one follower",
             Self::Exactly(text) => return write!(formatter, "cut {text}"),
+        })
+    }
+}
+
+impl fmt::Display for Scope {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(match self {
+            Self::All => "all links",
+            Self::Leader => "the leader's links",
+            Self::Follower => "a follower's links",
         })
     }
 }
@@ -304,6 +374,8 @@ impl fmt::Display for Fault {
                 Cut::Drop => write!(formatter, "{shape}"),
                 Cut::Reset => write!(formatter, "{shape}, by resets"),
                 Cut::NewOnly => write!(formatter, "{shape}, for new connections"),
+                Cut::Closed => write!(formatter, "{shape}, because of a closed port"),
+                Cut::NewRefused => write!(formatter, "{shape}, by refusing new connections"),
             },
             Self::Flapping {
                 shape,
@@ -317,15 +389,18 @@ impl fmt::Display for Fault {
                 )
             }
             Self::Swizzle => {
-                formatter.write_str("nodes are cut off one by one and come back in another order")
+                formatter.write_str("nodes are cut off one by one and come back in the same order")
             }
             Self::Degrade { scope, quality } => {
-                let scope = match scope {
-                    Scope::All => "all links",
-                    Scope::Leader => "the leader's links",
-                    Scope::Follower => "a follower's links",
-                };
-                write!(formatter, "{scope}: {}", in_words(quality))
+                write!(formatter, "{scope}: {}", describe_link(quality))
+            }
+            Self::LargeValues {
+                scope,
+                quality,
+                bytes,
+            } => {
+                let (quality, kb) = (describe_link(quality), bytes / 1000);
+                write!(formatter, "{scope}: {quality}, with puts of {kb} kB")
             }
             Self::Kill { who } => write!(formatter, "{who} is killed"),
             Self::CrashLoop { who, every_ms } => {
@@ -375,7 +450,7 @@ impl fmt::Display for Fault {
     }
 }
 
-impl fmt::Display for Midway {
+impl fmt::Display for Interruption {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Receiver => "it is killed",
@@ -386,10 +461,13 @@ impl fmt::Display for Midway {
     }
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for DiskFault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Slow { ms } => return write!(formatter, "that syncs within {ms} ms"),
+            Self::NearlyFull { free_mib } => {
+                return write!(formatter, "with only {free_mib} MiB free");
+            }
             Self::ReadError => "that fails to read",
             Self::Full => "without space",
             Self::WriteError => "that fails to write",
@@ -409,7 +487,7 @@ impl fmt::Display for Store {
     }
 }
 
-impl fmt::Display for Harm {
+impl fmt::Display for Corruption {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::Flip => "a bit flips in",
@@ -418,14 +496,19 @@ impl fmt::Display for Harm {
     }
 }
 
-/// "20 ms, +-10 ms, 5% lost"
-pub fn in_words(quality: &LinkState) -> String {
+/// Describes a link's state, such as "20 ms, up to 10 ms more, 5.0% lost".
+pub fn describe_link(quality: &LinkState) -> String {
     let mut words = Vec::new();
     match quality.cut {
         Some(Cut::Drop) => words.push("cut".to_owned()),
         Some(Cut::Reset) => words.push("reset".to_owned()),
         Some(Cut::NewOnly) => words.push("no new connections".to_owned()),
+        Some(Cut::Closed) => words.push("closed port".to_owned()),
+        Some(Cut::NewRefused) => words.push("new connections fail".to_owned()),
         None => {}
+    }
+    if quality.lookup_ms > 0 {
+        words.push(format!("name lookups take {} ms", quality.lookup_ms));
     }
     if quality.delay_ms > 0 {
         words.push(format!("{} ms", quality.delay_ms));

@@ -1,7 +1,8 @@
-//! Schedules from a seed.
+//! Generates schedules from a seed.
 
-use super::fault::{Fault, Shape, Trouble, Who};
-use super::nemesis::{COMBINED, KILL_FOLLOWERS, Nemesis, find, fitting};
+use super::fault::{DiskFault, Fault, Shape, Who};
+use super::half_broken::{QUIET_MS, clear_ms, repeated, with_kill};
+use super::nemesis::{COMBINED, Nemesis, StepPattern, find, fitting};
 use super::{LastAct, Schedule, Step};
 use crate::cluster::link_state::Cut;
 use crate::cluster::local::ELECTION_TIMEOUT;
@@ -12,24 +13,24 @@ use rand::{Rng, SeedableRng};
 use std::ops::Range;
 use std::time::Duration;
 
-/// Before the first fault: a run whose clients never worked proves nothing.
+/// The time before the first fault. A run proves nothing unless its clients have made progress.
 const CALM_MS: u64 = 2000;
-/// After the last one at least: liveness is proved here.
+/// The minimum time after the last fault, in which liveness is checked.
 const RECOVERY_MS: u64 = 6000;
 /// The shortest fault.
 const FAULT_MS_MIN: u64 = 1500;
-/// Election timeouts that a majority which is left alone has for its first write, and so many more that it
-/// is seen to go on: the liveness judge's eight, and some.
+/// How many election timeouts an isolated majority runs on its own. The liveness judge allows eight for the first
+/// write, and the remainder shows that the majority keeps making progress.
 const ALONE_TIMEOUTS: u64 = 11;
-/// And milliseconds, for processes that have to start.
+/// Extra time for processes that have to start.
 const ALONE_START_MS: u64 = 3500;
 
 /// How dense a schedule is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// Of one fault, where there is room for it.
+    /// The length of one fault, if there is enough time.
     pub fault_ms: Range<u64>,
-    /// Between two.
+    /// The time between two faults.
     pub pause_ms: Range<u64>,
 }
 
@@ -42,35 +43,32 @@ impl Default for Pace {
     }
 }
 
-/// What a schedule is to be like.
+/// The parameters of a schedule.
 #[derive(Clone, Debug)]
-pub struct Brief<'a> {
+pub struct ScheduleSpec<'a> {
     pub seed: u64,
     pub nodes: usize,
-    /// About so long.
+    /// The approximate length.
     pub total_ms: u64,
-    /// Each at least once.
+    /// The names of the faults to use. Each occurs at least once.
     pub nemeses: &'a [String],
-    /// For a simulation, where combinations hold what only that can have.
+    /// Whether combinations can include faults that only a simulation supports.
     pub simulated: bool,
     pub pace: Pace,
-    /// The longest that a member waits for a leader: how long recovery may take.
+    /// The longest that a member waits for a leader. It determines the time allowed for recovery.
     pub election_timeout: Duration,
-    /// Whether it ends with a [`LastAct`].
+    /// Whether the schedule ends with a [`LastAct`], the final liveness test.
     pub last_act: bool,
 }
 
-/// A schedule for `nodes` real members, of about `total_ms`, that goes through `nemeses` in an order of
-/// the seed's, again and again while there is time, each at least once.
-///
-/// # Errors
-/// A name is not in the catalogue, or needs more members.
+/// Generates a schedule of about `total_ms` for `nodes` real members. It runs each of `nemeses` once in a seeded order,
+/// and repeats them while there is time.
 pub fn generate(seed: u64, nodes: usize, total_ms: u64, nemeses: &[String]) -> Result<Schedule> {
-    Brief::new(seed, nodes, total_ms, nemeses).schedule()
+    ScheduleSpec::new(seed, nodes, total_ms, nemeses).schedule()
 }
 
-impl<'a> Brief<'a> {
-    /// For real members, without a last act.
+impl<'a> ScheduleSpec<'a> {
+    /// The default parameters for real processes, without the final liveness test.
     pub fn new(seed: u64, nodes: usize, total_ms: u64, nemeses: &'a [String]) -> Self {
         Self {
             seed,
@@ -89,18 +87,16 @@ impl<'a> Brief<'a> {
         one.saturating_mul(count)
     }
 
-    /// After the last fault.
+    /// The time after the last fault.
     fn recovery_ms(&self) -> u64 {
         RECOVERY_MS.max(self.timeouts_ms(ALONE_TIMEOUTS) + ALONE_START_MS)
     }
 
-    /// Whether there can be a majority without everybody.
+    /// The final liveness test isolates a majority, so it needs a cluster in which a majority isn't every member.
     fn has_last_act(&self) -> bool {
         self.last_act && self.nodes >= 3 && !self.nemeses.is_empty()
     }
 
-    /// # Errors
-    /// A name is not in the catalogue, or needs more members.
     pub fn schedule(&self) -> Result<Schedule> {
         let mut random = StdRng::seed_from_u64(self.seed);
         for name in self.nemeses.iter().filter(|name| *name != COMBINED) {
@@ -116,7 +112,7 @@ impl<'a> Brief<'a> {
         let recovery_ms = self.recovery_ms();
         let end = self.total_ms.saturating_sub(recovery_ms + act_ms);
         let steps = self.steps(end, &mut random)?;
-        let healed = steps.iter().map(Step::ends_ms).max().unwrap_or(0);
+        let healed = clear_ms(&steps);
         let last_act = self
             .has_last_act()
             .then(|| self.draw_last_act(healed, alone_ms, &mut random));
@@ -131,19 +127,35 @@ impl<'a> Brief<'a> {
         Ok(schedule)
     }
 
-    /// Up to `end`, or as long as it takes that each has had its turn.
+    /// Generates steps until `end`, or longer if some nemesis hasn't run yet.
     fn steps(&self, end: u64, random: &mut StdRng) -> Result<Vec<Step>> {
         let mut steps = Vec::new();
         let mut at = CALM_MS;
         let mut round: Vec<&String> = Vec::new();
-        let mut told = 0;
+        let mut generated = 0;
         while !self.nemeses.is_empty() {
             if round.is_empty() {
                 round = self.nemeses.iter().collect();
                 round.shuffle(random);
             }
             let Some(name) = round.pop() else { break };
-            // A short run has short faults, so that each has its turn.
+            if let Some(nemesis) = find(name).filter(|nemesis| nemesis.is_half_broken()) {
+                let begins = if steps.is_empty() { at } else { at + QUIET_MS };
+                let turn = match nemesis.pattern {
+                    StepPattern::Repeated => repeated(nemesis, begins, random),
+                    StepPattern::WithKill | StepPattern::Single => {
+                        with_kill(nemesis, begins, random)
+                    }
+                };
+                at = clear_ms(&turn);
+                if generated >= self.nemeses.len() && at > end {
+                    break;
+                }
+                generated += 1;
+                steps.extend(turn);
+                continue;
+            }
+            // A short run gets short faults, so that all of them fit.
             let turn = end.saturating_sub(CALM_MS) / self.nemeses.len() as u64;
             let usual = random.random_range(self.pace.fault_ms.clone());
             let lasts = find(name).and_then(|nemesis| nemesis.lasts_ms.clone());
@@ -154,19 +166,19 @@ impl<'a> Brief<'a> {
                     .max(lasts.start),
                 None => usual.min(turn * 2 / 3).max(FAULT_MS_MIN),
             };
-            let again = told >= self.nemeses.len();
+            let again = generated >= self.nemeses.len();
             if again && at + length > end {
                 break;
             }
-            told += 1;
-            // Damage may show long after: no second member is damaged while a first one may fall yet.
+            generated += 1;
+            // Damage can surface much later, so don't damage a second member while the first might still fail.
             if again && name.starts_with("damage") && steps.iter().any(damages) {
                 if self.nemeses.iter().all(|name| name.starts_with("damage")) {
                     break;
                 }
                 continue;
             }
-            self.strike(name, at, length, &mut steps, random)?;
+            self.push_steps(name, at, length, &mut steps, random)?;
             at += length
                 + random
                     .random_range(self.pace.pause_ms.clone())
@@ -175,7 +187,7 @@ impl<'a> Brief<'a> {
         Ok(steps)
     }
 
-    /// It comes when all is well for a while, or in the middle of what is left.
+    /// Draws the final liveness test. It begins either shortly after the last fault ends, or shortly before.
     fn draw_last_act(&self, healed_ms: u64, for_ms: u64, random: &mut StdRng) -> LastAct {
         let at_ms = if random.random() {
             healed_ms + random.random_range(500..2000)
@@ -195,7 +207,7 @@ impl<'a> Brief<'a> {
             4 => Fault::PowerCut { who },
             _ => Fault::Disk {
                 who,
-                trouble: Trouble::Hang,
+                trouble: DiskFault::Hang,
             },
         };
         LastAct {
@@ -205,7 +217,7 @@ impl<'a> Brief<'a> {
         }
     }
 
-    fn strike(
+    fn push_steps(
         &self,
         name: &str,
         at_ms: u64,
@@ -222,10 +234,11 @@ impl<'a> Brief<'a> {
             });
             return Ok(());
         }
-        // Two to four that overlap, and end one by one. Changes of members are left to themselves, and
-        // damage, which brings one about: a majority that is lost for ever is no fault to recover from.
+        // Two to four overlapping faults that end independently. Membership changes are excluded, and so is file
+        // damage, which can force a member's replacement. Combined with other faults, either could lose the majority
+        // permanently.
         let fit: Vec<&Nemesis> = fitting(self.nodes, self.simulated)
-            .filter(|nemesis| nemesis.name != KILL_FOLLOWERS && !changes_members(nemesis, random))
+            .filter(|nemesis| nemesis.is_drawn() && !changes_members(nemesis, random))
             .collect();
         let count = random.random_range(2..=4);
         for nemesis in fit.choose_multiple(random, count) {
@@ -270,14 +283,14 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_says_it_all() {
+    fn seed_determines_the_schedule() {
         let one = generate(7, 5, 300_000, &all()).unwrap();
         assert_eq!(one, generate(7, 5, 300_000, &all()).unwrap());
         assert_ne!(one, generate(8, 5, 300_000, &all()).unwrap());
     }
 
     #[test]
-    fn every_nemesis_has_its_turn_and_every_schedule_ends_healed() {
+    fn schedule_fits_every_requested_fault_before_the_recovery_period() {
         for (nodes, seconds) in [(5, 60), (5, 600)] {
             let schedule = generate(3, nodes, seconds * 1000, &all()).unwrap();
             for name in names() {
@@ -291,21 +304,21 @@ mod tests {
     }
 
     #[test]
-    fn a_simulations_schedule_ends_with_a_majority_alone_and_then_heals() {
+    fn simulated_schedule_ends_with_a_liveness_test_of_an_isolated_majority() {
         for seed in 0..50 {
             let nemeses = ["combined".to_owned(), "disk-hang".to_owned()];
-            let brief = Brief {
+            let brief = ScheduleSpec {
                 simulated: true,
                 last_act: true,
                 election_timeout: Duration::from_millis(1000),
-                ..Brief::new(seed, 3, 60_000, &nemeses)
+                ..ScheduleSpec::new(seed, 3, 60_000, &nemeses)
             };
             let schedule = brief.schedule().unwrap();
             let act = schedule.last_act.clone().unwrap();
             let steps = &schedule.steps;
             assert!(steps.is_sorted_by_key(|step| step.at_ms), "{schedule}");
             assert!(steps.iter().all(|step| step.at_ms < act.at_ms));
-            // Eight timeouts and the start of a process, which is what the judge grants.
+            // The judge allows eight election timeouts, plus the time to start a process.
             assert!(act.for_ms > 11_000, "{act:?}");
             assert!(schedule.healed_ms() + 11_000 <= schedule.ends_ms);
             let hangs = steps
@@ -317,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_is_damaged_while_another_one_may_fall_by_it() {
+    fn schedule_uses_each_file_damage_fault_only_once() {
         let nemeses = ["damage-log".to_owned(), "kill-one".to_owned()];
         let schedule = generate(5, 3, 300_000, &nemeses).unwrap();
         assert_eq!(
@@ -331,16 +344,16 @@ mod tests {
     }
 
     #[test]
-    fn a_schedule_survives_its_file() {
+    fn schedule_round_trips_through_json() {
         let schedule = generate(1, 5, 60_000, &all()).unwrap();
         let text = serde_json::to_string(&schedule).unwrap();
         assert_eq!(schedule, serde_json::from_str(&text).unwrap());
         assert!(
             !text.contains("last-act"),
-            "what is not there is not written"
+            "an absent last act must not be serialized"
         );
         let last_act = Some(LastAct {
-            at_ms: 200_000,
+            at_ms: 2_000_000,
             for_ms: 3000,
             fault: Fault::Pause { who: Who::Rest },
         });
@@ -348,13 +361,13 @@ mod tests {
             last_act,
             ..schedule
         };
-        assert_eq!(schedule.healed_ms(), 203_000);
+        assert_eq!(schedule.healed_ms(), 2_003_000);
         let text = serde_json::to_string(&schedule).unwrap();
         assert_eq!(schedule, serde_json::from_str(&text).unwrap());
     }
 
     #[test]
-    fn a_schedule_of_before_the_last_act_is_read() {
+    fn schedule_without_a_last_act_field_parses() {
         let text = r#"{"seed":1,"nodes":3,"ends-ms":9000,"steps":[{"at-ms":1,"for-ms":2,
             "nemesis":"kill-one","fault":{"kind":"kill","who":"one"}}]}"#;
         let schedule: Schedule = serde_json::from_str(text).unwrap();
@@ -362,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_said() {
+    fn unknown_or_unsuitable_nemesis_is_an_error() {
         let error = generate(1, 3, 60_000, &["ring".to_owned()]).unwrap_err();
         assert!(error.to_string().contains("needs 5"), "{error}");
         assert!(generate(1, 3, 60_000, &["x".to_owned()]).is_err());

@@ -1,24 +1,30 @@
-//! Which faults, when: a schedule is data.
+//! Fault schedules, as data.
 //!
-//! A [`Schedule`] is a list of steps, each a [`Fault`] with a beginning and a length. It
-//! is generated from a seed, printed, stored with the history and can be given back to repeat a run.
-//! A fault names roles ("the leader"), which are bound to nodes when it strikes, by a
-//! [`Roles`](roles::Roles); from then on what it does is a pure function of time: the *state* of every
-//! link and the *life* of every member ([`effect`]). Faults that overlap add up to the worse of each.
-//! Real processes or a simulation then only follow that function; and since every step ends, every schedule ends
-//! healed.
+//! A [`Schedule`] is a list of steps, each a [`Fault`] with a start time and a length. It is generated from a seed,
+//! printed and stored with the history, and can be passed back in to repeat a run.
+//!
+//! A fault names roles, such as "the leader", which [`Roles`](roles::Roles) binds to nodes when the fault begins. From
+//! then on, its [`effect`] is a pure function of time that gives the *state* of every link and the *life* of every
+//! member. Where faults overlap, the worse state wins. Real processes and simulations both just follow that function.
+//! Every step ends, so every schedule ends healed.
 //!
 //! | file | idea |
 //! |---|---|
 //! | [`fault`] | the taxonomy as an enum |
 //! | [`roles`] | which member is the leader, the follower, the hub |
-//! | [`effect`] | what a fault makes of the world at a moment |
-//! | [`nemesis`] | the catalogue: named faults, what each must leave standing |
+//! | [`effect`] | a fault's effect at a given moment |
+//! | [`kind`] | a named fault, and what must hold while it lasts |
+//! | [`catalogue`] | the list of all named faults |
+//! | [`nemesis`] | looks up faults by name and by cluster size |
+//! | [`half_broken`] | the sizes and steps of faults that only slow a cluster down, or half break it |
 //! | [`generate`] | schedules from a seed |
 
+pub mod catalogue;
 pub mod effect;
 pub mod fault;
 pub mod generate;
+pub mod half_broken;
+pub mod kind;
 pub mod nemesis;
 pub mod roles;
 
@@ -33,24 +39,25 @@ use std::path::Path;
 pub struct Schedule {
     pub seed: u64,
     pub nodes: usize,
-    /// By time.
+    /// Sorted by start time.
     pub steps: Vec<Step>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_act: Option<LastAct>,
-    /// When clients stop; after the last step, with time to prove liveness.
+    /// When clients stop. This leaves time to check liveness after the last step.
     pub ends_ms: u64,
 }
 
-/// The liveness act (TigerBeetle's VOPR has it): at its beginning whatever is under way ends, but only a
-/// random majority is healed by that. It must make progress alone, for what the others know is out of reach; then these are healed too, and all must come together.
+/// The final liveness test, as in TigerBeetle's VOPR. All active faults end when it begins, but only a random majority
+/// is healed. That majority must make progress without the other members and their data. Then the others are healed
+/// too, and all must converge.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct LastAct {
-    /// When it is due; members that are being changed are awaited.
+    /// The planned start. Membership changes in progress finish first.
     pub at_ms: u64,
-    /// So long the majority is alone.
+    /// How long the majority is isolated.
     pub for_ms: u64,
-    /// What keeps the others away: a fault of [`fault::Who::Rest`] or of [`fault::Shape::Rest`].
+    /// The fault that keeps the other members away. It uses [`fault::Who::Rest`] or [`fault::Shape::Rest`].
     pub fault: Fault,
 }
 
@@ -59,7 +66,7 @@ impl LastAct {
         self.at_ms + self.for_ms
     }
 
-    /// As the [`ScheduleRunner`](crate::run::schedule_runner) begins it.
+    /// The step that the [`ScheduleRunner`](crate::run::schedule_runner) runs for this final liveness test.
     pub fn as_step(&self) -> Step {
         Step {
             at_ms: self.at_ms,
@@ -75,7 +82,7 @@ impl LastAct {
 pub struct Step {
     pub at_ms: u64,
     pub for_ms: u64,
-    /// The catalogue's name for it.
+    /// The fault's name in the catalogue.
     pub nemesis: String,
     pub fault: Fault,
 }
@@ -87,10 +94,7 @@ impl Step {
 }
 
 impl Schedule {
-    /// Reads what a recording has as `schedule.json`.
-    ///
-    /// # Errors
-    /// It cannot be read, or is for another number of members than `nodes`, if that is given.
+    /// Reads a recording's `schedule.json`.
     pub fn read(file: &Path, nodes: Option<usize>) -> Result<Self> {
         let text =
             std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?;
@@ -105,13 +109,13 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// All faults of the schedule.
+    /// All faults, including the last act's.
     pub fn faults(&self) -> impl Iterator<Item = &Fault> {
         let steps = self.steps.iter().map(|step| &step.fault);
         steps.chain(self.last_act.iter().map(|act| &act.fault))
     }
 
-    /// The nemeses that it is made of, each once.
+    /// The distinct nemeses of the steps.
     pub fn names(&self) -> Vec<String> {
         let mut names: Vec<String> = Vec::new();
         for step in &self.steps {

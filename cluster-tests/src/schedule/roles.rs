@@ -1,13 +1,13 @@
-//! Who plays which part: roles become nodes when a fault strikes.
+//! Binds a fault's roles to nodes when the fault begins.
 
 use super::fault::Who;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
-/// The parts of one fault.
+/// The role assignment of one fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roles {
-    /// None: there was no leader when the fault began; the first of the others has the role.
+    /// `None` if there was no leader when the fault began. The first member in `order` then takes the role.
     pub leader: Option<usize>,
     /// All members, the leader first, the others in an order drawn from the seed.
     order: Vec<usize>,
@@ -17,7 +17,7 @@ pub struct Roles {
 
 impl Roles {
     /// # Panics
-    /// Without members there is no role can be given.
+    /// If `members` is empty.
     pub fn new(leader: Option<usize>, members: &[usize], random: &mut StdRng) -> Self {
         assert!(!members.is_empty(), "a cluster has members");
         let mut order: Vec<usize> = members.to_vec();
@@ -33,17 +33,17 @@ impl Roles {
         }
     }
 
-    /// The same, but these are no part of a majority while there are others for it.
+    /// Keeps these nodes out of the random majority, as long as there are enough others.
     #[must_use]
-    pub fn sparing(mut self, nodes: impl Fn(usize) -> bool) -> Self {
+    pub fn excluding_from_quorum(mut self, nodes: impl Fn(usize) -> bool) -> Self {
         self.drawn.sort_by_key(|node| nodes(*node));
         self
     }
 
-    /// The first leads, the others are in this order.
+    /// Makes the first node the leader, and keeps the others in the given order.
     ///
     /// # Panics
-    /// Without members there is no role can be given.
+    /// If `order` is empty.
     pub fn in_order(order: Vec<usize>) -> Self {
         assert!(!order.is_empty(), "a cluster has members");
         let leader = order.first().copied();
@@ -58,7 +58,7 @@ impl Roles {
         &self.order
     }
 
-    /// The leader, or who stands for it.
+    /// The leader, or its stand-in if there was none.
     pub fn first(&self) -> usize {
         self.order.first().copied().unwrap_or(1)
     }
@@ -68,7 +68,7 @@ impl Roles {
         self.order.get(1..).unwrap_or_default()
     }
 
-    /// The first of the others.
+    /// The follower that the fault targets: the first member after the leader.
     pub fn follower(&self) -> usize {
         self.others()
             .first()
@@ -80,7 +80,7 @@ impl Roles {
         self.order.len() / 2 + 1
     }
 
-    /// A majority of chance's choice.
+    /// A random majority.
     pub fn quorum(&self) -> &[usize] {
         self.drawn.get(..self.majority()).unwrap_or_default()
     }
@@ -90,16 +90,18 @@ impl Roles {
         self.drawn.get(self.majority()..).unwrap_or_default()
     }
 
-    /// The members that `who` means.
+    /// The members that `who` selects.
     pub fn who(&self, who: Who) -> Vec<usize> {
         match who {
             Who::Leader => vec![self.first()],
             Who::Follower => vec![self.follower()],
-            // The order is the seed's, but the leader is first in it.
+            // `Who::One` must be able to pick the leader too. The leader is always first in `order`, so derive a
+            // position in the sorted list from the randomly chosen follower instead.
             Who::One => {
                 let mut sorted = self.order.clone();
                 sorted.sort_unstable();
-                let at = self.follower() * 7 % sorted.len();
+                // The factor must share no divisor with any cluster size.
+                let at = self.follower() * 67 % sorted.len();
                 sorted.get(at).copied().into_iter().collect()
             }
             Who::Majority => self.order.iter().copied().take(self.majority()).collect(),
@@ -121,18 +123,18 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn who_may_fall_by_itself_is_not_relied_on() {
+    fn spared_member_is_kept_out_of_the_quorum() {
         let members: Vec<usize> = (1..=5).collect();
         for seed in 0..20 {
             let roles = Roles::new(Some(2), &members, &mut StdRng::seed_from_u64(seed));
-            let roles = roles.sparing(|node| node == 3);
+            let roles = roles.excluding_from_quorum(|node| node == 3);
             assert!(roles.rest().contains(&3));
             assert_eq!(roles.quorum().len(), 3);
         }
     }
 
     #[test]
-    fn a_quorum_is_anybodys_and_the_rest_are_the_others() {
+    fn members_are_split_into_a_random_quorum_and_the_rest() {
         let members: Vec<usize> = (1..=5).collect();
         let mut without_leader = 0;
         for seed in 0..40 {

@@ -1,6 +1,6 @@
-//! `cluster-tests script FILE...`: tells stories and compares them with what is recorded.
+//! `cluster-tests script FILE...`: runs scripts and compares their output with the recorded transcripts.
 
-use super::runner::StoryRunner;
+use super::runner::ScriptRunner;
 use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
 use similar::TextDiff;
@@ -8,34 +8,31 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use tokio::runtime::Handle;
 
-/// What can be asked for.
+/// The command-line arguments of `cluster-tests script`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
-    /// Stories: cluster-tests/scripts/*.script.
+    /// The scripts to run, such as cluster-tests/golden/*.script.
     #[arg(required = true)]
     pub files: Vec<PathBuf>,
-    /// Record what is seen; read the difference that it makes.
+    /// Overwrite the recorded transcripts with the actual output. Review the resulting diff.
     #[arg(long)]
     pub update: bool,
-    /// So many stories at a time, each on a cluster of its own.
+    /// How many scripts run in parallel, each on its own cluster.
     #[arg(long, default_value_t = 2)]
     pub jobs: usize,
-    /// Where members have their data and logs.
+    /// The directory for the members' data and logs.
     #[arg(long, default_value = "target/partition/scripts")]
     pub dir: PathBuf,
 }
 
-/// How a story went.
+/// The result of one script.
 enum Outcome {
     AsRecorded,
     Recorded,
     Differs(String),
 }
 
-/// Tells them all; true if all went as recorded.
-///
-/// # Errors
-/// A file cannot be read, or is named twice.
+/// Runs all scripts. Returns true if each one matched its transcript or was recorded.
 pub fn run(arguments: &Arguments, runtime: &Handle) -> Result<bool> {
     let mut waiting = Vec::new();
     for file in arguments.files.iter().rev() {
@@ -59,7 +56,7 @@ pub fn run(arguments: &Arguments, runtime: &Handle) -> Result<bool> {
             scope.spawn(|| {
                 while let Some((file, name)) = next() {
                     let began = Instant::now();
-                    let outcome = tell(&file, &name, arguments, runtime);
+                    let outcome = run_script(&file, &name, arguments, runtime);
                     if !report(&name, &outcome, began.elapsed()) {
                         let mut failed = failed.lock();
                         failed.push(name);
@@ -92,10 +89,10 @@ fn name(file: &Path) -> Result<String> {
         .to_owned())
 }
 
-fn tell(file: &Path, name: &str, arguments: &Arguments, runtime: &Handle) -> Result<Outcome> {
+fn run_script(file: &Path, name: &str, arguments: &Arguments, runtime: &Handle) -> Result<Outcome> {
     let written = std::fs::read_to_string(file);
     let written = written.with_context(|| format!("read {}", file.display()))?;
-    let mut runner = StoryRunner::new(runtime.clone(), arguments.dir.join(name));
+    let mut runner = ScriptRunner::new(runtime.clone(), arguments.dir.join(name));
     let seen = match goldenscript::generate(&mut runner, &written) {
         Ok(seen) => seen,
         Err(error) => {
@@ -122,7 +119,7 @@ fn difference(file: &Path, written: &str, seen: &str) -> String {
     unified.header(&file, "as seen").to_string()
 }
 
-/// Shows it; true if it went well.
+/// Prints the outcome, and returns true if it is a success.
 fn report(name: &str, outcome: &Result<Outcome>, took: Duration) -> bool {
     let seconds = took.as_secs_f64();
     match outcome {
@@ -141,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_difference_shows_the_lines_around() {
+    fn diff_shows_only_nearby_lines() {
         let written = "put a 1\n---\n@2\n\nget a\n---\na=1 @2\n";
         let seen = written.replace("a=1", "a=0");
         let difference = difference(Path::new("x.script"), written, &seen);
@@ -150,11 +147,11 @@ mod tests {
         assert!(!difference.contains("put a 1"), "{difference}");
     }
 
-    /// [`crate::list`] shows the titles.
+    /// Every script needs a title, because [`crate::list`] shows it.
     #[test]
-    fn every_story_has_a_title_and_a_transcript() {
+    fn every_script_has_a_title_and_a_transcript() {
         let home = Path::new(env!("CARGO_MANIFEST_DIR"));
-        for entry in std::fs::read_dir(home.join("scripts")).unwrap() {
+        for entry in std::fs::read_dir(home.join("golden")).unwrap() {
             let file = entry.unwrap().path();
             let script = std::fs::read_to_string(&file).unwrap();
             let whole = script.starts_with("# ") && script.contains("\n---\n");
@@ -163,11 +160,11 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_nobody_understands_is_named() {
+    fn invalid_line_is_reported() {
         let runtime = tokio::runtime::Runtime::new().unwrap();
         let told = |script: &str| {
             let dir = tempfile::tempdir().unwrap();
-            let mut runner = StoryRunner::new(runtime.handle().clone(), dir.path().join("data"));
+            let mut runner = ScriptRunner::new(runtime.handle().clone(), dir.path().join("data"));
             goldenscript::generate(&mut runner, script)
                 .unwrap_err()
                 .to_string()

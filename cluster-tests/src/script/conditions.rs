@@ -1,10 +1,10 @@
-//! What a story waits for, and what must hold for a while.
+//! Conditions that a script waits for, or that must hold for some time.
 //!
 //! `wait CONDITION [within=N]` and `hold N CONDITION`; N counts election timeouts.
 
-use super::line::Line;
-use super::story::{Story, unknown};
-use crate::cluster::local::{Cluster, PATIENCE};
+use super::line::ScriptLine;
+use super::state::{ScriptState, unknown};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::cluster::process;
 use crate::observe::Observation;
 use crate::wait::until_ok;
@@ -14,62 +14,62 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-/// Between two looks at what must hold.
-const LOOK: Duration = Duration::from_millis(20);
-/// Of a question that only looks.
-const GLANCE: Duration = Duration::from_secs(2);
+/// The interval between two checks of a condition that must hold.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The timeout of a request that checks a condition.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A condition on members.
 #[derive(Clone, Debug)]
 enum Condition {
-    /// One of them leads and the others of them follow it; from here on it is called by the first of the
-    /// names, if there are any, and the others by the rest, by number.
+    /// One of these members leads, and the others follow it. If `names` is not empty, the leader gets the first name,
+    /// and the followers get the rest in node order.
     Leader {
         among: Vec<usize>,
         names: Vec<String>,
     },
-    /// This one leads, and those follow it.
+    /// The member leads, and the listed members follow it.
     Leads(usize, Vec<usize>),
-    /// None of them leads.
+    /// None of the members leads.
     Leaderless(Vec<usize>),
-    /// They name no leader.
+    /// None of the members reports a leader.
     NoLeader(Vec<usize>),
-    /// They answer a linearizable read.
+    /// The members serve a linearizable read.
     Serves(Vec<usize>),
     SameState(Vec<usize>),
-    /// The first lacks entries that the second has no more.
+    /// The first member lacks entries that the second has purged.
     Behind(usize, usize),
-    /// They were sent a snapshot.
+    /// The members have installed a snapshot.
     Snapshot(Vec<usize>),
-    /// They were sent none since they started: the log had all that they missed.
+    /// The members have installed no snapshot since they started, because the log had all the entries they missed.
     NoSnapshot(Vec<usize>),
-    /// It has applied the revision.
+    /// The member has applied the revision.
     Revision(usize, i64),
-    /// A linearizable read at the member finds the key, or not.
+    /// A linearizable read at the member finds the key if and only if `is` is true.
     There {
         node: usize,
         key: String,
         is: bool,
     },
-    /// So many more writes of the load are acknowledged.
+    /// The load has reached `target` acknowledged writes.
     Acknowledged {
         load: String,
         target: usize,
     },
-    /// The watch was told nothing since the story heard of it last.
+    /// The watch has received nothing since the script last printed its events.
     Silent(String),
-    /// Their processes have ended.
+    /// The members' processes have exited.
     Ended(Vec<usize>),
 }
 
-impl Story {
-    pub(super) async fn wait(&mut self, line: &mut Line) -> Result<String> {
-        let limit = self.within(line)?.unwrap_or(PATIENCE);
+impl ScriptState {
+    pub(super) async fn wait(&mut self, line: &mut ScriptLine) -> Result<String> {
+        let limit = self.within(line)?.unwrap_or(CLUSTER_TIMEOUT);
         let what = line.next("what for")?;
         let condition = self.condition(&what, line)?;
         match &condition {
             Condition::Ended(nodes) => return self.ended(nodes, limit).await,
-            // Other states at the same place of the log are not waited for to become the same.
+            // Different states at the same log position are an error, so don't wait for them to converge.
             Condition::SameState(nodes) => {
                 self.named_cluster()?
                     .0
@@ -78,42 +78,43 @@ impl Story {
             }
             _ => {}
         }
-        let said = {
-            let story = &*self;
-            until_ok(&what, limit, async || story.look(&condition).await).await?
+        let text = {
+            let state = &*self;
+            until_ok(&what, limit, async || state.look(&condition).await).await?
         };
         if let Condition::Leader { among, names } = condition {
             self.name_leader(&among, &names).await?;
         }
-        Ok(said)
+        Ok(text)
     }
 
-    pub(super) async fn hold(&mut self, line: &mut Line) -> Result<String> {
+    pub(super) async fn hold(&mut self, line: &mut ScriptLine) -> Result<String> {
         let timeouts: u32 = line.next_number("for how many election timeouts")?;
         let what = line.next("what")?;
         let condition = self.condition(&what, line)?;
         let end = Instant::now() + timeouts * self.election_timeout;
-        let mut looks = interval(LOOK);
+        let mut looks = interval(POLL_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             looks.tick().await;
-            let said = self.look(&condition).await;
-            let said = said.with_context(|| format!("{what} does not hold"))?;
-            // The passing of time is the condition.
+            let text = self.look(&condition).await;
+            let text = text.with_context(|| format!("{what} does not hold"))?;
+            // The condition has held for the whole time.
             if Instant::now() >= end {
-                return Ok(format!("{said}, for {timeouts} election timeouts"));
+                return Ok(format!("{text}, for {timeouts} election timeouts"));
             }
         }
     }
 
-    fn condition(&mut self, what: &str, line: &mut Line) -> Result<Condition> {
+    fn condition(&mut self, what: &str, line: &mut ScriptLine) -> Result<Condition> {
         let condition = match what {
             "leader" => {
                 let names = line.take("as").unwrap_or_default();
                 let names = names.split([' ', ',']).filter(|name| !name.is_empty());
                 let names: Vec<String> = names.map(str::to_owned).collect();
                 let among = self.nodes(line)?;
-                // Old names would tell which of them it is.
+                // Rename either all of these members or none. If only some kept their old names, the transcript would
+                // reveal which member won, and that varies between runs.
                 ensure!(
                     names.is_empty() || names.len() == among.len(),
                     "as= gives new names to all {} or to none",
@@ -123,8 +124,8 @@ impl Story {
             }
             "leads" => {
                 let leader = line.next("who leads")?;
-                let leader = self.directory.names.node(&leader)?;
-                let followers = self.directory.names.nodes(&line.rest())?;
+                let leader = self.address_book.names.node(&leader)?;
+                let followers = self.address_book.names.nodes(&line.rest())?;
                 Condition::Leads(leader, followers)
             }
             "leaderless" => Condition::Leaderless(self.nodes(line)?),
@@ -136,15 +137,15 @@ impl Story {
             "ended" => Condition::Ended(self.nodes(line)?),
             "behind" => {
                 let (late, ahead) = (line.next("who lacks")?, line.next("who has purged")?);
-                let names = &self.directory.names;
+                let names = &self.address_book.names;
                 Condition::Behind(names.node(&late)?, names.node(&ahead)?)
             }
             "revision" => {
-                let node = self.directory.names.node(&line.next("whose")?)?;
+                let node = self.address_book.names.node(&line.next("whose")?)?;
                 Condition::Revision(node, line.next_number("the revision")?)
             }
             "there" | "gone" => Condition::There {
-                node: self.directory.names.node(&line.at()?)?,
+                node: self.address_book.names.node(&line.at()?)?,
                 key: line.next("the key")?,
                 is: what == "there",
             },
@@ -169,10 +170,7 @@ impl Story {
         Ok(condition)
     }
 
-    /// What is so, in words.
-    ///
-    /// # Errors
-    /// It is not so.
+    /// Checks the condition once, and describes it for the transcript.
     #[expect(clippy::too_many_lines, reason = "one arm for each condition")]
     async fn look(&self, condition: &Condition) -> Result<String> {
         let (cluster, names) = self.named_cluster()?;
@@ -181,11 +179,11 @@ impl Story {
                 let all: Vec<usize> = followers.iter().copied().chain([*leader]).collect();
                 let leads = leading(cluster, &all).await?;
                 ensure!(leads == *leader, "{} leads", names.name(leads));
-                let mut said = format!("{} leads", names.name(*leader));
+                let mut text = format!("{} leads", names.name(*leader));
                 if !followers.is_empty() {
-                    said = format!("{said} {}", names.list(followers));
+                    text = format!("{text} {}", names.list(followers));
                 }
-                Ok(said)
+                Ok(text)
             }
             Condition::Leader { among, .. } => {
                 leading(cluster, among).await?;
@@ -210,7 +208,7 @@ impl Story {
             }
             Condition::Serves(nodes) => {
                 for node in nodes {
-                    let read = cluster.door(*node, GLANCE)?.get("serves").await;
+                    let read = cluster.client(*node, CHECK_TIMEOUT)?.get("serves").await;
                     read.with_context(|| names.name(*node))?;
                 }
                 Ok(format!(
@@ -249,7 +247,7 @@ impl Story {
                 Ok(format!("{} has revision {revision}", names.name(*node)))
             }
             Condition::There { node, key, is } => {
-                let read = cluster.door(*node, GLANCE)?.get(key.clone()).await;
+                let read = cluster.client(*node, CHECK_TIMEOUT)?.get(key.clone()).await;
                 let (_, found) = read.with_context(|| names.name(*node))?;
                 ensure!(found.is_some() == *is, "{key}: {}", found.is_some());
                 Ok(format!("{key} is {}", if *is { "there" } else { "gone" }))
@@ -276,31 +274,31 @@ impl Story {
     async fn ended(&mut self, nodes: &[usize], limit: Duration) -> Result<String> {
         for node in nodes {
             let member = self.cluster()?.member(*node)?;
-            // Fine if it has ended already.
+            // The process may have exited already.
             if member.pid().is_some() {
                 process::exit_status(member, limit).await?;
             }
         }
-        Ok(format!("{}: ended", self.directory.names.list(nodes)))
+        Ok(format!("{}: ended", self.address_book.names.list(nodes)))
     }
 
-    /// The leader gets the first of the names, the others of `among` the rest, by number.
+    /// Gives the first name to the leader, and the rest to the other members of `among` in node order.
     async fn name_leader(&mut self, among: &[usize], given: &[String]) -> Result<()> {
         let Some((first, rest)) = given.split_first() else {
             return Ok(());
         };
         let (cluster, _) = self.named_cluster()?;
-        let leads = cluster.wait_leader(among, PATIENCE).await?;
-        self.directory.names.give(first, leads);
+        let leads = cluster.wait_leader(among, CLUSTER_TIMEOUT).await?;
+        self.address_book.names.give(first, leads);
         let others = among.iter().filter(|node| **node != leads);
         for (name, node) in rest.iter().zip(others) {
-            self.directory.names.give(name, *node);
+            self.address_book.names.give(name, *node);
         }
         Ok(())
     }
 
-    /// `mark [NAMES]`: remembers their terms.
-    pub(super) async fn set_mark(&mut self, line: &mut Line) -> Result<String> {
+    /// `mark [NAMES]`: records the members' terms.
+    pub(super) async fn set_mark(&mut self, line: &mut ScriptLine) -> Result<String> {
         let nodes = self.nodes(line)?;
         line.finish()?;
         let mut terms = BTreeMap::new();
@@ -311,9 +309,9 @@ impl Story {
         Ok("remembered".to_owned())
     }
 
-    /// `elections [NAMES]`: whether any of them knows a later term than the remembered ones. None may have
-    /// gone back behind its own.
-    pub(super) async fn elections(&mut self, line: &mut Line) -> Result<String> {
+    /// `elections [NAMES]`: reports whether any of the members has a later term than those recorded by `mark`. Fails if
+    /// a member's term has decreased.
+    pub(super) async fn elections(&mut self, line: &mut ScriptLine) -> Result<String> {
         let nodes = self.nodes(line)?;
         line.finish()?;
         let before = self.mark.values().max();
@@ -340,13 +338,10 @@ impl Story {
 }
 
 async fn look(cluster: &Cluster, node: usize) -> Result<Observation> {
-    cluster.observer(node)?.look(false, GLANCE).await
+    cluster.observer(node)?.observe(false, CHECK_TIMEOUT).await
 }
 
-/// Who of them leads and is followed by the others.
-///
-/// # Errors
-/// None leads.
+/// The member of `among` that leads. Fails unless the others follow it.
 async fn leading(cluster: &Cluster, among: &[usize]) -> Result<usize> {
     let mut seen = Vec::new();
     for node in among {
@@ -360,8 +355,7 @@ async fn leading(cluster: &Cluster, among: &[usize]) -> Result<usize> {
     Ok(*node)
 }
 
-/// # Errors
-/// They have applied different positions, or hold different states.
+/// Fails unless the nodes have applied the same log position and hold the same state.
 async fn same_state(cluster: &Cluster, nodes: &[usize]) -> Result<()> {
     let mut first = None;
     for node in nodes {

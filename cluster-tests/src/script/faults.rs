@@ -1,22 +1,22 @@
-//! The commands of a story that do something to links and processes.
+//! Script commands that inject faults into links and processes.
 
-use super::line::Line;
-use super::story::Story;
+use super::line::ScriptLine;
+use super::state::ScriptState;
 use crate::cluster::link_state::{Cut, LinkState, LinkStates};
-use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::cluster::program;
 use crate::cluster::topology::Topology;
 use crate::schedule::effect::effect;
-use crate::schedule::fault::{Fault, Shape, in_words};
+use crate::schedule::fault::{Fault, Shape, describe_link};
 use crate::schedule::roles::Roles;
 use crate::wait::until_ok;
 use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 
-impl Story {
-    /// `cut "leader | f1 f2"`, `cut shape=bridge`; [how=drop|reset|new-only]. What is cut stays so, unless
-    /// this is `instead` of it.
-    pub(super) fn cut(&mut self, line: &mut Line) -> Result<String> {
+impl ScriptState {
+    /// `cut "leader | f1 f2"` or `cut shape=bridge`, with `[how=drop|reset|new-only]`: partitions the network. Earlier
+    /// partitions remain, unless the line has `instead`.
+    pub(super) fn cut(&mut self, line: &mut ScriptLine) -> Result<String> {
         let how = match line.take("how").as_deref() {
             None | Some("drop") => Cut::Drop,
             Some("reset") => Cut::Reset,
@@ -40,10 +40,10 @@ impl Story {
         let cluster = self.cluster()?;
         let links = before.and(&LinkStates::cut(topology.cuts(), how));
         cluster.set_links(&links)?;
-        Ok(self.directory.names.cuts(&topology))
+        Ok(self.address_book.names.cuts(&topology))
     }
 
-    /// A shape of the schedules', with the roles as they are named.
+    /// Resolves one of the schedules' partition shapes, using the member named `leader` as the leader.
     fn shape(&self, name: &str) -> Result<Topology> {
         let shape: Shape = serde_json::from_value(Value::String(name.to_owned()))
             .with_context(|| format!("there is no shape {name:?}"))?;
@@ -56,21 +56,21 @@ impl Story {
             how: Cut::Drop,
         };
         let world = effect(&fault, &Roles::in_order(order), 0, 1)?;
-        let ways = world.links.ways();
+        let ways = world.links.faulty_links();
         Ok(ways.fold(Topology::healed(), |topology, (from, to, _)| {
             topology.and_one_way(from, to)
         }))
     }
 
-    pub(super) fn heal(&mut self, line: &mut Line) -> Result<String> {
+    pub(super) fn heal(&mut self, line: &mut ScriptLine) -> Result<String> {
         line.finish()?;
         self.cluster()?.set_links(&LinkStates::clear())?;
         Ok("every link is open".to_owned())
     }
 
-    /// `links [NAMES] delay= jitter= (ms) loss= (per mille) rate= (bytes/s) largest= (bytes)`: the links
-    /// from and to these members, in addition to what is.
-    pub(super) fn links(&mut self, line: &mut Line) -> Result<String> {
+    /// `links [NAMES] delay= jitter= (ms) loss= (per mille) rate= (bytes/s) largest= (bytes)`: degrades the links from
+    /// and to these members, in addition to existing faults.
+    pub(super) fn links(&mut self, line: &mut ScriptLine) -> Result<String> {
         let quality = LinkState {
             cut: None,
             delay_ms: line.number("delay")?.unwrap_or(0),
@@ -94,17 +94,17 @@ impl Story {
             }
         }
         cluster.set_links(&links)?;
-        let who = self.directory.names.list(&struck);
-        Ok(format!("links of {who}: {}", in_words(&quality)))
+        let who = self.address_book.names.list(&struck);
+        Ok(format!("links of {who}: {}", describe_link(&quality)))
     }
 
-    /// `flap NAME times=N`: cut off until it knows that it has no leader, healed until it follows one, so
-    /// many times.
-    pub(super) async fn flap(&mut self, line: &mut Line) -> Result<String> {
+    /// `flap NAME times=N`: cuts the member off until it reports no leader, then reconnects it until it follows one.
+    /// Repeats this N times.
+    pub(super) async fn flap(&mut self, line: &mut ScriptLine) -> Result<String> {
         let name = line.next("who flaps")?;
         let times: usize = line.number("times")?.context("flap NAME times=N")?;
         line.finish()?;
-        let node = self.directory.names.node(&name)?;
+        let node = self.address_book.names.node(&name)?;
         let cluster = self.cluster()?;
         let alone = Topology::isolated(node, cluster.node_count());
         for _ in 0..times {
@@ -119,21 +119,21 @@ impl Story {
     }
 
     /// `kill|boot|restart|pause|resume|power-cut|lose-disk|retire NAMES`
-    pub(super) fn strike(&mut self, line: &mut Line) -> Result<String> {
+    pub(super) fn strike(&mut self, line: &mut ScriptLine) -> Result<String> {
         let verb = line.verb.clone();
         let named = line.rest();
         ensure!(!named.is_empty(), "{verb} whom? A name, or all");
         let nodes = if named == ["all"] {
             self.named_cluster()?.0.nodes().collect()
         } else {
-            self.directory.names.nodes(&named)?
+            self.address_book.names.nodes(&named)?
         };
         line.finish()?;
-        let who = self.directory.names.list(&nodes);
+        let who = self.address_book.names.list(&nodes);
         let mut random = self.random.clone();
         let cluster = self.cluster()?;
         if let "kill" | "lose-disk" | "restart" = verb.as_str() {
-            // Every signal first: killed together, they do not see each other die.
+            // Send all signals first, so that members killed together don't see each other die.
             for node in &nodes {
                 cluster.member(*node)?.signal_kill();
             }
@@ -175,19 +175,19 @@ impl Story {
         Ok(format!("{who}: {what}"))
     }
 
-    /// `enlist NAME`: a member to be added, and started afterwards.
-    pub(super) async fn enlist(&mut self, line: &mut Line) -> Result<String> {
+    /// `enlist NAME`: prepares a new member, which the script can then add and start.
+    pub(super) async fn prepare_member(&mut self, line: &mut ScriptLine) -> Result<String> {
         let name = line.next("the new member's name")?;
         line.finish()?;
         ensure!(
-            self.directory.names.node(&name).is_err(),
+            self.address_book.names.node(&name).is_err(),
             "there is a {name} already"
         );
         let cluster = self.cluster()?;
-        let node = cluster.enlist().await?;
+        let node = cluster.prepare_member().await?;
         let url = cluster.peer_url(node);
-        self.directory.urls.insert(node, url);
-        self.directory.names.give(&name, node);
+        self.address_book.urls.insert(node, url);
+        self.address_book.names.give(&name, node);
         Ok(format!("{name} has a place to run"))
     }
 }
@@ -196,7 +196,7 @@ async fn has_leader(cluster: &Cluster, node: usize, expected: bool) -> Result<()
     let what = if expected { "a leader" } else { "no leader" };
     until_ok(
         format!("member {node} to name {what}"),
-        PATIENCE,
+        CLUSTER_TIMEOUT,
         async || {
             let seen = cluster.observe(node, false).await?;
             ensure!(

@@ -1,4 +1,4 @@
-//! The words of one line of a script, taken one after another; what is left over is an error.
+//! The words of one script line. Commands consume them one at a time, and leftover words are an error.
 
 use anyhow::{Context as _, Result, bail, ensure};
 use goldenscript::{Argument, Command};
@@ -8,16 +8,14 @@ use std::str::FromStr;
 
 /// `at: verb word word key=value key=value`
 #[derive(Clone, Debug, Default)]
-pub struct Line {
+pub struct ScriptLine {
     pub verb: String,
     at: Option<String>,
     positional: VecDeque<String>,
     keyed: BTreeMap<String, String>,
 }
 
-impl Line {
-    /// # Errors
-    /// A key is given twice.
+impl ScriptLine {
     pub fn of(command: &Command) -> Result<Self> {
         let mut line = Self {
             verb: command.name.clone(),
@@ -37,18 +35,12 @@ impl Line {
     }
 
     /// The next word becomes the verb: "unanswered get a" is "get a".
-    ///
-    /// # Errors
-    /// There is none.
     pub fn inner(&mut self) -> Result<()> {
         self.verb = self.next("what to do")?;
         Ok(())
     }
 
-    /// The member that is asked: the word before the colon.
-    ///
-    /// # Errors
-    /// No member is named.
+    /// The member to send the request to, which is the word before the colon.
     pub fn at(&mut self) -> Result<String> {
         let verb = &self.verb;
         self.at
@@ -57,18 +49,12 @@ impl Line {
     }
 
     /// The next word.
-    ///
-    /// # Errors
-    /// There is none; `what` says what is missing.
     pub fn next(&mut self, what: &str) -> Result<String> {
         let word = self.positional.pop_front();
         word.with_context(|| format!("{}: {what} is missing", self.verb))
     }
 
-    /// The next word, a number.
-    ///
-    /// # Errors
-    /// There is none, or it is something else.
+    /// Parses the next word as a number.
     pub fn next_number<T>(&mut self, what: &str) -> Result<T>
     where
         T: FromStr<Err: Display>,
@@ -77,27 +63,24 @@ impl Line {
         parse(what, &word)
     }
 
-    /// All words that are left.
+    /// Takes all remaining words.
     pub fn rest(&mut self) -> Vec<String> {
         std::mem::take(&mut self.positional).into()
     }
 
-    /// Whether `word` is among those that are left; it is taken.
+    /// Removes `word` from the remaining words, and returns whether it was there.
     pub fn flag(&mut self, word: &str) -> bool {
         let before = self.positional.len();
         self.positional.retain(|other| other != word);
         self.positional.len() < before
     }
 
-    /// What `key=` is set to.
+    /// Takes the value of `key=`.
     pub fn take(&mut self, key: &str) -> Option<String> {
         self.keyed.remove(key)
     }
 
-    /// The number that `key=` is set to.
-    ///
-    /// # Errors
-    /// It is something else.
+    /// Takes the value of `key=` as a number.
     pub fn number<T>(&mut self, key: &str) -> Result<Option<T>>
     where
         T: FromStr<Err: Display>,
@@ -105,8 +88,7 @@ impl Line {
         self.take(key).map(|text| parse(key, &text)).transpose()
     }
 
-    /// # Errors
-    /// A word is left that the command does not know.
+    /// Fails if the line has words that the command did not use.
     pub fn finish(&mut self) -> Result<()> {
         let verb = &self.verb;
         if let Some(word) = self.positional.front() {
@@ -135,18 +117,18 @@ mod tests {
     use super::*;
     use std::error::Error;
 
-    /// Takes the words of every line, by way of the script's own parser.
+    /// Collects the lines that goldenscript's parser produces.
     #[derive(Default)]
-    struct Reader(Vec<Result<Line>>);
+    struct Reader(Vec<Result<ScriptLine>>);
 
     impl goldenscript::Runner for Reader {
         fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
-            self.0.push(Line::of(command));
+            self.0.push(ScriptLine::of(command));
             Ok(String::new())
         }
     }
 
-    fn line(text: &str) -> Line {
+    fn line(text: &str) -> ScriptLine {
         let mut reader = Reader::default();
         goldenscript::generate(&mut reader, &format!("{text}\n---\n")).unwrap();
         reader.0.remove(0).unwrap()
@@ -165,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_understood_is_an_error() {
+    fn unused_or_missing_words_are_errors() {
         for (text, error) in [
             ("get a", "does not know what to do with \"a\""),
             ("get b=", "does not know b="),

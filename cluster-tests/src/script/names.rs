@@ -1,18 +1,18 @@
-//! Who is who: a story speaks of roles, never of numbers, ports or pids.
+//! Member names. A script refers to members by role, never by number, port or process ID.
 
 use crate::cluster::topology::Topology;
 use anyhow::{Context as _, Result};
 use std::collections::BTreeSet;
 
-/// Names of members, in the order in which they were given. A member is called by the last that it was
-/// given; the earlier ones are understood too.
+/// Member names, in the order of assignment. Output uses a member's latest name, but its earlier names remain valid as
+/// input.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
     given: Vec<(String, usize)>,
 }
 
 impl Names {
-    /// The leader is `leader`, the others are `f1`, `f2`, ... by number.
+    /// Names the leader `leader`, and the others `f1`, `f2`, ... in node order.
     pub fn of(leader: usize, members: &[usize]) -> Self {
         let mut names = Self::default();
         names.give("leader", leader);
@@ -23,14 +23,12 @@ impl Names {
         names
     }
 
-    /// From now on `name` means `node`, and no other.
+    /// Binds `name` to `node`, replacing any earlier binding of that name.
     pub fn give(&mut self, name: &str, node: usize) {
         self.given.retain(|(given, _)| given != name);
         self.given.push((name.to_owned(), node));
     }
 
-    /// # Errors
-    /// No member has this name.
     pub fn node(&self, name: &str) -> Result<usize> {
         let given = self.given.iter().find(|(given, _)| given == name);
         let known = || {
@@ -42,8 +40,6 @@ impl Names {
             .1)
     }
 
-    /// # Errors
-    /// One of the names is no member's.
     pub fn nodes(&self, names: &[String]) -> Result<Vec<usize>> {
         names.iter().map(|name| self.node(name)).collect()
     }
@@ -53,8 +49,8 @@ impl Names {
         given.map_or_else(|| format!("member {node}"), |(name, _)| name.clone())
     }
 
-    /// By what everybody is called now, in the order in which it was given: that of roles, while numbers
-    /// are chance.
+    /// Each member's current name, in the order of assignment. That order follows the roles, whereas node numbers vary
+    /// between runs.
     fn called(&self) -> impl Iterator<Item = (&str, usize)> {
         let given = self.given.iter().enumerate();
         let latest = given.filter(|(at, (_, node))| {
@@ -64,17 +60,14 @@ impl Names {
         latest.map(|(_, (name, node))| (name.as_str(), *node))
     }
 
-    /// "leader, f1"
+    /// Formats the names of `nodes`, such as "leader, f1".
     pub fn list(&self, nodes: &[usize]) -> String {
         let called = self.called().filter(|(_, node)| nodes.contains(node));
         called.map(|(name, _)| name).collect::<Vec<_>>().join(", ")
     }
 
-    /// Reads a topology by names: "leader | f1 f2", "f1 f2 > leader"; between names there may be spaces
-    /// or commas ([`crate::cluster::topology`] has the rest of the language).
-    ///
-    /// # Errors
-    /// The text is no topology, or has a name that is no member's.
+    /// Parses a topology with member names, such as "leader | f1 f2" or "f1 f2 > leader". Names are separated by spaces
+    /// or commas. See [`crate::cluster::topology`] for the full syntax.
     pub fn topology(&self, text: &str) -> Result<Topology> {
         let mut numbers = String::new();
         let spaced = text
@@ -95,7 +88,7 @@ impl Names {
         Topology::parse(&numbers, most)
     }
 
-    /// "leader --x-- f1, f1 --x-> f2"
+    /// Formats the blocked links, such as "leader --x-- f1, f1 --x-> f2".
     pub fn cuts(&self, topology: &Topology) -> String {
         let mut said = BTreeSet::new();
         let mut links = Vec::new();
@@ -122,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roles_are_bound_by_number() {
+    fn followers_are_named_in_node_order() {
         let mut names = Names::of(2, &[1, 2, 3]);
         assert_eq!(names.node("leader").unwrap(), 2);
         assert_eq!(names.node("f2").unwrap(), 3);
@@ -139,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_topology_is_read_and_told_by_roles() {
+    fn topology_is_parsed_and_printed_with_role_names() {
         let names = Names::of(2, &[1, 2, 3]);
         let told = |text: &str| names.cuts(&names.topology(text).unwrap());
         assert_eq!(told("leader"), "leader --x-- f1, leader --x-- f2");

@@ -1,53 +1,53 @@
-//! Runs a story for goldenscript, which reads its lines and compares what they print.
+//! Connects scripts to goldenscript, which parses their lines and compares their output.
 
-use super::line::Line;
-use super::story::Story;
+use super::line::ScriptLine;
+use super::state::ScriptState;
 use goldenscript::{Command, Runner};
 use std::error::Error;
 use std::path::PathBuf;
 use tokio::runtime::Handle;
 
-/// Lines that explain how it came to that.
+/// How many transcript lines are shown as context for an error.
 const LAST_LINES: usize = 8;
 
-/// Runs one story.
-pub struct StoryRunner {
+/// Runs one script.
+pub struct ScriptRunner {
     runtime: Handle,
-    story: Story,
-    /// The transcript so far, for a story that breaks off.
-    told: Vec<String>,
+    story: ScriptState,
+    /// The transcript so far, in case the script aborts.
+    transcript: Vec<String>,
 }
 
-impl StoryRunner {
+impl ScriptRunner {
     /// Data and logs go to `dir`.
     pub fn new(runtime: Handle, dir: PathBuf) -> Self {
         Self {
             runtime,
-            story: Story::new(dir),
-            told: Vec::new(),
+            story: ScriptState::new(dir),
+            transcript: Vec::new(),
         }
     }
 
     /// The last lines of the transcript.
     pub fn last_lines(&self) -> &[String] {
-        let begin = self.told.len().saturating_sub(LAST_LINES);
-        self.told.get(begin..).unwrap_or_default()
+        let begin = self.transcript.len().saturating_sub(LAST_LINES);
+        self.transcript.get(begin..).unwrap_or_default()
     }
 }
 
-/// With all that led to it.
+/// Flattens an error and its causes into one message.
 fn plain(error: &anyhow::Error) -> Box<dyn Error> {
     format!("{error:#}").into()
 }
 
-impl Runner for StoryRunner {
+impl Runner for ScriptRunner {
     fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
-        let mut line = Line::of(command).map_err(|error| plain(&error))?;
+        let mut line = ScriptLine::of(command).map_err(|error| plain(&error))?;
         let performed = self.runtime.block_on(self.story.perform(&mut line));
-        if let Ok(told) = &performed {
+        if let Ok(output) = &performed {
             let number = command.line_number;
-            let lines = told.lines().map(|line| format!("line {number}: {line}"));
-            self.told.extend(lines);
+            let lines = output.lines().map(|line| format!("line {number}: {line}"));
+            self.transcript.extend(lines);
         }
         performed.map_err(|error| {
             let dir = self.story.dir().display().to_string();
@@ -61,9 +61,9 @@ impl Runner for StoryRunner {
     }
 }
 
-impl Drop for StoryRunner {
+impl Drop for ScriptRunner {
     fn drop(&mut self) {
-        // Of a story that broke off: links and loads end within the runtime that they began in.
+        // If the script aborted, its links and loads must be dropped inside the runtime that started them.
         let _inside = self.runtime.enter();
         self.story.abandon();
     }

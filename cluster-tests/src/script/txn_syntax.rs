@@ -1,4 +1,4 @@
-//! Comparisons and acts of a transaction, as a script writes them.
+//! The script syntax for a transaction's comparisons and operations.
 //!
 //! ```text
 //! a=1 and version(a)!=0 and create(jobs/1)=5 and mod(a)<9
@@ -8,15 +8,11 @@
 use crate::history::call::{Act, Compare, Range, Relation, Target};
 use anyhow::{Context as _, Result, bail};
 
-/// # Errors
-/// One is no comparison.
 pub fn compares(text: &str) -> Result<Vec<Compare>> {
     let parts = text.split(" and ").map(str::trim);
     parts.filter(|part| !part.is_empty()).map(compare).collect()
 }
 
-/// # Errors
-/// One is no act.
 pub fn acts(text: &str) -> Result<Vec<Act>> {
     let parts = text.split(';').map(str::trim);
     parts.filter(|part| !part.is_empty()).map(act).collect()
@@ -82,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_read_reads_aloud_the_same() {
+    fn parsed_transactions_print_as_written() {
         let text = "a=1 and mod(a)<9 and create(jobs/1)!=0 and version(b)>2";
         let read = compares(text).unwrap();
         let aloud: Vec<String> = read.iter().map(Compare::to_string).collect();
@@ -94,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_neither_is_an_error() {
+    fn malformed_comparisons_and_operations_are_errors() {
         for text in ["a", "mod(a)=x", "a!1", "version(a)="] {
             assert!(compares(text).is_err(), "{text}");
         }

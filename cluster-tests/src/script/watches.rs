@@ -1,10 +1,10 @@
-//! Watches of a story: opened once, told in the story's own time.
+//! A script's watches. They collect events in the background, and print them when the script asks.
 
-use super::line::Line;
-use super::question::range;
-use super::story::{Story, unknown};
-use crate::door::Door;
-use crate::wait::{Look, until};
+use super::line::ScriptLine;
+use super::request::range;
+use super::state::{ScriptState, unknown};
+use crate::member_client::MemberClient;
+use crate::wait::{Attempt, until};
 use crate::workload::wire::pair;
 use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
@@ -22,29 +22,29 @@ use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A watch and what it was told.
+/// A watch and the events it has received.
 pub struct Watch {
-    heard: Arc<Mutex<Heard>>,
-    /// Events that the story has told.
-    told: usize,
+    received: Arc<Mutex<Received>>,
+    /// The number of events that the script has printed.
+    printed: usize,
     task: JoinHandle<()>,
     /// The stream lives as long as this sender does.
     _requests: mpsc::Sender<WatchRequest>,
 }
 
 #[derive(Default)]
-struct Heard {
+struct Received {
     events: Vec<Event>,
-    /// Places of events whose revision had begun in an earlier response: no fragments are asked for, so
-    /// that must not be.
+    /// The indexes of events that continue a revision from an earlier response. Any such event is a server bug, because
+    /// the watch doesn't request fragments.
     pieces: BTreeSet<usize>,
-    /// Why nothing more comes.
+    /// Why the stream ended.
     end: Option<String>,
 }
 
-impl Heard {
+impl Received {
     fn take(&mut self, events: Vec<Event>) {
         let first = events.first().and_then(|event| event.kv.as_ref());
         if first.is_some_and(|kv| kv.mod_revision == self.revision()) {
@@ -67,68 +67,68 @@ impl Drop for Watch {
 }
 
 impl Watch {
-    /// Opens it, and waits until the member has taken it.
-    async fn open(mut door: Door, create: WatchCreateRequest) -> Result<Self> {
+    /// Opens the watch, and waits until the member has created it.
+    async fn open(mut client: MemberClient, create: WatchCreateRequest) -> Result<Self> {
         let (requests, queue) = mpsc::channel(1);
         let request = WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
         requests.send(request).await.context("ask for the watch")?;
-        let opening = door.watch.watch(ReceiverStream::new(queue));
-        let opened = timeout(PATIENCE, opening).await.context("no answer")?;
+        let opening = client.watch.watch(ReceiverStream::new(queue));
+        let opened = timeout(TIMEOUT, opening).await.context("no answer")?;
         let mut responses = opened.context("open the watch")?.into_inner();
-        let first = timeout(PATIENCE, responses.message()).await;
+        let first = timeout(TIMEOUT, responses.message()).await;
         let first = first.context("no answer")?.context("the stream")?;
         let first = first.context("the stream ended")?;
         ensure!(first.created, "the first response creates nothing");
-        let heard = Arc::new(Mutex::new(Heard::default()));
+        let received = Arc::new(Mutex::new(Received::default()));
         Ok(Self {
-            heard: Arc::clone(&heard),
-            told: 0,
-            task: tokio::spawn(hear(responses, heard)),
+            received: Arc::clone(&received),
+            printed: 0,
+            task: tokio::spawn(receive(responses, received)),
             _requests: requests,
         })
     }
 
-    /// Whether there is something that the story has not told.
+    /// Whether the stream has ended or has events that the script hasn't printed.
     pub fn has_news(&self) -> bool {
-        let heard = self.heard.lock();
-        heard.events.len() > self.told || heard.end.is_some()
+        let received = self.received.lock();
+        received.events.len() > self.printed || received.end.is_some()
     }
 
     async fn wait(
         &self,
         what: &str,
         limit: Duration,
-        ready: impl Fn(&Heard) -> bool,
+        ready: impl Fn(&Received) -> bool,
     ) -> Result<()> {
         until(what, limit, async || {
-            let heard = self.heard.lock();
-            if ready(&heard) {
-                return Look::Ready(());
+            let received = self.received.lock();
+            if ready(&received) {
+                return Attempt::Ready(());
             }
-            let (count, revision) = (heard.events.len(), heard.revision());
-            Look::NotYet(format!(
+            let (count, revision) = (received.events.len(), received.revision());
+            Attempt::NotYet(format!(
                 "{count} events, up to revision {revision}; end: {:?}",
-                heard.end
+                received.end
             ))
         })
         .await
     }
 }
 
-async fn hear(mut responses: Streaming<WatchResponse>, heard: Arc<Mutex<Heard>>) {
+async fn receive(mut responses: Streaming<WatchResponse>, received: Arc<Mutex<Received>>) {
     loop {
         let end = match responses.message().await {
             Ok(Some(response)) if response.canceled => Some(cancelled(&response)),
             Ok(Some(response)) => {
-                heard.lock().take(response.events);
+                received.lock().take(response.events);
                 None
             }
             Ok(None) | Err(_) => Some("the stream broke".to_owned()),
         };
         if end.is_some() {
-            heard.lock().end = end;
+            received.lock().end = end;
             return;
         }
     }
@@ -145,7 +145,7 @@ fn cancelled(response: &WatchResponse) -> String {
     text
 }
 
-/// "put a=1 @2, was a=0 @1"
+/// Formats an event, such as "put a=1 @2, was a=0 @1".
 fn in_words(event: &Event) -> String {
     let kv = event.kv.clone().map(pair).unwrap_or_default();
     let mut text = match event.r#type() {
@@ -158,9 +158,9 @@ fn in_words(event: &Event) -> String {
     text
 }
 
-impl Story {
+impl ScriptState {
     /// `f1: watch NAME KEY [prefix] [previous] [from=REVISION]`
-    pub(super) async fn watch(&mut self, line: &mut Line) -> Result<String> {
+    pub(super) async fn watch(&mut self, line: &mut ScriptLine) -> Result<String> {
         let name = line.next("the watch's name")?;
         let range = range(line)?;
         let end = range.end.unwrap_or_default();
@@ -173,9 +173,9 @@ impl Story {
         };
         let at = line.at()?;
         line.finish()?;
-        // The deadline would be the stream's.
-        let door = self.door(&at, Duration::from_secs(3600))?;
-        let watch = Watch::open(door, create).await?;
+        // The client's deadline applies to the whole stream.
+        let client = self.client(&at, Duration::from_secs(3600))?;
+        let watch = Watch::open(client, create).await?;
         ensure!(
             !self.watches.contains_key(&name),
             "there is a {name} already"
@@ -184,10 +184,10 @@ impl Story {
         Ok("watching".to_owned())
     }
 
-    /// `told NAME to=REVISION` or `told NAME end`: what it was told since it told last.
-    pub(super) async fn told(&mut self, line: &mut Line) -> Result<String> {
+    /// `told NAME to=REVISION` or `told NAME end`: prints the events received since the last such command.
+    pub(super) async fn told(&mut self, line: &mut ScriptLine) -> Result<String> {
         let name = line.next("the watch")?;
-        let limit = self.within(line)?.unwrap_or(PATIENCE);
+        let limit = self.within(line)?.unwrap_or(TIMEOUT);
         let end = line.flag("end");
         let to: Option<i64> = line.number("to")?;
         line.finish()?;
@@ -198,51 +198,51 @@ impl Story {
             (Some(to), false) => {
                 let what = format!("{name} to be told of revision {to}");
                 watch
-                    .wait(&what, limit, |heard| heard.revision() >= to)
+                    .wait(&what, limit, |received| received.revision() >= to)
                     .await?;
             }
             (None, true) => {
                 let what = format!("the end of {name}");
                 watch
-                    .wait(&what, limit, |heard| heard.end.is_some())
+                    .wait(&what, limit, |received| received.end.is_some())
                     .await?;
             }
             _ => bail!("told NAME to=REVISION, or told NAME end"),
         }
-        let heard = watch.heard.lock();
+        let received = watch.received.lock();
         let mut lines = Vec::new();
-        for (at, event) in heard.events.iter().enumerate().skip(watch.told) {
-            let piece = heard.pieces.contains(&at);
+        for (at, event) in received.events.iter().enumerate().skip(watch.printed) {
+            let piece = received.pieces.contains(&at);
             let note = if piece { ", in another response" } else { "" };
             lines.push(format!("{}{note}", in_words(event)));
         }
-        watch.told = heard.events.len();
-        lines.extend(heard.end.clone().filter(|_| end));
+        watch.printed = received.events.len();
+        lines.extend(received.end.clone().filter(|_| end));
         let lines = lines.iter().map(|line| format!("{name}: {line}"));
         Ok(lines.collect::<Vec<_>>().join("\n"))
     }
 
-    /// `f1: complete NAME from=REVISION`: in a store where every revision changes one key that is
-    /// watched, it was told all up to the store's latest, each once and in order.
-    pub(super) async fn complete(&mut self, line: &mut Line) -> Result<String> {
+    /// `f1: complete NAME from=REVISION`: checks that the watch received every revision up to the latest, once and in
+    /// order. Every revision in the store must change exactly one watched key.
+    pub(super) async fn complete(&mut self, line: &mut ScriptLine) -> Result<String> {
         let name = line.next("the watch")?;
         let from: i64 = line.number("from")?.context("complete NAME from=N")?;
-        let limit = self.within(line)?.unwrap_or(PATIENCE);
+        let limit = self.within(line)?.unwrap_or(TIMEOUT);
         let at = line.at()?;
         line.finish()?;
-        let read = self.door(&at, PATIENCE)?.get("complete").await;
+        let read = self.client(&at, TIMEOUT)?.get("complete").await;
         let (latest, _) = read.context("the latest revision")?;
         let Some(watch) = self.watches.get_mut(&name) else {
             return unknown("watch", &name);
         };
         let what = format!("{name} to be told of revision {latest}");
         watch
-            .wait(&what, limit, |heard| heard.revision() >= latest)
+            .wait(&what, limit, |received| received.revision() >= latest)
             .await?;
-        let heard = watch.heard.lock();
-        let told = heard.events.iter().filter_map(|event| event.kv.as_ref());
+        let received = watch.received.lock();
+        let told = received.events.iter().filter_map(|event| event.kv.as_ref());
         let told: Vec<i64> = told.map(|kv| kv.mod_revision).collect();
-        watch.told = heard.events.len();
+        watch.printed = received.events.len();
         let expected: Vec<i64> = (from..=latest).collect();
         if told == expected {
             return Ok(format!(

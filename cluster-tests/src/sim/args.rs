@@ -1,6 +1,6 @@
-//! The arguments of a run beside its seed: the same for `cluster-tests sim` and for the simulator's process.
+//! A run's arguments other than its seed, shared by `cluster-tests sim` and the simulator process.
 
-use super::swarm::{Wishes, draw};
+use super::swarm::{Overrides, draw};
 use super::world::Setup;
 use crate::run::plan::Plan;
 use crate::schedule::Schedule;
@@ -8,31 +8,34 @@ use crate::workload::Workload;
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 
-/// What is not drawn from the seed but given.
+/// Settings that override what the seed would choose.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct RunArgs {
-    /// Members (default: drawn; 3, 5 or 7).
+    /// The number of members (default: 3, 5 or 7, chosen by the seed).
     #[arg(long)]
     pub nodes: Option<usize>,
-    /// Only these (default: drawn).
+    /// Run only these workloads (default: chosen by the seed).
     #[arg(long, value_enum, value_delimiter = ',')]
     pub workload: Vec<Workload>,
-    /// Only these (default: drawn).
+    /// Inject only these faults (default: chosen by the seed).
     #[arg(long, value_delimiter = ',')]
     pub nemesis: Vec<String>,
-    /// Operations a second, all clients together (default: drawn).
+    /// Total operations per second across all clients (default: chosen by the seed).
     #[arg(long)]
     pub rate: Option<u32>,
     /// Give the members an archive, and restore from it (default: every fourth seed).
     #[arg(long)]
     pub archive: bool,
-    /// A schedule that was recorded, here or on real processes, instead of one from the seed.
+    /// Play a life story instead: clusters are lost and restored from their archive, one after another.
+    #[arg(long, conflicts_with_all = ["nodes", "workload", "nemesis", "rate", "archive", "schedule"])]
+    pub life_story: bool,
+    /// Replay the fault schedule in this file instead of generating one. It can come from a simulated or a real run.
     #[arg(long, conflicts_with = "nemesis")]
     pub schedule: Option<PathBuf>,
 }
 
 impl RunArgs {
-    /// As they are typed: `--nodes 5 --workload bank,lock`.
+    /// The arguments in command-line form: `--nodes 5 --workload bank,lock`.
     pub fn words(&self) -> Vec<String> {
         let mut words = Vec::new();
         let mut add = |flag: &str, value: String| words.extend([flag.to_owned(), value]);
@@ -53,13 +56,11 @@ impl RunArgs {
             add("--schedule", file.display().to_string());
         }
         words.extend(self.archive.then(|| "--archive".to_owned()));
+        words.extend(self.life_story.then(|| "--life-story".to_owned()));
         words
     }
 
     /// The recorded schedule, if one was asked for.
-    ///
-    /// # Errors
-    /// It cannot be read, or is for another number of members than was asked for.
     pub fn recorded(&self) -> Result<Option<Schedule>> {
         let recorded = self.schedule.as_ref();
         recorded
@@ -67,15 +68,11 @@ impl RunArgs {
             .transpose()
     }
 
-    /// What the seed and the words mean together. All but what was asked for is as the seed has it, so
-    /// that a schedule that was drawn and then comes from a file makes the same run. Real files of
-    /// members lie below `root`.
-    ///
-    /// # Errors
-    /// It cannot be had together, or there is no such schedule.
+    /// Builds the plan from the seed and these arguments. Everything that isn't overridden is drawn from the seed as
+    /// usual, so replaying a drawn schedule from a file gives the same run. The members' real files go under `root`.
     pub fn plan(&self, seed: u64, seconds: u64, root: &Path) -> Result<(Plan, Setup)> {
         let recorded = self.recorded()?;
-        let wishes = Wishes {
+        let wishes = Overrides {
             nodes: self.nodes.or(recorded.as_ref().map(|it| it.nodes)),
             workloads: self.workload.clone(),
             nemeses: self.nemesis.clone(),
@@ -92,7 +89,7 @@ impl RunArgs {
     }
 }
 
-/// One run: a seed, how long, and what is not drawn from the seed, as it is typed.
+/// One run: its seed, its length and its command-line overrides.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Run {
     pub seed: u64,
@@ -101,7 +98,7 @@ pub struct Run {
 }
 
 impl Run {
-    /// What to type to see it again.
+    /// The command that reproduces the run.
     pub fn again(&self, canary: Option<&str>) -> String {
         let mut words = vec![format!(
             "scripts/simulate --seed {} --time {}s",
@@ -119,16 +116,17 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct Cli {
         #[command(flatten)]
         args: RunArgs,
     }
 
     #[test]
-    fn words_say_what_was_asked_for() {
+    fn arguments_round_trip_through_the_command_line() {
         let words = "--nodes 5 --workload bank,lock --nemesis bridge,kill-all --rate 70 --archive";
-        let line = |text: &str| Line::parse_from(format!("x {text}").split(' '));
+        let line = |text: &str| Cli::parse_from(format!("x {text}").split(' '));
         assert_eq!(line(words).args.words().join(" "), words);
+        assert_eq!(line("--life-story").args.words(), ["--life-story"]);
         let words = "--schedule target/a.json";
         assert_eq!(line(words).args.words().join(" "), words);
         let run = Run {
@@ -143,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recorded_schedule_changes_nothing_else() {
+    fn replaying_a_schedule_from_a_file_keeps_the_other_settings_of_the_seed() {
         let dir = tempfile::tempdir().unwrap();
         let (drawn, setup) = RunArgs::default().plan(3, 30, dir.path()).unwrap();
         let file = dir.path().join("schedule.json");

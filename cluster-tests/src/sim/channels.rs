@@ -9,10 +9,7 @@ use std::sync::Arc;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tower::service_fn;
 
-/// From here on every channel of this process is a connection of `network`.
-///
-/// # Errors
-/// As [`dial::through`].
+/// Routes all further gRPC channels of this process through `network`.
 pub(super) fn connect_through(network: Arc<dyn Network>) -> Result<()> {
     dial::through(Box::new(move |endpoint| over(&network, endpoint)))
 }
@@ -28,7 +25,7 @@ fn over(network: &Arc<dyn Network>, endpoint: &Endpoint) -> Channel {
     }))
 }
 
-/// `host:port`, as [`Network`] wants it.
+/// `host:port`, as [`Network`] expects it.
 fn address(uri: &Uri) -> io::Result<String> {
     let host = uri.host().ok_or(io::ErrorKind::InvalidInput)?;
     Ok(format!("{host}:{}", uri.port_u16().unwrap_or(80)))
@@ -50,9 +47,9 @@ mod tests {
         assert_eq!(read("http://member"), "member:80");
     }
 
-    /// What a dead member's address says is told apart from an answer that was lost, as over TCP.
+    /// As over TCP, a connection refused by a dead member must be distinguishable from a lost response.
     #[tokio::test]
-    async fn a_connection_that_is_refused_was_never_made() {
+    async fn refused_connection_is_reported_as_not_reached() {
         let network: Arc<dyn Network> = Arc::new(MemoryNetwork::default());
         let endpoint =
             Endpoint::from_static("http://nobody:2379").connect_timeout(Duration::from_secs(1));

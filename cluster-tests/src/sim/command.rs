@@ -5,7 +5,7 @@ use super::ledger::Ledger;
 use super::minimize::FailingRun;
 use super::process::Simulator;
 use super::summary::Summary;
-use super::sweep::{DETERMINISM, Sweep, Swept};
+use super::sweep::{DETERMINISM, Sweep, SweepResult};
 use crate::report::text::counted;
 use crate::run::command::duration;
 use anyhow::{Context as _, Result, bail, ensure};
@@ -14,48 +14,49 @@ use std::path::PathBuf;
 use std::thread::available_parallelism;
 use std::time::Duration;
 
-/// What can be asked for.
+/// The command-line arguments of `cluster-tests sim`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
-    /// One seed, told in full (with --schedule: default the schedule's).
+    /// Run one seed and print its details (with --schedule, defaults to the schedule's seed).
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Many: A..B without B, A..=B with it, A.. without an end (with --budget).
+    /// Run a range of seeds: A..B excludes B, A..=B includes it, and A.. is open-ended and requires --budget.
     #[arg(long, value_parser = seeds)]
     seeds: Option<Seeds>,
-    /// How long each is, simulated, recovery included: 30s, 5m.
+    /// The simulated length of each run, including recovery, such as 30s or 5m.
     #[arg(long, default_value = "30s", value_parser = duration)]
     time: Duration,
-    /// How long every twentieth of --seeds is.
+    /// With --seeds, run every twentieth seed for this long instead.
     #[arg(long, value_parser = duration)]
     long: Option<Duration>,
-    /// Processes at a time (default: one for each processor).
+    /// How many simulator processes run in parallel (default: one per CPU).
     #[arg(long)]
     jobs: Option<usize>,
-    /// Runs each so many times: all must be the same.
+    /// Run each seed this many times, and fail if the runs aren't identical.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     repeat: u64,
-    /// A line for every run. What this build has run green is not run again; what failed, at whatever
-    /// build, is run first.
+    /// A file that records the result of every run. Runs that this build has already passed are skipped, and runs that
+    /// failed in any build are repeated first.
     #[arg(long)]
     ledger: Option<PathBuf>,
-    /// No seed is begun after it.
+    /// Don't start new seeds after this much time.
     #[arg(long, value_parser = duration)]
     budget: Option<Duration>,
-    /// Ends with the first failure.
+    /// Stop at the first failure.
     #[arg(long)]
     until_failure: bool,
-    /// Where recording and report go, also of a run that passes (default: of a failure, target/sim/seed-N).
+    /// Save the recording and report in this directory, even if the run passes (default: only failures are saved, in
+    /// target/sim/seed-N).
     #[arg(long, conflicts_with = "seeds")]
     report: Option<PathBuf>,
-    /// How long the schedule of a failure may be made smaller; of a sweep: the first of each property. 0:
-    /// not at all.
+    /// The time limit for shrinking a failing schedule. A sweep shrinks only the first failure of each property. 0
+    /// disables shrinking.
     #[arg(long, default_value = "5m", value_parser = duration)]
     shrink_budget: Duration,
-    /// Another simulator than the one beside this program.
+    /// The path of the simulator binary (default: the one next to this program).
     #[arg(long)]
     simulator: Option<PathBuf>,
-    /// A bug that the members are to have.
+    /// Plant this bug in the members.
     #[arg(long)]
     canary: Option<String>,
     #[command(flatten)]
@@ -64,10 +65,10 @@ pub struct Arguments {
 
 const REPORTS: &str = "target/sim";
 
-/// The first, and the one behind the last.
+/// The first seed and the exclusive end, if any.
 type Seeds = (u64, Option<u64>);
 
-/// "3..7" without 7, "3..=7" with it, "3..".
+/// Parses a range in Rust syntax: "3..7", "3..=7" or "3..".
 fn seeds(text: &str) -> Result<Seeds> {
     let (first, end) = text
         .split_once("..")
@@ -88,7 +89,7 @@ fn seeds(text: &str) -> Result<Seeds> {
 
 impl Arguments {
     fn sweep(&self) -> Result<Sweep> {
-        let told = self.seeds.is_none();
+        let verbose = self.seeds.is_none();
         let seeds = match (self.seeds, self.seed) {
             (Some(seeds), _) => seeds,
             (None, Some(seed)) => (seed, Some(seed.saturating_add(1))),
@@ -104,7 +105,7 @@ impl Arguments {
         Ok(Sweep {
             seeds,
             seconds: self.time.as_secs(),
-            long_seconds: self.long.filter(|_| !told).map_or(0, |it| it.as_secs()),
+            long_seconds: self.long.filter(|_| !verbose).map_or(0, |it| it.as_secs()),
             jobs: self
                 .jobs
                 .unwrap_or_else(|| available_parallelism().map_or(1, usize::from)),
@@ -112,33 +113,31 @@ impl Arguments {
             budget: self.budget,
             wishes: self.args.words(),
             until_failure: self.until_failure,
-            told,
+            verbose,
             reports: REPORTS.into(),
             report: self.report.clone(),
         })
     }
 }
 
-/// Runs what was asked for; true if every run passed, there was at least one, now or in the ledger, and no
-/// earlier failure is owed.
-///
-/// # Errors
-/// The arguments make no run, there is no simulator, or the disk's.
+/// Runs the requested seeds. Returns true if every run passed and no earlier failure is unresolved. At least one seed
+/// must have passed, either now or according to the ledger.
 pub async fn run(arguments: &Arguments) -> Result<bool> {
     let simulator = Simulator::find(arguments.simulator.as_deref(), arguments.canary.as_deref())?;
     let sweep = arguments.sweep()?;
     let mut ledger = Ledger::open(arguments.ledger.as_deref(), &simulator.build)?;
     let before = sweep.green(&ledger);
-    if !sweep.told {
+    if !sweep.verbose {
         introduce(&sweep, &simulator, &ledger);
     }
     let swept = sweep.run(&simulator, &mut ledger).await?;
-    if !arguments.shrink_budget.is_zero() && !swept.interrupted {
+    // A life story has no schedule to shrink.
+    if !arguments.shrink_budget.is_zero() && !swept.interrupted && !arguments.args.life_story {
         for failure in firsts(&swept.failures) {
             shrink(arguments, &sweep, &simulator, failure).await?;
         }
     }
-    if !sweep.told {
+    if !sweep.verbose {
         sum_up(&sweep, &swept, &ledger, before);
     }
     let green = swept.failures.is_empty() && ledger.owed().is_empty();
@@ -213,8 +212,8 @@ async fn shrink(
     failing.shrink().await
 }
 
-/// What the sweep came to, and all of this build.
-fn sum_up(sweep: &Sweep, swept: &Swept, ledger: &Ledger, before: usize) {
+/// Prints the totals of this sweep and of this build.
+fn sum_up(sweep: &Sweep, swept: &SweepResult, ledger: &Ledger, before: usize) {
     let failed = swept.failures.len() as u64;
     println!(
         "{} passed, {failed} failed; {before} were green before",
@@ -275,18 +274,18 @@ mod tests {
     use clap::Parser;
 
     #[derive(Parser)]
-    struct Line {
+    struct Cli {
         #[command(flatten)]
         arguments: Arguments,
     }
 
     fn line(text: &str) -> Result<Arguments> {
-        let line = Line::try_parse_from(format!("sim {text}").split(' '))?;
+        let line = Cli::try_parse_from(format!("sim {text}").split(' '))?;
         Ok(line.arguments)
     }
 
     #[test]
-    fn seeds_are_as_rust_writes_them() {
+    fn seed_ranges_use_rust_syntax() {
         assert_eq!(seeds("3..7").unwrap(), (3, Some(7)));
         assert_eq!(seeds("3..=7").unwrap(), (3, Some(8)));
         assert_eq!(seeds("3..").unwrap(), (3, None));
@@ -296,20 +295,20 @@ mod tests {
     }
 
     #[test]
-    fn one_seed_is_told_and_many_are_swept() {
+    fn seed_arguments_select_a_single_verbose_run_or_a_sweep() {
         let one = line("--seed 7 --time 5m --nodes 5")
             .unwrap()
             .sweep()
             .unwrap();
         assert_eq!(
-            (one.seeds, one.seconds, one.told),
+            (one.seeds, one.seconds, one.verbose),
             ((7, Some(8)), 300, true)
         );
         assert_eq!(one.wishes, ["--nodes", "5"]);
         assert_eq!(one.report_of(7), PathBuf::from("target/sim/seed-7"));
         let many = line("--seeds 0..40 --long 300s --jobs 3").unwrap();
         let many = many.sweep().unwrap();
-        assert!(!many.told && many.jobs == 3);
+        assert!(!many.verbose && many.jobs == 3);
         assert_eq!(many.run_of(20).seconds, 300);
         assert_eq!(many.run_of(21).seconds, 30);
         assert!(line("--seeds 0..").unwrap().sweep().is_err());
@@ -319,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn of_each_property_the_first() {
+    fn only_the_first_failure_of_each_property_is_selected() {
         let failed = |seed, broken: &[&str]| Summary {
             seed,
             broken: broken.iter().map(|it| (*it).to_owned()).collect(),

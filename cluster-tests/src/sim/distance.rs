@@ -1,4 +1,4 @@
-//! A quiet cluster of distant members must keep its leader.
+//! Checks that an idle cluster with high latency between its members keeps its leader.
 //!
 //! No client writes, because acknowledged entries would hide lost heartbeats.
 
@@ -6,7 +6,7 @@ use super::channels;
 use super::simulated_cluster::SimulatedCluster;
 use super::world::{Setup, World};
 use crate::cluster::members::{ClusterMembers, wait_serving};
-use crate::observe::PATIENCE;
+use crate::observe::STATUS_TIMEOUT;
 use anyhow::{Result, ensure};
 use std::path::Path;
 use std::sync::Arc;
@@ -15,30 +15,27 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 const NODES: [usize; 3] = [1, 2, 3];
-const FOUNDING_PATIENCE: Duration = Duration::from_secs(60);
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(60);
 const JITTER_US: u64 = 4000;
 
 #[derive(Debug, clap::Args)]
 pub struct Distance {
     #[arg(long, default_value_t = 0)]
     pub seed: u64,
-    /// Simulated seconds
+    /// The length of the run, in simulated seconds
     #[arg(long, default_value_t = 3600)]
     seconds: u64,
-    /// Between any two members
+    /// The round-trip time between any two members, in milliseconds
     #[arg(long)]
     round_trip_ms: u32,
-    /// The members' flags
+    /// Additional flags for the members
     #[arg(last = true)]
     flags: Vec<String>,
 }
 
 impl Distance {
     /// Runs in this thread, with the members' files under `root`.
-    ///
-    /// # Errors
-    /// The cluster does not start, or a member loses its leader.
-    pub fn simulate(&self, root: &Path, tell_time: fn(u64)) -> Result<()> {
+    pub fn simulate(&self, root: &Path, set_clock: fn(u64)) -> Result<()> {
         let one_way_us = u64::from(self.round_trip_ms) * 500;
         let setup = Setup {
             seed: self.seed,
@@ -53,7 +50,7 @@ impl Distance {
             archive: None,
             root: root.to_owned(),
         };
-        let mut world = World::new(setup, tell_time)?;
+        let mut world = World::new(setup, set_clock)?;
         channels::connect_through(Arc::new(world.network()))?;
         let (sender, mut verdict) = oneshot::channel();
         let watch = watch_leader(world.cluster(), Duration::from_secs(self.seconds));
@@ -64,15 +61,15 @@ impl Distance {
 }
 
 async fn watch_leader(mut cluster: SimulatedCluster, time: Duration) -> Result<()> {
-    wait_serving(&mut cluster, &NODES, FOUNDING_PATIENCE).await?;
+    wait_serving(&mut cluster, &NODES, BOOTSTRAP_TIMEOUT).await?;
     let observers = NODES.iter().map(|node| cluster.observer(*node));
     let mut observers = observers.collect::<Result<Vec<_>>>()?;
-    let first = observers[0].look(false, PATIENCE).await?;
+    let first = observers[0].observe(false, STATUS_TIMEOUT).await?;
     let start = Instant::now();
     while start.elapsed() < time {
         sleep(Duration::from_secs(1)).await;
         for (node, observer) in NODES.iter().zip(&mut observers) {
-            let seen = observer.look(false, PATIENCE).await?;
+            let seen = observer.observe(false, STATUS_TIMEOUT).await?;
             ensure!(
                 seen.leader != 0 && (seen.leader, seen.term) == (first.leader, first.term),
                 "after {:?}, n{node} reports leader {:x} in term {}; it was {:x} in term {}",

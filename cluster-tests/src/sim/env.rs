@@ -1,4 +1,4 @@
-//! What a simulated member is given for the outside world.
+//! The `Env` of a simulated member.
 
 use super::disk::Now;
 use super::net::{Fabric, HostNetwork};
@@ -13,15 +13,14 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-/// The time of day when a simulation begins, in seconds since 1970: 2100-01-01. What has a real clock never
-/// comes to it.
+/// The start of every simulation, in seconds since 1970: 2100-01-01. Timers on a real clock never reach it.
 pub const EPOCH_S: u64 = 4_102_444_800;
 
-/// A member's clock on the wall.
+/// A member's wall clock.
 #[derive(Clone, Debug)]
 pub struct WallClock {
     pub now: Now,
-    /// How wrong it is.
+    /// The clock's offset from the true simulated time.
     pub offset_ms: Arc<AtomicI64>,
 }
 
@@ -32,7 +31,7 @@ impl Clock for WallClock {
     }
 }
 
-/// Another sequence for every boot.
+/// Seeded randomness, with a different sequence for every boot.
 struct Seeded(Mutex<StdRng>);
 
 impl Randomness for Seeded {
@@ -42,7 +41,7 @@ impl Randomness for Seeded {
     }
 }
 
-/// No threads: everything runs on the host's one, after what the disk takes.
+/// Runs every job on the host's thread, after the disk's latency.
 struct Inline {
     pause: Pause,
     log: Worker,
@@ -76,7 +75,7 @@ impl Threads for Inline {
     }
 }
 
-/// For a restore, which runs on no host and uses real files.
+/// The environment for a restore, which runs outside the simulated hosts and uses real files.
 pub(super) fn operator(bucket: Arc<dyn ObjectStore>) -> Env {
     let pause: Pause = Arc::new(|| Box::pin(std::future::ready(())));
     Env {
@@ -89,7 +88,7 @@ pub(super) fn operator(bucket: Arc<dyn ObjectStore>) -> Env {
     }
 }
 
-/// Of one boot of the member `node`.
+/// The environment for one boot of the member `node`.
 pub fn member(
     fabric: &Fabric,
     node: usize,

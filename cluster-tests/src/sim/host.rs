@@ -1,16 +1,14 @@
-//! One host: what runs on it, on a runtime of its own, whose time is ours.
+//! A simulated host: software on its own runtime, whose time the driver controls.
 //!
-//! Each host is a turmoil simulation of one: a current-thread runtime whose clock stands until it is
-//! told to go on by a tick. So a host can be left out: it is then a process that stands still
-//! (SIGSTOP), and when it goes on, its clock has jumped before any of its tasks has its turn, as a
-//! kernel's has. A clock that runs fast has a tick more now and then. A crash is the end of the
-//! runtime, with all that was on it.
+//! Each host is a turmoil simulation with one node: a current-thread runtime whose clock advances only on a tick.
+//! Skipping a host's ticks pauses it, like SIGSTOP. When it resumes, its clock jumps before any task runs, as a
+//! kernel's does. A fast clock gets an occasional extra tick. A crash drops the runtime with all its tasks.
 
 use std::future::Future;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// How far time goes at once.
+/// The simulation's time step.
 pub const TICK: Duration = Duration::from_millis(1);
 /// Longer than any run.
 const FOR_EVER: Duration = Duration::from_secs(1 << 30);
@@ -18,17 +16,17 @@ const FOR_EVER: Duration = Duration::from_secs(1 << 30);
 pub struct Host {
     sim: turmoil::Sim<'static>,
     jumps: mpsc::UnboundedSender<Duration>,
-    /// Ticks that it was left out since its last one.
+    /// The ticks skipped since the host last ran.
     missed: u32,
-    /// Thousandths of a tick that its clock is ahead by.
+    /// How far its clock is ahead, in thousandths of a tick.
     ahead: i64,
-    /// How much faster its clock runs than time, of a thousand.
+    /// The clock's drift, in thousandths. Positive means too fast.
     rate_per_mille: i64,
     ended: bool,
 }
 
 impl Host {
-    /// Starts `software`; it has its first turn in the first tick. Its tasks are the runtime's.
+    /// Spawns `software` on the host's runtime. It first runs in the first tick.
     pub fn start(
         name: &str,
         seed: u64,
@@ -36,14 +34,14 @@ impl Host {
     ) -> Self {
         Self::with(name, seed, async move {
             let software = tokio::spawn(software);
-            // A panic goes on in `tick`, which reports it.
+            // Propagate a panic to `tick`, which reports it.
             if let Err(error) = software.await {
                 std::panic::resume_unwind(error.into_panic());
             }
         })
     }
 
-    /// Of software that stays on this thread. Such a host is never left out.
+    /// Starts software that isn't `Send`. Such a host must never be paused.
     pub fn with(name: &str, seed: u64, software: impl Future<Output = ()> + 'static) -> Self {
         let mut sim = turmoil::Builder::new()
             .tick_duration(TICK)
@@ -52,7 +50,7 @@ impl Host {
             .build();
         let (jumps, mut queue) = mpsc::unbounded_channel();
         sim.client(name, async move {
-            // This task is of the local set, and comes before those of the runtime.
+            // This task is in the local set, so it runs before the runtime's other tasks.
             let mut software = std::pin::pin!(software);
             loop {
                 tokio::select! {
@@ -72,16 +70,13 @@ impl Host {
         }
     }
 
-    /// One tick of time. Answers whether the software has ended.
-    ///
-    /// # Errors
-    /// It panicked.
+    /// Runs one tick. Returns whether the software has ended, or an error if it panicked.
     pub fn tick(&mut self) -> Result<bool, String> {
         if self.ended {
             return Ok(true);
         }
         if self.missed > 0 {
-            // It is received: the receiver lives as long as the software.
+            // This can't fail, because the receiver lives as long as the software.
             self.jumps.send(TICK * self.missed).unwrap_or_default();
             self.missed = 0;
         }
@@ -93,12 +88,12 @@ impl Host {
         Ok(self.ended)
     }
 
-    /// A tick without it.
+    /// Skips a tick.
     pub fn miss(&mut self) {
         self.missed = self.missed.saturating_add(1);
     }
 
-    /// From now on its clock runs so much faster than time, of a thousand; slower, if negative.
+    /// Makes the clock run this many thousandths too fast, or too slow if negative.
     pub fn set_clock_rate(&mut self, per_mille: i64) {
         self.rate_per_mille = per_mille.clamp(-900, 1000);
     }

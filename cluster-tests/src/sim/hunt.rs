@@ -1,11 +1,11 @@
-//! The planted bugs in the simulation: how many seeds it takes until a judge catches each.
+//! Measures how many simulated seeds it takes until a judge catches each planted bug (canary).
 //!
-//! As [`crate::canaries`] does with real processes. Each bug gets its own clients and faults, those of its
-//! hunt there; everything else, from the size of the cluster to the speed of its disks, is drawn from the
-//! seed. With `--swarm` clients and faults are drawn from the seed too, which tells how many seeds of a sweep
-//! it takes. The bug is caught when a judge finds a violation; a process that hangs or dies, a
-//! run that had nothing to judge, or a judge that cannot decide catches nothing. The control is the same
-//! run without the bug, for every run that caught one: it must pass.
+//! [`crate::canaries`] does the same with real processes, and each bug gets the same workloads and faults as there.
+//! Everything else, from cluster size to disk speed, is drawn from the seed. With `--swarm`, workloads and faults are
+//! drawn too, which shows how many seeds a normal sweep would need.
+//!
+//! A bug counts as caught only when a judge finds a violation. Hangs, crashes, runs with nothing to judge and undecided
+//! judges don't count. As a control, every run that caught a bug is repeated without the bug, and must pass.
 
 use super::args::Run;
 use super::process::{RunOutput, Simulator};
@@ -16,31 +16,31 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 use tokio::task::JoinSet;
 
-/// What to hunt, and for how long.
+/// The settings of a hunt.
 #[derive(Clone, Debug)]
 pub struct Hunt {
-    /// Only these; none: all.
+    /// The canaries to hunt. Empty means all.
     pub only: Vec<String>,
-    /// The first seed, and so many for each canary at most.
+    /// The first seed, and the maximum number of seeds for each canary.
     pub seeds: (u64, u64),
-    /// Simulated, of each seed.
+    /// The simulated length of each run.
     pub seconds: u64,
-    /// Processes at a time.
+    /// The number of concurrent processes.
     pub jobs: usize,
-    /// Clients and faults are drawn too, not the canary's own.
+    /// Whether to draw workloads and faults from the seed, instead of using the canary's.
     pub swarm: bool,
 }
 
-/// What became of one canary.
+/// The result for one canary.
 #[derive(Debug)]
 struct Row {
     canary: &'static str,
     catch: Option<Catch>,
-    /// Seeds that were run.
+    /// The number of seeds that were run.
     seeds: u64,
     simulated_ms: u64,
     cpu_ms: u64,
-    /// What ended without anything to judge.
+    /// The errors of runs that left nothing to judge.
     odd: Vec<String>,
 }
 
@@ -48,15 +48,12 @@ struct Row {
 struct Catch {
     run: Run,
     judges: Vec<String>,
-    /// Simulated milliseconds of the run; when the first violation shows, if it says.
+    /// The simulated time of the first violation, if the judge reports one.
     shown_ms: Option<u64>,
 }
 
 impl Hunt {
     /// Prints the table; true if every canary was caught and every control passed.
-    ///
-    /// # Errors
-    /// There is no simulator, or it knows other canaries than the hunts.
     pub async fn run(&self) -> Result<bool> {
         let simulator = Simulator::healthy(None)?;
         known_to(&canaries_of(simulator.path())?, &self.only)?;
@@ -85,7 +82,7 @@ impl Hunt {
         Ok(escaped == 0 && failures == 0)
     }
 
-    /// Every canary, some at a time; the rows in the order of the hunts.
+    /// Hunts the canaries in parallel. Returns the rows in the order of `HUNTS`.
     async fn hunt(&self, simulator: &Simulator) -> Result<Vec<Row>> {
         let wanted = |name: &str| self.only.is_empty() || self.only.iter().any(|it| it == name);
         let mut waiting: VecDeque<usize> = (0..HUNTS.len())
@@ -112,7 +109,7 @@ impl Hunt {
         }
     }
 
-    /// Seed after seed, until it is caught.
+    /// Runs seeds until one catches the canary.
     async fn hunt_down(&self, simulator: &Simulator, at: usize) -> Row {
         let mut row = Row {
             canary: HUNTS[at].canary,
@@ -154,10 +151,10 @@ impl Hunt {
     }
 
     fn run_of(&self, at: usize, seed: u64) -> Run {
-        let wishes = if self.swarm {
+        let wishes = if self.swarm && !HUNTS[at].is_life_story {
             Vec::new()
         } else {
-            HUNTS[at].wishes()
+            HUNTS[at].sim_arguments()
         };
         Run {
             seed,
@@ -166,7 +163,7 @@ impl Hunt {
         }
     }
 
-    /// The runs that caught something, with nothing planted. Answers how many do not pass.
+    /// Repeats the runs that caught a bug, without the bug. Returns how many of them fail.
     async fn control(&self, simulator: &Simulator, rows: &[Row]) -> Result<usize> {
         let mut waiting: Vec<Run> = rows
             .iter()
@@ -209,7 +206,7 @@ impl Hunt {
     }
 }
 
-/// Judges that found a violation. That a run was thin, or its faults did not strike, is none.
+/// The judges that found a violation. Coverage failures, such as too little load or missing faults, don't count.
 fn caught_by(summary: &Summary) -> Vec<String> {
     let found = summary.violated.iter();
     found
@@ -219,7 +216,7 @@ fn caught_by(summary: &Summary) -> Vec<String> {
 }
 
 impl Row {
-    /// Of the table.
+    /// Formats the table row.
     fn line(&self) -> String {
         let (judges, shown) = match &self.catch {
             None => ("**nobody**".to_owned(), String::new()),
@@ -234,7 +231,7 @@ impl Row {
     }
 }
 
-#[allow(clippy::cast_precision_loss, reason = "a figure to look at")]
+#[allow(clippy::cast_precision_loss, reason = "only for display")]
 fn seconds(ms: u64) -> String {
     format!("{:.1} s", ms as f64 / 1000.0)
 }
@@ -244,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_judges_catch_and_a_thin_run_is_no_violation() {
+    fn coverage_failure_does_not_count_as_catching_the_planted_bug() {
         let of = |judges: &[&str]| Summary {
             violated: judges.iter().map(|it| (*it).to_owned()).collect(),
             ..Summary::default()
@@ -258,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_says_what_was_seen_and_how_to_see_it_again() {
+    fn row_shows_the_result_and_the_command_to_reproduce_it() {
         let run = Run {
             seed: 4,
             seconds: 20,

@@ -1,8 +1,7 @@
-//! The ledger of sweeps: a line for every run, so that a sweep can be interrupted and goes on, and what all
-//! of them come to.
+//! The ledger of sweeps. It has one line per run, so that an interrupted sweep can resume and totals can be computed.
 //!
-//! What passed counts for the build that ran it: another build runs it again. What failed is not forgotten:
-//! it is owed, whatever seeds are asked for, until the present build runs it green.
+//! A pass counts only for the build that ran it. A failure stays *owed*, regardless of the build and the requested
+//! seeds, until the current build passes that run.
 
 use super::args::Run;
 use super::summary::Summary;
@@ -18,17 +17,17 @@ use std::path::Path;
 pub struct Ledger {
     file: Option<File>,
     build: String,
-    /// Green at this build.
+    /// The runs that this build has passed.
     passed: BTreeSet<Run>,
-    /// Failed, at whatever build, and not green since; the last failure.
+    /// The runs that failed in any build and haven't passed since, each with its last failure.
     owed: BTreeMap<Run, Summary>,
-    /// Of this build.
+    /// The totals of this build.
     pub here: Total,
-    /// Of all builds.
+    /// The totals of all builds.
     pub ever: Total,
 }
 
-/// Of many runs.
+/// Totals over many runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Total {
     pub runs: u64,
@@ -41,9 +40,9 @@ pub struct Total {
     pub snapshots_installed: u64,
     pub cpu_ms: u64,
     pub slowest_recovery_ms: u64,
-    /// By nemesis.
+    /// Injected faults, by nemesis.
     pub struck: BTreeMap<String, u64>,
-    /// Faults that a simulation cannot have, by nemesis.
+    /// Faults that can't be simulated, by nemesis.
     pub impossible: BTreeMap<String, u64>,
 }
 
@@ -67,9 +66,9 @@ impl Total {
         }
     }
 
-    /// Simulated cluster-seconds for each second of a processor.
+    /// Simulated cluster-seconds per CPU-second.
     pub fn speed(&self) -> f64 {
-        #[allow(clippy::cast_precision_loss, reason = "a figure to look at")]
+        #[allow(clippy::cast_precision_loss, reason = "only for display")]
         let ratio = self.simulated_ms as f64 / self.cpu_ms.max(1) as f64;
         ratio
     }
@@ -77,7 +76,7 @@ impl Total {
 
 impl fmt::Display for Total {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        #[allow(clippy::cast_precision_loss, reason = "a figure to look at")]
+        #[allow(clippy::cast_precision_loss, reason = "only for display")]
         let hours = self.simulated_ms as f64 / 3_600_000.0;
         write!(
             formatter,
@@ -98,10 +97,9 @@ impl fmt::Display for Total {
 }
 
 impl Ledger {
-    /// Opens or begins one, for runs of the build `build`; without a path nothing is kept.
+    /// Opens or creates a ledger for runs of `build`. Without a path, nothing is saved.
     ///
-    /// # Errors
-    /// The file cannot be read or written. A last line that was cut off by an interruption is no error.
+    /// A last line that was cut off by an interruption is ignored.
     pub fn open(path: Option<&Path>, build: &str) -> Result<Self> {
         let mut ledger = Self {
             file: None,
@@ -153,31 +151,29 @@ impl Ledger {
         }
     }
 
-    /// Whether it is more than this process's.
+    /// Whether the ledger is saved to a file.
     pub fn is_kept(&self) -> bool {
         self.file.is_some()
     }
 
-    /// What this build has run green.
+    /// The runs that this build has passed.
     pub fn green(&self) -> &BTreeSet<Run> {
         &self.passed
     }
 
-    /// What failed and was not green since, with its last failure.
+    /// The runs that failed and haven't passed since, each with its last failure.
     pub fn owed(&self) -> &BTreeMap<Run, Summary> {
         &self.owed
     }
 
-    /// The trace that this build's earlier failure of the run has, if it came so far. Whatever the run
-    /// comes to now, its trace is that one: runs are exact.
+    /// The trace of this build's earlier failure of the run, if it produced one. Runs are deterministic, so a rerun
+    /// must have the same trace.
     pub fn earlier_trace(&self, run: &Run) -> Option<&str> {
         let earlier = self.owed.get(run)?;
         let same = earlier.build == self.build && !earlier.trace.is_empty();
         same.then_some(earlier.trace.as_str())
     }
 
-    /// # Errors
-    /// The file cannot be written.
     pub fn add(&mut self, one: &Summary) -> Result<()> {
         self.know(one.clone());
         if let Some(file) = &mut self.file {
@@ -210,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn it_goes_on_after_an_interruption() {
+    fn ledger_resumes_after_an_interruption() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("made/ledger.jsonl");
         let open = || Ledger::open(Some(&path), "a").unwrap();
@@ -238,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_is_owed_until_this_build_runs_it_green() {
+    fn failed_run_stays_unresolved_until_the_current_build_passes_it() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("ledger.jsonl");
         let open = |build| Ledger::open(Some(&path), build).unwrap();
@@ -255,12 +251,12 @@ mod tests {
         assert_eq!(mended.earlier_trace(&run(3)), None);
         assert!(
             !mended.green().contains(&run(4)),
-            "another build's green is none"
+            "a pass in another build must not count"
         );
         assert_eq!((mended.here.runs, mended.ever.runs), (0, 2));
         mended.add(&one(3, true, "b")).unwrap();
         assert!(mended.green().contains(&run(3)) && mended.owed().is_empty());
-        // The old build still has its failure.
+        // A pass in build "b" doesn't clear the failure for build "a".
         assert_eq!(owed(&open("a")), [3]);
         mended.add(&one(3, false, "b")).unwrap();
         assert!(!mended.green().contains(&run(3)));

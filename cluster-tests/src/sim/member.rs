@@ -1,11 +1,12 @@
-//! A simulated member: its disk, which stays, and its process, which comes and goes.
+//! A simulated member: a persistent disk, and a process that can be killed and restarted.
 
 use super::archive::SimBucket;
 use super::disk::{Caller, Now, Operation, SimDisk};
 use super::env::{WallClock, member};
 use super::host::Host;
-use super::net::{Fabric, Parting};
-use crate::schedule::fault::Trouble;
+use super::logs;
+use super::net::{Fabric, HostCrash};
+use crate::schedule::fault::DiskFault;
 use anyhow::Result;
 use parking_lot::Mutex;
 use quorate::config::Config;
@@ -19,12 +20,11 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// A process with a share of a processor runs at the beginning of each such period, as under a cgroup's
-/// quota.
+/// A throttled process runs at the start of each period of this length, as under a cgroup quota.
 const PERIOD_US: u64 = 100_000;
-/// How often a job that hangs looks whether it still does.
-const LOOK: Duration = Duration::from_millis(5);
-/// A disk of no room.
+/// How often a blocked job checks whether the disk still hangs.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The free space of a full disk.
 const FULL: Option<u64> = Some(0);
 
 pub(super) struct Member {
@@ -33,31 +33,31 @@ pub(super) struct Member {
     boots: u64,
     disk: SimDisk,
     clock: WallClock,
-    /// `new` or `existing`.
+    /// The value of `--initial-cluster-state`: `new` or `existing`.
     state: &'static str,
     others: Vec<usize>,
     process: Option<Process>,
     rate_per_mille: i64,
-    /// Percent of a processor.
+    /// The CPU limit, in percent.
     share: Option<u32>,
 }
 
 struct Process {
     host: Host,
     stop: watch::Sender<bool>,
-    /// What it said at its end.
-    said: Arc<Mutex<Option<String>>>,
+    /// The error that the process exited with.
+    exit_error: Arc<Mutex<Option<String>>>,
 }
 
-/// What a job of the disk takes that begins now: nothing comes back while it hangs.
-fn pass(disk: SimDisk) -> BoxFuture<'static, ()> {
+/// Waits for the latency of one disk job, and then for as long as the disk hangs.
+fn disk_delay(disk: SimDisk) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let usual = disk.pause();
         if !usual.is_zero() {
             sleep(usual).await;
         }
-        while disk.trouble().hangs() {
-            sleep(LOOK).await;
+        while disk.faults().hangs() {
+            sleep(POLL_INTERVAL).await;
         }
     })
 }
@@ -81,7 +81,7 @@ impl Member {
         }
     }
 
-    pub(super) fn introduce(&mut self, state: &'static str, others: Vec<usize>) {
+    pub(super) fn set_initial_cluster(&mut self, state: &'static str, others: Vec<usize>) {
         (self.state, self.others) = (state, others);
     }
 
@@ -103,12 +103,12 @@ impl Member {
 
     pub(super) fn boot(&mut self, fabric: &Fabric, config: Config, bucket: Option<SimBucket>) {
         self.boots += 1;
-        // Another sequence for each boot: it would else draw the same election timeouts again.
+        // Use a different seed for each boot, or the member would draw the same election timeouts again.
         let seed = self
             .seed
             .wrapping_add(self.boots.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let disk = self.disk.clone();
-        let pause: Pause = Arc::new(move || pass(disk.clone()));
+        let pause: Pause = Arc::new(move || disk_delay(disk.clone()));
         let mut env = member(
             fabric,
             self.node,
@@ -119,21 +119,25 @@ impl Member {
         );
         env.bucket = bucket.map(|bucket| Arc::new(bucket) as _);
         let (stop, stopping) = watch::channel(false);
-        let said = Arc::new(Mutex::new(None));
-        let saying = said.clone();
+        let exit_error = Arc::new(Mutex::new(None));
+        let error_slot = exit_error.clone();
         let software = async move {
             if let Err(error) = quorate::server::serve(config, env, stopping).await {
-                *saying.lock() = Some(format!("{error:#}"));
+                *error_slot.lock() = Some(format!("{error:#}"));
             }
         };
         let mut host = Host::start(&format!("n{}", self.node), seed, software);
         host.set_clock_rate(self.rate_per_mille);
-        fabric.returns(self.node);
+        fabric.power_on(self.node);
         self.share = None;
-        self.process = Some(Process { host, stop, said });
+        self.process = Some(Process {
+            host,
+            stop,
+            exit_error,
+        });
     }
 
-    /// One tick of time. Of a process that is no more: why, where it says.
+    /// Runs one tick. Returns `Some` if the process has exited, with its error if it had one.
     pub(super) fn tick(&mut self, now: u64) -> Option<Option<String>> {
         let share = self.share.map_or(100, u64::from);
         let process = self.process.as_mut()?;
@@ -141,29 +145,30 @@ impl Member {
             process.host.miss();
             return None;
         }
+        let _turn = logs::Turn::of(self.node);
         match process.host.tick() {
             Ok(false) => None,
             Err(panic) => Some(Some(panic)),
             Ok(true) => {
-                let said = process.said.lock();
-                Some(said.clone())
+                let exit_error = process.exit_error.lock();
+                Some(exit_error.clone())
             }
         }
     }
 
-    /// The process has ended by itself: what it left is the next one's.
-    pub(super) fn bury(&mut self, fabric: &Fabric) -> Result<()> {
-        self.end(fabric, Parting::Process, |disk, root, _| disk.kill(root))
+    /// Cleans up after the process has exited, and passes its files to the next boot.
+    pub(super) fn reap(&mut self, fabric: &Fabric) -> Result<()> {
+        self.end(fabric, HostCrash::Process, |disk, root, _| disk.kill(root))
     }
 
-    /// It dies here and now, if it lives. `power`: with its machine, and what was not synced is gone.
+    /// Kills the process if it is running. With `power`, the machine loses power too, and unsynced data is lost.
     pub(super) fn kill(&mut self, fabric: &Fabric, power: bool) -> Result<()> {
         if power {
-            self.end(fabric, Parting::Machine, |disk, root, random| {
+            self.end(fabric, HostCrash::Machine, |disk, root, random| {
                 disk.power_cut(root, random)
             })
         } else if self.process.is_some() {
-            self.bury(fabric)
+            self.reap(fabric)
         } else {
             Ok(())
         }
@@ -172,10 +177,10 @@ impl Member {
     fn end(
         &mut self,
         fabric: &Fabric,
-        parting: Parting,
+        crash_kind: HostCrash,
         crash: impl FnOnce(&SimDisk, &std::path::Path, &mut StdRng) -> std::io::Result<SimDisk>,
     ) -> Result<()> {
-        fabric.parts(self.node, parting);
+        fabric.crash_host(self.node, crash_kind);
         self.boots += 1;
         let root = self
             .disk
@@ -184,20 +189,20 @@ impl Member {
         let mut random = StdRng::seed_from_u64(self.seed ^ self.boots);
         let next = crash(&self.disk, &root, &mut random)?;
         let old = std::mem::replace(&mut self.disk, next);
-        // In this order: destructors write, to files that are not used any more.
+        // Drop the process before removing its old root directory, because its destructors still write there.
         drop(self.process.take());
         old.remove_root()?;
         Ok(())
     }
 
-    /// As by SIGTERM.
+    /// Requests a graceful shutdown, like SIGTERM.
     pub(super) fn stop(&self) {
         if let Some(process) = &self.process {
             process.stop.send_replace(true);
         }
     }
 
-    /// None: all of a processor; 0: it stands still.
+    /// Sets the CPU limit. `None` removes it, and 0 pauses the process.
     pub(super) fn set_share(&mut self, percent: Option<u32>) {
         self.share = percent;
     }
@@ -217,27 +222,30 @@ impl Member {
         self.clock.offset_ms.load(Ordering::Relaxed) == 0
     }
 
-    /// Its disk is in trouble, or well. `usual_us`: what a job takes when it is well.
-    pub(super) fn set_disk(&mut self, trouble: Option<Trouble>, usual_us: (u64, u64)) {
+    /// Sets or clears the disk's fault. `usual_us` is the base latency and jitter of a healthy disk.
+    pub(super) fn set_disk(&mut self, disk_fault: Option<DiskFault>, usual_us: (u64, u64)) {
         let us = Duration::from_micros;
         self.disk.heal();
-        let disk = self.disk.trouble();
+        let disk = self.disk.faults();
         disk.set_latency(us(usual_us.0), us(usual_us.1));
         let fail = |operation| {
             for caller in [Caller::Member, Caller::Engine] {
                 disk.fail_often(caller, operation, 1.0);
             }
         };
-        match trouble {
+        match disk_fault {
             None => {}
-            Some(Trouble::Slow { ms }) => {
+            Some(DiskFault::Slow { ms }) => {
                 disk.set_latency(Duration::from_millis(ms), us(usual_us.1));
             }
-            Some(Trouble::ReadError) => fail(Operation::Read),
-            Some(Trouble::WriteError) => fail(Operation::Write),
-            Some(Trouble::SyncError) => fail(Operation::Sync),
-            Some(Trouble::Full) => self.disk.set_room(FULL),
-            Some(Trouble::Hang) => disk.hang(),
+            Some(DiskFault::NearlyFull { free_mib }) => {
+                self.disk.set_free_space(Some(free_mib << 20));
+            }
+            Some(DiskFault::ReadError) => fail(Operation::Read),
+            Some(DiskFault::WriteError) => fail(Operation::Write),
+            Some(DiskFault::SyncError) => fail(Operation::Sync),
+            Some(DiskFault::Full) => self.disk.set_free_space(FULL),
+            Some(DiskFault::Hang) => disk.hang(),
         }
     }
 }

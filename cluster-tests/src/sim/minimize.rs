@@ -1,5 +1,5 @@
-//! What is left of a failing run's schedule when all that it does not need is gone: simulators are asked, one
-//! after the other, whether a smaller one still breaks the same property.
+//! Shrinks a failing run's schedule, by running the simulator on smaller candidates to see if they still break the same
+//! property.
 
 use super::args::{Run, RunArgs};
 use super::process::{RunOutput, Simulator};
@@ -10,31 +10,29 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-/// Recovery is no matter of these properties: the run may end right after the last fault.
+/// The time kept after the last fault when shrinking a failure other than liveness. It is short, because those failures
+/// don't depend on recovery.
 const SHORT_RECOVERY_MS: u64 = 1000;
-/// Being tried, beside the report.
+/// The file with the current candidate, next to the report.
 const TRIED: &str = "shrinking.json";
 const SHRUNK: &str = "shrunk.json";
-/// Of the recording and the report of the smallest run, in the same place.
+/// The subdirectory for the smallest run's recording and report.
 const SHRUNK_DIR: &str = "shrunk";
 
-/// A run that failed, and what made it.
+/// A failed run and its inputs.
 #[derive(Debug)]
 pub struct FailingRun<'a> {
     pub simulator: &'a Simulator,
     pub args: &'a RunArgs,
     pub failure: &'a Summary,
-    /// Where its report is.
+    /// The directory of its report.
     pub dir: PathBuf,
-    /// Nothing more is tried after it.
+    /// The time limit for shrinking.
     pub budget: Duration,
 }
 
 impl FailingRun<'_> {
-    /// Shrinks, says what is left, and writes it down: `shrunk.json`, and the recording and report of its run.
-    ///
-    /// # Errors
-    /// The disk's, or the simulator cannot be started.
+    /// Shrinks the schedule and prints the result. Saves `shrunk.json`, and the recording and report of its run.
     pub async fn shrink(&self) -> Result<()> {
         let Some(property) = self.failure.property() else {
             return Ok(());
@@ -83,7 +81,7 @@ impl FailingRun<'_> {
             begun.elapsed().as_secs()
         );
         std::fs::remove_file(self.dir.join(TRIED)).unwrap_or_default();
-        self.tell(&smallest).await
+        self.report_smallest(&smallest).await
     }
 
     fn simulator_says(&self, begun: Instant) -> &'static str {
@@ -94,8 +92,8 @@ impl FailingRun<'_> {
         }
     }
 
-    /// Runs the smallest once more, for its recording and its report.
-    async fn tell(&self, smallest: &Case) -> Result<()> {
+    /// Reruns the smallest case to produce its recording and report.
+    async fn report_smallest(&self, smallest: &Case) -> Result<()> {
         let file = self.dir.join(SHRUNK);
         write(&file, smallest)?;
         let run = self.run_of(smallest, &file);
@@ -109,7 +107,7 @@ impl FailingRun<'_> {
             println!("  {line}");
         }
         if summary.events == 0 {
-            // It ended without a word on how to see it again.
+            // The simulator died before it printed the command that reproduces the run.
             for why in &summary.failed {
                 println!("  {why}");
             }
@@ -126,6 +124,7 @@ impl FailingRun<'_> {
             nemesis: Vec::new(),
             rate: self.args.rate,
             archive: self.args.archive,
+            life_story: false,
             schedule: Some(file.to_owned()),
         };
         Run {
@@ -141,7 +140,7 @@ fn write(file: &Path, case: &Case) -> Result<()> {
     std::fs::write(file, text).with_context(|| format!("write {}", file.display()))
 }
 
-/// What was tried, and what came of it: nothing is tried twice.
+/// Caches the result of each candidate, so that none runs twice.
 struct Tries<'a> {
     failing: &'a FailingRun<'a>,
     property: &'a str,
@@ -161,7 +160,7 @@ impl<'a> Tries<'a> {
         }
     }
 
-    /// Whether the case breaks the same property. When the time is over it does not.
+    /// Whether the case breaks the same property. Once the budget is spent, untried cases count as passing.
     async fn fails(&mut self, case: &Case) -> Result<bool> {
         let key = format!("{:?}", (&case.schedule, &case.workloads));
         if let Some(known) = self.known.get(&key) {

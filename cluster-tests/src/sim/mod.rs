@@ -1,25 +1,27 @@
-//! The same laboratory in one thread: members, network, clock and disk simulated, every run repeatable.
+//! The deterministic simulator: the test harness on one thread, with simulated members, network, clock and disk.
 //!
 //! | file | idea |
 //! |---|---|
-//! | [`net`] | connections as TCP makes them, on links that can be cut, slow or lossy |
-//! | [`disk`] | a member's disk: what is durable, what can be wrong with it |
-//! | [`host`] | one host on a runtime of its own, whose time can stand still |
-//! | [`mod@env`] | what a member is given for the outside world |
-//! | `member` | a member's disk, which stays, and its process, which comes and goes |
+//! | [`net`] | TCP-like connections over links that can be cut, slow or lossy |
+//! | [`disk`] | a member's disk: durability and faults |
+//! | [`host`] | one host on its own runtime, which can be paused |
+//! | [`mod@env`] | the `Env` of a simulated member |
+//! | `member` | a member's persistent disk and restartable process |
 //! | [`world`] | the driver: advances time and carries out orders |
-//! | `roster` [`simulated_cluster`] | what laboratory and driver share; the cluster as a run sees it |
+//! | `roster` [`simulated_cluster`] | state shared by the test harness and the driver; the cluster as a run sees it |
 //! | `channels` | gRPC over the simulated network |
-//! | [`trace`] | a hash of all that happened |
-//! | [`swarm`] | what a seed means |
-//! | [`archive`] | an unreliable bucket, and the judge that restores from it |
-//! | [`distance`] | a quiet cluster of distant members keeps its leader |
-//! | [`hunt`] | the planted bugs: how many seeds each takes |
-//! | [`run_seed`] [`summary`] [`text`] | one seed; what it came to, as data and in words |
-//! | [`command`] [`args`] | the command line; its part that the simulator's process has too |
-//! | [`process`] | a run in a process of its own, so that an abort or a hang is a finding too |
-//! | [`sweep`] [`ledger`] | many seeds; what all of them came to |
-//! | [`schedule_reducer`] [`minimize`] | the smallest schedule that still fails in the same way: what to try; trying it |
+//! | `go_client` | a model of etcd's Go client, for the [clients judge](crate::judge::clients) |
+//! | [`logs`] | the members' logs, with simulated time |
+//! | [`trace`] | a hash of all events |
+//! | [`swarm`] | draws a run's configuration from its seed |
+//! | [`archive`] | an unreliable bucket, the judge that restores from it, and life stories |
+//! | [`distance`] | checks that an idle cluster with high latency keeps its leader |
+//! | [`hunt`] | how many seeds it takes to catch each planted bug |
+//! | [`run_seed`] [`summary`] [`text`] | runs one seed; its result as data; its result as text |
+//! | [`command`] [`args`] | the command line; the arguments shared with the simulator process |
+//! | [`process`] | runs a seed in its own process, so that an abort or a hang is a finding too |
+//! | [`sweep`] [`ledger`] | runs many seeds; records their results |
+//! | [`schedule_reducer`] [`minimize`] | shrinking a failing schedule: chooses candidates; runs them |
 
 pub mod archive;
 pub mod args;
@@ -28,9 +30,11 @@ pub mod command;
 pub mod disk;
 pub mod distance;
 pub mod env;
+mod go_client;
 pub mod host;
 pub mod hunt;
 pub mod ledger;
+pub mod logs;
 mod member;
 pub mod minimize;
 pub mod net;
@@ -50,9 +54,6 @@ use anyhow::{Result, bail};
 use quorate::config::{Config, Start};
 
 /// A member's configuration from etcd's flags.
-///
-/// # Errors
-/// They are wrong.
 pub fn config_of(words: &[String]) -> Result<Config> {
     let read = quorate::config::read(words.iter().cloned(), [])?;
     match read.start {

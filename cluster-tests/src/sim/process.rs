@@ -1,7 +1,7 @@
-//! A run in a process of its own: what it came to, also where it came to nothing.
+//! Runs one seed in its own process, and returns a summary even if the process dies.
 //!
-//! Nothing that an earlier seed left in the process can reach a later one, and an abort, a panic or a hang
-//! is a finding like any other, with its seed.
+//! This keeps one seed's state from affecting the next, and turns an abort, a panic or a hang into an ordinary finding
+//! with a seed.
 
 use super::args::Run;
 use super::summary::{Summary, kind};
@@ -14,25 +14,26 @@ use tokio::process::Command;
 use tokio::time::sleep;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A process that has used more of a processor than this for each simulated second, and a while more,
-/// hangs. Time on the wall says nothing: the machine may have better to do.
+/// A process counts as hung once it has used this many CPU-seconds per simulated second, plus `GRACE`. Wall time is no
+/// guide, because the machine may be busy.
 const SLOWEST: u32 = 4;
 const GRACE: Duration = Duration::from_secs(60);
-/// One that uses none of it for so long hangs too.
-const STANDSTILL: Duration = Duration::from_secs(120);
-const LOOK: Duration = Duration::from_secs(1);
-/// What the kernel counts a process's time in, of a second.
+/// A process also counts as hung if it uses no CPU for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The kernel's clock ticks per second, the unit of CPU times in `/proc`.
 const TICKS: u64 = 100;
-/// Lines of what a process said last that are told.
-const LAST_WORDS: usize = 8;
-/// Keeps what lies in [`scratch`]: for a look into the members' files.
+/// How many of a dead process's last lines are reported.
+const LAST_LINES: usize = 8;
+/// If this environment variable is set, the [`scratch`] directory isn't deleted, so the members' files can be
+/// inspected.
 const KEEP: &str = "QUORATE_SIM_KEEP";
-/// What a simulator's members are to have planted.
+/// The environment variable that names the bug to plant in the members.
 pub const CANARY: &str = "QUORATE_CANARY";
-/// Another simulator than the one beside this program.
+/// The environment variable that overrides the simulator's path.
 const SIMULATOR: &str = "QUORATE_SIM_BIN";
 
-/// Where the process `pid` has its members' files: in memory, if the machine has a place for that.
+/// The directory for the members' files of process `pid`. It is in memory if the machine has `/dev/shm`.
 pub fn scratch(pid: u32) -> PathBuf {
     let memory = Path::new("/dev/shm");
     let base = if memory.is_dir() {
@@ -55,36 +56,33 @@ impl Drop for Scratch {
     }
 }
 
-/// The program that simulates.
+/// The simulator binary.
 #[derive(Clone, Debug)]
 pub struct Simulator {
     path: PathBuf,
-    /// Which build of it, and with which bug: a green run of another one says nothing of this.
+    /// Identifies the binary and its planted bug. A pass counts only for the build that ran it.
     pub build: String,
-    /// The bug that its members have.
+    /// The bug that is planted in its members.
     pub canary: Option<String>,
 }
 
-/// What a run came to, and the lines that it told.
+/// A run's summary and its other output lines.
 pub type Ended = (Summary, Vec<String>);
 
-/// What a run is to leave beside its summary.
+/// The output that a run produces in addition to its summary.
 #[derive(Clone, Debug, Default)]
 pub struct RunOutput {
-    /// What was simulated, verdict and coverage, line by line.
+    /// Whether to print the plan, the verdict and the coverage.
     pub lines: bool,
-    /// Where recording and report go.
+    /// The directory for the recording and the report.
     pub report: Option<PathBuf>,
-    /// They are not kept of a run that passed.
+    /// Whether to save the recording and the report only if the run fails.
     pub only_failed: bool,
 }
 
 impl Simulator {
-    /// The one at `path`, or that the environment names, or beside this program. The bug that its members
-    /// have may be the environment's, too.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Finds the simulator at `path`, at the path in the environment, or next to this program. If `canary` is `None`,
+    /// the environment can name the bug to plant.
     pub fn find(path: Option<&Path>, canary: Option<&str>) -> Result<Self> {
         let found = Self::healthy(path)?;
         let planted = std::env::var(CANARY).ok().filter(|name| !name.is_empty());
@@ -94,10 +92,7 @@ impl Simulator {
         })
     }
 
-    /// The same, with nothing planted whatever the environment says.
-    ///
-    /// # Errors
-    /// There is none.
+    /// Like `find`, but never plants a bug.
     pub fn healthy(path: Option<&Path>) -> Result<Self> {
         let named = || std::env::var_os(SIMULATOR).map(PathBuf::from);
         let path = match path.map(Path::to_owned).or_else(named) {
@@ -120,7 +115,7 @@ impl Simulator {
         })
     }
 
-    /// The same, whose members have that bug.
+    /// The same simulator with this bug planted.
     pub fn planted(&self, canary: &str) -> Self {
         Self {
             path: self.path.clone(),
@@ -133,10 +128,7 @@ impl Simulator {
         &self.path
     }
 
-    /// How the run ended, and the lines that it told.
-    ///
-    /// # Errors
-    /// The simulator cannot be started.
+    /// Runs one seed in a new process.
     pub async fn run(&self, run: &Run, output: &RunOutput) -> Result<Ended> {
         let mut command = Command::new(&self.path);
         command.args(["run", "--seed", &run.seed.to_string()]);
@@ -151,7 +143,7 @@ impl Simulator {
         if output.only_failed {
             command.arg("--only-failed");
         }
-        // In a group of its own: Ctrl-C is for the sweep.
+        // Use a separate process group, so that only the sweep gets Ctrl-C.
         command
             .env(CANARY, self.canary.as_deref().unwrap_or_default())
             .stdin(Stdio::null())
@@ -160,10 +152,10 @@ impl Simulator {
             .process_group(0)
             .kill_on_drop(true);
         let child = command.spawn().context("start the simulator")?;
-        // A process that is killed or aborts leaves its members' files.
+        // A process that is killed or aborts leaves its members' files behind, so remove them here.
         let scratch = child.id().map(|pid| Scratch(scratch(pid)));
-        let patience = GRACE + Duration::from_secs(run.seconds) * SLOWEST;
-        let hangs = hangs(child.id(), patience);
+        let cpu_limit = GRACE + Duration::from_secs(run.seconds) * SLOWEST;
+        let hangs = hangs(child.id(), cpu_limit);
         let ended = tokio::select! {
             ended = child.wait_with_output() => Ok(ended.context("wait for the simulator")?),
             why = hangs => Err(why),
@@ -184,27 +176,27 @@ impl Simulator {
     }
 }
 
-/// Why the process is not waited for any longer; for ever, if it ends.
-async fn hangs(pid: Option<u32>, patience: Duration) -> String {
+/// Waits until the process appears to hang, and returns the reason. Never returns if the process exits.
+async fn hangs(pid: Option<u32>, cpu_limit: Duration) -> String {
     let (mut known, mut since) = (Duration::ZERO, Instant::now());
-    while let Some(used) = pid.and_then(processor_time) {
-        if used > patience {
-            return format!("the process has used a processor for {patience:?} and did not end");
+    while let Some(used) = pid.and_then(cpu_time) {
+        if used > cpu_limit {
+            return format!("the process has used a processor for {cpu_limit:?} and did not end");
         }
         if used > known {
             (known, since) = (used, Instant::now());
-        } else if since.elapsed() > STANDSTILL {
-            return format!("the process did nothing for {STANDSTILL:?}");
+        } else if since.elapsed() > IDLE_TIMEOUT {
+            return format!("the process did nothing for {IDLE_TIMEOUT:?}");
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     std::future::pending().await
 }
 
-/// What the process has used of a processor; none: it is no more.
-fn processor_time(pid: u32) -> Option<Duration> {
+/// The CPU time that the process has used, or `None` if it is gone.
+fn cpu_time(pid: u32) -> Option<Duration> {
     let line = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // Behind the program's name, which may have anything in it: see proc(5).
+    // Skip the program's name, which can contain any character. See proc(5).
     let (_, fields) = line.rsplit_once(") ")?;
     let mut fields = fields.split(' ').skip(11);
     let mut ticks = || fields.next()?.parse::<u64>().ok();
@@ -220,7 +212,7 @@ fn failed(property: String, why: String) -> Summary {
     }
 }
 
-/// What a process that has ended says: the last line is its summary, if it came so far.
+/// Parses the output of a finished process. The last line is its summary, unless it died first.
 fn read(output: &Output) -> Ended {
     let said = String::from_utf8_lossy(&output.stdout);
     let mut lines: Vec<String> = said.lines().map(str::to_owned).collect();
@@ -228,26 +220,26 @@ fn read(output: &Output) -> Ended {
         lines.pop();
         return (summary, lines);
     }
-    let complaint = String::from_utf8_lossy(&output.stderr);
+    let error_output = String::from_utf8_lossy(&output.stderr);
     let why = format!(
         "the process ended ({}): {}",
         output.status,
-        last_words(&complaint)
+        last_lines(&error_output)
     );
     let signal = output.status.signal();
-    (failed(end_of(&complaint, signal), why), lines)
+    (failed(end_of(&error_output, signal), why), lines)
 }
 
-fn last_words(complaint: &str) -> String {
-    let lines: Vec<&str> = complaint.lines().collect();
-    let from = lines.len().saturating_sub(LAST_WORDS);
+fn last_lines(error_output: &str) -> String {
+    let lines: Vec<&str> = error_output.lines().collect();
+    let from = lines.len().saturating_sub(LAST_LINES);
     lines.get(from..).unwrap_or_default().join(" | ")
 }
 
-/// What kind of end that was, the same for the same mistake: where it panicked, or else the signal, or
-/// else what the simulator itself said.
-fn end_of(complaint: &str, signal: Option<i32>) -> String {
-    let mut places = complaint
+/// Classifies an abnormal exit, so that the same bug always gets the same label: the panic's location, or else the
+/// signal, or else the simulator's error message.
+fn end_of(error_output: &str, signal: Option<i32>) -> String {
+    let mut places = error_output
         .lines()
         .filter_map(|line| line.split_once("panicked at "));
     if let Some((_, place)) = places.next_back() {
@@ -256,7 +248,9 @@ fn end_of(complaint: &str, signal: Option<i32>) -> String {
     match signal {
         Some(signal) => format!("signal {signal}"),
         None => {
-            let said = complaint.lines().find_map(|it| it.strip_prefix("Error: "));
+            let said = error_output
+                .lines()
+                .find_map(|it| it.strip_prefix("Error: "));
             format!("error: {}", kind(said.unwrap_or("it said nothing")))
         }
     }
@@ -275,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn every_end_is_a_summary() {
+    fn every_kind_of_exit_yields_a_summary() {
         let summary = Summary {
             passed: true,
             operations: 9,
@@ -299,19 +293,19 @@ mod tests {
     }
 
     #[test]
-    fn a_process_uses_time() {
-        let before = processor_time(std::process::id()).unwrap();
+    fn cpu_time_grows_while_a_process_runs() {
+        let before = cpu_time(std::process::id()).unwrap();
         let begun = Instant::now();
         while begun.elapsed() < Duration::from_millis(300) {
             std::hint::spin_loop();
         }
-        let after = processor_time(std::process::id()).unwrap();
+        let after = cpu_time(std::process::id()).unwrap();
         assert!(after > before && after - before < Duration::from_secs(60));
-        assert_eq!(processor_time(u32::MAX), None);
+        assert_eq!(cpu_time(u32::MAX), None);
     }
 
     #[tokio::test]
-    async fn who_uses_too_much_hangs_and_who_ends_does_not() {
+    async fn only_a_live_process_over_its_cpu_limit_counts_as_hung() {
         let me = Some(std::process::id());
         let late = tokio::time::timeout(Duration::from_secs(5), hangs(me, Duration::ZERO));
         assert!(late.await.unwrap().contains("did not end"));
@@ -320,7 +314,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_not_there_or_says_nothing_is_told() {
+    async fn missing_or_silent_simulator_is_reported() {
         assert!(Simulator::find(Some(Path::new("/nowhere")), None).is_err());
         let canary = Simulator::find(Some(Path::new("/bin/true")), Some("stale-read")).unwrap();
         assert!(canary.build.ends_with("+stale-read"));

@@ -1,58 +1,58 @@
-//! What driver and laboratory share: who is there, and what the laboratory wants done.
+//! The state that the simulation driver and the test harness share: the list of members, and pending orders.
 //!
-//! The laboratory runs on a host of its own and may not touch another one: it orders, and the driver
-//! does it between two ticks, and says so.
+//! The harness runs on its own simulated host, and must not modify other hosts directly. It submits orders instead,
+//! which the driver executes between two ticks and then acknowledges.
 
 use super::archive::Ending;
 use super::disk::{Damage, Part};
 use crate::cluster::controlled::Transition;
 use crate::schedule::effect::Skew;
-use crate::schedule::fault::Trouble;
+use crate::schedule::fault::DiskFault;
 use anyhow::Result;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// What is to be done to the world.
+/// A change that the test harness asks the driver to make.
 #[derive(Clone, Debug)]
 pub(super) enum Order {
     Transition(Transition),
-    /// Room for a member of this number.
+    /// Creates the disk of a new member with this number.
     Enlist(usize),
-    /// The founding members, or those a member that joins will find.
+    /// Sets the `--initial-cluster` of a member that joins.
     Introduce(usize, Vec<usize>),
     Start(usize),
     Kill(usize),
     Retire(usize),
-    /// As an operator would: SIGTERM.
+    /// A graceful shutdown, like SIGTERM.
     Stop(usize),
-    Disks(BTreeMap<usize, Trouble>),
+    Disks(BTreeMap<usize, DiskFault>),
     Clocks(BTreeMap<usize, Skew>),
     Damage(usize, Part, Damage),
 }
 
-/// An order, and who waits for it. The answer is in words, where there is something to say.
+/// An order and the sender for its result. The result is a description, which is empty for most orders.
 pub(super) struct Ordered {
     pub(super) order: Order,
     pub(super) done: oneshot::Sender<Result<String>>,
 }
 
-/// A handle; clones are the same.
+/// A handle. Clones share the same state.
 #[derive(Clone, Default)]
 pub(super) struct Roster(Arc<Mutex<State>>);
 
 #[derive(Default)]
 pub(super) struct State {
     pub(super) orders: Vec<Ordered>,
-    /// Every number that was ever given.
+    /// The highest node number assigned so far.
     pub(super) enlisted: usize,
     pub(super) retired: BTreeSet<usize>,
-    /// Processes that live, paused ones too.
+    /// The members with a live process, including paused ones.
     pub(super) running: BTreeSet<usize>,
-    /// Why a process ended that was not killed.
+    /// The error of each process that exited by itself.
     pub(super) ended: BTreeMap<usize, String>,
-    /// Set when a cluster with an archive ends.
+    /// The archive's final state. Set at the end of a run that has an archive.
     pub(super) ending: Option<Ending>,
 }
 
@@ -61,7 +61,7 @@ impl Roster {
         self.0.lock()
     }
 
-    /// Orders, and answers when it is done.
+    /// Submits an order. The receiver completes once the driver has executed it.
     pub(super) fn order(&self, order: Order) -> oneshot::Receiver<Result<String>> {
         let (done, waiting) = oneshot::channel();
         self.lock().orders.push(Ordered { order, done });

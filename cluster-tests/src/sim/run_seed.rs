@@ -1,30 +1,32 @@
-//! One seed: a cluster, clients, a schedule; a recording of it all.
+//! Runs one seed's cluster, clients and schedule, and records the run.
 
 use super::world::{Setup, World};
-use super::{archive, channels};
+use super::{archive, channels, go_client, logs};
 use crate::cluster::controlled::ControlledCluster;
 use crate::cluster::members::wait_serving;
 use crate::history::recording::Recording;
 use crate::judge::finding::Finding;
+use crate::run::load::Load;
 use crate::run::plan::Plan;
 use crate::run::progress::Silent;
-use crate::run::run_on;
+use crate::run::run_with;
 use crate::run::target_cluster::TargetCluster;
 use anyhow::{Context as _, Result, bail};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A cluster that does not come up without any fault has failed.
-const FOUNDING_PATIENCE: Duration = Duration::from_secs(20);
-/// A run that takes so much longer than its schedule hangs.
+/// The run fails if the cluster doesn't start within this time, before any fault.
+const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
+/// A run counts as hung if it exceeds its schedule by this much.
 const OVERTIME_MS: u64 = 120_000;
 
-/// What a seed's run left.
+/// The result of one seed's run.
 #[derive(Debug)]
 pub struct Outcome {
     pub recording: Recording,
-    /// If the run had an archive. This judge needs the bucket, which a recording lacks.
+    /// The archive judge's finding, if the run had an archive. That judge needs the bucket, which isn't in the
+    /// recording.
     pub archive: Option<Finding>,
     pub trace: u64,
     pub events: u64,
@@ -32,21 +34,26 @@ pub struct Outcome {
     pub simulated_us: u64,
 }
 
-/// Runs the plan in this thread. One simulation a process: randomness, clocks and the network of the
-/// process are its own from here on.
-///
-/// # Errors
-/// The cluster does not come up, or the run does not end.
-pub fn simulate(plan: &Plan, setup: Setup, tell_time: fn(u64)) -> Result<Outcome> {
-    let mut world = World::new(setup, tell_time)?;
+/// Runs the plan on this thread. A process can run only one simulation, because it takes over the process's randomness,
+/// clocks and network.
+pub fn simulate(plan: &Plan, setup: Setup, set_clock: fn(u64)) -> Result<Outcome> {
+    let mut world = World::new(setup, set_clock)?;
     channels::connect_through(Arc::new(world.network()))?;
     let result: Arc<Mutex<Option<Result<Recording>>>> = Arc::default();
     let (place, plan_of_it) = (result.clone(), plan.clone());
     let mut cluster: Box<dyn ControlledCluster> = Box::new(world.cluster());
+    let network = go_client::is_needed(&plan.schedule).then(|| world.network());
+    let extend = move |load: &mut Load| {
+        logs::run_is_at(load.recorder().now());
+        if let Some(network) = network {
+            let client = go_client::work(Arc::new(network), load.context.clone());
+            load.clients.spawn(client);
+        }
+    };
     world.set_laboratory(async move {
         let nodes = cluster.nodes();
-        let recording = match wait_serving(cluster.as_mut(), &nodes, FOUNDING_PATIENCE).await {
-            Ok(()) => run_on(TargetCluster::of(cluster), &plan_of_it, &mut Silent).await,
+        let recording = match wait_serving(cluster.as_mut(), &nodes, BOOTSTRAP_TIMEOUT).await {
+            Ok(()) => run_with(TargetCluster::of(cluster), &plan_of_it, &mut Silent, extend).await,
             Err(error) => Err(error.context("the cluster does not come up")),
         };
         *place.lock() = Some(recording);

@@ -10,7 +10,7 @@ use crate::cluster::link_state::LinkStates;
 use crate::cluster::members::ClusterMembers;
 use crate::observe::Observer;
 use crate::schedule::effect::{Skew, World};
-use crate::schedule::fault::{Fault, Harm, Store, Trouble};
+use crate::schedule::fault::{Corruption, DiskFault, Fault, Store};
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -18,11 +18,11 @@ use std::fmt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Members beyond it have no address.
+/// The highest node number that has an address.
 const NODES_MAX: usize = 200;
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The members of a simulation, in the laboratory's hands.
+/// The test harness's handle to the simulated members.
 pub struct SimulatedCluster {
     roster: Roster,
     fabric: Fabric,
@@ -78,7 +78,7 @@ impl ClusterMembers for SimulatedCluster {
         Ok(self.roster.lock().ended.get(&node).cloned())
     }
 
-    fn last_words(&self, node: usize) -> String {
+    fn log_tail(&self, node: usize) -> String {
         let ended = self.roster.lock().ended.get(&node).cloned();
         ended.unwrap_or_default()
     }
@@ -115,8 +115,8 @@ impl ControlledCluster for SimulatedCluster {
     }
 
     fn cannot(&self, _: &Fault, world: &World) -> Option<String> {
-        let mut ways = world.links.ways();
-        ways.any(|(.., way)| way.duplicate_per_mille > 0)
+        let mut ways = world.links.faulty_links();
+        ways.any(|(.., link)| link.duplicate_per_mille > 0)
             .then(|| self.limits().into_iter().next().unwrap_or_default())
     }
 
@@ -125,7 +125,7 @@ impl ControlledCluster for SimulatedCluster {
         Box::pin(std::future::ready(Ok(())))
     }
 
-    fn set_disks(&mut self, disks: &BTreeMap<usize, Trouble>) -> Result<()> {
+    fn set_disks(&mut self, disks: &BTreeMap<usize, DiskFault>) -> Result<()> {
         drop(self.roster.order(Order::Disks(disks.clone())));
         Ok(())
     }
@@ -135,14 +135,14 @@ impl ControlledCluster for SimulatedCluster {
         Ok(())
     }
 
-    fn change_lives<'a>(
+    fn apply_transitions<'a>(
         &'a mut self,
         transitions: &'a [Transition],
         _: &'a mut StdRng,
         done: &'a mut (dyn FnMut(Transition) + Send),
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            // All between the same two ticks: no member sees another one die.
+            // Submit all transitions between the same two ticks, so that no member sees another one die.
             let (dying, others): (Vec<&Transition>, Vec<&Transition>) = transitions
                 .iter()
                 .partition(|transition| !transition.runs());
@@ -168,7 +168,7 @@ impl ControlledCluster for SimulatedCluster {
         &'a mut self,
         node: usize,
         what: Store,
-        how: Harm,
+        how: Corruption,
         _: &'a mut StdRng,
     ) -> BoxFuture<'a, Result<String>> {
         let part = match what {
@@ -177,13 +177,13 @@ impl ControlledCluster for SimulatedCluster {
             Store::Snapshot => Part::Snapshot,
         };
         let damage = match how {
-            Harm::Flip => Damage::FlipBit,
-            Harm::Truncate => Damage::Truncate,
+            Corruption::Flip => Damage::FlipBit,
+            Corruption::Truncate => Damage::Truncate,
         };
         Box::pin(self.order(Order::Damage(node, part, damage)))
     }
 
-    fn enlist(&mut self) -> BoxFuture<'_, Result<usize>> {
+    fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>> {
         Box::pin(async move {
             let node = {
                 let mut state = self.roster.lock();
@@ -199,7 +199,7 @@ impl ControlledCluster for SimulatedCluster {
         })
     }
 
-    fn introduce(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
+    fn set_initial_cluster(&mut self, node: usize, peer_urls: &[String]) -> Result<()> {
         self.known(node)?;
         let others: Result<Vec<usize>> = peer_urls.iter().map(|url| node_of(url)).collect();
         drop(self.roster.order(Order::Introduce(node, others?)));
@@ -234,16 +234,16 @@ impl ControlledCluster for SimulatedCluster {
                 if running.is_empty() || Instant::now() >= until {
                     break running;
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             };
-            let mut troubles = Vec::new();
+            let mut errors = Vec::new();
             for node in late {
-                troubles.push((node, anyhow::anyhow!("it did not stop within {limit:?}")));
+                errors.push((node, anyhow::anyhow!("it did not stop within {limit:?}")));
                 if let Err(error) = self.order(Order::Kill(node)).await {
-                    troubles.push((node, error));
+                    errors.push((node, error));
                 }
             }
-            troubles
+            errors
         })
     }
 }

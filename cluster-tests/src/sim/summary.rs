@@ -1,4 +1,4 @@
-//! What a seed came to, in a line: for the terminal and the ledger.
+//! One seed's result as a single line, for the terminal and the ledger.
 
 use super::args::Run;
 use crate::history::operation::Outcome;
@@ -9,22 +9,22 @@ use crate::judge::liveness::{acknowledged, recovered};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One seed's run. What can be counted is added up over a sweep.
+/// The result of one seed's run. A sweep adds up the counters.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub struct Summary {
     pub seed: u64,
-    /// Simulated seconds that were asked for.
+    /// The requested length, in simulated seconds.
     pub asked_seconds: u64,
     pub passed: bool,
-    /// Judges that failed, and what went wrong beside.
+    /// Messages from the judges that failed, and other errors of the run.
     pub failed: Vec<String>,
     pub trace: String,
     pub events: u64,
     pub simulated_ms: u64,
-    /// Judges that found a violation: one that could not decide is not among them.
+    /// The judges that found a violation. Undecided judges aren't included.
     pub violated: Vec<String>,
-    /// Milliseconds of the run: when the first violation shows, if one says.
+    /// The time of the first violation within the run, if a judge reports one.
     pub shown_ms: Option<u64>,
     pub nodes: usize,
     pub workloads: Vec<String>,
@@ -35,23 +35,23 @@ pub struct Summary {
     pub watch_events: u64,
     pub terms_led: u64,
     pub snapshots_installed: u64,
-    /// Of the process.
+    /// The CPU time of the simulator process.
     pub cpu_ms: u64,
     pub slowest_recovery_ms: u64,
-    /// What was not drawn from the seed but given, as it is typed.
+    /// The command-line arguments that override what the seed would draw.
     pub wishes: Vec<String>,
-    /// Of the simulator: see [`super::process::Simulator`].
+    /// The simulator's build. See [`super::process::Simulator`].
     pub build: String,
-    /// The properties that did not hold: judges by name, and what went wrong beside by its kind. Two runs
-    /// that have one in common failed alike.
+    /// The properties that were violated: the names of judges, and the kinds of other errors. Two runs that violate the
+    /// same property count as the same failure.
     pub broken: Vec<String>,
-    /// Faults that struck, by nemesis.
+    /// Injected faults, by nemesis.
     pub struck: BTreeMap<String, u64>,
-    /// Faults that this side cannot have, by nemesis.
+    /// Faults that can't be simulated, by nemesis.
     pub impossible: BTreeMap<String, u64>,
 }
 
-/// What kind of trouble that is: its first words, without the member's name.
+/// Classifies an error by its first clause, with numbers replaced by `#`.
 pub fn kind(trouble: &str) -> String {
     let first = trouble.split([':', ';']).next().unwrap_or_default();
     let mut kind = String::new();
@@ -65,22 +65,23 @@ pub fn kind(trouble: &str) -> String {
     kind
 }
 
-/// A run that proves too little has broken nothing.
+/// Whether this is a coverage check. Failing one means that the run proved too little, not that it found a bug.
 pub fn is_coverage(property: &str) -> bool {
     property.starts_with("coverage")
 }
 
 impl Summary {
-    /// The property that stands for the failure: the first that is none of coverage, if there is one.
+    /// The property that represents the failure: the first one that isn't a coverage check. If there are only coverage
+    /// checks, the first of those.
     pub fn property(&self) -> Option<&str> {
         let mut broken = self.broken.iter().map(String::as_str);
         let first = self.broken.first().map(String::as_str);
         broken.find(|one| !is_coverage(one)).or(first)
     }
 
-    /// Simulated cluster-seconds for each second of a processor.
+    /// Simulated cluster-seconds per CPU-second.
     pub fn speed(&self) -> f64 {
-        #[allow(clippy::cast_precision_loss, reason = "a figure to look at")]
+        #[allow(clippy::cast_precision_loss, reason = "only for display")]
         let ratio = self.simulated_ms as f64 / self.cpu_ms.max(1) as f64;
         ratio
     }
@@ -166,7 +167,7 @@ fn shown_ms(findings: &[Finding]) -> Option<u64> {
     violations.filter_map(|it| it.at).min().map(|at| at / 1000)
 }
 
-/// The longest that a cluster took to acknowledge a write after a fault was over, in microseconds.
+/// The longest time from the end of a fault to an acknowledged write, in microseconds.
 fn slowest_recovery(recording: &Recording) -> u64 {
     let writes = acknowledged(recording);
     let over = recording.windows.iter().filter(|w| w.skipped.is_none());
@@ -179,7 +180,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_mistake_is_the_same_property() {
+    fn same_failure_maps_to_the_same_property() {
         let of = |broken: &[&str]| Summary {
             broken: broken.iter().map(|one| (*one).to_owned()).collect(),
             ..Summary::default()

@@ -1,22 +1,25 @@
-//! What a seed means: cluster, load and faults, drawn anew for each ("swarm testing", Groce et al. 2012):
-//! a run that does everything a little finds less than many that each leave most of it out.
+//! Draws a different cluster, load and set of faults for each seed ("swarm testing", Groce et al. 2012). Many runs that
+//! each omit most features find more bugs than runs that use a little of everything.
 //!
-//! | drawn | from |
+//! | setting | range |
 //! |---|---|
-//! | members | 3 (70%), 5 (25%), 7 |
-//! | faults | one to four of the catalogue; in every fourth run combinations as well; how long, how dense |
-//! | workloads | two to four, with 30 to 120 operations a second; in every fourth run `users` is one, and the cluster asks who calls |
-//! | links | one room (up to 6 ms), or, in every eighth run, several cities (up to 45 ms) |
-//! | disks | 50 us to 5 ms a job, or, in every tenth run, up to 25 ms |
-//! | timers | elections after 300 ms, less often 500 or 1000; between cities 1000 |
-//! | sizes | a snapshot every 50 to 500 entries, in every fifth run, and where members are struck amidst snapshots, every 10 to 50, but no more than six a second in all; in every fifth run a connection takes but a hundred to 1460 bytes at a time |
-//! | checks | in every fourth run members compare their states every few seconds |
+//! | members | 3 (70%), 5 (25%) or 7 |
+//! | faults | one to four from the catalogue, with random length and density; one run in four adds combinations |
+//! | workloads | two to four, at 30 to 120 operations a second; about one run in four has `users`, which enables auth |
+//! | links | one data center (up to 6 ms), or in one run in eight, several cities (up to 45 ms) |
+//! | disks | 50 us to 5 ms per job, or in one run in ten, up to 25 ms |
+//! | timers | an election timeout of 300 ms, less often 500 or 1000; always 1000 between cities |
+//! | snapshots | every 50 to 500 entries; every 10 to 50 in one run in five, and with snapshot faults |
+//! | snapshot rate | at most six a second in the whole cluster |
+//! | writes | in one run in five, a connection accepts only 100 to 1460 bytes at a time |
+//! | checks | in one run in four, members compare their states every few seconds |
+//! | half-broken | every fourth seed from 1001 on also has one of the slow and half-broken faults |
 //! | archive | every fourth seed (3, 7, 11, ...) has one; half of those keep only a few seconds |
 
-use super::archive::Archiving;
+use super::archive::ArchiveSettings;
 use super::world::Setup;
 use crate::run::plan::{Kind, Plan};
-use crate::schedule::generate::{Brief, Pace};
+use crate::schedule::generate::{Pace, ScheduleSpec};
 use crate::schedule::nemesis::{self, COMBINED, KILL_FOLLOWERS};
 use crate::workload::Workload;
 use crate::workload::users::CHEAP_PASSWORDS;
@@ -27,20 +30,22 @@ use rand::{Rng, SeedableRng};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Which no run can have, and says so: see [`super::simulated_cluster`].
+/// The one nemesis that can't be simulated. See [`super::simulated_cluster`].
 const IMPOSSIBLE: &str = "duplicate";
-/// Only one of these is drawn in a run: a majority is not to be lost for ever.
+/// A run draws at most one nemesis with this prefix, so that the majority is never lost permanently.
 const DAMAGE: &str = "damage";
 
-/// They mean nothing where a member that returns finds all that it missed in the log.
+/// Faults with this prefix need frequent snapshots, because they test nothing if a returning member can catch up from
+/// the log.
 const AMIDST_SNAPSHOTS: &str = "snapshot-";
 
-/// Of all members. Each takes some 20 ms of a processor: one every ten entries would be most of a run.
+/// The maximum snapshot rate of the whole cluster. A snapshot takes about 20 ms of CPU, so one every ten entries would
+/// dominate a run's cost.
 const SNAPSHOTS_A_SECOND: usize = 6;
 
-/// What is not drawn but given.
+/// Settings that override what the seed would draw.
 #[derive(Clone, Debug, Default)]
-pub struct Wishes {
+pub struct Overrides {
     pub nodes: Option<usize>,
     pub workloads: Vec<Workload>,
     pub nemeses: Vec<String>,
@@ -48,12 +53,9 @@ pub struct Wishes {
     pub archive: bool,
 }
 
-/// A run of `seconds` for `seed`. Real files of members lie below `root`.
-///
-/// # Errors
-/// The wishes cannot be had together.
-pub fn draw(seed: u64, seconds: u64, wishes: &Wishes, root: &Path) -> Result<(Plan, Setup)> {
-    // Another sequence than the schedule's, which is drawn from the same seed.
+/// Draws a run of `seconds` for `seed`. The members' real files go under `root`.
+pub fn draw(seed: u64, seconds: u64, wishes: &Overrides, root: &Path) -> Result<(Plan, Setup)> {
+    // Use a different random sequence from the schedule, which has the same seed.
     let mut random = StdRng::seed_from_u64(seed ^ 0x5377_6172_6d21);
     let drawn = match random.random_range(0..100) {
         0..70 => 3,
@@ -67,11 +69,13 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Wishes, root: &Path) -> Result<(Pl
     if seed.is_multiple_of(8) {
         drawn.push(KILL_FOLLOWERS.to_owned());
     }
+    drawn.extend(half_broken(seed));
     let nemeses = or(&wishes.nemeses, drawn);
     let rate = wishes.rate.unwrap_or(random.random_range(30..=120));
     let mut setup = setup(seed, nodes, root, &mut random);
-    // Not drawn, so that the seeds that once found a bug, and are rerun for it, stay as they were.
-    setup.archive = (wishes.archive || seed % 4 == 3).then(|| Archiving::draw(seed));
+    // Decide from the seed's number instead of a random draw. An extra draw would change the behavior of the seeds that
+    // serve as regression tests.
+    setup.archive = (wishes.archive || seed % 4 == 3).then(|| ArchiveSettings::draw(seed));
     if workloads.contains(&Workload::Users) {
         setup.flags.push(CHEAP_PASSWORDS.to_owned());
     }
@@ -79,18 +83,18 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Wishes, root: &Path) -> Result<(Pl
         .iter()
         .any(|name| name.starts_with(AMIDST_SNAPSHOTS))
     {
-        // Who was away for two seconds is to need one, at the lowest rate as well.
+        // A member that was away for two seconds must need a snapshot, even at the lowest write rate.
         setup.snapshot_count = random.random_range(10..=50);
     }
     let entries = usize::try_from(rate)? * nodes;
     let least = u64::try_from(entries / SNAPSHOTS_A_SECOND)?;
     setup.snapshot_count = setup.snapshot_count.max(least);
-    let brief = Brief {
+    let brief = ScheduleSpec {
         simulated: true,
         pace: pace(&mut random),
         election_timeout: Duration::from_millis(setup.election_ms),
         last_act: true,
-        ..Brief::new(seed, nodes, seconds * 1000, &nemeses)
+        ..ScheduleSpec::new(seed, nodes, seconds * 1000, &nemeses)
     };
     let schedule = brief.schedule()?;
     let plan = Plan {
@@ -104,7 +108,7 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Wishes, root: &Path) -> Result<(Pl
         seconds,
         rate,
         seed,
-        patience: 1,
+        timeout_factor: 1,
         upgrade_from: None,
         canary: None,
         data: PathBuf::new(),
@@ -115,10 +119,8 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Wishes, root: &Path) -> Result<(Pl
 }
 
 fn nemeses(nodes: usize, random: &mut StdRng) -> Vec<String> {
-    let all = nemesis::fitting(nodes, true).map(|one| one.name.to_owned());
-    let all: Vec<String> = all
-        .filter(|name| name != IMPOSSIBLE && name != KILL_FOLLOWERS)
-        .collect();
+    let all = nemesis::fitting(nodes, true).filter(|one| one.is_drawn() && one.name != IMPOSSIBLE);
+    let all: Vec<String> = all.map(|one| one.name.to_owned()).collect();
     let mut drawn = few(&all, 1..=4, random);
     let mut damages = 0;
     drawn.retain(|name| {
@@ -129,6 +131,18 @@ fn nemeses(nodes: usize, random: &mut StdRng) -> Vec<String> {
         drawn.push(COMBINED.to_owned());
     }
     drawn
+}
+
+/// Draws a slow or half-broken fault for some seeds. It uses a separate random stream, so that all other seeds keep
+/// their behavior.
+fn half_broken(seed: u64) -> Option<String> {
+    if seed < 1000 || seed % 4 != 1 {
+        return None;
+    }
+    let all = nemesis::CATALOGUE.iter().filter(|one| one.is_half_broken());
+    let names: Vec<&str> = all.map(|one| one.name).collect();
+    let name = names.choose(&mut StdRng::seed_from_u64(seed ^ 0x536c_6f77));
+    name.map(|name| (*name).to_owned())
 }
 
 fn pace(random: &mut StdRng) -> Pace {
@@ -212,12 +226,12 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn seeds_differ_and_all_of_them_are_runs() {
+    fn seeds_give_varied_and_valid_runs() {
         let mut names = BTreeSet::new();
         let mut sizes = BTreeSet::new();
         let mut closed = 0;
-        for seed in 0..1000 {
-            let draw = || draw(seed, 30, &Wishes::default(), Path::new("/"));
+        for seed in 0..2000 {
+            let draw = || draw(seed, 30, &Overrides::default(), Path::new("/"));
             let (plan, setup) = draw().unwrap();
             assert_eq!(plan.schedule, draw().unwrap().0.schedule);
             assert!(!plan.schedule.steps.is_empty());
@@ -230,8 +244,8 @@ mod tests {
             names.extend(plan.nemeses);
         }
         assert_eq!(sizes, BTreeSet::from([3, 5, 7]));
-        // Enough of either kind: clusters that ask who calls, and clusters that do not.
-        assert!((150..500).contains(&closed), "{closed}");
+        // Clusters with and without auth must both be common.
+        assert!((300..1000).contains(&closed), "{closed}");
         let all = nemesis::names().into_iter();
         let missing: Vec<&str> = all.filter(|name| !names.contains(*name)).collect();
         assert_eq!(missing, [IMPOSSIBLE]);

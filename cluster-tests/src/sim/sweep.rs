@@ -1,4 +1,4 @@
-//! Many seeds: a fresh process for each, some at a time, a ledger, a line of progress.
+//! Runs many seeds in parallel, each in a new process, with a ledger and a progress line.
 
 use super::args::Run;
 use super::ledger::Ledger;
@@ -13,55 +13,55 @@ use std::time::{Duration, Instant};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 
-/// Every so many-th seed is a long one: 5% of them.
+/// Seeds that are a multiple of this get a long run. That is 5% of them.
 const LONG_EVERY: u64 = 20;
-/// Between two lines of progress, where it is no terminal that one line could stay on.
-const TELL_EVERY: Duration = Duration::from_secs(30);
+/// The interval between progress lines when the output is not a terminal.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 const ERASE_LINE: &str = "\r\x1b[2K";
-/// The property of a run that comes to something else the next time.
+/// The property that a run breaks if repeating it gives a different trace.
 pub const DETERMINISM: &str = "determinism";
 
-/// What to sweep.
+/// The settings of a sweep.
 #[derive(Clone, Debug)]
 pub struct Sweep {
-    /// The first, and the one behind the last; none: there is no last.
+    /// The first seed and the exclusive end, if any.
     pub seeds: (u64, Option<u64>),
     pub seconds: u64,
-    /// Of every twentieth seed; 0: none is longer.
+    /// The run length for every twentieth seed, in simulated seconds. 0 disables long runs.
     pub long_seconds: u64,
     pub jobs: usize,
-    /// Every run so many times; its trace must be the same every time.
+    /// How many times each seed runs. Its trace must be the same every time.
     pub repeat: u64,
-    /// No seed is begun after it.
+    /// No new seed starts after this time.
     pub budget: Option<Duration>,
-    /// Given to every seed: `--nodes 5`.
+    /// Arguments for every seed, such as `--nodes 5`.
     pub wishes: Vec<String>,
-    /// The first failure ends it.
+    /// Whether to stop at the first failure.
     pub until_failure: bool,
-    /// Runs in the ledger are run again, and tell what they were.
-    pub told: bool,
-    /// Where the recordings and reports of failures go: a directory for each seed below it.
+    /// Whether to print each run's details, and rerun it even if it is in the ledger.
+    pub verbose: bool,
+    /// The recordings and reports of failures go here, in one subdirectory per seed.
     pub reports: PathBuf,
-    /// Of the only seed, which is kept if it passes, too.
+    /// The report directory for a single seed. It is written even if the run passes.
     pub report: Option<PathBuf>,
 }
 
-/// What became of a sweep.
+/// The result of a sweep.
 #[derive(Debug, Default)]
-pub struct Swept {
+pub struct SweepResult {
     pub runs: u64,
     pub failures: Vec<Summary>,
-    /// Seeds that were not run; where there is no last one, none are missed.
+    /// The number of seeds that weren't run. It is 0 for an open-ended range.
     pub left: usize,
     pub interrupted: bool,
 }
 
-/// How far it is.
+/// The state of the progress line.
 struct Progress {
     begun: Instant,
-    told: Instant,
+    printed: Instant,
     runs: u64,
-    /// Simulated seconds that were run, and that are still to be run where that is known.
+    /// The simulated seconds run so far. `ahead` is the total for the whole sweep, if it is known.
     seconds: u64,
     ahead: Option<u64>,
     budget: Option<Duration>,
@@ -87,7 +87,7 @@ impl Sweep {
         self.report.clone().unwrap_or_else(usual)
     }
 
-    /// How many of the seeds this build has run green already.
+    /// How many of the requested seeds this build has already passed.
     pub fn green(&self, ledger: &Ledger) -> usize {
         let (first, end) = self.seeds;
         let asked = |run: &&Run| {
@@ -97,13 +97,13 @@ impl Sweep {
         ledger.green().iter().filter(asked).count()
     }
 
-    /// What is to be run: first what failed earlier, then what this build has not run green. It is no list:
-    /// there may be no end of it.
+    /// The runs to do: earlier failures first, then the seeds that this build hasn't passed. It is an iterator because
+    /// the range can be endless.
     fn waiting<'a>(&'a self, ledger: &Ledger) -> impl Iterator<Item = Run> + use<'a> {
         let (first, end) = self.seeds;
         let asked = (first..end.unwrap_or(u64::MAX)).map(|seed| self.run_of(seed));
         let (mut owed, mut known) = (BTreeSet::new(), BTreeSet::new());
-        if !self.told {
+        if !self.verbose {
             owed = ledger.owed().keys().cloned().collect();
             known = ledger.green().union(&owed).cloned().collect();
         }
@@ -111,11 +111,8 @@ impl Sweep {
         owed.into_iter().chain(new)
     }
 
-    /// Runs all that this build has not run green, and what failed earlier.
-    ///
-    /// # Errors
-    /// The simulator cannot be started, or the ledger cannot be written.
-    pub async fn run(&self, simulator: &Simulator, ledger: &mut Ledger) -> Result<Swept> {
+    /// Runs the earlier failures, and all seeds that this build hasn't passed.
+    pub async fn run(&self, simulator: &Simulator, ledger: &mut Ledger) -> Result<SweepResult> {
         let mut progress = Progress::new(self.budget);
         let mut waiting = self.waiting(ledger);
         if self.seeds.1.is_some() {
@@ -123,9 +120,9 @@ impl Sweep {
             progress.ahead = Some(all.sum());
         }
         let mut running: JoinSet<(Run, Result<Ended>)> = JoinSet::new();
-        let mut swept = Swept::default();
-        // Simulators are in groups of their own: Ctrl-C does not reach them.
-        let mut told_to_end = signal(SignalKind::terminate()).context("wait for signals")?;
+        let mut swept = SweepResult::default();
+        // Simulators have their own process groups, so Ctrl-C doesn't reach them.
+        let mut terminated = signal(SignalKind::terminate()).context("wait for signals")?;
         let mut interruption = std::pin::pin!(tokio::signal::ctrl_c());
         loop {
             let late = progress.is_late();
@@ -144,7 +141,7 @@ impl Sweep {
                     swept.interrupted = true;
                     break;
                 }
-                _ = told_to_end.recv() => {
+                _ = terminated.recv() => {
                     swept.interrupted = true;
                     break;
                 }
@@ -164,11 +161,11 @@ impl Sweep {
             progress.seconds += run.seconds;
             ledger.add(&summary)?;
             if !summary.passed {
-                self.tell(&summary, simulator);
+                self.print_failure(&summary, simulator);
                 swept.failures.push(summary);
             }
-            if !self.told {
-                progress.tell(ledger, swept.failures.len());
+            if !self.verbose {
+                progress.print(ledger, swept.failures.len());
             }
         }
         end_progress();
@@ -179,10 +176,10 @@ impl Sweep {
         Ok(swept)
     }
 
-    /// A run, as often as it is to be repeated: the first one's outcome, and failed if another one differs.
+    /// Executes a run `repeat` times. Returns the first outcome, marked as failed if a later one differs.
     async fn repeated(&self, simulator: &Simulator, run: &Run) -> Result<Ended> {
         let output = RunOutput {
-            lines: self.told,
+            lines: self.verbose,
             report: Some(self.report_of(run.seed)),
             only_failed: self.report.is_none(),
         };
@@ -196,16 +193,16 @@ impl Sweep {
             }
             first.cpu_ms += other.cpu_ms;
             first.simulated_ms += other.simulated_ms;
-            if again == self.repeat && self.told {
+            if again == self.repeat && self.verbose {
                 lines.push(format!("  {again} runs have the trace {trace}"));
             }
         }
         Ok((first, lines))
     }
 
-    fn tell(&self, failure: &Summary, simulator: &Simulator) {
+    fn print_failure(&self, failure: &Summary, simulator: &Simulator) {
         let run = failure.run();
-        if self.told && failure.broken.iter().all(|it| it != DETERMINISM) && failure.events > 0 {
+        if self.verbose && failure.broken.iter().all(|it| it != DETERMINISM) && failure.events > 0 {
             return;
         }
         println!("seed {} FAILED", failure.seed);
@@ -214,7 +211,7 @@ impl Sweep {
         }
         println!("  again:   {}", run.again(simulator.canary.as_deref()));
         let report = self.report_of(run.seed).join("report.html");
-        // Another one's may lie there, if this run itself was well.
+        // If only determinism failed, this run wrote no report, and any file there is from another run.
         let wrote = failure.broken.iter().any(|it| it != DETERMINISM);
         if wrote && failure.events > 0 && report.is_file() {
             println!("  report:  {}", report.display());
@@ -222,7 +219,7 @@ impl Sweep {
     }
 }
 
-/// Fails the first of two runs of one seed if they differ. True if they are the same.
+/// Returns whether two runs of one seed are identical. If not, marks the first as failed.
 fn compare(first: &mut Summary, which: &str, trace: &str, events: Option<u64>) -> bool {
     let same = first.trace == trace && events.is_none_or(|events| events == first.events);
     if !same {
@@ -244,7 +241,7 @@ impl Progress {
     fn new(budget: Option<Duration>) -> Self {
         Self {
             begun: Instant::now(),
-            told: Instant::now(),
+            printed: Instant::now(),
             runs: 0,
             seconds: 0,
             ahead: None,
@@ -257,7 +254,7 @@ impl Progress {
             .is_some_and(|budget| self.begun.elapsed() >= budget)
     }
 
-    /// What is left, if it goes on like this: until the last seed or the end of the budget.
+    /// Estimates the time until the last seed or the end of the budget.
     fn left(&self) -> Option<Duration> {
         let elapsed = self.begun.elapsed();
         let budget = self.budget.map(|budget| budget.saturating_sub(elapsed));
@@ -273,13 +270,13 @@ impl Progress {
         }
     }
 
-    fn tell(&mut self, ledger: &Ledger, failures: usize) {
+    fn print(&mut self, ledger: &Ledger, failures: usize) {
         let mut out = std::io::stdout();
         let terminal = out.is_terminal();
-        if !terminal && self.told.elapsed() < TELL_EVERY {
+        if !terminal && self.printed.elapsed() < PROGRESS_INTERVAL {
             return;
         }
-        self.told = Instant::now();
+        self.printed = Instant::now();
         let left = self
             .left()
             .map_or_else(String::new, |left| format!(", {} left", minutes(left)));
@@ -298,7 +295,7 @@ impl Progress {
     }
 }
 
-/// 2:05
+/// Formats a duration as "2:05".
 fn minutes(time: Duration) -> String {
     let seconds = time.as_secs();
     format!("{}:{:02}", seconds / 60, seconds % 60)
@@ -326,14 +323,14 @@ mod tests {
             budget: None,
             wishes: Vec::new(),
             until_failure: false,
-            told: false,
+            verbose: false,
             reports: PathBuf::from("target/sim"),
             report: None,
         }
     }
 
     #[test]
-    fn one_in_twenty_is_long() {
+    fn every_twentieth_seed_is_long() {
         let sweep = sweep((0, Some(2000)));
         let ledger = Ledger::open(None, "a").unwrap();
         let runs: Vec<Run> = sweep.waiting(&ledger).collect();
@@ -342,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn what_failed_comes_first_and_what_is_green_not_at_all() {
+    fn failed_seeds_run_first_and_passed_seeds_are_skipped() {
         let mut ledger = Ledger::open(None, "a").unwrap();
         let sweep = sweep((1, Some(6)));
         for (seed, passed) in [(2, true), (4, false), (77, false)] {
@@ -364,16 +361,16 @@ mod tests {
             ..sweep.clone()
         };
         assert_eq!(others.green(&ledger), 0);
-        let told = Sweep {
-            told: true,
+        let verbose = Sweep {
+            verbose: true,
             ..sweep
         };
-        let seeds: Vec<u64> = told.waiting(&ledger).map(|run| run.seed).collect();
+        let seeds: Vec<u64> = verbose.waiting(&ledger).map(|run| run.seed).collect();
         assert_eq!(seeds, [1, 2, 3, 4, 5]);
     }
 
     #[test]
-    fn runs_of_one_seed_are_the_same() {
+    fn differing_traces_break_determinism() {
         let run = || Summary {
             passed: true,
             trace: "aa".to_owned(),

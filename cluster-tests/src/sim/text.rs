@@ -1,4 +1,4 @@
-//! One seed in words: what was simulated, and what came of it.
+//! Describes one seed's plan and result for the terminal.
 
 use super::summary::Summary;
 use super::world::Setup;
@@ -9,7 +9,7 @@ use crate::run::plan::Plan;
 use crate::schedule::seconds;
 use std::path::Path;
 
-/// What is going to be simulated.
+/// Describes the setup and the schedule.
 pub fn plan(plan: &Plan, setup: &Setup) -> Vec<String> {
     let workloads: Vec<&str> = plan.workloads.iter().map(|one| one.name()).collect();
     let mut lines = vec![
@@ -28,15 +28,12 @@ pub fn plan(plan: &Plan, setup: &Setup) -> Vec<String> {
             setup.snapshot_count
         ),
     ];
-    lines.extend(setup.archive.map(|archive| {
-        let (flags, failures) = (archive.flags().join(" "), archive.failures_percent);
-        format!("{flags}; the bucket loses {failures}% of requests and responses")
-    }));
+    lines.extend(setup.archive.map(|archive| archive.describe()));
     lines.extend(plan.schedule.to_string().lines().map(str::to_owned));
     lines
 }
 
-/// What became of it: the verdict, what happened and what never did, the trace, what it cost.
+/// Describes the result: the verdict, the coverage, the trace and the CPU cost.
 pub fn outcome(
     recording: &Recording,
     findings: &[Finding],
@@ -45,7 +42,7 @@ pub fn outcome(
 ) -> Vec<String> {
     let mut lines = report::verdict_lines(recording, findings);
     lines.extend(report::coverage_lines(recording));
-    // The report is made from the recording alone, so it lacks this judge.
+    // The report is built from the recording alone, so it lacks the archive judge's finding. Add that here.
     for archive in findings.iter().filter(|it| it.judge == "archive") {
         lines.push(format!("  archive: {}", archive.summary));
         let violations = archive.violations.iter();
@@ -70,7 +67,7 @@ fn range((least, most): (u64, u64)) -> String {
     format!("{} to {}", milliseconds(least), milliseconds(most))
 }
 
-/// Of microseconds: 0.25 ms
+/// Formats microseconds as "0.25 ms".
 fn milliseconds(us: u64) -> String {
     format!("{}.{:02} ms", us / 1000, us % 1000 / 10)
 }

@@ -1,4 +1,4 @@
-//! The trace: a hash of all that happened, in order. Two runs of one seed have the same.
+//! The trace: a hash of all events, in order. Two runs of one seed have the same trace.
 
 use parking_lot::Mutex;
 use rustc_hash::FxHasher;
@@ -8,9 +8,9 @@ use std::io::{BufWriter, Write as _};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// Where every event is written too, to compare two runs that should be the same.
+/// An optional file that gets every event, for comparing two runs that should be identical.
 static DUMP: OnceLock<Option<Mutex<BufWriter<File>>>> = OnceLock::new();
-/// Bytes of an event that are written.
+/// How many bytes of each event are written to that file.
 const SHOWN: usize = 100;
 const DUMP_TO: &str = "QUORATE_SIM_TRACE";
 
@@ -20,7 +20,7 @@ fn dump() -> Option<Mutex<BufWriter<File>>> {
     Some(Mutex::new(BufWriter::new(file)))
 }
 
-/// A handle; clones fold into one trace. A simulation has one thread.
+/// A handle. Clones update the same trace, which needs no lock because a simulation has one thread.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
     hash: Arc<AtomicU64>,
@@ -28,7 +28,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// Something happened at `now` to whatever has the number `what`.
+    /// Records an event at `now`. `what` identifies its source.
     pub fn bytes(&self, now: u64, what: u64, bytes: &[u8]) {
         let mut hasher = FxHasher::default();
         hasher.write_u64(self.hash.load(Ordering::Relaxed));
@@ -45,7 +45,7 @@ impl Trace {
         }
     }
 
-    /// Of all so far; what was to be written is then in its file.
+    /// The hash of all events so far. Also flushes the dump file.
     pub fn hash(&self) -> u64 {
         if let Some(dump) = DUMP.get_or_init(dump) {
             let mut dump = dump.lock();

@@ -1,13 +1,14 @@
-//! The driver: it is outside of all hosts, and makes their time.
+//! The driver, which runs outside all hosts and advances their time.
 //!
-//! In each tick it delivers what the network owes, gives every host its turn, in an order of the seed's,
-//! and does what the laboratory ordered. The laboratory is host 0; members have their numbers.
+//! In each tick, it delivers the network traffic that is due, runs every host in a seeded order, and executes the
+//! test harness's orders. The harness is host 0, and each member's host has its node number.
 
-use super::archive::{Archiving, Ending, SimBucket};
+use super::archive::{ArchiveSettings, Ending, SimBucket};
 use super::config_of;
 use super::disk::Now;
 use super::disk::SimDisk;
 use super::host::{Host, TICK};
+use super::logs;
 use super::member::Member;
 use super::net::{Fabric, HostNetwork};
 use super::roster::{Order, Ordered, Roster};
@@ -16,8 +17,8 @@ use super::trace::Trace;
 use crate::cluster::controlled::Transition;
 use crate::history::timeline::Life;
 use crate::schedule::effect::Skew;
-use crate::schedule::fault::Trouble;
-use anyhow::{Context as _, Result, bail};
+use crate::schedule::fault::DiskFault;
+use anyhow::{Context as _, Result, bail, ensure};
 use quorate::config::Config;
 use quorate::env::Disk;
 use rand::rngs::StdRng;
@@ -27,26 +28,27 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use tokio::sync::oneshot;
 
-/// How a cluster is set up; each seed draws its own.
+/// A cluster's configuration. Each seed draws its own.
 #[derive(Clone, Debug)]
 pub struct Setup {
     pub seed: u64,
     pub nodes: usize,
-    /// What a piece takes on its way, microseconds, on a clear link.
+    /// The minimum and maximum one-way latency of a healthy link.
     pub latency_us: (u64, u64),
-    /// What a job of a disk takes, microseconds: at least, and more by up to.
+    /// The base latency of a disk job, and the maximum jitter on top of it.
     pub disk_us: (u64, u64),
     pub snapshot_count: u64,
-    /// Milliseconds: between heartbeats, and without a leader before an election at most. 0 omits the flag.
+    /// The members' heartbeat interval and election timeout. 0 omits the flag.
     pub heartbeat_ms: u64,
     pub election_ms: u64,
-    /// What one write to a connection takes at most; none: as much as fits.
+    /// The most bytes that one write to a connection accepts. `None` accepts all that fit.
     pub piece_bytes_max: Option<usize>,
-    /// More of the members' flags.
+    /// Additional flags for the members.
     pub flags: Vec<String>,
-    pub archive: Option<Archiving>,
-    /// Where members' real files lie: a file system in memory.
+    pub archive: Option<ArchiveSettings>,
+    /// The directory for the members' real files, on an in-memory file system.
     pub root: PathBuf,
 }
 
@@ -54,18 +56,20 @@ pub struct World {
     setup: Setup,
     fabric: Fabric,
     now: Now,
+    /// The microseconds that passed without ticks.
+    skipped: u64,
     trace: Trace,
     random: StdRng,
     roster: Roster,
     members: BTreeMap<usize, Member>,
     laboratory: Option<Host>,
-    disks: BTreeMap<usize, Trouble>,
-    /// With the moment since when.
+    disks: BTreeMap<usize, DiskFault>,
+    /// Each clock skew, with the time at which it began.
     clocks: BTreeMap<usize, (Skew, u64)>,
     had_true_clocks: bool,
     bucket: Option<SimBucket>,
-    /// Tells this thread's clocks what time it is, in nanoseconds.
-    tell_time: fn(u64),
+    /// Sets the simulated time for libc's clocks, in nanoseconds.
+    set_clock: fn(u64),
 }
 
 const CLIENT_PORT: u16 = 2379;
@@ -83,10 +87,7 @@ pub fn peer_url(node: usize) -> String {
     url(node, PEER_PORT)
 }
 
-/// Whose peer URL that is.
-///
-/// # Errors
-/// It is no member's.
+/// The node that has this peer URL.
 pub fn node_of(peer_url: &str) -> Result<usize> {
     let host = peer_url.strip_prefix("http://10.0.0.");
     let host = host.and_then(|rest| rest.split(':').next());
@@ -109,11 +110,8 @@ fn copy_onto(disk: &SimDisk, from: &Path, to: &Path) -> Result<()> {
 }
 
 impl World {
-    /// Members that are to found a cluster, started.
-    ///
-    /// # Errors
-    /// Their directories cannot be made.
-    pub fn new(setup: Setup, tell_time: fn(u64)) -> Result<Self> {
+    /// Creates the world, and starts the cluster's initial members.
+    pub fn new(setup: Setup, set_clock: fn(u64)) -> Result<Self> {
         let trace = Trace::default();
         let mut random = StdRng::seed_from_u64(setup.seed);
         let (least, most) = setup.latency_us;
@@ -128,6 +126,7 @@ impl World {
             bucket: setup.archive.map(bucket),
             had_true_clocks: true,
             now,
+            skipped: 0,
             trace,
             random,
             roster: Roster::default(),
@@ -135,16 +134,18 @@ impl World {
             laboratory: None,
             disks: BTreeMap::new(),
             clocks: BTreeMap::new(),
-            tell_time,
+            set_clock,
             setup,
         };
-        let founders: Vec<usize> = (1..=world.setup.nodes).collect();
+        let initial_members: Vec<usize> = (1..=world.setup.nodes).collect();
         world.roster.lock().enlisted = world.setup.nodes;
-        for node in &founders {
-            world.enlist(*node)?;
-            world.member(*node)?.introduce("new", founders.clone());
+        for node in &initial_members {
+            world.prepare_member(*node)?;
+            world
+                .member(*node)?
+                .set_initial_cluster("new", initial_members.clone());
         }
-        for node in founders {
+        for node in initial_members {
             world.start(node)?;
         }
         Ok(world)
@@ -154,12 +155,17 @@ impl World {
         &self.trace
     }
 
-    /// Microseconds since the beginning.
+    /// Microseconds since the simulation began.
     pub fn now(&self) -> u64 {
         self.now.load(Ordering::Relaxed)
     }
 
-    /// The network as the laboratory sees it.
+    /// The milliseconds that were simulated, as opposed to skipped.
+    pub(super) fn simulated_ms(&self) -> u64 {
+        (self.now() - self.skipped) / 1000
+    }
+
+    /// The network as the test harness sees it.
     pub fn network(&self) -> HostNetwork {
         HostNetwork::new(&self.fabric, 0)
     }
@@ -174,6 +180,10 @@ impl World {
         )
     }
 
+    pub(super) fn fabric(&self) -> &Fabric {
+        &self.fabric
+    }
+
     pub(super) fn setup(&self) -> &Setup {
         &self.setup
     }
@@ -186,46 +196,114 @@ impl World {
         self.roster.lock().ending.take()
     }
 
-    /// Whether no member's clock was ever wrong.
+    /// Whether every member's clock has been correct throughout the run.
     pub(super) fn had_true_clocks(&self) -> bool {
         self.had_true_clocks
     }
 
     /// Starts a new cluster of one member, whose data directory `restore` makes. Returns its number.
-    pub(super) fn found_alone(
+    pub(super) fn bootstrap_alone(
         &mut self,
         restore: impl FnOnce(&Config) -> Result<()>,
     ) -> Result<usize> {
         self.roster.lock().enlisted += 1;
         let node = self.roster.lock().enlisted;
-        self.enlist(node)?;
-        self.member(node)?.introduce("new", vec![node]);
-        let member = &self.members[&node];
-        // A simulated disk has no place for RocksDB's files while they are being restored.
-        let config = Config {
-            data_dir: self.setup.root.join("restored"),
-            ..self.config(node, member)?
-        };
-        restore(&config)?;
-        copy_onto(member.disk(), &config.data_dir, member.disk().root())?;
+        self.prepare_member(node)?;
+        self.member(node)?.set_initial_cluster("new", vec![node]);
+        self.restore_member(node, restore)?;
         self.start(node)?;
         Ok(node)
     }
 
-    /// What the laboratory does. It is over when that is.
+    /// Fills the empty disk of a member with the data directory that `restore` makes.
+    pub(super) fn restore_member(
+        &self,
+        node: usize,
+        restore: impl FnOnce(&Config) -> Result<()>,
+    ) -> Result<()> {
+        let member = self.members.get(&node).context("there is no such node")?;
+        // Restore into a real directory and copy the result, because the operator's environment has a real disk.
+        let config = Config {
+            data_dir: self.setup.root.join(format!("restored-n{node}")),
+            ..self.config(node, member)?
+        };
+        restore(&config)?;
+        copy_onto(member.disk(), &config.data_dir, member.disk().root())
+    }
+
+    /// Kills all members, and replaces them with the initial members of a cluster of `nodes`. They have the same
+    /// addresses and empty disks under `root`, and aren't started yet.
+    pub(super) fn replace_members(
+        &mut self,
+        nodes: usize,
+        flags: Vec<String>,
+        root: PathBuf,
+    ) -> Result<()> {
+        self.kill_all()?;
+        self.members.clear();
+        (self.setup.nodes, self.setup.flags, self.setup.root) = (nodes, flags, root);
+        self.roster.lock().enlisted = nodes;
+        for node in 1..=nodes {
+            self.prepare_member(node)?;
+            self.member(node)?
+                .set_initial_cluster("new", (1..=nodes).collect());
+        }
+        Ok(())
+    }
+
+    pub(super) fn kill_all(&mut self) -> Result<()> {
+        let nodes: Vec<usize> = self.members.keys().copied().collect();
+        nodes
+            .into_iter()
+            .try_for_each(|node| self.kill(node, false))
+    }
+
+    /// Asks all members to shut down, like SIGTERM.
+    pub(super) fn stop_all(&self) {
+        self.members.values().for_each(Member::stop);
+    }
+
+    pub(super) fn has_running_members(&self) -> bool {
+        self.members.values().any(Member::runs)
+    }
+
+    /// Fails if a member has exited with an error or a panic.
+    pub(super) fn check_exits(&self) -> Result<()> {
+        match self.roster.lock().ended.first_key_value() {
+            Some((node, why)) => bail!("n{node} exited: {why}"),
+            None => Ok(()),
+        }
+    }
+
+    /// Lets time pass without any ticks, so that days cost nothing. No member can be running.
+    pub(super) fn skip(&mut self, ms: u64) -> Result<()> {
+        ensure!(!self.has_running_members(), "members are still running");
+        self.now.fetch_add(ms * 1000, Ordering::Relaxed);
+        self.skipped += ms * 1000;
+        self.tick().map(drop)
+    }
+
+    /// Runs `work` on the test harness's host until it completes. Its connections are closed afterward.
+    pub(super) fn run<T: 'static>(&mut self, work: impl Future<Output = T> + 'static) -> Result<T> {
+        let (sender, mut done) = oneshot::channel();
+        self.set_laboratory(async move { drop(sender.send(work.await)) });
+        while !self.tick()? {}
+        self.laboratory = None;
+        Ok(done.try_recv()?)
+    }
+
+    /// Sets the future that the test harness's host runs. The simulation is done when it completes.
     pub fn set_laboratory(&mut self, software: impl Future<Output = ()> + 'static) {
         let seed = self.random.random();
         self.laboratory = Some(Host::with("laboratory", seed, software));
     }
 
-    /// One tick. True: the laboratory is done.
-    ///
-    /// # Errors
-    /// The laboratory itself failed.
+    /// Runs one tick. Returns true once the test harness is done.
     pub fn tick(&mut self) -> Result<bool> {
         let step = u64::try_from(TICK.as_micros()).unwrap_or(u64::MAX);
         let now = self.now.fetch_add(step, Ordering::Relaxed) + step;
-        (self.tell_time)(now.saturating_mul(1000));
+        (self.set_clock)(now.saturating_mul(1000));
+        logs::set_time(now);
         self.fabric.tick(now);
         self.turn_clocks(now);
         let mut order: Vec<usize> = self.members.keys().copied().chain([0]).collect();
@@ -243,8 +321,8 @@ impl World {
             }
         }
         for Ordered { order, done } in self.roster.take_orders() {
-            // The caller may not wait for it.
-            drop(done.send(self.obey(order)));
+            // The caller may have dropped the receiver.
+            drop(done.send(self.execute(order)));
         }
         Ok(done)
     }
@@ -256,7 +334,7 @@ impl World {
         let Some(end) = member.tick(now) else {
             return Ok(());
         };
-        member.bury(&self.fabric)?;
+        member.reap(&self.fabric)?;
         let mut state = self.roster.lock();
         state.running.remove(&node);
         if let Some(why) = end {
@@ -270,11 +348,13 @@ impl World {
         member.with_context(|| format!("there is no node {node}"))
     }
 
-    fn obey(&mut self, order: Order) -> Result<String> {
+    fn execute(&mut self, order: Order) -> Result<String> {
         match order {
             Order::Transition(transition) => self.change_life(transition)?,
-            Order::Enlist(node) => self.enlist(node)?,
-            Order::Introduce(node, others) => self.member(node)?.introduce("existing", others),
+            Order::Enlist(node) => self.prepare_member(node)?,
+            Order::Introduce(node, others) => {
+                self.member(node)?.set_initial_cluster("existing", others);
+            }
             Order::Start(node) => self.start(node)?,
             Order::Kill(node) => self.kill(node, false)?,
             Order::Retire(node) => {
@@ -297,13 +377,13 @@ impl World {
         Ok(String::new())
     }
 
-    fn enlist(&mut self, node: usize) -> Result<()> {
+    fn prepare_member(&mut self, node: usize) -> Result<()> {
         let root = self.setup.root.join(format!("n{node}.0"));
         let seed = self.random.random();
         let number = u64::try_from(node).unwrap_or(0);
         let disk = SimDisk::new(&root, seed, number, self.now.clone(), self.trace.clone())?;
         let (base, jitter) = self.setup.disk_us;
-        disk.trouble()
+        disk.faults()
             .set_latency(Duration::from_micros(base), Duration::from_micros(jitter));
         let member = Member::new(node, seed, disk, self.now.clone());
         self.members.insert(node, member);
@@ -334,11 +414,11 @@ impl World {
             words.extend((ms > 0).then(|| format!("--{flag}={ms}")));
         }
         words.extend(self.setup.flags.iter().cloned());
-        words.extend(self.setup.archive.iter().flat_map(Archiving::flags));
+        words.extend(self.setup.archive.iter().flat_map(ArchiveSettings::flags));
         config_of(&words)
     }
 
-    fn start(&mut self, node: usize) -> Result<()> {
+    pub(super) fn start(&mut self, node: usize) -> Result<()> {
         let member = self.members.get(&node).context("there is no such node")?;
         let config = self.config(node, member)?;
         let (fabric, bucket) = (self.fabric.clone(), self.bucket.clone());
@@ -349,7 +429,7 @@ impl World {
         Ok(())
     }
 
-    /// `power`: with its machine.
+    /// Kills a member's process. With `power`, the machine loses power too.
     fn kill(&mut self, node: usize, power: bool) -> Result<()> {
         let fabric = self.fabric.clone();
         self.member(node)?.kill(&fabric, power)?;
@@ -375,7 +455,7 @@ impl World {
         Ok(())
     }
 
-    fn set_disks(&mut self, disks: BTreeMap<usize, Trouble>) {
+    fn set_disks(&mut self, disks: BTreeMap<usize, DiskFault>) {
         for (node, member) in &mut self.members {
             let (was, is) = (self.disks.get(node), disks.get(node));
             if was != is {
@@ -385,7 +465,7 @@ impl World {
         self.disks = disks;
     }
 
-    fn set_clocks(&mut self, clocks: BTreeMap<usize, Skew>) {
+    pub(super) fn set_clocks(&mut self, clocks: BTreeMap<usize, Skew>) {
         self.had_true_clocks &= clocks.is_empty();
         let now = self.now();
         let begun = |node: &usize, skew: &Skew| match self.clocks.get(node) {
@@ -406,7 +486,7 @@ impl World {
         self.turn_clocks(now);
     }
 
-    /// Clocks on the wall that run wrong are further off with every tick.
+    /// Updates the offsets of skewed wall clocks, which drift further with every tick.
     fn turn_clocks(&mut self, now: u64) {
         if self.clocks.is_empty() && self.members.values().all(Member::is_punctual) {
             return;

@@ -1,25 +1,24 @@
-//! A member alone makes an fsync for each put (etcd once answered before it: #14370).
+//! A single member must do an fsync for each put. etcd once responded before the fsync (etcd issue 14370).
 //!
-//! A kill does not empty the page cache, so it proves no fsync: they are counted. A count does not tell
-//! whether the fsync or the answer came first; that is shown by power cuts (`cluster-tests run --nodes 1
-//! --nemesis power-cut`) and by a disk that hangs (`tests/it/members.rs`).
+//! A kill doesn't empty the page cache, so it can't reveal a missing fsync. This test counts fsyncs instead. A count
+//! doesn't show whether the fsync came before the response. Power cuts (`cluster-tests run --nodes 1 --nemesis
+//! power-cut`) and a hanging disk (`tests/it/members.rs`) check that order.
 
 use super::Plan;
 use crate::bench::setup::log_fsyncs;
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use anyhow::{Context as _, Result, ensure};
 
-/// One after the other, so that none shares its fsync with another.
+/// The puts are sequential, so that no two share an fsync.
 const PUTS: u64 = 100;
 
-/// # Errors
-/// Puts were acknowledged without an fsync.
-pub async fn tell(plan: &Plan) -> Result<String> {
+/// Checks that there is an fsync for every acknowledged put.
+pub async fn run(plan: &Plan) -> Result<String> {
     let cluster = plan.cluster(1).await?;
-    let mut door = cluster.door(1, PATIENCE)?;
+    let mut client = cluster.client(1, CLUSTER_TIMEOUT)?;
     let before = log_fsyncs(&cluster, 1).await?;
     for count in 0..PUTS {
-        door.put("key", count.to_string()).await.context("put")?;
+        client.put("key", count.to_string()).await.context("put")?;
     }
     let fsyncs = log_fsyncs(&cluster, 1).await? - before;
     ensure!(

@@ -1,8 +1,8 @@
-//! Watchers that ask for everything and do not read: what they have not taken is not held for them,
-//! whether it was written before they came or after. When they read again they are told all of it.
+//! Watchers that watch all keys and don't read. The member must not buffer their unread events, whether those were
+//! written before or after the watch began. Once they read again, they must receive every event.
 
 use super::Plan;
-use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::cluster::process::resident_bytes;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -14,17 +14,16 @@ use tokio::time::timeout;
 use tonic::Streaming;
 
 const WATCHERS: u64 = 16;
-/// Before they come, and again while they do not read.
+/// The number of puts before the watchers start, and again while they are idle.
 const PUTS: i64 = 400;
 const VALUE_BYTES: usize = 100_000;
-/// What one of them may cost the member. Held for it would be eighty megabytes.
+/// The memory that one watcher may cost the member. Buffering its events would take 80 MB.
 const BYTES_EACH_MAX: u64 = 8 << 20;
-/// What the store itself needs for so many bytes: its memtables and caches.
+/// The memory that the store's memtables and caches need for this much data.
 const STORE_BYTES_MAX: u64 = 192 << 20;
 
-/// # Errors
-/// The member grows with what its clients do not read, or does not tell them all of it.
-pub async fn tell(plan: &Plan) -> Result<String> {
+/// Checks that watchers that don't read cost a bounded amount of memory, and still get every event later.
+pub async fn run(plan: &Plan) -> Result<String> {
     let mut cluster = plan.cluster(1).await?;
     let mut last = put(&cluster, PUTS).await?;
     let before = resident_bytes(cluster.member(1)?)?;
@@ -33,7 +32,7 @@ pub async fn tell(plan: &Plan) -> Result<String> {
         watchers.push(watch(&cluster).await?);
     }
     let mut most = before;
-    // Their catching up goes on beside these.
+    // The watchers catch up concurrently with these puts.
     for _ in 0..10 {
         last = put(&cluster, PUTS / 10).await?;
         most = most.max(resident_bytes(cluster.member(1)?)?);
@@ -54,21 +53,21 @@ pub async fn tell(plan: &Plan) -> Result<String> {
     ))
 }
 
-/// Answers the last revision.
+/// Returns the last revision.
 async fn put(cluster: &Cluster, count: i64) -> Result<i64> {
-    let mut door = cluster.door(1, PATIENCE)?;
+    let mut client = cluster.client(1, CLUSTER_TIMEOUT)?;
     let value = Bytes::from(vec![b'v'; VALUE_BYTES]);
     let mut last = 0;
     for _ in 0..count {
-        last = door.put("key", value.clone()).await.context("put")?;
+        last = client.put("key", value.clone()).await.context("put")?;
     }
     Ok(last)
 }
 
-/// Everything from the beginning, on a connection of its own; reads no further than that it is created.
+/// Watches all keys from the first revision on a new connection, and reads only the creation response.
 async fn watch(cluster: &Cluster) -> Result<Streaming<WatchResponse>> {
-    // The deadline is the stream's.
-    let mut door = cluster.door(1, Duration::from_secs(3600))?;
+    // The deadline applies to the whole stream.
+    let mut client = cluster.client(1, Duration::from_secs(3600))?;
     let create = WatchCreateRequest {
         key: Bytes::from_static(&[0]),
         range_end: Bytes::from_static(&[0]),
@@ -79,21 +78,24 @@ async fn watch(cluster: &Cluster) -> Result<Streaming<WatchResponse>> {
     let request = WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    // A client that has no more to ask would end the stream.
+    // Keep the request stream open, or the watch would end.
     let requests = stream::iter([request]).chain(stream::pending());
-    let mut responses = door.watch.watch(requests).await?.into_inner();
+    let mut responses = client.watch.watch(requests).await?.into_inner();
     let created = responses.message().await?;
-    ensure!(created.is_some_and(|it| it.created), "it is not created");
+    ensure!(
+        created.is_some_and(|it| it.created),
+        "the watch wasn't created"
+    );
     Ok(responses)
 }
 
-/// Reads to the last revision: each once, in order.
+/// Reads up to the last revision, and checks that each revision arrives once and in order.
 async fn drain(mut watcher: Streaming<WatchResponse>, last: i64) -> Result<()> {
     let mut next = 2;
     while next <= last {
-        let response = timeout(PATIENCE, watcher.message()).await;
-        let response = response.context("a response in time")??;
-        for event in response.context("no end")?.events {
+        let response = timeout(CLUSTER_TIMEOUT, watcher.message()).await;
+        let response = response.context("timed out waiting for events")??;
+        for event in response.context("the watch stream ended")?.events {
             let at = event.kv.map_or(0, |kv| kv.mod_revision);
             ensure!(at == next, "revision {at} came where {next} was due");
             next += 1;

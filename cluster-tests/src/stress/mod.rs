@@ -1,16 +1,16 @@
-//! Stress on real processes and disks that no schedule of faults brings about; one story a file. What it
-//! holds is read off the processes themselves: their fsyncs, their memory, their logs.
+//! Stress tests on real processes and disks, for situations that fault schedules don't produce. Each file has one
+//! scenario. Results are read from the processes themselves: their fsyncs, memory and logs.
 //!
-//! | story | what happens | what must hold |
+//! | scenario | what happens | what must hold |
 //! |---|---|---|
-//! | [`fsync`] | puts to a member alone, one after the other | each waits for an fsync |
-//! | [`hostile`] | garbage, endless and nested requests, strangers on the peers' port | etcd's errors, and the same process goes on |
-//! | [`idle_watchers`] | watchers ask for everything and do not read | bounded memory; when they read they are told all |
-//! | [`leases`] | ten thousand end at once, and a leader sleeps through it | exactly those end that were not renewed, and puts go on |
-//! | [`undo`] | ten thousand keys are deleted and put back under a thousand watchers, and members are killed | every watcher is told of all of it once, and has the old values |
+//! | [`fsync`] | sequential puts to a single member | each waits for an fsync |
+//! | [`hostile`] | garbage, endless and nested requests, unknown peers | etcd's errors, and no restart |
+//! | [`idle_watchers`] | watchers on all keys don't read | bounded memory, and they get every event later |
+//! | [`leases`] | mass expiry while the old leader is paused | only unrenewed leases expire; puts continue |
+//! | [`undo`] | watched keys are deleted and restored during kills | each event arrives once; the old values return |
 //!
-//! Kills, power cuts, snapshots, changes of members and the clients of a Kubernetes control plane are
-//! nemeses and workloads of [`crate::run`].
+//! Kills, power cuts, snapshots, membership changes and the clients of a Kubernetes control plane are nemeses and
+//! workloads of [`crate::run`].
 
 pub mod fsync;
 pub mod hostile;
@@ -19,30 +19,30 @@ pub mod leases;
 pub mod undo;
 
 use crate::cluster::layout::Layout;
-use crate::cluster::local::{Cluster, PATIENCE, Spec};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster, Spec};
 use crate::cluster::program::Program;
 use anyhow::{Context as _, Result, bail};
 use std::path::PathBuf;
 use std::time::Instant;
 
-/// What the stories are told.
+/// The settings of a stress run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub program: Program,
     pub seed: u64,
-    /// How many leases live while others end.
+    /// How many leases stay alive while others expire.
     pub leases: i64,
-    /// Where data and logs go; those of a story that failed stay.
+    /// The directory for data and logs. Those of a failed scenario are kept.
     pub dir: PathBuf,
 }
 
 impl Plan {
-    /// A new cluster that serves.
+    /// Starts a new cluster, and waits until it serves.
     async fn cluster(&self, nodes: usize) -> Result<Cluster> {
         let spec = Spec::new(self.program, nodes, Layout::claim()?, self.dir.clone());
         let mut cluster = Cluster::start(spec).await?;
         let all: Vec<usize> = cluster.nodes().collect();
-        cluster.wait_serving(&all, PATIENCE).await?;
+        cluster.wait_serving(&all, CLUSTER_TIMEOUT).await?;
         Ok(cluster)
     }
 
@@ -54,9 +54,9 @@ impl Plan {
     }
 }
 
-/// The stories, in the order in which they are told.
+/// The scenarios, in the order in which they run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Story {
+pub enum StressScenario {
     Fsync,
     Hostile,
     IdleWatchers,
@@ -64,7 +64,7 @@ pub enum Story {
     Undo,
 }
 
-impl Story {
+impl StressScenario {
     pub const ALL: [Self; 5] = [
         Self::Fsync,
         Self::Hostile,
@@ -83,7 +83,7 @@ impl Story {
         }
     }
 
-    /// Stories that check Quorate's own guarantees run only on Quorate.
+    /// Scenarios that check Quorate's own guarantees run only on Quorate.
     fn runs_on(self, program: Program) -> bool {
         match self {
             Self::Fsync | Self::Hostile => true,
@@ -91,22 +91,19 @@ impl Story {
         }
     }
 
-    async fn tell(self, plan: &Plan) -> Result<String> {
+    async fn run(self, plan: &Plan) -> Result<String> {
         match self {
-            Self::Fsync => fsync::tell(plan).await,
-            Self::Hostile => hostile::tell(plan).await,
-            Self::IdleWatchers => idle_watchers::tell(plan).await,
-            Self::Leases => leases::tell(plan).await,
-            Self::Undo => undo::tell(plan).await,
+            Self::Fsync => fsync::run(plan).await,
+            Self::Hostile => hostile::run(plan).await,
+            Self::IdleWatchers => idle_watchers::run(plan).await,
+            Self::Leases => leases::run(plan).await,
+            Self::Undo => undo::run(plan).await,
         }
     }
 }
 
-/// Tells these stories, or those of them that the program can have.
-///
-/// # Errors
-/// One of them failed.
-pub async fn run(plan: &Plan, stories: &[Story]) -> Result<()> {
+/// Runs the given scenarios, skipping those that don't apply to the program.
+pub async fn run(plan: &Plan, stories: &[StressScenario]) -> Result<()> {
     println!("{}, seed {}", plan.program, plan.seed);
     let mut failed = 0;
     for story in stories.iter().filter(|story| story.runs_on(plan.program)) {
@@ -116,7 +113,7 @@ pub async fn run(plan: &Plan, stories: &[Story]) -> Result<()> {
         };
         own.erase()?;
         let start = Instant::now();
-        let outcome = Box::pin(story.tell(&own)).await;
+        let outcome = Box::pin(story.run(&own)).await;
         let (name, seconds) = (story.name(), start.elapsed().as_secs());
         match outcome {
             Ok(summary) => {

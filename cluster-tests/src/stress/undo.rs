@@ -1,8 +1,8 @@
-//! Somebody deletes ten thousand keys by mistake, under a thousand watchers, and puts them back with `quorate revert`, while
-//! one member after the other is killed.
+//! An operator deletes ten thousand keys by mistake, and restores them with `quorate revert`. A thousand watchers
+//! follow the keys, and members are killed one at a time.
 
 use super::Plan;
-use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::cluster::process;
 use crate::cluster::program::Program;
 use crate::history::call::Range;
@@ -13,7 +13,7 @@ use crate::history::watch::{Kind, WatchRequest, WatchStream};
 use crate::judge::case::Case;
 use crate::judge::finding::Finding;
 use crate::judge::watch;
-use crate::wait::{Look, until, until_ok};
+use crate::wait::{Attempt, until, until_ok};
 use crate::workload::client::{ClientContext, Members};
 use crate::workload::observer;
 use crate::workload::watcher::{self, Watch};
@@ -25,20 +25,19 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 const WATCHERS: usize = 1000;
-/// Each with a hundred keys and ten watchers.
+/// Each directory has a hundred keys and ten watchers.
 const DIRECTORIES: usize = 100;
 const KEYS_EACH: usize = 100;
 const ALL: &str = "undo/";
-/// Together they ask as often as few others do.
+/// The interval between a watcher's progress requests. It is long, because there are so many watchers.
 const ASKS_EVERY: Duration = Duration::from_secs(2);
-/// Transactions between two kills.
+/// The number of revisions that must be written between two kills.
 const STEPS: i64 = 20;
-/// It is deleted and put back until so many members were killed meanwhile.
+/// The deletion and the revert repeat until there have been this many kills.
 const KILLS_MIN: usize = 3;
 
-/// # Errors
-/// A watcher misses something, is told something twice, or ends with other values than there were.
-pub async fn tell(plan: &Plan) -> Result<String> {
+/// Checks that watchers get every event exactly once across a revert, and end up with the original values.
+pub async fn run(plan: &Plan) -> Result<String> {
     let mut cluster = plan.cluster(3).await?;
     let then = fill(&cluster).await?;
     let urls = cluster.nodes().map(|node| (node, cluster.client_url(node)));
@@ -49,7 +48,7 @@ pub async fn tell(plan: &Plan) -> Result<String> {
         recorder: Recorder::default(),
         stop: stopped,
         seed: plan.seed,
-        rights: Arc::default(),
+        auth_lock: Arc::default(),
     };
     let recorder = context.recorder.clone();
     let mut names = Vec::new();
@@ -59,7 +58,7 @@ pub async fn tell(plan: &Plan) -> Result<String> {
         names.push(watch.name.clone());
         watchers.spawn(watcher::watch(context.clone(), watch));
     }
-    told(&recorder, &names, then).await?;
+    wait_for_watchers(&recorder, &names, then).await?;
 
     let endpoints = cluster.client_urls().join(",");
     let mut kills = 0;
@@ -79,9 +78,9 @@ pub async fn tell(plan: &Plan) -> Result<String> {
         rounds += 1;
     }
     let nodes: Vec<usize> = cluster.nodes().collect();
-    cluster.wait_serving(&nodes, PATIENCE).await?;
-    let (last, _) = cluster.door(1, PATIENCE)?.get(ALL).await?;
-    told(&recorder, &names, last).await?;
+    cluster.wait_serving(&nodes, CLUSTER_TIMEOUT).await?;
+    let (last, _) = cluster.client(1, CLUSTER_TIMEOUT)?.get(ALL).await?;
+    wait_for_watchers(&recorder, &names, last).await?;
     stop.send_replace(true);
     while watchers.join_next().await.is_some() {}
 
@@ -95,7 +94,7 @@ pub async fn tell(plan: &Plan) -> Result<String> {
     if let Some(finding) = wrong.iter().find(|finding| finding.verdict.fails_run()) {
         bail!("{}", in_words(finding));
     }
-    let events = all_know(&recording, &values())?;
+    let events = check_final_values(&recording, &values())?;
     Ok(format!(
         "{} keys were deleted and put back {rounds} times while members were killed {kills} times; {WATCHERS} watchers were \
          told of {events} changes, each once, and have the old values",
@@ -107,7 +106,7 @@ fn directory(number: usize) -> String {
     format!("{ALL}{number:02}/")
 }
 
-/// Every key with what it holds before and after.
+/// Every key, with its value before the deletion and after the revert.
 fn values() -> BTreeMap<String, String> {
     let keys =
         (0..DIRECTORIES).flat_map(|directory| (0..KEYS_EACH).map(move |key| (directory, key)));
@@ -120,21 +119,22 @@ fn values() -> BTreeMap<String, String> {
     .collect()
 }
 
-/// Answers the revision at which all is there.
+/// Writes all keys, and returns the last revision.
 async fn fill(cluster: &Cluster) -> Result<i64> {
-    let mut door = cluster.door(1, PATIENCE)?;
+    let mut member_client = cluster.client(1, CLUSTER_TIMEOUT)?;
     let mut last = 0;
     let pairs = values()
         .into_iter()
         .map(|(key, value)| (key.into(), value.into()));
     let pairs: Vec<_> = pairs.collect();
     for step in pairs.chunks(KEYS_EACH) {
-        last = door.put_all(step.to_vec()).await.context("fill")?;
+        last = member_client.put_all(step.to_vec()).await.context("fill")?;
     }
     Ok(last)
 }
 
-/// Of one directory, from the revision on at which all is there: of what is yet to come no progress is told.
+/// Watches one directory from `then`, the revision at which all keys exist. A watch that starts at a future revision
+/// would get no progress notifications.
 fn watch_of(number: usize, then: i64) -> Watch {
     Watch {
         name: format!("undo.{number}"),
@@ -147,42 +147,47 @@ fn watch_of(number: usize, then: i64) -> Watch {
         },
         reopens_after: None,
         once: false,
-        asks_every: ASKS_EVERY,
+        progress_period: ASKS_EVERY,
     }
 }
 
-/// Waits until all of them know everything up to a revision.
-async fn told(recorder: &Recorder, watchers: &[String], revision: i64) -> Result<()> {
+/// Waits until all watchers have caught up to `revision`.
+async fn wait_for_watchers(recorder: &Recorder, watchers: &[String], revision: i64) -> Result<()> {
     until(
         format!("all watchers to be told of revision {revision}"),
-        PATIENCE,
+        CLUSTER_TIMEOUT,
         async || {
-            let behind = |name: &&String| recorder.told(name) < revision;
+            let behind = |name: &&String| recorder.watcher_revision(name) < revision;
             match watchers.iter().filter(behind).count() {
-                0 => Look::Ready(()),
-                some => Look::NotYet(format!("{some} are behind")),
+                0 => Attempt::Ready(()),
+                some => Attempt::NotYet(format!("{some} are behind")),
             }
         },
     )
     .await
 }
 
-/// `quorate`, as somebody would type it: again, if it met a member that died.
+/// Runs a `quorate` command, and retries it if it fails, as an operator would after a member died.
 async fn ctl(endpoints: &str, command: &[&str], log: &Path) -> Result<()> {
     let words = ["--endpoints", endpoints]
         .into_iter()
         .chain(command.iter().copied());
     let words: Vec<String> = words.map(str::to_owned).collect();
     let program = Program::Quorate.binary()?;
-    until_ok(command.join(" "), PATIENCE, async || {
-        let ended = process::run(program.clone(), words.clone(), log.to_owned(), PATIENCE);
+    until_ok(command.join(" "), CLUSTER_TIMEOUT, async || {
+        let ended = process::run(
+            program.clone(),
+            words.clone(),
+            log.to_owned(),
+            CLUSTER_TIMEOUT,
+        );
         ended.await.map(drop)
     })
     .await
 }
 
-/// Kills one member after the other, for as long as it is awaited; the next one when the last one serves again, and the undo
-/// went on.
+/// Kills and restarts the members in turn, until the future is dropped. Each kill waits until the previous member
+/// serves again and the revert has made progress.
 async fn kill_in_turn(cluster: &mut Cluster, recorder: &Recorder, kills: &mut usize) -> Result<()> {
     loop {
         let node = 1 + *kills % cluster.node_count();
@@ -192,17 +197,19 @@ async fn kill_in_turn(cluster: &mut Cluster, recorder: &Recorder, kills: &mut us
         member.start()?;
         recorder.life(node, Life::Up);
         *kills += 1;
-        cluster.wait_serving(&[node], PATIENCE).await?;
+        cluster.wait_serving(&[node], CLUSTER_TIMEOUT).await?;
         let heard = || {
             let observers = cluster
                 .nodes()
-                .map(|node| recorder.told(&observer(node).name));
+                .map(|node| recorder.watcher_revision(&observer(node).name));
             observers.max().unwrap_or(0)
         };
         let next = heard() + STEPS;
-        until("the undo to go on", PATIENCE, async || match heard() {
-            now if now >= next => Look::Ready(()),
-            now => Look::NotYet(format!("it is at revision {now}")),
+        until("the undo to go on", CLUSTER_TIMEOUT, async || {
+            match heard() {
+                now if now >= next => Attempt::Ready(()),
+                now => Attempt::NotYet(format!("it is at revision {now}")),
+            }
         })
         .await?;
     }
@@ -215,9 +222,9 @@ fn in_words(finding: &Finding) -> String {
     format!("{}: {}", finding.judge, violations.join("; "))
 }
 
-/// Every watcher of a directory, who knew its old values, has them again after all that it was told. Answers how much that
-/// was.
-fn all_know(recording: &Recording, old: &BTreeMap<String, String>) -> Result<usize> {
+/// Applies each watcher's events to its directory's old values, and checks that the result is those values again.
+/// Returns the total number of events.
+fn check_final_values(recording: &Recording, old: &BTreeMap<String, String>) -> Result<usize> {
     let mut streams: BTreeMap<&str, Vec<&WatchStream>> = BTreeMap::new();
     for stream in recording
         .watches
@@ -256,9 +263,9 @@ fn all_know(recording: &Recording, old: &BTreeMap<String, String>) -> Result<usi
 mod tests {
     use super::*;
     use crate::history::call::Pair;
-    use crate::history::watch::{Event, Tidings, Told};
+    use crate::history::watch::{Event, ReceivedResponse, ResponseBody};
 
-    /// A thousand watchers; the first one is told of these.
+    /// A recording of a thousand watchers, in which only the first receives these events.
     fn recording(events: &[(Kind, i64, &str)]) -> Recording {
         let mut recording = Recording::default();
         for number in 0..WATCHERS {
@@ -276,10 +283,10 @@ mod tests {
                     kv,
                     previous: None,
                 };
-                told.push(Told {
+                told.push(ReceivedResponse {
                     at: 1,
                     revision: *revision,
-                    what: Tidings::Events {
+                    what: ResponseBody::Events {
                         events: vec![event],
                         fragment: false,
                     },
@@ -299,8 +306,8 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_hear_of_the_way_back_is_found() {
-        let know = |events: &[_]| all_know(&recording(events), &values());
+    fn flags_a_watcher_that_misses_the_revert() {
+        let know = |events: &[_]| check_final_values(&recording(events), &values());
         let (gone, back) = ((Kind::Delete, 2, ""), (Kind::Put, 3, "0.0"));
         assert_eq!(know(&[gone, back]).unwrap(), 2);
         assert!(know(&[gone]).is_err());

@@ -64,16 +64,16 @@ pub(super) enum Effect {
         offset: u64,
         bytes: u64,
     },
-    /// With `O_SYNC` or the like.
+    /// A write with `O_SYNC` or a similar flag, which needs no separate sync.
     DurableWrite,
     Sync,
     SyncAll,
     Truncate,
-    /// Takes space: a new file or directory, or a reservation.
+    /// Uses disk space: creates a file or directory, or preallocates space.
     Allocate,
-    /// Changes only a directory.
+    /// Changes only directory entries: a rename, a link or a deletion.
     Name,
-    /// From here on, the program can sync without a call that we see.
+    /// Sets up asynchronous I/O. From then on, the program can sync without a system call that we can intercept.
     AsyncIo,
 }
 
@@ -83,12 +83,12 @@ pub(super) struct Call {
     pub(super) effect: Effect,
     /// Relative to the data directory.
     pub(super) path: PathBuf,
-    /// Opens the file, even after it has been renamed.
+    /// A path that opens the file, even after it has been renamed.
     pub(super) handle: PathBuf,
 }
 
 impl Call {
-    /// None if the call changes nothing below `data`, or if its thread is gone.
+    /// Returns `None` if the call changes nothing under `data`, or if its thread is gone.
     pub(super) fn of(call: &Notification, data: &Path) -> Option<Self> {
         let &(_, name, names) = CALLS.iter().find(|it| it.0 == call.number)?;
         let (handle, position) = match names {

@@ -1,11 +1,11 @@
-//! System calls as failpoints. A [`Supervisor`] sees every call with which a member changes its data directory, before the
-//! kernel does. It can list these steps, stop at one, delay or fail them, and take back what was not synced.
+//! System calls as failpoints. A [`Supervisor`] sees every call with which a member changes its data directory, before
+//! the kernel does. It can list these steps, stop at one, delay or fail them, and undo unsynced writes.
 //!
 //! | file | idea |
 //! |---|---|
 //! | `seccomp` | how the kernel hands us the calls |
 //! | `calls` | which calls, and what each does to which file |
-//! | `unsynced` | what a power cut could take |
+//! | `unsynced` | the writes that a power cut could lose |
 
 mod calls;
 mod seccomp;
@@ -13,7 +13,7 @@ mod seccomp;
 mod tests;
 mod unsynced;
 
-use crate::schedule::fault::Trouble;
+use crate::schedule::fault::DiskFault;
 use anyhow::{Context as _, Result};
 use calls::{Call, Effect};
 use parking_lot::Mutex;
@@ -59,22 +59,22 @@ impl fmt::Display for Step {
     }
 }
 
-/// What happens when a step comes for the `occurrence`th time, counted from 1.
+/// Makes a step fail or hang on its `occurrence`th execution, counted from 1.
 #[derive(Clone, Debug)]
 pub struct Failpoint {
     pub step: Step,
     pub occurrence: usize,
-    /// The call fails with `EIO`. Otherwise it hangs, and so do all later ones.
+    /// If true, the call fails with `EIO`. If false, it hangs, and so do all later calls.
     pub fails: bool,
 }
 
-/// Stays with a member through its restarts.
+/// Supervises one member, across its restarts.
 #[derive(Clone, Debug)]
 pub struct Supervisor(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    trouble: Option<Trouble>,
+    disk_fault: Option<DiskFault>,
     /// Recorded only after [`Supervisor::begin`].
     steps: Option<Vec<Step>>,
     failpoint: Option<Failpoint>,
@@ -93,9 +93,6 @@ struct Waiting {
 
 impl Supervisor {
     /// Supervises `process` from its next start on. `data` must be canonical.
-    ///
-    /// # Errors
-    /// The kernel doesn't allow it.
     pub fn attach(process: &mut Process, data: PathBuf) -> Result<Self> {
         let filtered = Spawner::new(|| Listener::install(&calls::numbers()));
         let (spawner, listener) = filtered.context("cannot intercept system calls")?;
@@ -107,15 +104,15 @@ impl Supervisor {
         Ok(supervisor)
     }
 
-    /// It needs Linux 5.8, and some sandboxes forbid it.
+    /// Whether supervision works here. It needs Linux 5.8, and some sandboxes forbid it.
     pub fn is_possible() -> bool {
         let release = std::fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default();
         let version: Vec<u32> = release.split('.').take(2).flat_map(str::parse).collect();
         version >= vec![5, 8] && Spawner::new(|| Listener::install(&[])).is_ok()
     }
 
-    pub fn set_trouble(&self, trouble: Option<Trouble>) {
-        self.0.lock().trouble = trouble;
+    pub fn set_disk_fault(&self, disk_fault: Option<DiskFault>) {
+        self.0.lock().disk_fault = disk_fault;
     }
 
     /// Starts a new list of steps, and replaces the failpoint.
@@ -124,7 +121,7 @@ impl Supervisor {
         (state.steps, state.failpoint, state.is_hit) = (Some(Vec::new()), failpoint, false);
     }
 
-    /// Since [`Supervisor::begin`].
+    /// The steps since [`Supervisor::begin`].
     pub fn steps(&self) -> Vec<Step> {
         self.0.lock().steps.clone().unwrap_or_default()
     }
@@ -133,15 +130,13 @@ impl Supervisor {
         self.0.lock().is_hit
     }
 
-    /// Whether the member has set up `io_uring` or Linux AIO. A power cut takes nothing from it then.
+    /// Whether the member has set up `io_uring` or Linux AIO. If so, its syncs can't be observed, so a simulated power
+    /// cut discards none of its data.
     pub fn has_async_io(&self) -> bool {
         self.0.lock().has_async_io
     }
 
-    /// Takes back a random part of what the member, which must be down, has not synced.
-    ///
-    /// # Errors
-    /// A file cannot be changed.
+    /// Undoes a random part of the member's unsynced writes. The member must be down.
     pub fn cut_power(&self, random: &mut StdRng) -> Result<()> {
         Ok(self.0.lock().unsynced.cut_power(random)?)
     }
@@ -175,7 +170,7 @@ fn serve(listener: &Listener, data: &Path, state: &Mutex<State>) {
 }
 
 impl State {
-    /// Lists the step. True if the failpoint makes it fail.
+    /// Records the step. Returns true if the failpoint makes it fail.
     fn count(&mut self, call: &Call) -> bool {
         let Some(steps) = self
             .steps
@@ -196,10 +191,10 @@ impl State {
     }
 
     fn is_due(&self, waiting: &Waiting) -> bool {
-        match self.trouble {
+        match self.disk_fault {
             _ if self.is_hit && self.failpoint.as_ref().is_some_and(|it| !it.fails) => false,
-            Some(Trouble::Hang) => false,
-            Some(Trouble::Slow { ms }) if matches!(waiting.call.name, "write" | "sync") => {
+            Some(DiskFault::Hang) => false,
+            Some(DiskFault::Slow { ms }) if matches!(waiting.call.name, "write" | "sync") => {
                 waiting.since.elapsed() >= Duration::from_millis(ms)
             }
             _ => true,
@@ -208,18 +203,18 @@ impl State {
 
     fn error(&self, call: &Call) -> Option<libc::c_int> {
         let grows = |end| call.handle.metadata().is_ok_and(|file| end > file.len());
-        match (self.trouble?, call.effect) {
-            (Trouble::WriteError, Effect::Write { .. } | Effect::DurableWrite)
-            | (Trouble::SyncError, Effect::Sync | Effect::DurableWrite) => Some(libc::EIO),
-            (Trouble::Full, Effect::Allocate) => Some(libc::ENOSPC),
-            (Trouble::Full, Effect::Write { offset, bytes }) => {
+        match (self.disk_fault?, call.effect) {
+            (DiskFault::WriteError, Effect::Write { .. } | Effect::DurableWrite)
+            | (DiskFault::SyncError, Effect::Sync | Effect::DurableWrite) => Some(libc::EIO),
+            (DiskFault::Full, Effect::Allocate) => Some(libc::ENOSPC),
+            (DiskFault::Full, Effect::Write { offset, bytes }) => {
                 grows(offset.saturating_add(bytes)).then_some(libc::ENOSPC)
             }
             _ => None,
         }
     }
 
-    /// The call is about to happen.
+    /// Tracks the effect of a call that is about to run.
     fn note(&mut self, call: &Call) {
         self.has_async_io |= call.effect == Effect::AsyncIo;
         let unsynced = &mut self.unsynced;
@@ -230,7 +225,8 @@ impl State {
             Effect::Sync | Effect::DurableWrite | Effect::Truncate => unsynced.sync(&call.handle),
             Effect::Allocate | Effect::Name | Effect::AsyncIo => return,
         };
-        // A file that is not found belongs to a process that has been killed. After any other error, we no longer know what is safe.
+        // A missing file means that its process was killed. After any other error, we no longer know what is unsynced,
+        // so treat everything as synced.
         if noted.is_err_and(|error| error.kind() != std::io::ErrorKind::NotFound) {
             unsynced.sync_all();
         }

@@ -1,7 +1,7 @@
 //! Linux's seccomp notifications: a thread that makes one of the listed system calls waits until we answer.
 //!
-//! Child processes inherit the filter. So this works for programs in any language, needs no root, and leaves process IDs and
-//! signals alone, unlike ptrace.
+//! Child processes inherit the filter. So this works for programs in any language, needs no root, and leaves process
+//! IDs and signals alone, unlike ptrace.
 #![allow(unsafe_code, reason = "neither libc nor nix wraps these calls")]
 
 use libc::{c_int, c_long, c_ulong, sock_filter};
@@ -81,7 +81,8 @@ impl Listener {
         Ok(Self(unsafe { OwnedFd::from_raw_fd(descriptor) }))
     }
 
-    /// The next call, if one comes within `timeout_ms` (negative: no limit). Fails once every intercepted thread has exited.
+    /// The next call, if one comes within `timeout_ms` (negative: no limit). Fails once every intercepted thread has
+    /// exited.
     pub(super) fn next(&self, timeout_ms: c_int) -> io::Result<Option<Notification>> {
         let mut poll = libc::pollfd {
             fd: self.0.as_raw_fd(),
@@ -96,7 +97,7 @@ impl Listener {
         if poll.revents & libc::POLLIN == 0 {
             return Ok(None);
         }
-        // SAFETY: it consists of integers, and the kernel wants them zeroed.
+        // SAFETY: the struct has only integer fields, so zeros are valid. The kernel requires it to be zeroed.
         let mut call: libc::seccomp_notif = unsafe { std::mem::zeroed() };
         // SAFETY: RECEIVE fills a `seccomp_notif`. It fails if the caller has been killed in the meantime.
         let received = checked(unsafe { libc::ioctl(poll.fd, RECEIVE, &raw mut call) });

@@ -6,7 +6,7 @@ use crate::wait::until_ok;
 use rand::SeedableRng as _;
 use std::collections::BTreeSet;
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// Writes 1,024 synced bytes of `a`.
 const SYNCED: &str = "printf %1024s | tr ' ' a > f && sync f";
 
@@ -34,7 +34,7 @@ impl Shell {
 
     async fn succeeds(&mut self) -> bool {
         self.process.start().unwrap();
-        let status = process::exit_status(&mut self.process, PATIENCE).await;
+        let status = process::exit_status(&mut self.process, TIMEOUT).await;
         status.unwrap().success()
     }
 
@@ -61,7 +61,7 @@ fn set(outcomes: &[&str]) -> BTreeSet<String> {
 }
 
 #[tokio::test]
-async fn steps_in_the_data_directory_are_listed_without_their_numbers() {
+async fn calls_in_the_data_directory_are_listed_with_numbers_in_file_names_masked() {
     let mut shell =
         Shell::new("echo a > t12.tmp && sync t12.tmp && mv t12.tmp f && cat f > ../other && rm f");
     shell.supervisor.begin(None);
@@ -85,7 +85,7 @@ async fn steps_in_the_data_directory_are_listed_without_their_numbers() {
 }
 
 #[tokio::test]
-async fn a_failpoint_stops_the_program_before_the_step_or_fails_it() {
+async fn failpoint_blocks_or_fails_the_selected_system_call() {
     for (fails, expected) in [(false, "1"), (true, "13")] {
         let mut shell = Shell::new("for n in 1 2 3; do printf $n >> f; done");
         let (call, file) = ("write", "f".to_owned());
@@ -100,25 +100,25 @@ async fn a_failpoint_stops_the_program_before_the_step_or_fails_it() {
             anyhow::ensure!(shell.supervisor.is_hit() && has_ended == fails);
             Ok(())
         };
-        until_ok("the failpoint", PATIENCE, is_over).await.unwrap();
+        until_ok("the failpoint", TIMEOUT, is_over).await.unwrap();
         shell.process.kill();
         assert_eq!(shell.file(), expected);
     }
 }
 
 #[tokio::test]
-async fn a_disk_in_trouble_fails_the_calls_that_it_should() {
-    for (trouble, script, succeeds) in [
-        (Trouble::WriteError, "echo a > f", false),
-        (Trouble::WriteError, "echo a > ../other", true),
-        (Trouble::SyncError, "echo a > f", true),
-        (Trouble::SyncError, SYNCED, false),
-        (Trouble::Full, "echo a > f", false),
-        (Trouble::Slow { ms: 5 }, SYNCED, true),
+async fn disk_fault_fails_only_the_matching_calls() {
+    for (disk_fault, script, succeeds) in [
+        (DiskFault::WriteError, "echo a > f", false),
+        (DiskFault::WriteError, "echo a > ../other", true),
+        (DiskFault::SyncError, "echo a > f", true),
+        (DiskFault::SyncError, SYNCED, false),
+        (DiskFault::Full, "echo a > f", false),
+        (DiskFault::Slow { ms: 5 }, SYNCED, true),
     ] {
         let mut shell = Shell::new(script);
-        shell.supervisor.set_trouble(Some(trouble));
-        assert_eq!(shell.succeeds().await, succeeds, "{trouble:?}: {script}");
+        shell.supervisor.set_disk_fault(Some(disk_fault));
+        assert_eq!(shell.succeeds().await, succeeds, "{disk_fault:?}: {script}");
     }
 }
 
@@ -130,13 +130,13 @@ async fn a_power_cut_keeps_what_was_synced() {
 }
 
 #[tokio::test]
-async fn a_sector_never_keeps_a_write_without_those_before_it() {
+async fn write_survives_a_power_cut_only_if_earlier_writes_to_its_sector_do() {
     let seen = after_power_cuts("printf a > f && printf b >> f").await;
     assert_eq!(seen, set(&["", "a"]));
 }
 
 #[tokio::test]
-async fn a_power_cut_may_undo_any_sector_that_was_not() {
+async fn a_power_cut_may_undo_any_unsynced_sector() {
     let script = format!("{SYNCED} && printf %1024s | tr ' ' b | dd of=f conv=notrunc");
     assert_eq!(
         after_power_cuts(&script).await,

@@ -1,11 +1,11 @@
-//! What a power cut could take from a member's files, and taking it.
+//! Tracks a member's unsynced writes, and undoes them in a power cut.
 //!
-//! `kill -9` loses nothing that was written, so it cannot tell a store that syncs from one that doesn't. Here every write
-//! keeps the bytes it replaced until its file is synced. A power cut undoes, for each file, either everything after a random
-//! moment or a random subset of the 512-byte sectors.
+//! `kill -9` loses nothing that was written, so it cannot tell a store that syncs from one that doesn't. Here every
+//! write keeps the bytes it replaced until its file is synced. A power cut undoes, for each file, either everything
+//! after a random moment or a random subset of the 512-byte sectors.
 //!
-//! When in doubt, data is kept, so that no store is blamed for a loss that could not happen. New names, truncations and writes
-//! through `mmap` are never undone.
+//! When in doubt, data is kept, so that no store is blamed for a loss that could not happen. New names, truncations and
+//! writes through `mmap` are never undone.
 
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -17,12 +17,12 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// What a disk writes whole or not at all.
+/// The unit that a disk writes atomically.
 const SECTOR: u64 = 512;
 /// Linux starts to write back by itself after this time.
 const WRITEBACK: Duration = Duration::from_secs(30);
 
-/// By device and inode.
+/// Unsynced writes, by device and inode.
 #[derive(Debug, Default)]
 pub(super) struct Unsynced(BTreeMap<(u64, u64), (File, VecDeque<Write>)>);
 
@@ -31,12 +31,12 @@ struct Write {
     at: Instant,
     offset: u64,
     bytes: u64,
-    /// Shorter than `bytes` if the file grew.
+    /// The bytes that the write replaced. Shorter than `bytes` if the write extended the file.
     old: Vec<u8>,
 }
 
 impl Unsynced {
-    /// To be called before the write happens.
+    /// Records a write. Call this before the write happens.
     pub(super) fn write(&mut self, path: &Path, offset: u64, bytes: u64) -> io::Result<()> {
         let status = fs::metadata(path)?;
         if !status.is_file() {
@@ -79,13 +79,14 @@ impl Unsynced {
         });
     }
 
-    /// The member must be down. What is left afterward counts as synced.
+    /// Undoes a random part of the unsynced writes, and treats the rest as synced. The member must be down.
     pub(super) fn cut_power(&mut self, random: &mut StdRng) -> io::Result<()> {
         self.write_back();
         for (file, writes) in std::mem::take(&mut self.0).into_values() {
             let luck = Luck::draw(writes.len(), random);
             let mut kept = BTreeSet::new();
-            // Backward, so that a sector ends up with contents that it once had, and a file that grew can shrink.
+            // Undo the newest write first, so that each sector ends up with contents that it once had, and a file that
+            // grew can be truncated again.
             for (number, write) in writes.iter().enumerate().rev() {
                 let mut to = write.offset.saturating_add(write.bytes);
                 while to > write.offset {
@@ -117,7 +118,7 @@ impl Write {
         } else if length <= to {
             file.set_len(grown)
         } else {
-            // A hole in front of a sector that was kept.
+            // A later sector was kept, so the file can't be truncated. Fill this range with zeros instead.
             file.write_all_at(&vec![0; size(to - grown)], grown)
         }
     }
@@ -129,9 +130,9 @@ fn size(bytes: u64) -> usize {
 
 /// Which sectors reach the disk.
 enum Luck {
-    /// Those of the writes before this one, and some of this one.
+    /// All sectors of the writes before this one, and some of this one's.
     UpTo(usize),
-    /// Each with this probability.
+    /// Each sector, with this probability.
     Each(f64),
 }
 

@@ -3,7 +3,7 @@
 use super::verdict::{Identity, Judgment};
 use super::{Subject, crashes, faults, features};
 use crate::cluster::store::{PLACEHOLDERS, Store, shell_line};
-use crate::compare::differential::stranger;
+use crate::compare::differential::any_store;
 use crate::compare::{erase, sha256, traps};
 use crate::feature::Feature;
 use crate::history::recording::Recording;
@@ -13,7 +13,7 @@ use crate::report::verdict::Overall;
 use anyhow::{Context as _, Result, ensure};
 use std::path::{Path, PathBuf};
 
-/// A file that marks a directory as ours, because parts of it get deleted.
+/// A marker file that shows that we created the directory. It is required because parts of the directory get deleted.
 const MARK: &str = ".quorate-lab";
 
 /// The exit status.
@@ -26,7 +26,7 @@ pub enum Exit {
     NotStarted = 4,
 }
 
-/// What can be asked for.
+/// The command-line arguments of `quorate-lab judge`.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = after_help())]
 pub struct Arguments {
@@ -42,16 +42,18 @@ pub struct Arguments {
         value_name = "FEATURES"
     )]
     require: Vec<Feature>,
-    /// Only some parts: features, traps, comparison, crashes, faults; or single checks, such as trap-15 or crash-compaction
+    /// Run only these parts (features, traps, comparison, crashes, faults) or single checks, such as trap-15 or
+    /// crash-compaction
     #[arg(long, value_delimiter = ',', value_name = "PARTS")]
     only: Vec<String>,
-    /// Put a real etcd through the same trial, and compare random requests with it: its command, such as `etcd`
+    /// The command that starts a real etcd, such as `etcd`. It gets the same tests, and its responses to random
+    /// requests are compared with the store's
     #[arg(long, value_name = "COMMAND")]
     control: Option<String>,
     /// Where the report goes [default: judged-SEED]
     #[arg(long, value_name = "DIR")]
     report: Option<PathBuf>,
-    /// Repeats the choice of faults and requests [default: random]
+    /// The random seed, to repeat an earlier run's faults and requests [default: random]
     #[arg(long)]
     seed: Option<u64>,
     /// How many clusters run at a time
@@ -79,7 +81,7 @@ Examples:
   quorate-lab judge --control etcd --require leases,users -- quorate serve
 
 Exit status:
-  0  every promise that was asked was kept    3  nothing was broken, but the trial is not conclusive
+  0  every check that ran has passed          3  nothing was broken, but the trial is not conclusive
   1  a promise was broken                     4  the store did not start
   2  wrong usage",
         placeholders.collect::<String>()
@@ -129,7 +131,7 @@ impl Arguments {
         })
     }
 
-    /// The store and its control.
+    /// The store under test, and the etcd that serves as its control, if any.
     fn subjects(&self, dir: &Path, seed: u64) -> Result<(Subject, Option<Subject>)> {
         let parts = ["features", "traps", "comparison", "crashes", "faults"];
         for name in self.only.iter().map(String::as_str) {
@@ -166,9 +168,6 @@ impl Arguments {
 }
 
 /// Judges the store, prints the findings as they come, and writes the report.
-///
-/// # Errors
-/// There is no verdict.
 pub async fn run(arguments: &Arguments) -> Result<Exit, Failure> {
     let seed = arguments
         .seed
@@ -192,7 +191,7 @@ pub async fn run(arguments: &Arguments) -> Result<Exit, Failure> {
             &dir.join("control"),
         ))
         .await;
-        // The store's verdict stands without it.
+        // The store's verdict is valid even if the control fails.
         of_control = judged
             .inspect_err(|(_, error)| println!("no control: {error:#}"))
             .ok();
@@ -246,7 +245,7 @@ async fn judge(
     }))
     .await;
     if arguments.wants("comparison", "") {
-        Box::pin(stranger::findings(&subject, reference, |it| {
+        Box::pin(any_store::findings(&subject, reference, |it| {
             show("Comparison with etcd", it);
         }))
         .await;
@@ -297,9 +296,6 @@ fn conclude(
 }
 
 /// Judges the recording of a run with faults again.
-///
-/// # Errors
-/// There is none in the directory.
 pub fn check(dir: &Path) -> Result<Exit, Failure> {
     let hint = || {
         format!(

@@ -1,7 +1,8 @@
-//! Runs an operation once to list its steps on disk, then crashes a new member at each of them in turn.
+//! Runs an operation once to list its file system calls (steps). Then repeats it for each step on a new member, and
+//! crashes the member at that step.
 
 use super::Subject;
-use super::scenes::{DOES_NOT_START, Scene, Take};
+use super::scenes::{DOES_NOT_START, Scene, SceneRun};
 use crate::cluster::process;
 use crate::compare::erase;
 use crate::judge::finding::{Finding, Violation};
@@ -18,18 +19,19 @@ use std::path::Path;
 use std::time::Duration;
 use tokio::time::{Instant, interval, sleep, timeout};
 
-/// An operation is over when no step has come for this long. etcd commits every 100 ms.
+/// An operation is over when there has been no step for this long. etcd commits every 100 ms.
 const QUIET: Duration = Duration::from_millis(300);
-/// Some stores never stop writing.
+/// The maximum wait for disk activity to stop after an operation, because some stores never stop writing.
 const AFTERMATH_MAX: Duration = Duration::from_secs(3);
-/// Between the failpoint and the kill, so that an acknowledgment that doesn't wait for the disk reaches the client.
+/// The delay between the failpoint and the kill. It lets an acknowledgment that doesn't wait for the disk reach the
+/// client.
 const GRACE: Duration = Duration::from_millis(60);
-/// Of one kind of step, unless the trial is thorough.
+/// The maximum number of crashes at one kind of step, unless the trial is thorough.
 const OCCURRENCES_MAX: usize = 8;
-/// A scene is cut short after this many, because a member that hangs costs a minute.
+/// A crash scenario stops after this many failed restarts, because each member that hangs on startup costs a minute.
 const FAILED_STARTS_MAX: usize = 6;
 
-/// What is asked for.
+/// The command-line arguments for the crash tests.
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "crashes")]
 pub struct Arguments {
@@ -47,10 +49,10 @@ pub struct Arguments {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Blow {
+enum CrashKind {
     Kill,
     PowerCut,
-    /// The step fails, the program carries on as it likes, and then the power is cut.
+    /// The step fails, the program handles the error, and then the power is cut.
     Error,
 }
 
@@ -59,7 +61,8 @@ pub fn names() -> [&'static str; 7] {
     Scene::all(0).map(|(_, name, _)| name)
 }
 
-/// One finding for each scene. Its `evaluated` is the number of steps at which the store was killed.
+/// Reports one finding for each crash scenario. A finding's `evaluated` is the number of steps at which the store was
+/// killed.
 pub async fn findings(
     subject: &Subject,
     arguments: &Arguments,
@@ -93,7 +96,7 @@ async fn sweep(
     is_thorough: bool,
 ) -> Result<Finding> {
     let dir = subject.dir.join(name);
-    let supervisor = Box::pin(rehearse(scene, subject, &dir)).await?;
+    let supervisor = Box::pin(dry_run(scene, subject, &dir)).await?;
     let steps = supervisor.steps();
     if steps.is_empty() {
         return Ok(Finding::not_applicable(
@@ -103,7 +106,7 @@ async fn sweep(
         ));
     }
     if let Scene::Snapshot(_) = scene {
-        let of_the_log = Box::pin(rehearse(Scene::Snapshot(1), subject, &dir))
+        let of_the_log = Box::pin(dry_run(Scene::Snapshot(1), subject, &dir))
             .await?
             .steps();
         if steps.iter().all(|step| of_the_log.contains(step)) {
@@ -114,8 +117,8 @@ async fn sweep(
             ));
         }
     }
-    let blows = [Blow::Kill, Blow::PowerCut, Blow::Error];
-    let blows = &blows[..if supervisor.has_async_io() {
+    let crash_kinds = [CrashKind::Kill, CrashKind::PowerCut, CrashKind::Error];
+    let crash_kinds = &crash_kinds[..if supervisor.has_async_io() {
         1
     } else {
         2 + usize::from(is_thorough)
@@ -128,27 +131,28 @@ async fn sweep(
             OCCURRENCES_MAX
         },
     );
-    let total = chosen.len() * blows.len();
+    let total = chosen.len() * crash_kinds.len();
     let crashes = chosen
         .into_iter()
-        .flat_map(|it| blows.iter().map(move |blow| (it, *blow)));
+        .flat_map(|it| crash_kinds.iter().map(move |crash_kind| (it, *crash_kind)));
     let failed_starts = Cell::new(0);
     let crashes = crashes.take_while(|_| failed_starts.get() < FAILED_STARTS_MAX);
-    let outcomes = stream::iter(crashes).map(async |((at, occurrence), blow)| {
+    let outcomes = stream::iter(crashes).map(async |((at, occurrence), crash_kind)| {
         let failpoint = Failpoint {
             step: steps[at].clone(),
             occurrence,
-            fails: blow == Blow::Error,
+            fails: crash_kind == CrashKind::Error,
         };
-        let dir = dir.join(format!("step-{}-{blow:?}", at + 1).to_lowercase());
+        let dir = dir.join(format!("step-{}-{crash_kind:?}", at + 1).to_lowercase());
         let seed = subject.seed.wrapping_add(at as u64);
-        let mut outcome = Box::pin(crash(scene, subject, &dir, (failpoint, blow), seed)).await?;
+        let mut outcome =
+            Box::pin(crash(scene, subject, &dir, (failpoint, crash_kind), seed)).await?;
         for violation in &mut outcome.1 {
             failed_starts.set(failed_starts.get() + usize::from(violation.title == DOES_NOT_START));
-            let what = match blow {
-                Blow::Kill => "killed before",
-                Blow::PowerCut => "power cut before",
-                Blow::Error => "I/O error and power cut at",
+            let what = match crash_kind {
+                CrashKind::Kill => "killed before",
+                CrashKind::PowerCut => "power cut before",
+                CrashKind::Error => "I/O error and power cut at",
             };
             let place = format!("{what} step {} of {} ({})", at + 1, steps.len(), steps[at]);
             violation.explanation = format!("{place}: {}", violation.explanation);
@@ -171,7 +175,7 @@ async fn sweep(
     Ok(finding)
 }
 
-/// In the order of their first occurrence.
+/// The distinct steps, in the order of their first occurrence.
 fn kinds(steps: &[Step]) -> Vec<String> {
     let mut seen = BTreeSet::new();
     steps
@@ -181,12 +185,12 @@ fn kinds(steps: &[Step]) -> Vec<String> {
         .collect()
 }
 
-/// Plays the scene without a crash. The supervisor has its steps.
-async fn rehearse(scene: Scene, subject: &Subject, dir: &Path) -> Result<Supervisor> {
-    let mut take = Take::prepare(scene, subject, &dir.join("rehearsal")).await?;
-    let supervisor = take.cluster.supervisor(take.victim)?.clone();
+/// Runs the scene without a crash. Returns the supervisor, which has recorded the steps.
+async fn dry_run(scene: Scene, subject: &Subject, dir: &Path) -> Result<Supervisor> {
+    let mut run = SceneRun::prepare(scene, subject, &dir.join("rehearsal")).await?;
+    let supervisor = run.cluster.supervisor(run.victim)?.clone();
     supervisor.begin(None);
-    take.perform().await?;
+    run.perform().await?;
     quiet(&supervisor).await;
     Ok(supervisor)
 }
@@ -201,10 +205,10 @@ fn tally(
     outcomes: Vec<Result<(usize, Outcome)>>,
 ) -> Finding {
     let (crashes, mut failed) = (outcomes.len(), 0);
-    let (mut hit, mut violations, mut trouble) = (BTreeSet::new(), Vec::<Violation>::new(), None);
+    let (mut hit, mut violations, mut failure) = (BTreeSet::new(), Vec::<Violation>::new(), None);
     for outcome in outcomes {
         match outcome {
-            Err(error) => trouble = Some(format!("{error:#}")),
+            Err(error) => failure = Some(format!("{error:#}")),
             Ok((at, (is_hit, wrong))) => {
                 hit.extend(is_hit.then_some(at));
                 failed += usize::from(!wrong.is_empty());
@@ -226,10 +230,10 @@ fn tally(
         count => format!("killed at {count} of {all}"),
     };
     let evaluated = hit.len() as u64;
-    match trouble {
+    match failure {
         _ if failed > 0 => Finding::failed(name, promise, evaluated, violations)
             .with_margin(format!("in {failed} of {crashes} crashes")),
-        Some(trouble) => Finding::unknown(name, promise, evaluated, trouble),
+        Some(failure) => Finding::unknown(name, promise, evaluated, failure),
         None if hit.is_empty() => {
             Finding::unknown(name, promise, 0, "its steps differ in every run")
         }
@@ -237,7 +241,8 @@ fn tally(
     }
 }
 
-/// Positions in `steps`, each with the occurrence of its kind. Of a kind that repeats, at most `most` are spread over the list.
+/// Selects the steps to crash at, as a position in `steps` and the occurrence of that kind of step. Takes up to `most`
+/// of each kind, evenly spread.
 fn choose(steps: &[Step], most: usize) -> Vec<(usize, usize)> {
     let mut kinds: BTreeMap<&Step, Vec<usize>> = BTreeMap::new();
     for (at, step) in steps.iter().enumerate() {
@@ -257,15 +262,15 @@ async fn crash(
     scene: Scene,
     subject: &Subject,
     dir: &Path,
-    (failpoint, blow): (Failpoint, Blow),
+    (failpoint, crash_kind): (Failpoint, CrashKind),
     seed: u64,
 ) -> Result<Outcome> {
-    let mut take = Take::prepare(scene, subject, dir).await?;
-    let supervisor = take.cluster.supervisor(take.victim)?.clone();
+    let mut run = SceneRun::prepare(scene, subject, dir).await?;
+    let supervisor = run.cluster.supervisor(run.victim)?.clone();
     supervisor.begin(Some(failpoint));
     let performed = async {
-        // With an I/O error it may well fail. What it had acknowledged still counts.
-        drop(take.perform().await);
+        // The operation may fail after an I/O error. Writes that were already acknowledged still count.
+        drop(run.perform().await);
         quiet(&supervisor).await;
     };
     let hit = async {
@@ -273,21 +278,26 @@ async fn crash(
         while !supervisor.is_hit() {
             ticks.tick().await;
         }
-        sleep(if blow == Blow::Error { QUIET } else { GRACE }).await;
+        sleep(if crash_kind == CrashKind::Error {
+            QUIET
+        } else {
+            GRACE
+        })
+        .await;
     };
     tokio::select! {
         () = performed => {}
         () = hit => {}
     }
-    let victim = take.victim;
-    process::kill(take.cluster.member(victim)?);
-    if blow != Blow::Kill {
+    let victim = run.victim;
+    process::kill(run.cluster.member(victim)?);
+    if crash_kind != CrashKind::Kill {
         supervisor.cut_power(&mut StdRng::seed_from_u64(seed))?;
     }
     let is_hit = supervisor.is_hit();
     supervisor.begin(None);
-    let wrong = take.check(subject).await?;
-    drop(take);
+    let wrong = run.check(subject).await?;
+    drop(run);
     if wrong.is_empty() {
         erase(dir)?;
     }
@@ -314,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn of_a_step_that_repeats_the_first_and_the_last_are_chosen_and_all_others_stay() {
+    fn crash_points_are_sampled_evenly_from_each_kind_of_step() {
         let calls = ["write", "write", "write", "write", "write", "sync"];
         let steps = calls.map(|call| Step {
             call,

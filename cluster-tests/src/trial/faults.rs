@@ -10,14 +10,14 @@ use crate::run::command::{duration, nemeses, now};
 use crate::run::plan::{Kind, Plan};
 use crate::run::schedule_runner::ENDED_BY_ITSELF;
 use crate::schedule::Schedule;
-use crate::schedule::generate::Brief;
+use crate::schedule::generate::ScheduleSpec;
 use crate::workload::Workload;
 use anyhow::Result;
 use std::path::Path;
 use std::time::Duration;
 
-const OF_ONE: &[&str] = &["kill-all", "power-cut"];
-const OF_SEVERAL: &[&str] = &[
+const SMALL_CLUSTER_FAULTS: &[&str] = &["kill-all", "power-cut"];
+const CLUSTER_FAULTS: &[&str] = &[
     "isolate-leader",
     "kill-leader",
     "pause-leader",
@@ -25,19 +25,19 @@ const OF_SEVERAL: &[&str] = &[
     "power-cut",
     "kill-followers",
 ];
-/// After the last fault: long enough to restart, and to see that a lease is overdue.
+/// The time after the last fault. It is long enough to restart, and to see that a lease is overdue.
 const QUIET_MS: u64 = 15_000;
-/// Bounds in time are counted in election timeouts of 1.5 s, which suits etcd's defaults.
-const PATIENCE: u64 = 5;
+/// Scales the judges' time limits to an election timeout of 1.5 s, which suits etcd's defaults.
+const TIMEOUT_SCALE: u64 = 5;
 
-/// What is asked for.
+/// The command-line arguments for the runs with faults.
 #[derive(Clone, Debug, clap::Args)]
 #[group(id = "faults")]
 pub struct Arguments {
     /// How long a run with faults lasts
     #[arg(long, default_value = "60s", value_parser = duration)]
     pub time: Duration,
-    /// How many such runs, each with the next seed
+    /// The number of runs with faults, which use consecutive seeds
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..))]
     pub repeat: u64,
     /// Which faults (see `quorate-lab list`) [default: kills, power cuts, and with several members, pauses and partitions]
@@ -61,15 +61,17 @@ pub struct Arguments {
 }
 
 impl Arguments {
-    /// # Errors
-    /// A fault is unknown, or needs more members.
     pub fn schedule(&self, members: usize, seed: u64) -> Result<Schedule> {
-        let usual = if members < 3 { OF_ONE } else { OF_SEVERAL };
+        let usual = if members < 3 {
+            SMALL_CLUSTER_FAULTS
+        } else {
+            CLUSTER_FAULTS
+        };
         let names = match self.nemesis[..] {
             [] => usual.iter().map(|name| (*name).to_owned()).collect(),
             _ => nemeses(&self.nemesis, members)?,
         };
-        let mut brief = Brief::new(seed, members, self.time.as_secs() * 1000, &names);
+        let mut brief = ScheduleSpec::new(seed, members, self.time.as_secs() * 1000, &names);
         if let Some(ms) = self.fault_time.map(|time| time.as_secs() * 1000) {
             brief.pace.fault_ms = ms..ms + 1;
         }
@@ -81,10 +83,8 @@ impl Arguments {
     }
 }
 
-/// Makes the runs, and saves their recordings in `report`. Returns the findings, and the recording that they point into.
-///
-/// # Errors
-/// A recording cannot be saved.
+/// Executes the runs, and saves their recordings in `report`. Returns the findings, and the recording that they refer
+/// to.
 pub async fn run(
     subject: &Subject,
     arguments: &Arguments,
@@ -112,7 +112,7 @@ pub async fn run(
             schedule_file: None,
             seconds: arguments.time.as_secs(),
             rate: arguments.rate,
-            patience: PATIENCE,
+            timeout_factor: TIMEOUT_SCALE,
             seed,
             upgrade_from: None,
             canary: None,
@@ -137,11 +137,11 @@ pub async fn run(
     Ok(merge(runs))
 }
 
-/// What the judges say, and what went wrong with the run itself.
+/// The judges' findings, and the problems of the run itself.
 pub fn findings(recording: &Recording) -> Vec<Finding> {
     let mut findings = judge(recording);
-    let trouble = recording.about.trouble.iter().cloned();
-    let (exits, others): (Vec<_>, Vec<_>) = trouble.partition(|it| it.contains(ENDED_BY_ITSELF));
+    let errors = recording.about.trouble.iter().cloned();
+    let (exits, others): (Vec<_>, Vec<_>) = errors.partition(|it| it.contains(ENDED_BY_ITSELF));
     let exits = exits
         .into_iter()
         .map(|it| Violation::new("A member exits by itself", it));
@@ -153,11 +153,12 @@ pub fn findings(recording: &Recording) -> Vec<Finding> {
         exits.collect(),
     ));
     findings.push(completed(&others));
-    // How close a judge came to failing says nothing once it has.
+    // Omit the margin of a judge that failed, because a margin only says how close a pass was.
     for finding in findings.iter_mut().filter(|it| it.verdict.fails_run()) {
         finding.margin = None;
     }
-    // The laboratory's own demands are shown, but don't decide the verdict.
+    // Requirements that come from the test harness, not from the store's promises, are shown but don't affect the
+    // verdict.
     for finding in findings
         .iter_mut()
         .filter(|it| Cause::of(it) == Cause::Remark)
@@ -169,15 +170,16 @@ pub fn findings(recording: &Recording) -> Vec<Finding> {
     findings
 }
 
-fn completed(trouble: &[String]) -> Finding {
+fn completed(errors: &[String]) -> Finding {
     let (name, promise) = ("coverage-run", "The run was completed.");
-    match trouble {
+    match errors {
         [] => Finding::passed(name, promise, 1, ""),
-        _ => Finding::unknown(name, promise, 1, trouble.join("; ")),
+        _ => Finding::unknown(name, promise, 1, errors.join("; ")),
     }
 }
 
-/// The worst finding of each judge. The recording is that of the first run with a broken promise.
+/// Keeps each judge's worst finding across all runs. Also returns the recording of the first run with a broken promise,
+/// or of the first run if there is none.
 fn merge(mut runs: Vec<(Vec<Finding>, Recording)>) -> (Vec<Finding>, Option<Recording>) {
     let count = runs.len();
     if count == 0 {
@@ -201,7 +203,7 @@ fn merge(mut runs: Vec<(Vec<Finding>, Recording)>) -> (Vec<Finding>, Option<Reco
             .max_by_key(|it| it.verdict)
         {
             *finding = (*worse).clone();
-            // Their operations are in another recording.
+            // Drop the references to operations, which are in another recording.
             for violation in &mut finding.violations {
                 *violation = Violation::new(&violation.title, violation.explanation.clone());
             }

@@ -1,16 +1,16 @@
-//! Asks a store what it can do, with the simplest use of each feature.
+//! Detects which features a store supports, by trying the simplest use of each.
 //!
 //! Only `Unimplemented` means that a feature is missing. Any other wrong answer is a broken promise.
 
 use super::Subject;
-use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::compare::requests::{
     Operation as _, compact, delete, get, grant, just, leased, put, range, value_is, watch, with,
 };
 use crate::compare::traps::listener::Listener;
-use crate::door::Door;
 use crate::feature::Feature;
 use crate::judge::finding::{Finding, Verdict};
+use crate::member_client::MemberClient;
 use anyhow::{Context as _, Result, ensure};
 use clap::ValueEnum as _;
 use quorate_proto::etcdserverpb as pb;
@@ -20,29 +20,29 @@ use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 use std::time::Duration;
 
-/// For one question to an idle store.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(10);
-/// Left behind, to notice a store whose data outlives its data directory.
+/// The timeout for probing one feature of an idle store.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A key that the first member leaves behind, to detect a store that keeps its data outside its data directory.
 const MARK: &str = "/judge/mark";
 
 /// Writes single keys in whichever way the store supports.
 #[derive(Debug)]
 pub(super) struct Writer {
-    pub(super) door: Door,
+    pub(super) client: MemberClient,
     is_guarded: bool,
 }
 
 impl Writer {
-    pub(super) fn new(door: Door, lacks: &[Feature]) -> Self {
+    pub(super) fn new(client: MemberClient, lacks: &[Feature]) -> Self {
         let is_guarded = lacks.contains(&Feature::Put) || lacks.contains(&Feature::Delete);
-        Self { door, is_guarded }
+        Self { client, is_guarded }
     }
 
     /// Sets or deletes the key, and returns the revision.
     pub(super) async fn write(&mut self, key: &str, value: Option<&str>) -> Result<i64> {
         let key = key.to_owned();
         let set = value.map(|value| put(key.clone(), value.to_owned()));
-        let kv = &mut self.door.kv;
+        let kv = &mut self.client.kv;
         let header = match set {
             Some(set) if !self.is_guarded => kv.put(set).await?.into_inner().header,
             None if !self.is_guarded => kv.delete_range(delete(key, "")).await?.into_inner().header,
@@ -73,7 +73,7 @@ impl Writer {
     }
 
     async fn expect(&mut self, key: &'static str, value: Option<&str>) -> Result<()> {
-        let found = self.door.get(key).await?.1.map(|pair| pair.value);
+        let found = self.client.get(key).await?.1.map(|pair| pair.value);
         let found = found.as_deref().map(String::from_utf8_lossy);
         ensure!(
             found.as_deref() == value,
@@ -83,33 +83,30 @@ impl Writer {
     }
 }
 
-/// What the store said.
+/// The results of probing the store's features.
 #[derive(Debug)]
 pub struct Answers {
     pub findings: Vec<Finding>,
-    /// From its status, or empty.
+    /// The version from the store's status, or empty.
     pub version: String,
 }
 
 /// Starts one member on an empty directory, and waits until it answers a read.
 async fn start(subject: &Subject, name: &str) -> Result<Cluster> {
     let mut cluster = Cluster::start(subject.store.spec(1, &subject.dir.join(name))?).await?;
-    cluster.wait_serving(&[1], PATIENCE).await?;
+    cluster.wait_serving(&[1], CLUSTER_TIMEOUT).await?;
     Ok(cluster)
 }
 
-/// Fills in `subject.lacks`.
-///
-/// # Errors
-/// The store doesn't start, or doesn't start empty.
+/// Probes every feature, and fills in `subject.lacks`.
 pub async fn ask(subject: &mut Subject, required: &[Feature]) -> Result<Answers> {
     let cluster = start(subject, "features").await?;
-    let door = cluster.door(1, ANSWER_PATIENCE)?;
-    let status = door.clone().status().await;
+    let client = cluster.client(1, RESPONSE_TIMEOUT)?;
+    let status = client.clone().status().await;
     let mut findings = Vec::new();
     for &feature in Feature::value_variants() {
-        let mut writer = Writer::new(door.clone(), &subject.lacks);
-        let asked = tokio::time::timeout(ANSWER_PATIENCE, Box::pin(question(feature, &mut writer)));
+        let mut writer = Writer::new(client.clone(), &subject.lacks);
+        let asked = tokio::time::timeout(RESPONSE_TIMEOUT, Box::pin(probe(feature, &mut writer)));
         let answer = asked.await.context("no response within 10 s").flatten();
         let help = feature
             .to_possible_value()
@@ -125,7 +122,7 @@ pub async fn ask(subject: &mut Subject, required: &[Feature]) -> Result<Answers>
         }
         findings.push(finding);
     }
-    let marked = Writer::new(door, &subject.lacks)
+    let marked = Writer::new(client, &subject.lacks)
         .write(MARK, Some("x"))
         .await;
     drop(cluster);
@@ -133,7 +130,7 @@ pub async fn ask(subject: &mut Subject, required: &[Feature]) -> Result<Answers>
     ensure!(
         marked.is_err()
             || second
-                .door(1, ANSWER_PATIENCE)?
+                .client(1, RESPONSE_TIMEOUT)?
                 .get(MARK)
                 .await?
                 .1
@@ -144,16 +141,16 @@ pub async fn ask(subject: &mut Subject, required: &[Feature]) -> Result<Answers>
     Ok(Answers { findings, version })
 }
 
-async fn question(feature: Feature, writer: &mut Writer) -> Result<()> {
+async fn probe(feature: Feature, writer: &mut Writer) -> Result<()> {
     match feature {
         Feature::Put => {
-            writer.door.put("/judge/put", "x").await?;
+            writer.client.put("/judge/put", "x").await?;
             writer.expect("/judge/put", Some("x")).await
         }
         Feature::Delete => {
             writer.write("/judge/delete", Some("x")).await?;
             writer
-                .door
+                .client
                 .kv
                 .delete_range(delete("/judge/delete", ""))
                 .await?;
@@ -174,7 +171,7 @@ async fn question(feature: Feature, writer: &mut Writer) -> Result<()> {
         }
         Feature::Watch | Feature::Filters | Feature::Progress => watches(feature, writer).await,
         Feature::Leases => leases(writer).await,
-        _ => service(feature, &mut writer.door).await,
+        _ => service(feature, &mut writer.client).await,
     }
 }
 
@@ -182,7 +179,7 @@ async fn transactions(writer: &mut Writer) -> Result<()> {
     writer.write("/judge/t1", Some("old")).await?;
     let mut both = just([put("/judge/t1", "new").op(), put("/judge/t2", "new").op()]);
     both.compare = vec![value_is("/judge/t1", CompareResult::Equal, "old")];
-    writer.door.kv.txn(both).await?;
+    writer.client.kv.txn(both).await?;
     writer.expect("/judge/t2", Some("new")).await
 }
 
@@ -191,7 +188,7 @@ async fn ranges(writer: &mut Writer) -> Result<()> {
         writer.write(key, Some("x")).await?;
     }
     let page = with(range("/judge/r/", "/judge/r0"), |range| range.limit = 2);
-    let page = writer.door.kv.range(page).await?.into_inner();
+    let page = writer.client.kv.range(page).await?.into_inner();
     let found = (page.kvs.len(), page.more, page.count);
     ensure!(
         found == (2, true, 3),
@@ -205,7 +202,7 @@ async fn past(feature: Feature, writer: &mut Writer) -> Result<()> {
     let old = writer.write(&key, Some("old")).await?;
     let new = writer.write(&key, Some("new")).await?;
     let at = |revision| with(get(key.clone()), |range| range.revision = revision);
-    let kv = &mut writer.door.kv;
+    let kv = &mut writer.client.kv;
     match feature {
         Feature::Versions => {
             let pair = kv
@@ -231,7 +228,8 @@ async fn past(feature: Feature, writer: &mut Writer) -> Result<()> {
                 previous == Some("new".into()),
                 "a put's previous value is {previous:?}"
             );
-            // Whether the store takes such transactions is another question.
+            // Not every store supports these transactions, and that is probed separately. So an error ends this check
+            // without failing it.
             let deleting = with(delete(key.clone(), ""), |it| it.prev_kv = true);
             for operation in [asking("newest").op(), deleting.op()] {
                 let Ok(answer) = kv.txn(just([operation])).await else {
@@ -292,7 +290,7 @@ async fn watches(feature: Feature, writer: &mut Writer) -> Result<()> {
             _ => create.start_revision = deleted,
         }
     }
-    let mut listener = Listener::open(&writer.door, create).await?;
+    let mut listener = Listener::open(&writer.client, create).await?;
     let first = listener.next_event().await?;
     ensure!(
         first == expected,
@@ -313,15 +311,15 @@ async fn watches(feature: Feature, writer: &mut Writer) -> Result<()> {
 }
 
 async fn leases(writer: &mut Writer) -> Result<()> {
-    let door = &mut writer.door;
-    let id = door
+    let client = &mut writer.client;
+    let id = client
         .lease
         .lease_grant(grant(7001, 600))
         .await?
         .into_inner()
         .id;
     let renewal = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-    let renewed = door
+    let renewed = client
         .lease
         .lease_keep_alive(renewal)
         .await?
@@ -332,36 +330,40 @@ async fn leases(writer: &mut Writer) -> Result<()> {
         renewed.is_some_and(|it| it.ttl > 0),
         "a new lease cannot be renewed"
     );
-    door.kv.put(leased("/judge/leased", id)).await?;
-    door.lease
+    client.kv.put(leased("/judge/leased", id)).await?;
+    client
+        .lease
         .lease_revoke(pb::LeaseRevokeRequest { id })
         .await?;
     writer.expect("/judge/leased", None).await
 }
 
-async fn service(feature: Feature, door: &mut Door) -> Result<()> {
+async fn service(feature: Feature, client: &mut MemberClient) -> Result<()> {
     match feature {
-        Feature::LeaseList => drop(door.lease.lease_leases(pb::LeaseLeasesRequest {}).await?),
+        Feature::LeaseList => drop(client.lease.lease_leases(pb::LeaseLeasesRequest {}).await?),
         Feature::Locks => {
-            let lease = door
+            let lease = client
                 .lease
                 .lease_grant(grant(7002, 600))
                 .await?
                 .into_inner()
                 .id;
             let name = "/judge/lock".into();
-            let key = door
+            let key = client
                 .lock
                 .lock(LockRequest { name, lease })
                 .await?
                 .into_inner()
                 .key;
-            door.lock.unlock(UnlockRequest { key }).await?;
+            client.lock.unlock(UnlockRequest { key }).await?;
         }
         Feature::Users => {
             let name = "judge".to_owned();
-            door.auth.role_add(pb::AuthRoleAddRequest { name }).await?;
-            let roles = door
+            client
+                .auth
+                .role_add(pb::AuthRoleAddRequest { name })
+                .await?;
+            let roles = client
                 .auth
                 .role_list(pb::AuthRoleListRequest {})
                 .await?
@@ -373,31 +375,33 @@ async fn service(feature: Feature, door: &mut Door) -> Result<()> {
             );
         }
         Feature::Members => {
-            let list = door
+            let list = client
                 .cluster
                 .member_list(pb::MemberListRequest::default())
                 .await?;
             ensure!(!list.into_inner().members.is_empty(), "the list is empty");
         }
-        Feature::Status => drop(door.status().await?),
+        Feature::Status => drop(client.status().await?),
         Feature::Hashes => drop(
-            door.maintenance
+            client
+                .maintenance
                 .hash_kv(pb::HashKvRequest::default())
                 .await?,
         ),
         Feature::Defragmentation => drop(
-            door.maintenance
+            client
+                .maintenance
                 .defragment(pb::DefragmentRequest {})
                 .await?,
         ),
-        _ => ensure!(backup(door).await? > 0, "the snapshot is empty"),
+        _ => ensure!(backup(client).await? > 0, "the snapshot is empty"),
     }
     Ok(())
 }
 
 /// Downloads a snapshot, and returns its size.
-pub(super) async fn backup(door: &mut Door) -> Result<usize> {
-    let mut parts = door
+pub(super) async fn backup(client: &mut MemberClient) -> Result<usize> {
+    let mut parts = client
         .maintenance
         .snapshot(pb::SnapshotRequest {})
         .await?

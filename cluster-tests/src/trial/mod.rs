@@ -8,9 +8,9 @@
 //! | [`features`] | what the store can do; everything else depends on the answers |
 //! | [`crashes`] `scenes` | the store is killed at each step of an operation; the operations, and what must survive |
 //! | [`faults`] | a [run](crate::run) with the workloads that the store can serve |
-//! | `verdict` | the sentence and the report |
+//! | `verdict` | the one-sentence verdict and the report |
 //!
-//! The [traps](crate::compare::traps) and the [comparison](crate::compare::differential::stranger) are parts too.
+//! The [traps](crate::compare::traps) and the [comparison](crate::compare::differential::any_store) are parts too.
 
 pub mod command;
 pub mod crashes;

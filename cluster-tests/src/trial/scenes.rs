@@ -1,8 +1,8 @@
-//! The operations that a store is killed in, and what must be true when it is back.
+//! The operations during which a store is killed, and what must hold after it restarts.
 
 use super::Subject;
 use super::features::{Writer, backup};
-use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::cluster::process;
 use crate::compare::requests::{compact, watch, with};
 use crate::compare::traps::listener::Listener;
@@ -17,7 +17,7 @@ use std::path::Path;
 use tokio::time::timeout;
 
 const KEYS: [&str; 4] = ["/judge/a", "/judge/b", "/judge/c", "/judge/d"];
-/// The newest revision before a compaction deletes this key. Then nothing but the tombstone remembers that revision.
+/// The last write before a compaction deletes this key, so a tombstone is the only record of the latest revision.
 const DELETED: &str = "/judge/deleted";
 pub(super) const DOES_NOT_START: &str = "A member does not start again after a crash";
 
@@ -71,21 +71,22 @@ impl Scene {
     }
 }
 
-/// One performance of a scene, on a cluster of its own.
+/// One run of a scene, on its own cluster.
 #[derive(Debug)]
-pub(super) struct Take {
+pub(super) struct SceneRun {
     pub(super) cluster: Cluster,
     /// The member that will crash.
     pub(super) victim: usize,
     scene: Scene,
     writer: Writer,
-    /// Values and mod revisions. A key with an unanswered write is not in here.
+    /// The acknowledged values and mod revisions. A key is omitted while a write to it is unanswered, because its value
+    /// is then unknown.
     acknowledged: BTreeMap<&'static str, Option<(String, i64)>>,
     revision: i64,
 }
 
-impl Take {
-    /// Everything up to the operation itself.
+impl SceneRun {
+    /// Sets up the cluster and its data for the operation.
     pub(super) async fn prepare(scene: Scene, subject: &Subject, dir: &Path) -> Result<Self> {
         let nodes = if matches!(scene, Scene::Snapshot(_)) {
             3
@@ -95,8 +96,8 @@ impl Take {
         let mut spec = subject.store.spec(nodes, dir)?;
         spec.supervised = true;
         let cluster = Cluster::prepare(spec).await?;
-        let mut take = Self {
-            writer: Writer::new(cluster.door(1, PATIENCE)?, &subject.lacks),
+        let mut run = Self {
+            writer: Writer::new(cluster.client(1, CLUSTER_TIMEOUT)?, &subject.lacks),
             cluster,
             victim: 1,
             scene,
@@ -104,34 +105,34 @@ impl Take {
             revision: 0,
         };
         if scene == Scene::FirstStart {
-            return Ok(take);
+            return Ok(run);
         }
-        let all: Vec<usize> = take.cluster.nodes().collect();
+        let all: Vec<usize> = run.cluster.nodes().collect();
         for &node in &all {
-            take.cluster.member(node)?.start()?;
+            run.cluster.member(node)?.start()?;
         }
-        take.cluster.wait_serving(&all, PATIENCE).await?;
+        run.cluster.wait_serving(&all, CLUSTER_TIMEOUT).await?;
         if let Scene::Snapshot(behind) = scene {
-            take.leave_behind(behind, &all).await?;
+            run.leave_behind(behind, &all).await?;
         }
         for key in KEYS.iter().chain(&KEYS).chain(&[DELETED]) {
-            take.write(key, true).await?;
+            run.write(key, true).await?;
         }
-        take.write(DELETED, false).await?;
+        run.write(DELETED, false).await?;
         if scene == Scene::Restart {
-            process::kill(take.cluster.member(1)?);
+            process::kill(run.cluster.member(1)?);
         }
-        Ok(take)
+        Ok(run)
     }
 
     async fn leave_behind(&mut self, writes: usize, all: &[usize]) -> Result<()> {
-        let leader = self.cluster.wait_leader(all, PATIENCE).await?;
+        let leader = self.cluster.wait_leader(all, CLUSTER_TIMEOUT).await?;
         self.victim = leader % all.len() + 1;
         process::kill(self.cluster.member(self.victim)?);
-        self.writer.door = self.cluster.door(leader, PATIENCE)?;
+        self.writer.client = self.cluster.client(leader, CLUSTER_TIMEOUT)?;
         let put = async |number| {
             self.writer
-                .door
+                .client
                 .clone()
                 .put(format!("/judge/{}", number % 50), "x")
                 .await
@@ -149,9 +150,9 @@ impl Take {
         Ok(())
     }
 
-    /// May be canceled at any moment.
+    /// Runs the operation. It is safe to cancel at any point.
     pub(super) async fn perform(&mut self) -> Result<()> {
-        let door = &mut self.writer.door;
+        let client = &mut self.writer.client;
         match self.scene {
             Scene::FirstStart | Scene::Restart | Scene::Snapshot(_) => self.start().await?,
             Scene::Writes => {
@@ -160,30 +161,33 @@ impl Take {
                 }
             }
             Scene::Compaction => {
-                door.kv
+                client
+                    .kv
                     .compact(with(compact(self.revision), |it| it.physical = true))
                     .await?;
             }
             Scene::Defragmentation => {
-                door.maintenance.defragment(DefragmentRequest {}).await?;
+                client.maintenance.defragment(DefragmentRequest {}).await?;
             }
-            Scene::Backup => drop(timeout(PATIENCE, backup(door)).await??),
+            Scene::Backup => drop(timeout(CLUSTER_TIMEOUT, backup(client)).await??),
         }
         Ok(())
     }
 
     async fn start(&mut self) -> Result<()> {
         self.cluster.member(self.victim)?.start()?;
-        self.cluster.wait_serving(&[self.victim], PATIENCE).await
+        self.cluster
+            .wait_serving(&[self.victim], CLUSTER_TIMEOUT)
+            .await
     }
 
-    /// Starts the victim again, and lists what is wrong with it.
+    /// Restarts the crashed member, and returns the violations found.
     pub(super) async fn check(&mut self, subject: &Subject) -> Result<Vec<Violation>> {
         if let Err(error) = self.start().await {
             return Ok(vec![Violation::new(DOES_NOT_START, format!("{error:#}"))]);
         }
         let mut wrong = Vec::new();
-        let checked = timeout(2 * PATIENCE, self.examine(subject, &mut wrong)).await;
+        let checked = timeout(2 * CLUSTER_TIMEOUT, self.examine(subject, &mut wrong)).await;
         match checked.context("the member stopped responding").flatten() {
             Err(error) if wrong.is_empty() => Err(error),
             _ => Ok(wrong),
@@ -191,9 +195,9 @@ impl Take {
     }
 
     async fn examine(&mut self, subject: &Subject, wrong: &mut Vec<Violation>) -> Result<()> {
-        self.writer.door = self.cluster.door(self.victim, PATIENCE)?;
+        self.writer.client = self.cluster.client(self.victim, CLUSTER_TIMEOUT)?;
         for (key, expected) in &self.acknowledged {
-            let found = self.writer.door.get(*key).await?.1;
+            let found = self.writer.client.get(*key).await?.1;
             let found = found.map(|it| {
                 (
                     String::from_utf8_lossy(&it.value).into_owned(),
@@ -228,7 +232,7 @@ impl Take {
             wrong.push(Violation::new("A revision is reused after a crash", why));
         } else if self.scene == Scene::Compaction && subject.has(Feature::Watch) {
             let mut listener =
-                Listener::open(&self.writer.door, watch(DELETED, "", before)).await?;
+                Listener::open(&self.writer.client, watch(DELETED, "", before)).await?;
             // A store may also refuse to watch from the compacted revision.
             if let Ok(first) = listener.next_event().await
                 && first != (EventType::Delete, before)
@@ -243,7 +247,10 @@ impl Take {
         }
         if self.cluster.node_count() > 1
             && subject.has(Feature::Hashes)
-            && let Err(error) = self.cluster.wait_same_state(&[1, 2, 3], PATIENCE).await
+            && let Err(error) = self
+                .cluster
+                .wait_same_state(&[1, 2, 3], CLUSTER_TIMEOUT)
+                .await
         {
             wrong.push(Violation::new(
                 "Members differ after a crash",

@@ -1,9 +1,10 @@
-//! The sentence and the report of a trial.
+//! A trial's one-sentence verdict, and its report.
 
 use crate::history::recording::Recording;
-use crate::judge::cause::{Cause, broken};
+use crate::judge::cause::Cause;
 use crate::judge::finding::{Finding, Verdict};
-use crate::report::text::{counted, grouped};
+use crate::report::groups::{broken, headline};
+use crate::report::text::counted;
 use crate::report::verdict::{Overall, overall};
 use crate::report::{Report, summary};
 use serde::Serialize;
@@ -13,7 +14,7 @@ use serde::Serialize;
 #[serde(rename_all = "kebab-case")]
 pub(super) struct Identity {
     pub(super) name: String,
-    /// As its status says.
+    /// The version from the store's status.
     pub(super) version: String,
     pub(super) sha256: String,
     pub(super) command: String,
@@ -22,7 +23,7 @@ pub(super) struct Identity {
     pub(super) members: usize,
 }
 
-/// What became of one store.
+/// The result for one store.
 #[derive(Debug, Default)]
 pub(super) struct Judgment {
     pub(super) identity: Identity,
@@ -38,55 +39,53 @@ impl Judgment {
     pub(super) fn sentence(&self) -> String {
         let name = &self.identity.name;
         let promises = self.findings.iter().filter(|it| Cause::of(it).is_promise());
-        let all = promises.clone().count();
-        let asked = promises
-            .filter(|it| it.verdict != Verdict::NotApplicable)
-            .count();
-        let not_asked = match all - asked {
+        let count = |verdict| promises.clone().filter(|it| it.verdict == verdict).count();
+        let ran = promises.clone().count() - count(Verdict::NotApplicable);
+        let skipped = match count(Verdict::NotApplicable) {
             0 => String::new(),
-            1 => " One more was not asked.".to_owned(),
-            more => format!(" Another {more} were not asked."),
+            1 => " 1 check was skipped.".to_owned(),
+            more => format!(" {more} checks were skipped."),
         };
         let causes = broken(&self.findings);
-        if let Some(gravest) = causes.first().and_then(|(_, findings)| findings.first()) {
-            let count: usize = causes.iter().map(|(_, findings)| findings.len()).sum();
-            if Cause::of(gravest) == Cause::Api {
+        if let Some(worst) = causes.first().and_then(|(_, findings)| findings.first()) {
+            let failed: usize = causes.iter().map(|(_, findings)| findings.len()).sum();
+            if Cause::of(worst) == Cause::Api {
                 return format!(
-                    "{name} differs from etcd's API in {count} of {asked} checks, and passed the others.{not_asked}"
+                    "{name} differs from etcd's API in {failed} of {ran} checks, and passed the others.{skipped}"
                 );
             }
-            let title = gravest.title().lines().next().unwrap_or_default();
-            return format!(
-                "{name} broke {count} of {asked} promises. The gravest: {title}.{not_asked}"
-            );
+            let title = headline(worst);
+            return format!("{name} failed {failed} of {ran} checks. {title}.{skipped}");
         }
         if let Some(doubt) = self.findings.iter().find(|it| it.verdict.fails_run()) {
             let why = doubt.title().lines().next().unwrap_or_default();
             return format!("{name} broke no promise, but the trial is not conclusive: {why}.");
         }
+        let remarks = match count(Verdict::Known) {
+            0 => String::new(),
+            remarks => format!(", {remarks} with a remark"),
+        };
         format!(
-            "{name} kept all {asked} promises{}.{not_asked}",
-            self.ordeal()
+            "{name} passed all {ran} checks{remarks}{}.{skipped}",
+            self.workload()
         )
     }
 
-    /// ", while it was killed at 214 steps and gave 31,204 responses during 9 faults"
-    fn ordeal(&self) -> String {
+    /// Summarizes the work that was done, such as " (214 crashes, 31,204 responses, 9 faults)".
+    fn workload(&self) -> String {
         let crashes = self
             .findings
             .iter()
             .filter(|it| it.judge.starts_with("crash-"));
-        let steps: u64 = crashes.map(|finding| finding.evaluated).sum();
-        let killed =
-            (steps > 0).then(|| format!("was killed at {}", counted(steps, "step", "steps")));
-        let faults = self.run.as_ref().map(summary).map(|run| {
-            let faults = counted(run.struck().count() as u64, "fault", "faults");
-            format!("gave {} responses during {faults}", grouped(run.counts.ok))
-        });
-        let parts: Vec<String> = killed.into_iter().chain(faults).collect();
+        let crashes: u64 = crashes.map(|finding| finding.evaluated).sum();
+        let mut parts = Vec::from_iter((crashes > 0).then(|| counted(crashes, "crash", "crashes")));
+        if let Some(run) = self.run.as_ref().map(summary) {
+            parts.push(counted(run.counts.ok, "response", "responses"));
+            parts.push(counted(run.struck().count() as u64, "fault", "faults"));
+        }
         match parts[..] {
             [] => String::new(),
-            _ => format!(", while it {}", parts.join(" and ")),
+            _ => format!(" ({})", parts.join(", ")),
         }
     }
 
@@ -127,5 +126,33 @@ impl Judgment {
                 })),
             }),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::judge::finding::Violation;
+
+    #[test]
+    fn verdict_sentence_counts_only_checks_of_the_stores_guarantees() {
+        let mut judgment = Judgment::default();
+        judgment.identity.name = "store".to_owned();
+        judgment.findings = vec![
+            Finding::passed("crash-writes", "", 214, ""),
+            Finding::passed("set", "", 1, ""),
+            Finding::passed("liveness", "", 1, ""),
+            Finding::not_applicable("tokens", "", ""),
+        ];
+        assert_eq!(
+            judgment.sentence(),
+            "store passed all 2 checks (214 crashes). 1 check was skipped."
+        );
+        let lost = Violation::new("A write was lost", "");
+        judgment.findings[1] = Finding::failed("set", "", 1, vec![lost]);
+        assert_eq!(
+            judgment.sentence(),
+            "store failed 1 of 2 checks. A write was lost. 1 check was skipped."
+        );
     }
 }

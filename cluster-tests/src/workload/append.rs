@@ -1,13 +1,12 @@
-//! Lists that grow by transaction, and are read several at once: what Elle judges. An append reads the
-//! list, and replaces it if it has not changed, in a transaction that reads other lists too. Lists are
-//! left for new ones when they are long.
+//! Elle's list-append workload. A client reads a list, then replaces it with a longer one if it is unchanged, in a
+//! transaction that also reads another list. Clients move on to new lists when the old ones get long.
 
 use super::client::Client;
 use crate::history::call::{Act, Answer, Call, Compare, Done, Found, Range, Relation, Target, Txn};
 use rand::Rng;
 
 const LISTS: u32 = 4;
-/// Elements of a list before it is left.
+/// The length at which a client moves on to new lists.
 const LONG: usize = 40;
 
 pub async fn work(mut client: Client) {

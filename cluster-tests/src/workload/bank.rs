@@ -1,5 +1,5 @@
-//! Accounts, transfers by transaction, and reads of all accounts: now, at older revisions, and
-//! serializable. The oracle judges them: a read that is torn across a transfer matches no revision.
+//! Transfers between accounts in transactions, and reads of all accounts: current, historical and serializable. The
+//! oracle checks them, because a read that sees half a transfer matches no revision.
 
 use super::client::Client;
 use crate::history::call::{Act, Call, Compare, Pair, Range, Relation, Target, Txn};
@@ -7,9 +7,9 @@ use rand::Rng;
 use rand::seq::IndexedRandom;
 
 const ACCOUNTS: usize = 6;
-/// Of each account at the beginning.
+/// The initial balance of each account.
 const BALANCE: i64 = 100;
-/// How far back reads of the past go.
+/// The maximum age of a historical read, in revisions.
 const PAST: i64 = 50;
 
 fn account(number: usize) -> String {
@@ -17,7 +17,7 @@ fn account(number: usize) -> String {
 }
 
 pub async fn work(mut client: Client, number: usize) {
-    // One opens the bank; the others wait until they see it.
+    // The first client creates the accounts. The other clients keep reading until the accounts exist.
     while number == 0 && client.turn().await {
         if client.txn(opening()).await.is_some() {
             break;
@@ -49,7 +49,7 @@ pub async fn work(mut client: Client, number: usize) {
     }
 }
 
-/// All accounts at once, if there are none.
+/// Creates all accounts at once, unless they exist.
 fn opening() -> Txn {
     let accounts = (0..ACCOUNTS).map(account);
     Txn {
@@ -69,7 +69,8 @@ fn opening() -> Txn {
     }
 }
 
-/// From one to another, if neither has changed since it was read; else both are read again.
+/// Transfers between two accounts if neither has changed since it was read. Otherwise the transaction reads all
+/// accounts.
 async fn transfer(client: &mut Client, known: &mut Vec<Pair>) {
     let two: Vec<Pair> = known
         .choose_multiple(&mut client.random, 2)
@@ -96,7 +97,7 @@ async fn transfer(client: &mut Client, known: &mut Vec<Pair>) {
         ],
         otherwise: vec![Act::Get(Range::prefix("bank/"))],
     };
-    // Whatever came of it, what is known is old.
+    // The cached balances are stale, whatever the outcome.
     client.call(Call::Txn(txn)).await;
     known.clear();
 }

@@ -1,12 +1,12 @@
-//! A client: one operation outstanding, at its own pace, written down with its outcome.
+//! A rate-limited client that sends one operation at a time, and records each operation with its outcome.
 
 use super::wire::perform;
 use crate::caller::Caller;
-use crate::door::Door;
 use crate::feature::Feature;
 use crate::history::call::{Answer, Call, Found, Range, Txn};
 use crate::history::operation::{Header, Operation, Outcome};
 use crate::history::recorder::Recorder;
+use crate::member_client::MemberClient;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -17,12 +17,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status};
 
-/// Every call's. Longer than an election, so that a member may answer after one.
+/// The deadline of every call. It is longer than an election, so that a member can still respond after one.
 pub const DEADLINE: Duration = Duration::from_millis(1500);
-/// After an error a member is not asked again at once.
+/// The pause after an error, so that a client doesn't retry immediately.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(20);
 
-/// The members that clients know, which change when members come and go.
+/// The members that clients know. The set changes as members are added and removed.
 #[derive(Clone, Debug, Default)]
 pub struct Members {
     known: Arc<Mutex<Known>>,
@@ -32,8 +32,8 @@ pub struct Members {
 struct Known {
     /// Client URLs by node.
     urls: BTreeMap<usize, String>,
-    /// Who came in whose place when the clients moved to another cluster.
-    heirs: BTreeMap<usize, usize>,
+    /// Each old member's replacement, after the clients have moved to another cluster.
+    replacements: BTreeMap<usize, usize>,
 }
 
 impl Members {
@@ -57,25 +57,25 @@ impl Members {
         self.known.lock().urls.remove(&node);
     }
 
-    /// From one moment to the next the clients have these in the place of all others, each in the place of one.
+    /// Atomically replaces all members with `urls`. Each new member takes over from one old member.
     pub fn move_to(&self, urls: impl IntoIterator<Item = (usize, String)>) {
         let mut known = self.known.lock();
         let left = std::mem::replace(&mut known.urls, urls.into_iter().collect());
-        let heirs: Vec<_> = left.into_keys().zip(known.urls.keys().copied()).collect();
-        known.heirs.extend(heirs);
+        let replacements: Vec<_> = left.into_keys().zip(known.urls.keys().copied()).collect();
+        known.replacements.extend(replacements);
     }
 
-    /// Who is there now in the place of `node`; itself, if nobody came in its place.
-    pub fn heir(&self, node: usize) -> usize {
+    /// The current replacement for `node`, or `node` itself if it wasn't replaced.
+    pub fn replacement(&self, node: usize) -> usize {
         let known = self.known.lock();
-        let mut heir = node;
-        while let Some(next) = known.heirs.get(&heir) {
-            heir = *next;
+        let mut replacement = node;
+        while let Some(next) = known.replacements.get(&replacement) {
+            replacement = *next;
         }
-        heir
+        replacement
     }
 
-    /// The member after `node`, in a circle.
+    /// The member after `node`, wrapping around.
     fn after(&self, node: usize) -> Option<(usize, String)> {
         let all = self.all();
         let next = all.iter().find(|(other, _)| *other > node);
@@ -92,12 +92,12 @@ impl Members {
 pub struct ClientContext {
     pub members: Members,
     pub recorder: Recorder,
-    /// True: finish what you are at and end.
+    /// When this becomes true, clients finish their current operation and stop.
     pub stop: watch::Receiver<bool>,
     pub seed: u64,
     pub lacks: Vec<Feature>,
-    /// Whoever holds it may change users and roles.
-    pub rights: Arc<tokio::sync::Mutex<()>>,
+    /// Must be held while changing users or roles.
+    pub auth_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl ClientContext {
@@ -105,7 +105,7 @@ impl ClientContext {
         *self.stop.borrow()
     }
 
-    /// Waits until `until`; false when the run is over before.
+    /// Sleeps until `until`. Returns false if the run ends first.
     pub async fn sleep(&mut self, until: Instant) -> bool {
         if self.is_over() {
             return false;
@@ -116,9 +116,9 @@ impl ClientContext {
         }
     }
 
-    /// A source of choices for one client: the same in every run with the seed.
+    /// A client's random number generator, which depends only on the seed and the client's name.
     pub fn random(&self, name: &str) -> StdRng {
-        // FNV-1a: names differ in few letters, seeds must not.
+        // Hash with FNV-1a, so that similar names get very different seeds.
         let hash = name.bytes().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
         });
@@ -126,27 +126,26 @@ impl ClientContext {
     }
 }
 
-/// One client.
 #[derive(Debug)]
 pub struct Client {
     pub context: ClientContext,
     pub random: StdRng,
     name: String,
     workload: &'static str,
-    /// The member that is asked.
+    /// The member that requests go to.
     node: usize,
-    doors: BTreeMap<usize, (String, Door)>,
-    /// Between the beginnings of two calls.
+    member_clients: BTreeMap<usize, (String, MemberClient)>,
+    /// The interval between the starts of two calls.
     pace: Duration,
     next: Instant,
-    /// Stays with its member, whatever happens.
+    /// Whether the client stays with its member after errors.
     pinned: bool,
-    /// Who it is, and the token that says so.
+    /// The client's auth token, and the caller that sends it.
     caller: Option<(String, Caller)>,
 }
 
 impl Client {
-    /// Client `number` of a workload begins with the member of that number, in a circle.
+    /// Client `number` of a workload starts with the member at that index, wrapping around.
     pub fn new(
         context: &ClientContext,
         workload: &'static str,
@@ -162,7 +161,7 @@ impl Client {
             name,
             workload,
             node: node.map_or(1, |(node, _)| *node),
-            doors: BTreeMap::new(),
+            member_clients: BTreeMap::new(),
             pace,
             next: Instant::now(),
             pinned: false,
@@ -176,9 +175,9 @@ impl Client {
         self
     }
 
-    /// From now on its calls are those of whom this token was given to.
+    /// Sends all further calls with this token.
     pub fn act_as(&mut self, token: String) {
-        // It came as a message's text: what cannot stand in a request is nobody's.
+        // The token came from a response. Ignore it if it isn't valid in a request header.
         if let Ok(caller) = Caller::with_token(&token) {
             self.caller = Some((token, caller));
         }
@@ -192,33 +191,34 @@ impl Client {
         self.node
     }
 
-    /// Waits for its turn; false when the run is over.
+    /// Waits until the next call is due. Returns false if the run is over.
     pub async fn turn(&mut self) -> bool {
         let now = Instant::now();
-        // What an unanswered call cost is not caught up with: load would come in bursts.
+        // Don't make up for time lost to a slow call, because that would cause bursts of load.
         self.next = (self.next + self.pace).max(now);
         let next = self.next;
         self.context.sleep(next).await
     }
 
-    /// The door of the member that is asked now.
-    fn door(&mut self) -> Result<Door, Status> {
+    /// The connection to the current member.
+    fn member_client(&mut self) -> Result<MemberClient, Status> {
         let url = self.context.members.url(self.node);
         let Some(url) = url else {
             return Err(Status::unavailable("the member has left"));
         };
-        if let Some((known, door)) = self.doors.get(&self.node)
+        if let Some((known, member_client)) = self.member_clients.get(&self.node)
             && *known == url
         {
-            return Ok(door.clone());
+            return Ok(member_client.clone());
         }
-        let door =
-            Door::open(&url, DEADLINE).map_err(|error| Status::internal(error.to_string()))?;
-        self.doors.insert(self.node, (url, door.clone()));
-        Ok(door)
+        let member_client = MemberClient::open(&url, DEADLINE)
+            .map_err(|error| Status::internal(error.to_string()))?;
+        self.member_clients
+            .insert(self.node, (url, member_client.clone()));
+        Ok(member_client)
     }
 
-    /// What it was answered, if it was.
+    /// Makes a call, and returns its response if it succeeded.
     pub async fn call(&mut self, call: Call) -> Option<(Header, Answer)> {
         match self.ask(call).await {
             Outcome::Ok { header, answer } => Some((header, answer)),
@@ -226,17 +226,17 @@ impl Client {
         }
     }
 
-    /// Calls, writes it down, and after an error turns to the next member.
+    /// Makes a call and records it. Switches to the next member if the outcome is unknown or the member wasn't reached.
     pub async fn ask(&mut self, call: Call) -> Outcome {
         let invoked = self.context.recorder.now();
-        self.node = self.context.members.heir(self.node);
+        self.node = self.context.members.replacement(self.node);
         let node = self.node;
-        let outcome = match self.door() {
-            Ok(mut door) => {
+        let outcome = match self.member_client() {
+            Ok(mut member_client) => {
                 if let Some((_, caller)) = &self.caller {
-                    door = door.called_by(caller.clone());
+                    member_client = member_client.with_caller(caller.clone());
                 }
-                perform(&mut door, &call).await
+                perform(&mut member_client, &call).await
             }
             Err(status) => Err(status),
         };
@@ -245,7 +245,7 @@ impl Client {
             Err(status) => failure(&status),
         };
         let unanswered = matches!(outcome, Outcome::Unknown(_));
-        // A dead member refuses the connection: that is no answer of the cluster's.
+        // A refused connection comes from a dead member, and isn't a response from the cluster.
         let elsewhere =
             unanswered || matches!(&outcome, Outcome::Refused(why) if why.starts_with(UNREACHED));
         let completed = self.context.recorder.now();
@@ -261,7 +261,7 @@ impl Client {
         });
         if elsewhere {
             if !self.pinned {
-                self.turn_away();
+                self.switch_member();
             }
             let pause = Instant::now() + PAUSE_AFTER_ERROR;
             self.context.sleep(pause).await;
@@ -269,14 +269,14 @@ impl Client {
         outcome
     }
 
-    /// From now on it asks the next member.
-    pub fn turn_away(&mut self) {
+    /// Switches to the next member.
+    pub fn switch_member(&mut self) {
         if let Some((node, _)) = self.context.members.after(self.node) {
             self.node = node;
         }
     }
 
-    /// A read; none without an answer.
+    /// Reads a range. Returns `None` on failure.
     pub async fn range(&mut self, range: Range) -> Option<(Header, Found)> {
         match self.call(Call::Range(range)).await? {
             (header, Answer::Range(found)) => Some((header, found)),
@@ -284,7 +284,7 @@ impl Client {
         }
     }
 
-    /// A transaction: whether the comparisons held.
+    /// Runs a transaction, and returns whether its comparisons held.
     pub async fn txn(&mut self, txn: Txn) -> Option<(Header, bool)> {
         match self.call(Call::Txn(txn)).await? {
             (header, Answer::Txn { succeeded, .. }) => Some((header, succeeded)),
@@ -302,16 +302,16 @@ impl Client {
     }
 }
 
-/// How the note of a call begins that reached no member.
+/// The prefix of the recorded error for a call that reached no member.
 pub const UNREACHED: &str = "not reached: ";
-/// Quorate's refusal while it starts.
+/// The error that Quorate returns while it starts.
 const NOT_SERVING: &str = "quorate: this member does not serve yet";
 
-/// What an error tells. Only what says that nothing was done is a refusal.
+/// Classifies an error. It is a refusal only if it guarantees that the request had no effect.
 pub fn failure(status: &Status) -> Outcome {
     let words = format!("{:?}: {}", status.code(), status.message());
     match status.code() {
-        // The request is wrong, or the store says no: both before anything is done.
+        // The request is invalid or the store rejects it. Both happen before it has any effect.
         Code::InvalidArgument
         | Code::NotFound
         | Code::OutOfRange
@@ -323,7 +323,8 @@ pub fn failure(status: &Status) -> Outcome {
         Code::ResourceExhausted if status.message().starts_with("etcdserver:") => {
             Outcome::Refused(words)
         }
-        // Clients repeat even a write after this refusal, so the judges hold the member to it.
+        // Clients retry even writes after these errors. Record them as refusals, so that the judges verify that the
+        // request had no effect.
         _ if never_sent(status) || status.message().starts_with(NOT_SERVING) => {
             Outcome::Refused(format!("{UNREACHED}{words}"))
         }
@@ -331,11 +332,11 @@ pub fn failure(status: &Status) -> Outcome {
     }
 }
 
-/// Whether the connection was never made, so that no byte of the request left.
+/// Whether the connection was never established, so that none of the request was sent.
 fn never_sent(status: &Status) -> bool {
     let mut source = std::error::Error::source(status);
     while let Some(error) = source {
-        // tonic does not export the type.
+        // Match on the debug output, because tonic doesn't export the error type.
         if format!("{error:?}").starts_with("ConnectError") {
             return true;
         }
@@ -350,18 +351,18 @@ mod tests {
 
     #[test]
     #[cfg(feature = "product")]
-    fn the_refusal_of_a_starting_member_is_quorates() {
+    fn not_serving_message_matches_quorate() {
         assert_eq!(NOT_SERVING, quorate::client::NOT_SERVING);
     }
 
     #[test]
-    fn whoever_moves_twice_has_the_newest_member_in_the_place_of_the_first() {
+    fn member_resolves_to_its_newest_replacement_after_two_moves() {
         let members = |nodes: [usize; 2]| nodes.map(|node| (node, format!("http://{node}")));
         let known = Members::new(members([1, 2]));
         known.move_to(members([3, 4]));
-        assert_eq!((known.heir(2), known.heir(4)), (4, 4));
+        assert_eq!((known.replacement(2), known.replacement(4)), (4, 4));
         known.move_to(members([5, 6]));
-        assert_eq!(known.heir(1), 5);
+        assert_eq!(known.replacement(1), 5);
         assert_eq!(
             (known.url(1), known.url(6)),
             (None, Some("http://6".to_owned()))

@@ -1,5 +1,5 @@
-//! Compactions, with readers and watchers at old revisions: what is compacted is refused, what is not
-//! is exact, and a tombstone at the edge is not forgotten (etcd #19179).
+//! Compactions, with readers and watchers at old revisions. Requests for compacted revisions must be rejected, and all
+//! other requests must return exact results. A tombstone at the compaction revision must not be lost (etcd #19179).
 
 use super::client::Client;
 use super::watcher::{self, Watch};
@@ -11,10 +11,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 const KEYS: u32 = 10;
-/// Revisions that are kept.
+/// The maximum number of revisions that a compaction retains.
 const KEPT: i64 = 300;
 const COMPACTION_PERIOD: Duration = Duration::from_millis(1500);
-/// A watcher from the past lives so long.
+/// How long a watch from an old revision stays open.
 const WATCHED: Duration = Duration::from_secs(2);
 const WATCHES_MAX: usize = 4;
 
@@ -48,7 +48,7 @@ pub async fn work(mut client: Client, number: usize) {
                 watches.spawn(watcher::watch(client.context.clone(), watch));
             }
             _ if latest > 1 => {
-                // Some of these are compacted already.
+                // Some of these revisions are already compacted.
                 let back = client.random.random_range(0..KEPT * 3 / 2);
                 let range = Range {
                     revision: (latest - back).max(1),
@@ -76,6 +76,6 @@ fn from_the_past(client: &mut Client, count: u64, latest: i64) -> Watch {
         },
         reopens_after: Some(WATCHED),
         once: true,
-        asks_every: watcher::QUESTION_PERIOD,
+        progress_period: watcher::PROGRESS_PERIOD,
     }
 }

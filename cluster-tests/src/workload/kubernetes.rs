@@ -1,6 +1,6 @@
-//! The shapes of a Kubernetes control plane: objects created if absent, updated and deleted if
-//! unchanged, with what is there in the answer if not; lists in pages at one revision; a watch from the
-//! list's revision; a counter by which apiservers agree who compacts.
+//! The request patterns of a Kubernetes control plane. Objects are created if absent, and updated or deleted if
+//! unchanged. A failed comparison returns the current object. Lists are paged at one revision, and watchers follow the
+//! changes. A counter decides which API server compacts.
 
 use super::client::{Client, ClientContext};
 use super::watcher::{self, Watch};
@@ -13,13 +13,13 @@ const PREFIX: &str = "kubernetes/pods/";
 const OBJECTS: u32 = 40;
 const PAGE: i64 = 10;
 const ROUND: &str = "kubernetes/compact_rev_key";
-/// Between two attempts to win a round, in calls.
+/// The number of calls between attempts to win a compaction round.
 const ROUND_PERIOD: u32 = 20;
 
 pub async fn work(mut client: Client) {
     let mut count: u32 = 0;
     let mut rounds = 0;
-    // What its cache holds.
+    // The objects that this client has seen.
     let mut cache: Vec<Pair> = Vec::new();
     while client.turn().await {
         count += 1;
@@ -55,7 +55,7 @@ pub async fn work(mut client: Client) {
     }
 }
 
-/// Acts if the object is as it was at `revision` (0: absent); else learns what is there.
+/// Runs `then` if the object's `mod_revision` is `revision` (0 for absent). Otherwise it caches the current object.
 async fn guarded(
     client: &mut Client,
     key: &str,
@@ -87,7 +87,8 @@ async fn guarded(
     }
 }
 
-/// Whoever moves the counter on from the version that all have seen may compact: one in each round.
+/// Tries to advance the counter from the version last seen. One client wins each round, and with it the right to
+/// compact.
 async fn win_round(client: &mut Client, value: String, seen: &mut i64) {
     let txn = Txn {
         compares: vec![Compare {
@@ -148,7 +149,7 @@ pub fn watches(context: &ClientContext) -> Vec<Watch> {
             },
             reopens_after: None,
             once: false,
-            asks_every: watcher::QUESTION_PERIOD,
+            progress_period: watcher::PROGRESS_PERIOD,
         })
         .collect()
 }

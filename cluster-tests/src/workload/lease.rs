@@ -1,5 +1,5 @@
-//! Keys that live as long as their lease: granted, renewed for a while, then left to end or revoked.
-//! The reader asks on until the key is gone. One client renews its lease through every fault, and several never renew theirs.
+//! Leased keys. A client grants a lease, renews it for a while, and then revokes it or lets it expire. It reads the key
+//! until it is deleted. One client renews its lease through every fault, and several never renew theirs.
 
 use super::client::Client;
 use crate::history::call::{Act, Call, Range, Txn};
@@ -7,20 +7,22 @@ use rand::Rng;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Seconds; a member with a usual election timeout grants no less than one or two.
+/// The lease TTL in seconds. With a typical election timeout, a member's minimum TTL is one or two seconds.
 const TTL: i64 = 2;
-/// Of what is held for ever: longer than any pause that a cluster may make.
+/// The TTL of permanently held leases. It is longer than any stall that a cluster is allowed.
 const HELD_TTL: i64 = 10;
-/// Keys of what is held for ever begin so.
+/// The prefix of keys with permanently held leases.
 pub const HELD: &str = "lease/held";
-/// Longer than a leader needs to notice a lost quorum, and shorter than the fault `kill-followers`.
+/// The TTL of the lease that is renewed through every fault. It is longer than a leader needs to notice a lost quorum,
+/// and shorter than the `kill-followers` fault.
 const RENEWED_TTL: i64 = 6;
-/// Clients that [`abandon`] leases. With this many, a store is caught even if it is slow and forgets only some leases.
+/// The number of clients that [`abandon`] leases. This many are enough to catch a store that is slow and fails to
+/// expire only some leases.
 pub const ABANDONING_CLIENTS: usize = 10;
-/// Between two renewals.
+/// The interval between renewals.
 const RENEWAL: Duration = Duration::from_millis(600);
-/// Between two looks at a key that should end.
-const LOOK: Duration = Duration::from_millis(200);
+/// The interval between reads of a key that should expire.
+const READ_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn work(client: Client, number: usize) {
     match number {
@@ -38,7 +40,7 @@ async fn leased_key(client: &mut Client, prefix: &str, ttl: i64) -> Option<(i64,
     Some((id, key))
 }
 
-/// Never renews a lease, and does little else.
+/// Repeatedly grants a lease and waits for it to expire, without renewing it.
 pub async fn abandon(mut client: Client) {
     while client.turn().await {
         let Some((_, key)) = leased_key(&mut client, "lease/abandoned", TTL).await else {
@@ -71,7 +73,7 @@ async fn renew_briefly(mut client: Client) {
     }
 }
 
-/// Puts a key that goes with a lease, and names it.
+/// A put that attaches `key` to a lease, with the lease's ID as the value.
 fn held_by(id: i64, key: &str) -> Txn {
     Txn {
         then: vec![Act::Put {
@@ -83,8 +85,7 @@ fn held_by(id: i64, key: &str) -> Txn {
     }
 }
 
-/// A key that is held for ever, as a lock is: its lease is renewed until the run is over. If it is lost there will be
-/// another one.
+/// Holds a key like a lock, renewing its lease until the run is over. If the key is lost, it creates a new one.
 pub async fn hold(client: Client) {
     renew_forever(client, HELD, HELD_TTL).await;
 }
@@ -108,7 +109,8 @@ async fn renew_forever(mut client: Client, prefix: &str, ttl: i64) {
     }
 }
 
-/// Reads the key until it is gone. There is no time limit, because a key that stays is the evidence.
+/// Reads the key until it is gone. There is no time limit, because these reads are the judge's evidence if the key
+/// never expires.
 async fn until_gone(client: &mut Client, key: &str) {
     loop {
         if let Some((_, found)) = client.range(Range::one(key)).await
@@ -116,7 +118,7 @@ async fn until_gone(client: &mut Client, key: &str) {
         {
             return;
         }
-        let next = Instant::now() + LOOK;
+        let next = Instant::now() + READ_INTERVAL;
         if !client.context.sleep(next).await {
             return;
         }

@@ -1,7 +1,8 @@
-//! A lock: a key with a lease, created by who finds it absent. What its holder may do is guarded by the
-//! key's create revision, the *fencing token*: a holder that slept past its lease is refused. Beside it
-//! each does the same unguarded, which is what goes wrong without fencing (Kleppmann, 2016; Jepsen on
-//! etcd 3.4.3): the judge shows it and does not fail the run for it.
+//! A lock is a leased key, which a client creates if it is absent. The holder's writes are guarded by the key's create
+//! revision, the *fencing token*, so a holder that slept past its lease is rejected.
+//!
+//! Each holder also makes unguarded writes, to show what goes wrong without fencing (Kleppmann, 2016; Jepsen on etcd
+//! 3.4.3). The judge reports those but doesn't fail the run for them.
 
 use super::client::Client;
 use crate::history::call::{Act, Answer, Call, Compare, Range, Relation, Target, Txn};
@@ -9,14 +10,14 @@ use rand::Rng;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Seconds.
+/// The TTL of the lock's lease, in seconds.
 const TTL: i64 = 2;
 const KEY: &str = "lock/key";
 const GUARDED: &str = "lock/guarded";
 const UNGUARDED: &str = "lock/unguarded";
-/// Of a holder that forgets itself: longer than its lease.
+/// How long a lock holder sleeps to simulate a pause. This is longer than its lease.
 const NAP: Duration = Duration::from_millis(3500);
-/// Between two attempts to have it.
+/// The interval between attempts to acquire the lock.
 const ATTEMPT: Duration = Duration::from_millis(100);
 
 pub async fn work(mut client: Client) {
@@ -37,7 +38,7 @@ pub async fn work(mut client: Client) {
     }
 }
 
-/// The fencing token, if the lock is its own now.
+/// Tries to acquire the lock, and returns the fencing token on success.
 async fn acquire(client: &mut Client, lease: i64) -> Option<i64> {
     let txn = Txn {
         compares: vec![created_at(0)],
@@ -60,7 +61,7 @@ fn created_at(revision: i64) -> Compare {
     }
 }
 
-/// Works for a while, and sometimes sleeps too long in between.
+/// Makes a few writes under the lock, and sometimes sleeps past the lease between them.
 async fn hold(client: &mut Client, token: i64) {
     let naps = client.random.random_range(0..4) == 0;
     for work in 0..4 {
@@ -70,8 +71,8 @@ async fn hold(client: &mut Client, token: i64) {
             ..Txn::put(GUARDED, &value)
         };
         let Some((_, true)) = client.txn(guarded).await else {
-            // It may not be the holder's any more. One that does not ask goes on, and that is the
-            // violation to show.
+            // The lock may have been lost. A holder that sleeps makes an unguarded write anyway, to show what happens
+            // without fencing.
             if naps {
                 client.put(UNGUARDED, &value).await;
             }
@@ -84,7 +85,7 @@ async fn hold(client: &mut Client, token: i64) {
             return;
         }
         if naps && work == 1 {
-            // Awake, it believes that it holds the lock still.
+            // After waking up, the client still believes that it holds the lock.
             client.put(UNGUARDED, &value).await;
         }
     }

@@ -1,10 +1,12 @@
-//! What the clients do. Eleven workloads, each for a property; they share a cluster on disjoint prefixes.
+//! The clients' workloads. Each of the eleven workloads tests one property, and they share a cluster by using disjoint
+//! prefixes.
 //!
-//! A client has one operation outstanding ([`client`]), asks one member and turns to the next one
-//! after an error; what it chooses comes from the seed. Values are written once in a run, so that an
-//! answer tells which write it saw. Watchers ([`watcher`]) stay with their member. Beside the workloads
-//! that were asked for there are always one watcher of everything on each member, which is how the
-//! order of all writes is known, and the probes, which ask in every moment.
+//! A client ([`client`]) has one operation outstanding. It sends to one member, and switches to the next after an
+//! error. Its random choices come from the seed. Each value is written once per run, so a response identifies the write
+//! that it saw. Watchers ([`watcher`]) stay with their member.
+//!
+//! Two things run in addition to the requested workloads. A watcher of all keys on each member reveals the order of all
+//! writes, and the probes send requests continuously.
 
 pub mod append;
 pub mod bank;
@@ -29,7 +31,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use watcher::Watch;
 
-/// By name; keys of a workload begin with its name and a slash.
+/// A workload. Its keys begin with its name and a slash.
 #[derive(
     Clone,
     Copy,
@@ -45,27 +47,27 @@ use watcher::Watch;
 )]
 #[serde(rename_all = "kebab-case")]
 pub enum Workload {
-    /// Few registers: read, write, delete, compare-and-swap by value.
+    /// Reads, writes, deletes and compare-and-swaps by value on a few registers.
     Register,
-    /// Elements that are added once and never again; reads of all.
+    /// Adds each element to a set once, and reads the whole set.
     Set,
-    /// Transfers by transaction; reads of all accounts, now and at older revisions.
+    /// Transfers between accounts in transactions, and reads all accounts at current and older revisions.
     Bank,
-    /// Lists that grow by transaction.
+    /// Appends to lists in transactions.
     Append,
-    /// Writers, and watchers on every member, across reconnects.
+    /// Writes keys and watches them on every member, across reconnects.
     Watch,
-    /// Keys that live as long as their lease.
+    /// Checks that keys live as long as their leases, and not much longer.
     Lease,
-    /// A lock, what its holder may do, and what one does that believes it holds it.
+    /// Writes under a lock, including writes by clients that don't know that they have lost it.
     Lock,
     /// Compactions, with readers and watchers at old revisions.
     Compaction,
-    /// Serializable reads: stale is allowed, impossible is not.
+    /// Serializable reads, which can be stale but must return a state that existed.
     Serializable,
-    /// The shapes of a Kubernetes control plane: guarded updates, paged lists, watches.
+    /// The request patterns of a Kubernetes control plane: guarded updates, paged lists and watches.
     Kubernetes,
-    /// Users whose rights change while they work. The whole cluster then asks who calls.
+    /// Changes users' permissions while they send requests. Enables auth for the whole cluster.
     Users,
 }
 
@@ -84,7 +86,7 @@ impl Workload {
         Self::Users,
     ];
 
-    /// All for which the cluster need not ask who calls.
+    /// The workloads that don't need auth to be enabled.
     pub const OPEN: &'static [Self] = Self::ALL.split_at(10).0;
 
     pub fn name(self) -> &'static str {
@@ -123,7 +125,7 @@ impl Workload {
         }
     }
 
-    /// How many clients work at once.
+    /// The number of concurrent clients.
     fn clients(self) -> usize {
         match self {
             Self::Register => 5,
@@ -134,7 +136,7 @@ impl Workload {
     }
 
     fn start(self, context: &ClientContext, pace: Duration, tasks: &mut JoinSet<()>) {
-        let present = users::Present::default();
+        let current_user = users::CurrentUser::default();
         for number in 0..self.clients() {
             let client = Client::new(context, self.name(), number, pace);
             match self {
@@ -148,11 +150,11 @@ impl Workload {
                 Self::Compaction => tasks.spawn(compaction::work(client, number)),
                 Self::Serializable => tasks.spawn(serializable::work(client, number)),
                 Self::Kubernetes => tasks.spawn(kubernetes::work(client)),
-                Self::Users => tasks.spawn(users::work(client, number, present.clone())),
+                Self::Users => tasks.spawn(users::work(client, number, current_user.clone())),
             };
         }
         if self == Self::Lease {
-            // They mostly wait, so they take no share of the rate.
+            // These clients mostly wait, so they don't count toward the request rate.
             for number in (self.clients()..).take(lease::ABANDONING_CLIENTS) {
                 let client = Client::new(context, self.name(), number, pace);
                 tasks.spawn(lease::abandon(client));
@@ -169,8 +171,8 @@ impl Workload {
     }
 }
 
-/// Starts the clients of the workloads, together about `rate` operations a second, and the probes.
-/// The tasks end by themselves when the run is over.
+/// Starts the probes and the workloads' clients, which share about `rate` operations per second. The tasks stop when
+/// the run is over.
 pub fn start(workloads: &[Workload], rate: u32, context: &ClientContext) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     let clients: usize = workloads.iter().map(|workload| workload.clients()).sum();
@@ -185,7 +187,7 @@ pub fn start(workloads: &[Workload], rate: u32, context: &ClientContext) -> Join
     tasks
 }
 
-/// Starts the watchers of the workloads and the observers. They end when the run is over.
+/// Starts the workloads' watchers, and a watcher of all keys on each member. They stop when the run is over.
 pub fn watch(workloads: &[Workload], context: &ClientContext) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     if context.lacks.contains(&Feature::Watch) {
@@ -202,7 +204,7 @@ pub fn watch(workloads: &[Workload], context: &ClientContext) -> JoinSet<()> {
     tasks
 }
 
-/// The watcher of everything on one member.
+/// The watcher of all keys on one member.
 pub fn observer(node: usize) -> Watch {
     Watch {
         name: format!("observer.{node}"),
@@ -216,6 +218,6 @@ pub fn observer(node: usize) -> Watch {
         },
         reopens_after: None,
         once: false,
-        asks_every: watcher::QUESTION_PERIOD,
+        progress_period: watcher::PROGRESS_PERIOD,
     }
 }

@@ -1,26 +1,27 @@
-//! Probes: a write and a read to each member in turn, every few milliseconds, whatever becomes of those
-//! before. A client with one operation outstanding measures its own deadline; these measure when the
-//! cluster serves. And a client whose write is not answered goes elsewhere, so no client would read
-//! from a leader that is cut off and does not know it: the reads are of what another member was given
-//! to write just before.
+//! Probes send a write and a read to each member in turn, at a fixed interval, without waiting for earlier ones. An
+//! ordinary client is blocked until its request times out, so it can't tell exactly when the cluster recovered. Probes
+//! can.
+//!
+//! An ordinary client also switches members when a write times out, so it would never read from a leader that doesn't
+//! know that it is partitioned. A probe reads the key that the previous probe has just written through another member.
 
 use super::client::{ClientContext, DEADLINE, failure};
 use super::wire::perform;
-use crate::door::Door;
 use crate::history::call::{Call, Range, Txn};
 use crate::history::operation::{Operation, Outcome};
+use crate::member_client::MemberClient;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 const PERIOD: Duration = Duration::from_millis(40);
-/// The name of what is no workload.
+/// The workload name under which probes are recorded.
 pub const PROBE: &str = "probe";
 
 pub async fn work(mut context: ClientContext) {
     let mut probes = JoinSet::new();
-    let mut doors: BTreeMap<String, Door> = BTreeMap::new();
+    let mut member_clients: BTreeMap<String, MemberClient> = BTreeMap::new();
     let mut next = Instant::now();
     for count in 0_usize.. {
         next = (next + PERIOD).max(Instant::now());
@@ -32,35 +33,47 @@ pub async fn work(mut context: ClientContext) {
         let Some((node, url)) = members.get(count % members.len().max(1)) else {
             continue;
         };
-        if !doors.contains_key(url) {
-            let Ok(door) = Door::open(url, DEADLINE) else {
+        if !member_clients.contains_key(url) {
+            let Ok(member_client) = MemberClient::open(url, DEADLINE) else {
                 continue;
             };
-            doors.insert(url.clone(), door);
+            member_clients.insert(url.clone(), member_client);
         }
-        if let Some(door) = doors.get(url) {
+        if let Some(member_client) = member_clients.get(url) {
             let write = Call::Txn(Txn::put(key(count), count.to_string()));
             let read = Call::Range(Range::one(key(count.saturating_sub(1))));
-            // Each is a client of its own: they overlap.
+            // Probes overlap, so each is recorded as a separate client.
             for (call, client) in [
                 (write, format!("{PROBE}.{count}")),
                 (read, format!("{PROBE}.{count}.read")),
             ] {
-                probes.spawn(probe(context.clone(), door.clone(), *node, call, client));
+                probes.spawn(probe(
+                    context.clone(),
+                    member_client.clone(),
+                    *node,
+                    call,
+                    client,
+                ));
             }
         }
     }
     while probes.join_next().await.is_some() {}
 }
 
-/// Few keys: the store stays small.
+/// Keys are reused, so that the store stays small.
 fn key(count: usize) -> String {
     format!("{PROBE}/{:02}", count % 50)
 }
 
-async fn probe(context: ClientContext, mut door: Door, node: usize, call: Call, client: String) {
+async fn probe(
+    context: ClientContext,
+    mut member_client: MemberClient,
+    node: usize,
+    call: Call,
+    client: String,
+) {
     let invoked = context.recorder.now();
-    let outcome = match perform(&mut door, &call).await {
+    let outcome = match perform(&mut member_client, &call).await {
         Ok((header, answer)) => Outcome::Ok { header, answer },
         Err(status) => failure(&status),
     };

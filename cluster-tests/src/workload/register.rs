@@ -1,4 +1,4 @@
-//! Few registers under many clients: the classic of linearizability. Values are unique.
+//! The classic linearizability workload: many clients on a few registers. Values are unique.
 
 use super::client::Client;
 use crate::history::call::{Act, Answer, Call, Compare, Range, Relation, Target, Txn};
@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 const REGISTERS: u32 = 5;
 
 pub async fn work(mut client: Client) {
-    // What it saw last of each register: what a compare-and-swap expects.
+    // The last value seen in each register, which a compare-and-swap expects.
     let mut seen: BTreeMap<String, String> = BTreeMap::new();
     let mut count = 0;
     while client.turn().await {
@@ -42,8 +42,8 @@ pub async fn work(mut client: Client) {
     }
 }
 
-/// Sets the value if it is as expected, or else says what it is: a refusal that shows nothing would leave
-/// the judge to try every write whose outcome is not known.
+/// Sets the value if it is `expected`, and otherwise reads it. If a failed swap revealed nothing, the judge would have
+/// to try every write with an unknown outcome.
 fn swap(key: &str, expected: &str, value: &str) -> Txn {
     Txn {
         compares: vec![Compare {

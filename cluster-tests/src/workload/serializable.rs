@@ -1,5 +1,5 @@
-//! Serializable reads, which any member answers from what it has: stale is allowed, impossible is not.
-//! One client counts, the others read from each member in turn.
+//! Serializable reads, which a member serves from its local state. They can be stale, but must return a state that
+//! existed. One client increments a counter, and the others read from each member in turn.
 
 use super::client::Client;
 use crate::history::call::{Act, Call, Range, Txn};
@@ -13,7 +13,7 @@ pub async fn work(mut client: Client, number: usize) {
         return;
     }
     while client.turn().await {
-        client.turn_away();
+        client.switch_member();
         let range = if client.random.random() {
             Range::prefix("serializable/")
         } else {
@@ -31,7 +31,7 @@ pub async fn work(mut client: Client, number: usize) {
     }
 }
 
-/// All keys count together, in one transaction.
+/// Writes the counter to all keys in one transaction.
 async fn count(mut client: Client) {
     let mut count: u64 = 0;
     while client.turn().await {

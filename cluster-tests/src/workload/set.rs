@@ -1,6 +1,5 @@
-//! Elements that are added once and never again; reads of all of them. Every acknowledged element
-//! must be in every later read. Sets are left for a new one when they are large, so that reads stay
-//! small.
+//! Adds each element once, and reads whole sets. Every acknowledged element must appear in every later read. Clients
+//! move on to a new set when the old one is large, so that reads stay small.
 
 use super::client::Client;
 use crate::history::call::Range;
@@ -11,7 +10,7 @@ const SET_MAX: u64 = 60;
 pub async fn work(mut client: Client) {
     let mut count: u64 = 0;
     while client.turn().await {
-        // Its own counter says which set: clients are in about the same one.
+        // Each client picks the set by its own counter, so all clients use roughly the same set.
         let set = count / SET_MAX;
         if client.random.random_range(0..4) < 3 {
             let key = format!("set/{set:04}/{}-{count:06}", client.name());

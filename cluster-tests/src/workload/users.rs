@@ -1,18 +1,19 @@
-//! Users whose rights change while they work. One client administers; the others are one user, each with a token of its
-//! own, at every member in turn. They try all the time, whatever has become of the user, and log in anew only now and
-//! then: a token that is worth nothing any more is to be refused for as long as anybody has it.
+//! Users whose permissions change while they work. One client is the administrator. The others all act as the same
+//! user, each with its own token, and rotate through the members. They keep sending requests whatever happens to the
+//! user, and log in again only occasionally. This checks that an invalid token stays rejected for as long as a client
+//! uses it.
 //!
-//! While this runs the cluster asks who calls, and everybody else in the laboratory is one who may do everything
-//! ([`lock_up`]).
+//! Auth is enabled while this workload runs, and the rest of the laboratory acts as root ([`act_as_root`]).
 //!
-//! A change without an answer may yet come at any time. So its user is left for a new one. The keys of `user7` begin with
-//! `users/user7/`, and he has them if he is there, has the role of his name, and the role has the keys.
+//! A change with an unknown outcome can take effect at any time, so the administrator then moves on to a new user. The
+//! keys of `user7` begin with `users/user7/`. The user can access them if the user exists, has the role of the same
+//! name, and that role has permission for the keys.
 
 use super::client::{Client, DEADLINE, Members};
 use crate::caller;
-use crate::door::Door;
 use crate::history::call::{Answer, Call, Change, Range, Right, Txn};
 use crate::history::operation::Outcome;
+use crate::member_client::MemberClient;
 use crate::wait::until_ok;
 use anyhow::{Context as _, Result};
 use parking_lot::Mutex;
@@ -28,42 +29,43 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::{Response, Status};
 
-/// How a member refuses a token that it does not know, or not any more.
+/// The error for a token that is unknown or no longer valid.
 pub const INVALID_TOKEN: &str = "invalid auth token";
-/// For members that this works on. Passwords are no secret here, and processors have other things to do.
+/// A flag for the members under this workload. The passwords aren't secret, so hashing shouldn't waste CPU time.
 pub const CHEAP_PASSWORDS: &str = "--bcrypt-cost=4";
-/// Everybody's.
+/// The password of every user.
 pub const PASSWORD: &str = "secret";
 const ROOT: &str = "root";
-/// For command lines of whoever may do everything.
+/// Root's credentials, for command lines.
 pub const ROOT_AND_PASSWORD: &str = "root:secret";
 const KEYS: u32 = 4;
-/// Long enough that most calls meet no change.
+/// The pause between permission changes. It is long enough that most calls don't overlap a change.
 const BETWEEN_CHANGES: Duration = Duration::from_millis(150);
-/// While he has his keys: whatever is changed then is a loss, and he shall have used what he loses.
+/// The pause before the next change while the user has access. That change will revoke the access, so clients need time
+/// to use it first.
 const BEFORE_LOSS: Duration = Duration::from_millis(450);
-/// Then there is a new user.
+/// After this many changes, the administrator moves on to a new user.
 const CHANGES_MAX: usize = 40;
-/// Of so many turns a client takes one to log in anew,
+/// A client logs in again once in this many turns, on average.
 const TURNS_PER_LOGIN: u32 = 16;
-/// and of so many while its token is refused.
+/// While its token is being rejected, a client logs in again once in this many turns, on average.
 const TURNS_PER_LOGIN_REFUSED: u32 = 4;
-/// A store need not keep tokens valid for long, so root logs in again.
+/// Root logs in again after this long, because a store isn't required to keep tokens valid for long.
 const TOKEN_AGE_MAX: Duration = Duration::from_millis(500);
-const PATIENCE: Duration = Duration::from_secs(20);
+const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What a user has, after the changes so far.
+/// A user's permissions after the changes so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Rights {
+pub struct Permissions {
     pub is_there: bool,
-    /// How often he was added. What he was given in an earlier life is worth nothing.
+    /// How many times the user has been created. Roles and tokens from before the last deletion are invalid.
     pub life: u32,
     role_is_there: bool,
     has_role: bool,
     role_has_keys: bool,
 }
 
-impl Rights {
+impl Permissions {
     #[must_use]
     pub fn after(mut self, right: Right, is_given: bool) -> Self {
         match right {
@@ -83,12 +85,12 @@ impl Rights {
         self
     }
 
-    /// Whether he may read and write his keys.
+    /// Whether the user can read and write their keys.
     pub fn has_keys(self) -> bool {
         self.is_there && self.has_role && self.role_has_keys
     }
 
-    /// Changes that a member carries out: nothing is given twice, nor taken from whoever lacks it.
+    /// The changes that a member would accept: grants of what is missing, and revokes of what is present.
     fn possible(self) -> Vec<(Right, bool)> {
         let mut all = vec![
             (Right::Login, !self.is_there),
@@ -104,14 +106,14 @@ impl Rights {
     }
 }
 
-/// The number of the user who is to be tried; 0: nobody was there yet.
+/// The number of the user that clients should act as, or 0 before the first user exists.
 #[derive(Clone, Debug, Default)]
-pub struct Present(Arc<Mutex<u32>>);
+pub struct CurrentUser(Arc<Mutex<u32>>);
 
-pub async fn work(client: Client, number: usize, present: Present) {
+pub async fn work(client: Client, number: usize, current_user: CurrentUser) {
     match number {
-        0 => administer(client, &present).await,
-        _ => try_all_the_time(client, &present).await,
+        0 => administer(client, &current_user).await,
+        _ => act_as_user(client, &current_user).await,
     }
 }
 
@@ -119,20 +121,20 @@ fn name(user: u32) -> String {
     format!("user{user}")
 }
 
-async fn administer(mut client: Client, present: &Present) {
+async fn administer(mut client: Client, current_user: &CurrentUser) {
     for user in 1.. {
-        let mut rights = Rights::default();
+        let mut permissions = Permissions::default();
         for _ in 0..CHANGES_MAX {
-            let pause = match rights.has_keys() {
+            let pause = match permissions.has_keys() {
                 true => BEFORE_LOSS,
                 false => BETWEEN_CHANGES,
             };
             if !client.context.sleep(Instant::now() + pause).await {
                 return;
             }
-            let mut possible = rights.possible();
-            // Most of the time he shall have something to lose.
-            if !rights.has_keys() && client.random.random_range(0..4) > 0 {
+            let mut possible = permissions.possible();
+            // Prefer grants, so that the user usually has access that a later change can revoke.
+            if !permissions.has_keys() && client.random.random_range(0..4) > 0 {
                 possible.retain(|(_, is_given)| *is_given);
             }
             let Some((right, is_given)) = possible.choose(&mut client.random).copied() else {
@@ -143,42 +145,42 @@ async fn administer(mut client: Client, present: &Present) {
                 right,
                 is_given,
             };
-            let rights_may_change = Arc::clone(&client.context.rights).lock_owned().await;
+            let auth_guard = Arc::clone(&client.context.auth_lock).lock_owned().await;
             let outcome = client.ask(Call::Change(change)).await;
-            drop(rights_may_change);
+            drop(auth_guard);
             match outcome {
-                Outcome::Ok { .. } => rights = rights.after(right, is_given),
+                Outcome::Ok { .. } => permissions = permissions.after(right, is_given),
                 Outcome::Refused(_) => {}
                 Outcome::Unknown(_) => break,
             }
-            if rights.is_there {
-                *present.0.lock() = user;
+            if permissions.is_there {
+                *current_user.0.lock() = user;
             }
         }
     }
 }
 
-async fn try_all_the_time(mut client: Client, present: &Present) {
+async fn act_as_user(mut client: Client, current_user: &CurrentUser) {
     let mut user = 0;
     let mut count = 0_u64;
     let mut turns_per_login = TURNS_PER_LOGIN;
     while client.turn().await {
-        let now = *present.0.lock();
+        let now = *current_user.0.lock();
         if now == 0 {
             continue;
         }
         if now != user || client.random.random_range(0..turns_per_login) == 0 {
             let call = Call::LogIn { user: name(now) };
-            // Who is refused goes on with the token that he has, and to be anybody he needs one.
+            // If the login fails, keep the old token. The client switches to a new user only with that user's token.
             if let Some((_, Answer::Token(token))) = client.call(call).await {
                 client.act_as(token);
                 user = now;
             }
             continue;
         }
-        // A token is good everywhere.
+        // Switch members now and then, because a token must be valid on every member.
         if client.random.random_range(0..3) == 0 {
-            client.turn_away();
+            client.switch_member();
         }
         let keys = format!("users/{}/", name(user));
         let key = format!("{keys}{}", client.random.random_range(0..KEYS));
@@ -198,25 +200,22 @@ async fn try_all_the_time(mut client: Client, present: &Present) {
     }
 }
 
-/// From now on the cluster asks who calls, and whoever in this process has no token of his own is `root`. That ends
-/// with what this answers.
-///
-/// # Errors
-/// The cluster cannot be told.
-pub async fn lock_up(members: &Members) -> Result<Locked> {
-    until_ok("a cluster that asks who calls", PATIENCE, async || {
+/// Enables auth, and makes every caller in this process that has no token of its own act as `root`. Callers act as root
+/// until the returned guard is dropped.
+pub async fn act_as_root(members: &Members) -> Result<RootGuard> {
+    until_ok("a cluster that asks who calls", SETUP_TIMEOUT, async || {
         let members = members.all();
         let (_, url) = members.first().context("no members")?;
-        caller::everybody_is(Some(&only_users(url).await?))?;
+        caller::set_default_token(Some(&enable_auth(url).await?))?;
         Ok(())
     })
     .await?;
     let mut keeper = JoinSet::new();
-    keeper.spawn(keep(members.clone()));
-    Ok(Locked { _keeper: keeper })
+    keeper.spawn(renew_root_token(members.clone()));
+    Ok(RootGuard { _keeper: keeper })
 }
 
-/// A second time is as good as the first.
+/// Treats "already exists" as success, so that the setup can be repeated.
 fn done<T>(answer: Result<Response<T>, Status>) -> Result<(), Status> {
     match answer {
         Err(status) if !status.message().ends_with("already exists") => Err(status),
@@ -224,16 +223,13 @@ fn done<T>(answer: Result<Response<T>, Status>) -> Result<(), Status> {
     }
 }
 
-/// Has a cluster serve only users, of whom there is root; answers root's token.
-///
-/// # Errors
-/// The member does not do it.
-pub async fn only_users(url: &str) -> Result<String> {
-    // It may have been told before, without an answer.
+/// Creates the user root, enables auth, and returns root's token.
+pub async fn enable_auth(url: &str) -> Result<String> {
+    // An earlier attempt may have succeeded without a response.
     if let Ok(token) = log_in(url).await {
         return Ok(token);
     }
-    let mut auth = Door::open(url, DEADLINE)?.auth;
+    let mut auth = MemberClient::open(url, DEADLINE)?.auth;
     let name = ROOT.to_owned();
     let user = AuthUserAddRequest {
         name: name.clone(),
@@ -252,61 +248,55 @@ pub async fn only_users(url: &str) -> Result<String> {
     log_in(url).await
 }
 
-/// Root's token, as this member gives it: whoever gives one serves.
-///
-/// # Errors
-/// It does not.
+/// Logs in as root at this member. Success also shows that the member is serving.
 pub async fn log_in(url: &str) -> Result<String> {
-    let question = AuthenticateRequest {
+    let request = AuthenticateRequest {
         name: ROOT.to_owned(),
         password: PASSWORD.to_owned(),
     };
-    let mut auth = Door::open(url, DEADLINE)?.auth;
-    Ok(auth.authenticate(question).await?.into_inner().token)
+    let mut auth = MemberClient::open(url, DEADLINE)?.auth;
+    Ok(auth.authenticate(request).await?.into_inner().token)
 }
 
-/// Renews everybody's token, at each member in turn.
-async fn keep(members: Members) {
+/// Keeps renewing the shared root token, at each member in turn.
+async fn renew_root_token(members: Members) {
     for turn in 0_usize.. {
         sleep(TOKEN_AGE_MAX).await;
         let all = members.all();
         let Some((node, url)) = all.get(turn % all.len().max(1)) else {
             continue;
         };
-        // Of a cluster that was left meanwhile it is worth nothing.
+        // Discard the token if the clients have moved to another cluster in the meantime.
         if let Ok(token) = log_in(url).await
             && members.url(*node).is_some()
         {
-            // It was a token a moment ago.
-            caller::everybody_is(Some(&token)).unwrap_or_default();
+            // A token that a member has just issued is well-formed, so ignore the error.
+            caller::set_default_token(Some(&token)).unwrap_or_default();
         }
     }
 }
 
-/// The clients move to a cluster that has the same users: from one moment to the next they know its members, and its token.
-///
-/// # Errors
-/// None of the members gives a token.
+/// Moves the clients to a cluster that has the same users. They switch to its members and its root token together.
 pub async fn move_to(members: &Members, urls: Vec<(usize, String)>) -> Result<()> {
     let (_, url) = urls.first().context("no members")?;
-    let token = until_ok("a token of the new cluster", PATIENCE, async || {
+    let token = until_ok("a token of the new cluster", SETUP_TIMEOUT, async || {
         log_in(url).await
     });
     let token = token.await?;
     members.move_to(urls);
-    caller::everybody_is(Some(&token))?;
+    caller::set_default_token(Some(&token))?;
     Ok(())
 }
 
-/// While this lives, everybody is root.
+/// Callers without a token of their own act as root until this is dropped.
 #[derive(Debug)]
-pub struct Locked {
+pub struct RootGuard {
     _keeper: JoinSet<()>,
 }
 
-impl Drop for Locked {
+impl Drop for RootGuard {
     fn drop(&mut self) {
-        caller::everybody_is(None).unwrap_or_default();
+        caller::set_default_token(None).unwrap_or_default();
     }
 }
 
@@ -315,11 +305,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_comes_back_has_nothing_of_what_he_had() {
+    fn recreated_user_or_role_loses_its_grants() {
         let given = [Right::Login, Right::Role, Right::Keys, Right::Member];
         let all = given
             .into_iter()
-            .fold(Rights::default(), |rights, right| rights.after(right, true));
+            .fold(Permissions::default(), |permissions, right| {
+                permissions.after(right, true)
+            });
         assert!(all.has_keys());
         for right in given {
             let without = all.after(right, false);

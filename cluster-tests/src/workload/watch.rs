@@ -1,5 +1,5 @@
-//! Writers, and on every member watchers of several kinds: with previous pairs and fragments, with
-//! filters, one that waits for a revision far ahead, and one that reconnects every second.
+//! Writers, and four watchers on every member: one with previous pairs and fragments, one with a filter, one that waits
+//! for a far future revision, and one that reconnects about every second.
 
 use super::client::{Client, ClientContext};
 use super::watcher::{self, Watch};
@@ -26,7 +26,7 @@ pub async fn work(mut client: Client) {
         let then = match client.random.random_range(0..10) {
             0..5 => vec![put(first)],
             5..7 => vec![Act::Delete(Range::one(key(first)))],
-            // Several keys at one revision: they must come together.
+            // Several changes at one revision, which must be delivered together.
             7..9 => vec![
                 put(first),
                 put(first + 1),
@@ -62,7 +62,7 @@ pub fn watches(context: &ClientContext) -> Vec<Watch> {
                 request,
                 reopens_after,
                 once: false,
-                asks_every: watcher::QUESTION_PERIOD,
+                progress_period: watcher::PROGRESS_PERIOD,
             });
         };
         add(
@@ -82,7 +82,7 @@ pub fn watches(context: &ClientContext) -> Vec<Watch> {
             },
             None,
         );
-        // It must never get an event, even after its member has installed a snapshot.
+        // This watcher must never get an event, even after its member has installed a snapshot.
         let start_revision = 1 << 40;
         add(
             "future",

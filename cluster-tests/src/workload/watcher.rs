@@ -1,12 +1,14 @@
-//! A watcher: it stays with its member, or with the one that took its place, opens its watch anew after every loss, and
-//! writes down every response of every stream.
+//! A watcher stays with its member or that member's replacement. It reopens its watch whenever the stream ends, and
+//! records every response.
 
 use super::client::ClientContext;
 use super::wire::pair;
-use crate::door::Door;
 use crate::feature::Feature;
 use crate::history::call::Range;
-use crate::history::watch::{Event, Kind, Tidings, Told, WatchRequest, WatchStream};
+use crate::history::watch::{
+    Event, Kind, ReceivedResponse, ResponseBody, WatchRequest, WatchStream,
+};
+use crate::member_client::MemberClient;
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -20,33 +22,33 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-/// How long a member may take to take a stream. One that stands still takes none.
-const OPEN_PATIENCE: Duration = Duration::from_secs(2);
+/// The time allowed for opening a stream. A paused member never accepts one.
+const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_millis(50);
-/// Between two questions for progress, of few watchers.
-pub const QUESTION_PERIOD: Duration = Duration::from_millis(250);
-/// A stream on which nothing came for so long, though it asked for progress, is given up: a process
-/// that stands still keeps its sockets.
+/// The interval between progress requests, for runs with few watchers.
+pub const PROGRESS_PERIOD: Duration = Duration::from_millis(250);
+/// A stream is abandoned after this long without a response, despite progress requests. A paused process keeps its
+/// sockets open, so the stream would never fail.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
 
-/// What is watched, and how.
+/// A watcher's configuration.
 #[derive(Clone, Debug)]
 pub struct Watch {
     pub name: String,
     pub workload: &'static str,
     pub node: usize,
-    /// `start_revision` of the first stream; later ones begin after what was told.
+    /// The request for the first stream. Later streams start after the last event received.
     pub request: WatchRequest,
-    /// Ends a stream by itself after so long, and opens the next one.
+    /// Closes each stream after this long, and opens the next.
     pub reopens_after: Option<Duration>,
-    /// Of a watch that is opened once: it ends with its stream, or after this.
+    /// Stops when the first stream ends, instead of opening another.
     pub once: bool,
-    /// How often it asks whether it knows everything.
-    pub asks_every: Duration,
+    /// The interval between progress requests.
+    pub progress_period: Duration,
 }
 
 impl Watch {
-    /// Everything in the store.
+    /// The range of all keys.
     pub fn everything() -> Range {
         Range {
             key: "\0".to_owned(),
@@ -60,7 +62,7 @@ impl Watch {
 pub async fn watch(mut context: ClientContext, watch: Watch) {
     let mut next = watch.request.start_revision;
     while !context.is_over() {
-        let node = context.members.heir(watch.node);
+        let node = context.members.replacement(watch.node);
         let Some(url) = context.members.url(node) else {
             return;
         };
@@ -82,7 +84,7 @@ pub async fn watch(mut context: ClientContext, watch: Watch) {
             Err(error) => format!("{error:#}"),
         };
         let compacted = stream.told.iter().rev().find_map(|told| match &told.what {
-            Tidings::Canceled {
+            ResponseBody::Canceled {
                 compact_revision, ..
             } => Some(*compact_revision),
             _ => None,
@@ -92,11 +94,11 @@ pub async fn watch(mut context: ClientContext, watch: Watch) {
             .map(|(_, event)| event.kv.mod_revision)
             .max();
         next = next.max(last.map_or(0, |last| last + 1));
-        // What was compacted cannot be told any more; the next stream begins where it can be.
+        // Compacted events can't be delivered, so resume at the compaction revision.
         next = next.max(compacted.unwrap_or(0));
-        // A fragment that was cut off is told again from its revision on.
-        if let Some(Told {
-            what: Tidings::Events { fragment: true, .. },
+        // If the stream ended in the middle of a fragmented response, request its last revision again.
+        if let Some(ReceivedResponse {
+            what: ResponseBody::Events { fragment: true, .. },
             ..
         }) = stream.told.last()
         {
@@ -105,7 +107,7 @@ pub async fn watch(mut context: ClientContext, watch: Watch) {
         if !context.is_over() {
             stream.ended = Some((context.recorder.now(), why));
         }
-        // Streams that were never opened are no news.
+        // Don't record streams that never got a response.
         if !stream.told.is_empty() {
             context.recorder.watch(stream);
         }
@@ -117,30 +119,30 @@ pub async fn watch(mut context: ClientContext, watch: Watch) {
     }
 }
 
-/// One stream, to its end, and why it ended.
+/// Runs one stream until it ends, and returns the reason.
 async fn one_stream(
     context: &mut ClientContext,
     url: &str,
     watch: &Watch,
     stream: &mut WatchStream,
 ) -> Result<&'static str> {
-    // The deadline would be the stream's.
-    let mut door = Door::open(url, Duration::from_secs(3600))?;
+    // The deadline applies to the whole stream, so make it long.
+    let mut member_client = MemberClient::open(url, Duration::from_secs(3600))?;
     let (requests, queue) = mpsc::channel(1);
     let say = |request| WireRequest {
         request_union: Some(request),
     };
     let create = RequestUnion::CreateRequest(create_request(&stream.request));
     requests.send(say(create)).await.context("ask")?;
-    let opening = door.watch.watch(ReceiverStream::new(queue));
-    let mut responses = timeout(OPEN_PATIENCE, opening)
+    let opening = member_client.watch.watch(ReceiverStream::new(queue));
+    let mut responses = timeout(OPEN_TIMEOUT, opening)
         .await
         .context("no answer")?
         .context("open the stream")?
         .into_inner();
     let begun = Instant::now();
-    let mut heard = Instant::now();
-    let mut questions = interval(watch.asks_every);
+    let mut last_response = Instant::now();
+    let mut progress_ticks = interval(watch.progress_period);
     let mut over = context.stop.clone();
     loop {
         tokio::select! {
@@ -148,35 +150,35 @@ async fn one_stream(
                 let Some(response) = response.context("the stream")? else {
                     return Ok("the stream ended");
                 };
-                heard = Instant::now();
+                last_response = Instant::now();
                 let told = told(context.recorder.now(), response);
-                let canceled = matches!(told.what, Tidings::Canceled { .. });
+                let canceled = matches!(told.what, ResponseBody::Canceled { .. });
                 let known = match &told.what {
-                    Tidings::Events { events, .. } => {
+                    ResponseBody::Events { events, .. } => {
                         events.last().map_or(0, |event| event.kv.mod_revision)
                     }
-                    Tidings::Progress => told.revision,
-                    Tidings::Created | Tidings::Canceled { .. } => 0,
+                    ResponseBody::Progress => told.revision,
+                    ResponseBody::Created | ResponseBody::Canceled { .. } => 0,
                 };
-                context.recorder.tell(&watch.name, known);
+                context.recorder.record_progress(&watch.name, known);
                 stream.told.push(told);
                 if canceled {
                     return Ok("cancelled");
                 }
             }
-            _ = questions.tick() => {
+            _ = progress_ticks.tick() => {
                 if watch.reopens_after.is_some_and(|after| begun.elapsed() >= after) {
                     return Ok("given up to begin anew");
                 }
-                if heard.elapsed() > SILENCE_MAX {
+                if last_response.elapsed() > SILENCE_MAX {
                     return Ok("silent");
                 }
                 if context.lacks.contains(&Feature::Progress) {
                     continue;
                 }
-                let question = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                // A question that is still on its way need not be asked again.
-                requests.try_send(say(question)).unwrap_or_default();
+                let progress_request = RequestUnion::ProgressRequest(WatchProgressRequest {});
+                // If the previous progress request is still queued, skip this one.
+                requests.try_send(say(progress_request)).unwrap_or_default();
             }
             _ = over.wait_for(|over| *over) => return Ok("the run is over"),
         }
@@ -204,24 +206,24 @@ fn create_request(request: &WatchRequest) -> WatchCreateRequest {
     }
 }
 
-fn told(at: u64, response: WatchResponse) -> Told {
+fn told(at: u64, response: WatchResponse) -> ReceivedResponse {
     let revision = response.header.as_ref().map_or(0, |header| header.revision);
     let what = if response.canceled {
-        Tidings::Canceled {
+        ResponseBody::Canceled {
             compact_revision: response.compact_revision,
             reason: response.cancel_reason,
         }
     } else if response.created {
-        Tidings::Created
+        ResponseBody::Created
     } else if response.events.is_empty() {
-        Tidings::Progress
+        ResponseBody::Progress
     } else {
-        Tidings::Events {
+        ResponseBody::Events {
             events: response.events.into_iter().map(event).collect(),
             fragment: response.fragment,
         }
     };
-    Told { at, revision, what }
+    ReceivedResponse { at, revision, what }
 }
 
 fn event(event: mvccpb::Event) -> Event {

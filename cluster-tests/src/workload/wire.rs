@@ -1,12 +1,12 @@
-//! The history's words and the wire's.
+//! Converts between the history's types and etcd's gRPC messages.
 
 use super::client::DEADLINE;
 use super::users::PASSWORD;
-use crate::door::Door;
 use crate::history::call::{
     Act, Answer, Call, Change, Compare, Done, Found, Pair, Range, Relation, Right, Target, Txn,
 };
 use crate::history::operation::Header;
+use crate::member_client::MemberClient;
 use bytes::Bytes;
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
@@ -23,20 +23,17 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 use tonic::Status;
 
-/// Makes the call at one member.
-///
-/// # Errors
-/// Whatever the member or the way to it says.
-pub async fn perform(door: &mut Door, call: &Call) -> Result<(Header, Answer), Status> {
+/// Sends the call to one member.
+pub async fn perform(client: &mut MemberClient, call: &Call) -> Result<(Header, Answer), Status> {
     match call {
         Call::Range(range) => {
-            let answer = door.kv.range(range_request(range)).await?.into_inner();
+            let answer = client.kv.range(range_request(range)).await?.into_inner();
             Ok((header(answer.header.as_ref()), Answer::Range(found(answer))))
         }
         Call::Txn(txn) => match (txn.compares.as_slice(), txn.then.as_slice()) {
             ([], [Act::Put { key, value, lease }]) => {
                 let request = put_request(key, value, *lease);
-                let answer = door.kv.put(request).await?.into_inner();
+                let answer = client.kv.put(request).await?.into_inner();
                 let done = Done::Put {
                     previous: answer.prev_kv.map(pair),
                 };
@@ -44,24 +41,24 @@ pub async fn perform(door: &mut Door, call: &Call) -> Result<(Header, Answer), S
             }
             ([], [Act::Delete(range)]) => {
                 let request = delete_request(range);
-                let answer = door.kv.delete_range(request).await?.into_inner();
+                let answer = client.kv.delete_range(request).await?.into_inner();
                 let previous = answer.prev_kvs.into_iter().map(pair).collect();
                 let done = Done::Deleted { previous };
                 Ok((header(answer.header.as_ref()), alone(done)))
             }
-            _ => transaction(door, txn).await,
+            _ => transaction(client, txn).await,
         },
         Call::Compact { revision } => {
             let request = CompactionRequest {
                 revision: *revision,
                 physical: false,
             };
-            let answer = door.kv.compact(request).await?.into_inner();
+            let answer = client.kv.compact(request).await?.into_inner();
             Ok((header(answer.header.as_ref()), Answer::Compacted))
         }
         Call::Grant { id, ttl } => {
             let request = LeaseGrantRequest { ttl: *ttl, id: *id };
-            let answer = door.lease.lease_grant(request).await?.into_inner();
+            let answer = client.lease.lease_grant(request).await?.into_inner();
             let lease = Answer::Lease {
                 id: answer.id,
                 ttl: answer.ttl,
@@ -70,15 +67,16 @@ pub async fn perform(door: &mut Door, call: &Call) -> Result<(Header, Answer), S
         }
         Call::Revoke { id } => {
             let request = LeaseRevokeRequest { id: *id };
-            let answer = door.lease.lease_revoke(request).await?.into_inner();
+            let answer = client.lease.lease_revoke(request).await?.into_inner();
             Ok((header(answer.header.as_ref()), Answer::Revoked))
         }
         Call::KeepAlive { id } => {
-            // A stream of one question. The door's deadline ends with the head of the answer: the
-            // message would be waited for as long as a machine without power is silent.
+            // Send one request on the stream. The connection's deadline covers only the response headers, so the
+            // response message needs its own timeout. Otherwise this would hang for as long as the member's machine has
+            // no power.
             let question = tokio_stream::once(LeaseKeepAliveRequest { id: *id });
             let answered = async {
-                let mut answers = door.lease.lease_keep_alive(question).await?.into_inner();
+                let mut answers = client.lease.lease_keep_alive(question).await?.into_inner();
                 let answer = answers.message().await?;
                 answer.ok_or_else(|| Status::unavailable("the stream ended"))
             };
@@ -90,21 +88,21 @@ pub async fn perform(door: &mut Door, call: &Call) -> Result<(Header, Answer), S
             };
             Ok((header(answer.header.as_ref()), lease))
         }
-        Call::Change(one) => Ok((change(door, one).await?, Answer::Changed)),
+        Call::Change(one) => Ok((change(client, one).await?, Answer::Changed)),
         Call::LogIn { user } => {
             let request = AuthenticateRequest {
                 name: user.clone(),
                 password: PASSWORD.to_owned(),
             };
-            let answer = door.auth.authenticate(request).await?.into_inner();
+            let answer = client.auth.authenticate(request).await?.into_inner();
             let token = Answer::Token(answer.token);
             Ok((header(answer.header.as_ref()), token))
         }
     }
 }
 
-async fn change(door: &mut Door, change: &Change) -> Result<Header, Status> {
-    let auth = &mut door.auth;
+async fn change(client: &mut MemberClient, change: &Change) -> Result<Header, Status> {
+    let auth = &mut client.auth;
     let name = change.user.clone();
     let (user, role) = (name.clone(), name.clone());
     let keys = Range::prefix(format!("users/{name}/"));
@@ -162,13 +160,13 @@ async fn change(door: &mut Door, change: &Change) -> Result<Header, Status> {
     Ok(header(header_of.as_ref()))
 }
 
-async fn transaction(door: &mut Door, txn: &Txn) -> Result<(Header, Answer), Status> {
+async fn transaction(client: &mut MemberClient, txn: &Txn) -> Result<(Header, Answer), Status> {
     let request = TxnRequest {
         compare: txn.compares.iter().map(compare).collect(),
         success: txn.then.iter().map(act).collect(),
         failure: txn.otherwise.iter().map(act).collect(),
     };
-    let answer = door.kv.txn(request).await?.into_inner();
+    let answer = client.kv.txn(request).await?.into_inner();
     let answered = Answer::Txn {
         succeeded: answer.succeeded,
         done: answer.responses.into_iter().filter_map(done).collect(),
@@ -265,10 +263,9 @@ fn header(header: Option<&ResponseHeader>) -> Header {
     })
 }
 
-/// A pair as the store holds it.
 #[allow(
     clippy::needless_pass_by_value,
-    reason = "it is mapped over answers that are used up"
+    reason = "callers map it over owned responses"
 )]
 pub fn pair(kv: KeyValue) -> Pair {
     Pair {
@@ -289,7 +286,7 @@ fn found(answer: RangeResponse) -> Found {
     }
 }
 
-/// Nothing here asks for a nested transaction.
+/// No workload sends nested transactions, so their responses are dropped.
 fn done(answer: ResponseOp) -> Option<Done> {
     match answer.response? {
         Response::ResponseRange(answer) => Some(Done::Get(found(answer))),

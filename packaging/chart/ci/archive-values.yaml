@@ -8,6 +8,8 @@ archive:
   keep: 168h
   existingSecret: "{{ .Release.Name }}-bucket"
   machineRole: true
+  autoRestore: true
+  encryption: {existingSecret: "{{ .Release.Name }}-key"}
   extraEnvVars: [{name: AWS_REGION, value: eu-west-1}]
   extraVolumes: [{name: bucket-ca, configMap: {name: bucket-ca}}]
   extraVolumeMounts: [{name: bucket-ca, mountPath: /bucket-ca}]

@@ -6,6 +6,10 @@ archive:
   keep: 720h
   existingSecret: ""
   machineRole: false
+  autoRestore: false
+  encryption:
+    existingSecret: ""
+    keyFilename: key.txt
   extraEnvVars: []
   extraVolumes: []
   extraVolumeMounts: []

@@ -18,14 +18,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} cannot use the archive's bucket. Its log has the error."
+          summary: "{{ $labels.instance }} cannot use the archive's bucket or key. Its log has the error."
       - alert: QuorateArchiveProofFailed
         expr: max by (namespace, job) (quorate_archive_proof_failed) == 1
         labels: {severity: critical}
         annotations:
           summary: >-
             The archive of {{ $labels.job }} is damaged. Save a snapshot now, then run `quorate archive verify` for details.
-      # The metric is 0 after a restart and on a new line, so this looks back two days. The last clause requires that the archive
+      # The metric is 0 after a restart and on a new timeline, so this looks back two days. The last clause requires that the archive
       # existed two days ago.
       - alert: QuorateArchiveNotProven
         expr: >-

@@ -137,6 +137,11 @@ imagePullSecrets:
 {{- .Values.auth.rbac.existingSecret | empty | ternary "etcd-root-password" (default "etcd-root-password" .Values.auth.rbac.existingSecretPasswordKey) -}}
 {{- end -}}
 
+{{/* The password in the chart's own Secret, in base64, if that Secret exists already. */}}
+{{- define "etcd.knownPassword" -}}
+{{- lookup "v1" "Secret" .Release.Namespace (include "common.names.fullname" .) | dig "data" "etcd-root-password" "" -}}
+{{- end -}}
+
 {{- define "etcd.password" -}}
 - name: ETCD_ROOT_PASSWORD
   valueFrom:
@@ -279,9 +284,60 @@ topologyKey: kubernetes.io/hostname
 - name: QUORATE_ARCHIVE_MACHINE_ROLE
   value: "true"
 {{- end }}
+{{- if include "etcd.hasArchiveKey" . }}
+- name: QUORATE_ARCHIVE_KEY_FILE
+  value: /opt/bitnami/etcd/certs/archive/{{ .Values.archive.encryption.keyFilename }}
+{{- end }}
 {{- with .Values.archive.extraEnvVars }}
 {{ include "etcd.render" (list . $) }}
 {{- end }}
+{{- end -}}
+
+{{- define "etcd.hasArchiveKey" -}}
+{{- if and (include "etcd.hasArchive" .) .Values.archive.encryption.existingSecret -}}yes{{- end -}}
+{{- end -}}
+
+{{- define "etcd.archiveKeyMount" -}}
+- name: archive-key
+  mountPath: /opt/bitnami/etcd/certs/archive
+  readOnly: true
+{{- end -}}
+
+{{- define "etcd.archiveKeyVolume" -}}
+- name: archive-key
+  secret:
+    secretName: {{ include "etcd.render" (list .Values.archive.encryption.existingSecret .) }}
+    defaultMode: 0440
+{{- end -}}
+
+{{/* Rejects the settings with which an automatic restore could never happen. */}}
+{{- define "etcd.checkAutoRestore" -}}
+{{- if not .Values.archive.url -}}
+{{- fail "archive.autoRestore needs archive.url" -}}
+{{- end -}}
+{{- if and (include "etcd.hasArchive" .) (ne .Values.podManagementPolicy "Parallel") (gt (int .Values.replicaCount) 1) -}}
+{{- fail "archive.autoRestore needs podManagementPolicy=Parallel, because no pod is ready until all have restored" -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+The member's lifecycle hooks. A Service still sends new connections to a pod for a moment after its deletion, so the pod keeps
+serving for 3 s. The image has no `sleep`, and the kubelet's own needs Kubernetes 1.30. The pause counts toward the grace period,
+of which a member needs up to 25 s.
+*/}}
+{{- define "etcd.lifecycle" -}}
+{{- $hooks := include "etcd.render" (list (default dict .Values.lifecycleHooks) .) | fromYaml -}}
+{{- with $hooks.Error -}}
+{{- fail (print "lifecycleHooks is not valid: " .) -}}
+{{- end -}}
+{{- $hasTime := ge (int (default 30 .Values.terminationGracePeriodSeconds)) 28 -}}
+{{- $canSleep := semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version -}}
+{{- if and .Values.service.enabled $hasTime $canSleep (not $hooks.preStop) -}}
+{{- $_ := set $hooks "preStop" (dict "sleep" (dict "seconds" 3)) -}}
+{{- end -}}
+{{- with $hooks -}}
+{{- toYaml . -}}
+{{- end -}}
 {{- end -}}
 
 {{/* A duration such as 1h30m, in seconds. */}}

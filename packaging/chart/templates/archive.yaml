@@ -12,14 +12,15 @@ metadata:
 spec:
   schedule: {{ $proof.schedule | quote }}
   concurrencyPolicy: Forbid
-  # A finished pod keeps its volume. The outcome is in the bucket.
-  successfulJobsHistoryLimit: 0
+  successfulJobsHistoryLimit: 1
   failedJobsHistoryLimit: 1
   jobTemplate:
     spec:
       backoffLimit: 1
       # A pod that never starts must not block the next night's proof.
       activeDeadlineSeconds: 43200
+      # Long enough to read the log. A finished pod keeps its volume, and the outcome is in the bucket too.
+      ttlSecondsAfterFinished: 43200
       template:
         metadata:
           labels:
@@ -111,6 +112,9 @@ spec:
                   mountPath: {{ $folder }}
                   readOnly: true
                 {{- end }}
+                {{- if include "etcd.hasArchiveKey" . }}
+                {{- include "etcd.archiveKeyMount" . | nindent 16 }}
+                {{- end }}
                 {{- with .Values.archive.extraVolumeMounts }}
                 {{- include "etcd.render" (list . $) | nindent 16 }}
                 {{- end }}
@@ -134,6 +138,9 @@ spec:
               secret:
                 secretName: {{ include "etcd.render" (list $tls.existingSecret .) }}
                 defaultMode: 0440
+            {{- end }}
+            {{- if include "etcd.hasArchiveKey" . }}
+            {{- include "etcd.archiveKeyVolume" . | nindent 12 }}
             {{- end }}
             {{- with .Values.archive.extraVolumes }}
             {{- include "etcd.render" (list . $) | nindent 12 }}

@@ -64,6 +64,24 @@ spec:
           for: 10m
           labels: {severity: warning}
           annotations: {summary: "{{ $name }} has used 90% of its storage quota. At 100% it rejects writes."}
+        {{- /* The archive has its own alerts. */}}
+        {{- $findings := printf `max by (namespace, kind) (quorate_finding{namespace="%s",pod=~"%s-[0-9]+",kind!~"archive-.*"})` $.Release.Namespace $name }}
+        {{- $advice := "{{ $labels.kind }}. Run quorate doctor in one of its pods." }}
+        - alert: QuorateUnavailable
+          expr: {{ $findings }} == 3
+          for: 1m
+          labels: {severity: critical}
+          annotations: {summary: "A member of {{ $name }} reports that writes fail: {{ $advice }}"}
+        - alert: QuorateDegraded
+          expr: {{ $findings }} == 2
+          for: 5m
+          labels: {severity: warning}
+          annotations: {summary: "{{ $name }} has lost redundancy: {{ $advice }}"}
+        - alert: QuorateNeedsAttention
+          expr: {{ $findings }} == 1
+          for: 15m
+          labels: {severity: warning}
+          annotations: {summary: "{{ $name }} needs attention: {{ $advice }}"}
     {{- if include "etcd.hasArchive" $ }}
     - name: {{ $name }}-archive
       rules:

@@ -1,18 +1,19 @@
 {{- include "etcd.addMissingValues" . -}}
 {{- $name := include "common.names.fullname" . }}
 {{- if and (include "etcd.hasUsers" .) (not .Values.auth.rbac.existingSecret) }}
-{{- $known := lookup "v1" "Secret" .Release.Namespace $name }}
+{{- $known := include "etcd.knownPassword" . }}
 {{- $password := .Values.auth.rbac.rootPassword }}
+{{- /* The volumes outlive the release, and their data only accepts this password. */}}
 apiVersion: v1
 kind: Secret
 metadata:
-  {{- include "etcd.metadata" (list . $name) | nindent 2 }}
+  {{- include "etcd.metadata" (list . $name (dict "helm.sh/resource-policy" "keep")) | nindent 2 }}
 type: Opaque
 data:
   {{- if $password }}
   etcd-root-password: {{ $password | toString | b64enc | quote }}
   {{- else if $known }}
-  etcd-root-password: {{ index $known.data "etcd-root-password" | quote }}
+  etcd-root-password: {{ $known | quote }}
   {{- else }}
   etcd-root-password: {{ randAlphaNum 20 | b64enc | quote }}
   {{- end }}

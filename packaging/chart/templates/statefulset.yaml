@@ -8,6 +8,10 @@
 {{- $hasKey := and (eq .Values.auth.token.type "jwt") .Values.auth.token.privateKey.existingSecret }}
 {{- $archive := include "etcd.hasArchive" . | empty | ternary dict .Values.archive }}
 {{- $hasOwnCommand := or .Values.command .Values.args }}
+{{- if .Values.archive.autoRestore }}
+{{- include "etcd.checkAutoRestore" . }}
+{{- end }}
+{{- include "etcd.checkPeerChange" . }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -94,9 +98,9 @@ spec:
             {{- include "etcd.render" (list . $) | nindent 12 }}
           {{- end }}
           {{- end }}
-          {{- with .Values.lifecycleHooks }}
+          {{- with include "etcd.lifecycle" . }}
           lifecycle:
-            {{- include "etcd.render" (list . $) | nindent 12 }}
+            {{- . | nindent 12 }}
           {{- end }}
           # The variables of Bitnami's image: src/container/ in the source reads them.
           env:
@@ -170,6 +174,10 @@ spec:
             - name: QUORATE_ARCHIVE_KEEP
               value: {{ .Values.archive.keep | quote }}
             {{- end }}
+            {{- if $archive.autoRestore }}
+            - name: QUORATE_ARCHIVE_AUTO_RESTORE
+              value: "true"
+            {{- end }}
             {{- if .Values.takeOverEtcd }}
             - name: QUORATE_TAKE_OVER_ETCD
               value: "true"
@@ -242,6 +250,9 @@ spec:
               mountPath: /init-snapshot
               readOnly: true
             {{- end }}
+            {{- if include "etcd.hasArchiveKey" . }}
+            {{- include "etcd.archiveKeyMount" . | nindent 12 }}
+            {{- end }}
             {{- range list .Values.extraVolumeMounts $archive.extraVolumeMounts | compact }}
             {{- include "etcd.render" (list . $) | nindent 12 }}
             {{- end }}
@@ -279,6 +290,9 @@ spec:
         - name: init-snapshot
           persistentVolumeClaim:
             claimName: {{ default (include "etcd.snapshotClaim" .) .Values.startFromSnapshot.existingClaim }}
+        {{- end }}
+        {{- if include "etcd.hasArchiveKey" . }}
+        {{- include "etcd.archiveKeyVolume" . | nindent 8 }}
         {{- end }}
         {{- range list .Values.extraVolumes $archive.extraVolumes | compact }}
         {{- include "etcd.render" (list . $) | nindent 8 }}

@@ -1,13 +1,13 @@
-//! Whose calls they are.
+//! Tests of logging in, and of the tokens that calls carry.
 
 use super::member::{Act, Stage, TIMEOUT, client, member};
-use crate::client::{Client, ClientError, Credentials, KeepAlive, Watch};
-use crate::env::network_memory::MemoryNetwork;
-use crate::proto::etcdserverpb::{
+use crate::{Client, ClientError, Credentials, KeepAlive, Watch};
+use prost::Message;
+use quorate_base::env::network_memory::MemoryNetwork;
+use quorate_proto::etcdserverpb::{
     AuthenticateRequest, AuthenticateResponse, LeaseKeepAliveResponse, PutRequest, PutResponse,
     WatchCreateRequest, WatchResponse,
 };
-use prost::Message;
 use tonic::Code;
 
 const INVALID_TOKEN: Act = refused(16, "etcdserver: invalid auth token");
@@ -44,7 +44,7 @@ fn tokens(stage: &Stage) -> Vec<Option<String>> {
     stage.lock().unwrap().tokens.clone()
 }
 
-/// What the calls so far said, with `-` for nobody.
+/// The token of each call so far, with `-` for a call without one.
 fn told(stage: &Stage) -> String {
     let tokens = tokens(stage).into_iter();
     let words: Vec<_> = tokens.map(|token| token.unwrap_or("-".into())).collect();
@@ -60,7 +60,7 @@ async fn put(client: &Client) -> Result<PutResponse, ClientError> {
 }
 
 #[tokio::test]
-async fn a_user_is_asked_for_once_and_every_call_is_his() {
+async fn client_logs_in_once_for_multiple_calls() {
     let network = MemoryNetwork::default();
     let only = member(&network, "only:1", vec![gives("t1"), done(), done()]).await;
     let client = root(client(&network, &["only:1"]));
@@ -76,7 +76,7 @@ async fn a_user_is_asked_for_once_and_every_call_is_his() {
 }
 
 #[tokio::test]
-async fn a_token_that_ended_is_replaced_and_the_write_said_again() {
+async fn write_with_an_expired_token_is_retried_with_a_new_token() {
     let network = MemoryNetwork::default();
     let acts = vec![
         gives("t1"),
@@ -92,7 +92,7 @@ async fn a_token_that_ended_is_replaced_and_the_write_said_again() {
 }
 
 #[tokio::test]
-async fn clients_of_one_user_share_what_he_was_given() {
+async fn clients_with_cloned_credentials_share_one_token() {
     let network = MemoryNetwork::default();
     let only = member(&network, "only:1", vec![gives("t1"), done(), done()]).await;
     let credentials = Credentials::password("root", "pw").unwrap();
@@ -104,20 +104,20 @@ async fn clients_of_one_user_share_what_he_was_given() {
 }
 
 #[tokio::test]
-async fn without_authentication_a_password_does_no_harm_until_it_is_needed() {
+async fn client_with_a_password_works_before_and_after_auth_is_enabled() {
     let network = MemoryNetwork::default();
     let acts = vec![NOT_ENABLED, done(), NOBODY, gives("t1"), done()];
     let only = member(&network, "only:1", acts).await;
     let client = root(client(&network, &["only:1"]));
     put(&client).await.unwrap();
     assert_eq!(told(&only), "- -");
-    // Somebody turns it on.
+    // Authentication is now enabled.
     put(&client).await.unwrap();
     assert_eq!(told(&only), "- - - - t1");
 }
 
 #[tokio::test]
-async fn a_refusal_that_another_token_cannot_change_is_the_callers() {
+async fn errors_that_a_new_token_cannot_fix_go_to_the_caller() {
     let network = MemoryNetwork::default();
     let wrong = "etcdserver: authentication failed, invalid user ID or password";
     let acts = vec![
@@ -137,7 +137,7 @@ async fn a_refusal_that_another_token_cannot_change_is_the_callers() {
 }
 
 #[tokio::test]
-async fn a_token_of_somebody_elses_is_sent_as_it_is() {
+async fn externally_issued_token_is_never_replaced() {
     let network = MemoryNetwork::default();
     let only = member(&network, "only:1", vec![INVALID_TOKEN, done()]).await;
     let jwt = Credentials::token("x.y.z").unwrap();
@@ -148,7 +148,7 @@ async fn a_token_of_somebody_elses_is_sent_as_it_is() {
 }
 
 #[tokio::test]
-async fn whoever_has_a_certificate_alone_repeats_what_a_change_overtook() {
+async fn client_without_credentials_retries_after_an_old_auth_revision() {
     let network = MemoryNetwork::default();
     let only = member(&network, "only:1", vec![OLD_REVISION, done(), NOBODY]).await;
     let client = client(&network, &["only:1"]);
@@ -158,7 +158,7 @@ async fn whoever_has_a_certificate_alone_repeats_what_a_change_overtook() {
 }
 
 #[test]
-fn nobody_is_without_a_name_or_a_password() {
+fn credentials_need_a_name_and_a_password_and_debug_hides_the_password() {
     assert!(Credentials::password("", "pw").is_none());
     assert!(Credentials::password("root", "").is_none());
     let shown = format!("{:?}", Credentials::password("root", "pw"));
@@ -177,7 +177,7 @@ fn watch_refused(why: &str) -> Act {
 }
 
 #[tokio::test]
-async fn a_watch_that_was_refused_for_its_token_comes_back_with_another() {
+async fn watch_with_a_rejected_token_reconnects_with_a_new_one() {
     let network = MemoryNetwork::default();
     let invalid = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token";
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
@@ -185,7 +185,8 @@ async fn a_watch_that_was_refused_for_its_token_comes_back_with_another() {
         gives("t1"),
         watch_refused(invalid),
         gives("t2"),
-        // Older members say so of a token that has ended, too. What they say of the next one counts.
+        // Older members also return "permission denied" for an expired token, so only a denial of the new token is
+        // final.
         says(&WatchResponse {
             created: true,
             ..WatchResponse::default()
@@ -203,7 +204,7 @@ async fn a_watch_that_was_refused_for_its_token_comes_back_with_another() {
 }
 
 #[tokio::test]
-async fn a_renewal_gets_another_token_and_ends_with_the_right() {
+async fn keep_alive_retries_an_invalid_token_but_not_a_permission_error() {
     let network = MemoryNetwork::default();
     let renewed = says(&LeaseKeepAliveResponse {
         id: 5,
@@ -231,7 +232,7 @@ async fn a_renewal_gets_another_token_and_ends_with_the_right() {
 }
 
 #[tokio::test]
-async fn a_backup_is_asked_for_again_with_another_token() {
+async fn backup_is_retried_with_a_new_token() {
     let network = MemoryNetwork::default();
     let acts = vec![gives("t1"), INVALID_TOKEN, gives("t2"), done()];
     let only = member(&network, "only:1", acts).await;

@@ -1,8 +1,6 @@
-//! A member that follows a script.
+//! A mock member that follows a script.
 
-use crate::client::Client;
-use crate::env::Network;
-use crate::env::network_memory::MemoryNetwork;
+use crate::Client;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http_body::Frame;
@@ -11,6 +9,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use quorate_base::env::Network;
+use quorate_base::env::network_memory::MemoryNetwork;
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -19,13 +19,13 @@ use std::time::Duration;
 pub(super) const UNAVAILABLE: i32 = 14;
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What a member says on one stream, and how that ends: `None` is silence.
+/// The responses on one stream, and its final status. Without a status, the stream stays open.
 pub(super) struct Act {
     pub(super) answers: Vec<Vec<u8>>,
     pub(super) ending: Option<(i32, &'static str)>,
 }
 
-/// The acts to come, and the first messages of the calls so far with the tokens that came along.
+/// The mock's remaining script, plus the first message and the token of each call that it has received.
 #[derive(Default)]
 pub(super) struct Scene {
     pub(super) acts: VecDeque<Act>,
@@ -37,7 +37,7 @@ pub(super) type Stage = Arc<Mutex<Scene>>;
 
 type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
-/// Sends the frames, then ends or stays silent.
+/// Sends the frames, then ends the stream or leaves it open.
 fn body(frames: Vec<Frame<Bytes>>, ends: bool) -> Body {
     let silence = stream::pending().take(usize::from(!ends));
     StreamBody::new(stream::iter(frames).chain(silence).map(Ok).boxed())
@@ -69,7 +69,7 @@ async fn perform(stage: Stage, request: http::Request<Incoming>) -> http::Respon
     let token = request.headers().get("token");
     let token = token.map(|token| token.to_str().unwrap().to_owned());
     let (message, questions) = first_message(request.into_body()).await;
-    // Dropped, it would reset the stream.
+    // Keep the request body alive, because dropping it would reset the stream.
     tokio::spawn(async move {
         let _questions = questions;
         std::future::pending::<()>().await;
@@ -84,7 +84,7 @@ async fn perform(stage: Stage, request: http::Request<Incoming>) -> http::Respon
         return std::future::pending().await;
     };
     let response = http::Response::builder().header("content-type", "application/grpc");
-    // An error without messages goes into the headers.
+    // If there are no messages, gRPC sends the error status in the headers instead of the trailers.
     if let (true, Some((code @ 1.., text))) = (act.answers.is_empty(), act.ending) {
         let refusal = response.header("grpc-status", code);
         let refusal = refusal.header("grpc-message", text);

@@ -1,4 +1,4 @@
-//! The client against scripted members: [`retries`], [`streams`] and [`credentials`].
+//! Tests of the client against scripted members: [`retries`], [`streams`] and [`credentials`].
 
 mod credentials;
 mod member;

@@ -1,19 +1,19 @@
-//! Which calls are sent again, and to whom.
+//! Tests of which calls are retried, and on which member.
 
 use super::member::{Act, Stage, UNAVAILABLE, client, client_with_timeout, member};
-use crate::client::ClientError;
-use crate::client::retry::NO_LEADER;
-use crate::env::network_memory::MemoryNetwork;
-use crate::proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
-use crate::types::{DISK_FULL, NOT_SERVING};
+use crate::ClientError;
+use crate::retry::NO_LEADER;
 use prost::Message;
+use quorate_base::env::network_memory::MemoryNetwork;
+use quorate_base::types::{DISK_FULL, NOT_SERVING};
+use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RangeResponse};
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Code;
 
 const INVALID: i32 = 3;
 
-/// A put accepts this too, because it skips the unknown field.
+/// A successful range response. It also decodes as a put response, because unknown fields are skipped.
 fn success() -> Act {
     let response = RangeResponse {
         count: 7,
@@ -41,7 +41,7 @@ fn left(stage: &Stage) -> usize {
 }
 
 #[tokio::test]
-async fn a_read_goes_on_to_the_next_member() {
+async fn read_is_retried_on_the_next_member() {
     let network = MemoryNetwork::default();
     let first = member(&network, "first:1", vec![unavailable()]).await;
     let second = member(&network, "second:1", vec![unavailable(), success()]).await;
@@ -54,7 +54,7 @@ async fn a_read_goes_on_to_the_next_member() {
 }
 
 #[tokio::test]
-async fn a_refused_read_is_not_repeated() {
+async fn read_rejected_as_invalid_is_not_retried() {
     let network = MemoryNetwork::default();
     let only = member(
         &network,
@@ -85,7 +85,7 @@ async fn a_write_that_was_sent_is_never_sent_again() {
 }
 
 #[tokio::test]
-async fn a_write_that_was_certainly_not_executed_goes_to_the_next_member() {
+async fn write_rejected_before_execution_is_retried_on_the_next_member() {
     for text in [NOT_SERVING, DISK_FULL, NO_LEADER] {
         let network = MemoryNetwork::default();
         let first = member(&network, "first:1", vec![refusal(UNAVAILABLE, text)]).await;
@@ -97,7 +97,7 @@ async fn a_write_that_was_certainly_not_executed_goes_to_the_next_member() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_call_waits_out_a_lost_quorum_until_its_deadline() {
+async fn call_is_retried_beyond_the_attempt_limit_while_quorum_is_lost() {
     let network = MemoryNetwork::default();
     let refusals = (0..150).map(|_| refusal(UNAVAILABLE, NOT_SERVING));
     let only = member(&network, "only:1", refusals.chain([success()]).collect()).await;
@@ -118,7 +118,7 @@ async fn a_write_that_was_not_sent_goes_to_the_next_member() {
 }
 
 #[tokio::test]
-async fn silence_ends_at_the_deadline() {
+async fn call_without_a_response_times_out_at_its_deadline() {
     let network = MemoryNetwork::default();
     let silent = member(&network, "silent:1", vec![]).await;
     let timeout = Duration::from_millis(200);

@@ -1,16 +1,16 @@
-//! Watches and renewals.
+//! Tests of watch and keep-alive streams.
 
 use super::member::{Act, Stage, TIMEOUT, UNAVAILABLE, client, member};
-use crate::client::{Client, KeepAlive, Watch};
-use crate::env::network_memory::MemoryNetwork;
-use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcdserverpb::{
+use crate::{Client, KeepAlive, Watch};
+use bytes::Bytes;
+use prost::Message;
+use quorate_base::env::network_memory::MemoryNetwork;
+use quorate_proto::etcdserverpb::watch_request::RequestUnion;
+use quorate_proto::etcdserverpb::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader, WatchCreateRequest,
     WatchRequest, WatchResponse,
 };
-use crate::proto::mvccpb::{Event, KeyValue};
-use bytes::Bytes;
-use prost::Message;
+use quorate_proto::mvccpb::{Event, KeyValue};
 use std::time::Duration;
 
 fn answer(revision: i64, change: impl FnOnce(&mut WatchResponse)) -> Vec<u8> {
@@ -41,7 +41,7 @@ fn event(mod_revision: i64) -> Event {
     }
 }
 
-/// Where the streams of a member began.
+/// The start revision of each watch that a member received.
 fn starts(stage: &Stage) -> Vec<i64> {
     let scene = stage.lock().unwrap();
     let start = |message: &Bytes| {
@@ -66,7 +66,7 @@ fn revisions(answer: &WatchResponse) -> Vec<i64> {
 }
 
 #[tokio::test]
-async fn a_watch_goes_on_at_the_next_member_behind_what_it_has_seen() {
+async fn watch_resumes_on_the_next_member_after_its_last_event() {
     let network = MemoryNetwork::default();
     let first = Act {
         answers: vec![
@@ -98,7 +98,7 @@ async fn a_watch_goes_on_at_the_next_member_behind_what_it_has_seen() {
 }
 
 #[tokio::test]
-async fn a_fragment_that_was_not_completed_is_asked_for_again() {
+async fn incomplete_fragmented_response_is_requested_again() {
     let network = MemoryNetwork::default();
     let torn = Act {
         answers: vec![
@@ -125,7 +125,7 @@ async fn a_fragment_that_was_not_completed_is_asked_for_again() {
 }
 
 #[tokio::test]
-async fn only_its_own_progress_moves_a_watch() {
+async fn watch_resume_revision_ignores_stream_wide_progress_notifications() {
     let network = MemoryNetwork::default();
     let progress = |of, revision| Act {
         answers: vec![created(10), answer(revision, |answer| answer.watch_id = of)],
@@ -139,7 +139,7 @@ async fn only_its_own_progress_moves_a_watch() {
         let progress = watch.next().await.unwrap().unwrap();
         assert_eq!(progress.header.unwrap().revision, revision);
     }
-    // The next stream is asked for and never answered.
+    // The member never responds on the third stream, so only wait until it is opened.
     let waiting = tokio::time::timeout(TIMEOUT, async {
         tokio::select! {
             _ = watch.next() => {}
@@ -155,7 +155,7 @@ async fn only_its_own_progress_moves_a_watch() {
 }
 
 #[tokio::test]
-async fn a_watch_ends_where_etcds_client_ends_it() {
+async fn watch_ends_on_the_same_errors_as_in_etcds_client() {
     let network = MemoryNetwork::default();
     let refused = |code, text| Act {
         answers: Vec::new(),
@@ -213,7 +213,7 @@ fn renewed(ttl: i64) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn a_member_that_says_nothing_is_left_for_the_next_one() {
+async fn keep_alive_fails_over_from_an_unresponsive_member() {
     let network = MemoryNetwork::default();
     let silent_after_one = Act {
         answers: vec![renewed(2)],
@@ -231,12 +231,12 @@ async fn a_member_that_says_nothing_is_left_for_the_next_one() {
     assert_eq!(keep_alive.next().await.unwrap().ttl, 2);
     let question = second.lock().unwrap().heard[0].clone();
     assert_eq!(LeaseKeepAliveRequest::decode(question).unwrap().id, 5);
-    // A lease without time left is gone.
+    // A TTL of 0 means that the lease is gone.
     assert!(keep_alive.next().await.is_none());
 }
 
 #[tokio::test]
-async fn a_lease_that_is_not_renewed_is_taken_for_dead_when_its_time_is_over() {
+async fn keep_alive_ends_when_the_ttl_passes_without_a_response() {
     let network = MemoryNetwork::default();
     let once = Act {
         answers: vec![renewed(1)],

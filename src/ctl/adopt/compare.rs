@@ -2,20 +2,21 @@
 
 use super::leases::time_to_live;
 use super::side::Side;
-use crate::client::{Client, ClientError, Watch};
-use crate::ctl::outcome::Failure;
-use crate::ctl::session::retry::{PAUSE, ignore, retry};
-use crate::proto::etcdserverpb::{
+use crate::outcome::Failure;
+use crate::session::retry::{PAUSE, ignore, retry};
+use bytes::Bytes;
+use quorate_base::types::{LeaseId, Revision};
+use quorate_client::{Client, ClientError, Watch};
+use quorate_proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, HashKvResponse, RangeRequest, RangeResponse,
     WatchCreateRequest,
 };
-use crate::proto::mvccpb::KeyValue;
-use crate::proto::mvccpb::event::EventType;
-use crate::types::{LeaseId, Revision};
-use bytes::Bytes;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::mvccpb::event::EventType;
 use std::time::Duration;
 
-/// How long to look for the cause of a difference. A watch stays silent if a revision has no events.
+/// The time limit for finding out why the clusters differ. It is needed because a watch sends nothing if a revision has
+/// no events.
 const DIAGNOSIS_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn ranged(
@@ -25,7 +26,7 @@ pub(super) async fn ranged(
     retry(|| client.range(request.clone())).await
 }
 
-/// The revision of a cluster, and not of some member.
+/// The cluster's revision, from a linearizable read, so a lagging member cannot report an old one.
 pub(super) async fn revision(client: &Client) -> Result<Revision, Failure> {
     let request = RangeRequest {
         key: Bytes::from_static(&[0]),
@@ -36,7 +37,7 @@ pub(super) async fn revision(client: &Client) -> Result<Revision, Failure> {
     Ok(answer.header.map_or(0, |header| header.revision))
 }
 
-/// Answers up to where both are the same.
+/// Checks that the new cluster's history is a prefix of the old one's, and returns the last revision that both have.
 pub(super) async fn check_beginning(old: &Side, new: &Side) -> Result<Revision, Failure> {
     let (there, here) = (revision(&old.client).await?, revision(&new.client).await?);
     if here > there {
@@ -46,7 +47,7 @@ pub(super) async fn check_beginning(old: &Side, new: &Side) -> Result<Revision, 
         );
         return Err(diagnose(old, new, here, difference).await);
     }
-    // Before anything is compacted there, for it may be somebody else's.
+    // Check this before `hash` compacts the new cluster, which might hold unrelated data.
     if first_keys(old, here).await? != first_keys(new, here).await? {
         let difference = format!(
             "the new cluster is not a copy of the old one: their keys differ at revision {here}"
@@ -57,7 +58,8 @@ pub(super) async fn check_beginning(old: &Side, new: &Side) -> Result<Revision, 
     Ok(here)
 }
 
-/// Reports the expired lease that caused a difference, or else the difference itself.
+/// Builds the error for clusters that differ. It names the expired lease if one caused the difference, and otherwise
+/// reports `difference`.
 async fn diagnose(old: &Side, new: &Side, last: Revision, difference: String) -> Failure {
     let search = Box::pin(expired_lease(&old.client, &new.client, last));
     match tokio::time::timeout(DIAGNOSIS_MAX, search).await {
@@ -69,7 +71,8 @@ async fn diagnose(old: &Side, new: &Side, last: Revision, difference: String) ->
     }
 }
 
-/// The lease copied from the old cluster whose expiry is the `last` revision of the new one.
+/// If the new cluster's revision `last` is the expiry of a lease that was copied from the old cluster, returns that
+/// lease's ID.
 async fn expired_lease(old: &Client, new: &Client, last: Revision) -> Option<LeaseId> {
     let request = WatchCreateRequest {
         key: Bytes::from_static(&[0]),
@@ -92,7 +95,8 @@ async fn expired_lease(old: &Client, new: &Client, last: Revision) -> Option<Lea
     if time_to_live(new, deleted.lease, false).await.ok()?.ttl > 0 {
         return None;
     }
-    // Leases also expire in unrelated clusters. The old one may have compacted the put, or not reached `last`.
+    // Check that the key had the same lease in the old cluster, because leases also expire in unrelated clusters. Try
+    // several revisions, because the old cluster may have compacted the put, or may not have reached `last`.
     for revision in [deleted.mod_revision, last, 0] {
         let request = RangeRequest {
             key: deleted.key.clone(),
@@ -106,8 +110,8 @@ async fn expired_lease(old: &Client, new: &Client, last: Revision) -> Option<Lea
     None
 }
 
-/// Some keys as they were at a revision, without values and leases. etcd 3.7 omits leases from `keys_only` responses, and
-/// the hash covers them anyway.
+/// The first keys at a revision, without their values and leases. Leases are left out because etcd 3.7 omits them from
+/// `keys_only` responses. The hash comparison covers them anyway.
 async fn first_keys(side: &Side, revision: Revision) -> Result<Vec<KeyValue>, Failure> {
     let request = RangeRequest {
         key: Bytes::from_static(&[0]),
@@ -127,8 +131,8 @@ async fn first_keys(side: &Side, revision: Revision) -> Result<Vec<KeyValue>, Fa
     }
 }
 
-/// Compares both at a revision that both have. What the old one has compacted the new one compacts too: else there is
-/// nothing to compare.
+/// Compares the hashes of both clusters at a revision that both have. Hashes are comparable only at the same compaction
+/// revision, so this first compacts the new cluster as far as the old one.
 pub(super) async fn hash(old: &Side, new: &Side, at: Revision) -> Result<u32, Failure> {
     loop {
         let there = hash_kv(&old.scanner, at).await?;
@@ -165,7 +169,7 @@ async fn hash_kv(client: &Client, revision: Revision) -> Result<HashKvResponse, 
     loop {
         match retry(|| client.hash_kv(HashKvRequest { revision })).await {
             Ok(answer) => return Ok(answer),
-            // The member that was asked has not heard of it yet.
+            // This member has not applied the revision yet.
             Err(error) if error.to_string().contains("future revision") => {
                 tokio::time::sleep(PAUSE).await;
             }

@@ -1,14 +1,14 @@
-//! A snapshot of the old cluster in a file, for as long as it is needed.
+//! A snapshot of the old cluster in a temporary file, which is removed on drop.
 
-use crate::backup::etcd::EtcdError;
-use crate::bbolt::{self, Rows};
-use crate::ctl::options::SnapshotFormat;
-use crate::ctl::outcome::{Failure, complain};
-use crate::ctl::session::Session;
-use crate::ctl::snapshot;
-use crate::env::{Disk, DiskFile};
-use crate::proto::adoption::Row;
+use crate::options::SnapshotFormat;
+use crate::outcome::{Failure, complain};
+use crate::session::Session;
+use crate::snapshot;
 use bytes::Bytes;
+use quorate_base::env::{Disk, DiskFile};
+use quorate_proto::adoption::Row;
+use quorate_store::backup::etcd::EtcdError;
+use quorate_store::bbolt::{self, Rows};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -18,7 +18,8 @@ pub(super) struct Fetched {
 }
 
 impl Fetched {
-    /// Says why it is needed, for it may take long.
+    /// Downloads a snapshot of the old cluster. Prints the reason `why` first, because the download can take a long
+    /// time.
     pub(super) async fn from(old: &Session, why: &str) -> Result<Self, Failure> {
         let name = format!("quorate-adopt-{}.db", std::process::id());
         let fetched = Self {
@@ -42,13 +43,13 @@ impl Fetched {
 impl Drop for Fetched {
     fn drop(&mut self) {
         for path in [&self.path, &snapshot::part(&self.path)] {
-            // One of them is not there.
+            // Only one of the partial file and the finished file exists, so ignore the error for the other.
             self.disk.remove_file(path).unwrap_or_default();
         }
     }
 }
 
-/// The current row, as the `Fill` call takes it.
+/// Converts the cursor's current row to the format of the `Fill` call.
 pub(super) fn row(rows: &Rows<'_>) -> Row {
     Row {
         key: Bytes::copy_from_slice(rows.key()),

@@ -1,44 +1,46 @@
-//! A new cluster that is empty gets all that the old one has: from a snapshot, step by step through its own log.
+//! Fills an empty new cluster with a snapshot of the old one, in batches that go through the new cluster's log.
 //!
-//! Meanwhile an alarm closes it for everybody else. It also tells who starts the command again, after it was interrupted, that
-//! the cluster is on its way: what is there already is passed over.
+//! Meanwhile an alarm rejects other clients. If `adopt` is interrupted and restarted, the alarm also shows that the
+//! import is incomplete. The cluster then skips the rows that it already has.
 
 use super::compare::revision;
 use super::fetched::{Fetched, row};
 use super::leases::Leases;
 use super::side::Side;
 use super::{follower_lock, users};
-use crate::backup::etcd::contents::Contents;
-use crate::backup::etcd::row::{BUCKET, place};
-use crate::backup::etcd::{open, sum};
-use crate::bbolt::{self, Database, Rows};
-use crate::client::{Client, ClientError};
-use crate::ctl::outcome::{Failure, complain};
-use crate::ctl::session::Session;
-use crate::ctl::session::retry::{PAUSE, retry};
-use crate::proto::adoption::{FillRequest, Row};
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::{AlarmRequest, AlarmType};
-use crate::state_machine::command::FILLED;
+use crate::outcome::{Failure, complain};
+use crate::session::Session;
+use crate::session::retry::{PAUSE, retry};
+use quorate_client::{Client, ClientError};
+use quorate_proto::adoption::{FillRequest, Row};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
+use quorate_store::backup::etcd::contents::Contents;
+use quorate_store::backup::etcd::row::{BUCKET, place};
+use quorate_store::backup::etcd::{open, sum};
+use quorate_store::bbolt::{self, Database, Rows};
+use quorate_store::state_machine::command::FILLED;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-/// Sent at once, if the revision does not go on. A request may have 1.5 MiB if nobody changed that.
+/// The target size of one request. A request is larger only if that avoids splitting a revision. The server's default
+/// request limit is 1.5 MiB.
 const STEP_BYTES: usize = 1 << 20;
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether the new cluster holds nothing, or was not filled to the end.
+/// Whether the new cluster is empty or only partly filled.
 pub(super) async fn is_needed(old: &Side, new: &Side) -> Result<bool, Failure> {
     let alarms = alarm(&new.client, AlarmAction::Get).await?;
     Ok(alarms || (revision(&new.client).await? <= 1 && revision(&old.client).await? > 1))
 }
 
-/// [`follower_lock::acquire`] for a cluster that may be half filled, whose alarm rejects new leases.
+/// Like [`follower_lock::acquire`], but also works on a partly filled cluster. Such a cluster has an alarm that rejects
+/// new leases, and the lock is a lease.
 pub(super) async fn acquire_lock(new: &Client) -> Result<(), Failure> {
     while alarm(new, AlarmAction::Get).await? {
         if follower_lock::is_held(new).await? {
-            // Another `adopt` is filling it and needs the alarm.
+            // Another `adopt` is filling the cluster, so its alarm must stay raised.
             sleep(PAUSE).await;
             continue;
         }
@@ -50,7 +52,7 @@ pub(super) async fn acquire_lock(new: &Client) -> Result<(), Failure> {
     follower_lock::acquire(new).await
 }
 
-/// Has the new cluster get all that the old one has now. Answers which users those are.
+/// Copies the old cluster's current data into the new one. Returns the auth state of that copy.
 pub(super) async fn fill(
     from: &Session,
     new: &Side,
@@ -61,16 +63,16 @@ pub(super) async fn fill(
     let database = open(file.as_ref())?;
     sum(file.as_ref(), &database, true)?;
     let contents = Contents::read(&database)?;
-    // The alarm refuses new leases as well.
+    // Clear the alarm while the leases are copied, because it also rejects lease grants.
     alarm(&new.client, AlarmAction::Deactivate).await?;
     leases.compare().await?;
     alarm(&new.client, AlarmAction::Activate).await?;
     let mut steps = Steps::new(&database, contents.compacted)?;
-    let mut told = Instant::now();
+    let mut reported = Instant::now();
     while let Some(step) = steps.next()? {
         send(&new.client, step).await?;
-        if told.elapsed() > PROGRESS_INTERVAL {
-            told = Instant::now();
+        if reported.elapsed() > PROGRESS_INTERVAL {
+            reported = Instant::now();
             complain(&format!("{}% copied", steps.progress() / 10));
         }
     }
@@ -79,14 +81,14 @@ pub(super) async fn fill(
     let last = FillRequest {
         compacted: contents.compacted,
         rows: Vec::new(),
-        // Whoever is not named by one of them is refused from here on.
+        // From here on, the new cluster authenticates callers against these users.
         last: Some(all),
     };
     send(&new.client, last).await?;
     Ok(state)
 }
 
-/// Asks until somebody answers: a step may come twice.
+/// Sends one batch of rows, and retries until a member responds. Sending a batch twice is safe.
 async fn send(new: &Client, step: FillRequest) -> Result<(), Failure> {
     let sent = retry(|| new.fill(step.clone())).await;
     sent.map(drop).map_err(|error| match &error {
@@ -108,7 +110,8 @@ async fn send(new: &Client, step: FillRequest) -> Result<(), Failure> {
     })
 }
 
-/// The alarm that closes a cluster while it is filled: whether it is on.
+/// Gets, raises or clears the alarm that blocks clients during the import. Returns whether the response lists that
+/// alarm.
 async fn alarm(new: &Client, action: AlarmAction) -> Result<bool, ClientError> {
     let request = AlarmRequest {
         action: action.into(),
@@ -120,11 +123,11 @@ async fn alarm(new: &Client, action: AlarmAction) -> Result<bool, ClientError> {
     Ok(alarms.any(|alarm| alarm.member_id == FILLED.member))
 }
 
-/// The rows of a snapshot, as many at a time as go into a request. A revision stays whole.
+/// Splits a snapshot's rows into requests, without splitting a revision.
 struct Steps<'d> {
     rows: Option<Rows<'d>>,
     compacted: i64,
-    /// Already read.
+    /// The next row and its revision, read ahead.
     next: Option<(i64, Row)>,
 }
 
@@ -169,7 +172,7 @@ impl<'d> Steps<'d> {
         }))
     }
 
-    /// Of a thousand.
+    /// The progress in thousandths.
     fn progress(&self) -> u64 {
         self.rows.as_ref().map_or(1000, Rows::progress)
     }
@@ -178,14 +181,14 @@ impl<'d> Steps<'d> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::Disk;
-    use crate::env::disk_real::RealDisk;
+    use quorate_base::env::Disk;
+    use quorate_base::env::disk_real::RealDisk;
     use std::path::Path;
 
     #[test]
-    fn a_step_ends_between_two_revisions() {
-        let sample =
-            Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/etcd-files/large.snapshot");
+    fn steps_never_split_a_revision() {
+        let sample = Path::new(env!("CARGO_MANIFEST_DIR"))
+            .join("../../tests/data/etcd-files/large.snapshot");
         let file = RealDisk.open_to_read(&sample).unwrap();
         let database = open(file.as_ref()).unwrap();
         let mut steps = Steps::new(&database, -1).unwrap();

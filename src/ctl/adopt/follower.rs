@@ -1,41 +1,41 @@
-//! A revision of the old cluster becomes a transaction of the new one, exactly once.
+//! Applies each revision of the old cluster to the new one as one transaction, exactly once.
 //!
-//! A transaction carries the versions that its keys had before it. Sent again, or by somebody else who follows as well, it
-//! changes nothing and says at which revision the cluster is: so that nobody has to remember anything, and an answer that
-//! was lost does no harm.
+//! A transaction compares its keys with the versions that they had before it. A duplicate, whether a retry or from
+//! another `adopt`, therefore changes nothing and returns the cluster's revision. So `adopt` needs no persistent state,
+//! and a lost response is harmless.
 //!
-//! Many are under way at a time. Each also carries what its predecessor has written, by its revision: one that overtakes
-//! another changes nothing, and is sent again.
+//! Many transactions are in flight at once. Each also compares the mod revision of a key that its predecessor wrote, so
+//! one that overtakes its predecessor changes nothing and is resent.
 
 use super::compare::ranged;
 use super::leases::Leases;
 use super::side::Side;
 use super::writer;
-use crate::client::{Client, ClientError, Watch};
-use crate::ctl::outcome::Failure;
-use crate::ctl::session::retry::PAUSE;
-use crate::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use crate::proto::etcdserverpb::request_op::Request as Operation;
-use crate::proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
-    WatchCreateRequest,
-};
-use crate::proto::mvccpb::event::EventType;
-use crate::proto::mvccpb::{Event, KeyValue};
-use crate::types::Revision;
+use crate::outcome::Failure;
+use crate::session::retry::PAUSE;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use prost::Message;
+use quorate_base::types::Revision;
+use quorate_client::{Client, ClientError, Watch};
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request as Operation;
+use quorate_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+    WatchCreateRequest,
+};
+use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::mvccpb::{Event, KeyValue};
 use std::collections::HashSet;
 
-/// Above this many changes, deletions of neighbouring keys become one operation: every cluster has a limit, 128 if nobody
-/// changed it.
-const OPERATIONS: usize = 128;
+/// etcd's default limit on operations in a transaction. In a revision with more changes, deletions of adjacent keys are
+/// merged into one operation.
+const OPERATIONS_MAX: usize = 128;
 
-/// Transactions under way at once. A cluster that mixes them up gets fewer.
-const UNDER_WAY_MAX: usize = 256;
-/// And their size, if there is more than one.
+/// The maximum number of transactions in flight. The window shrinks if the cluster reorders them.
+const IN_FLIGHT_MAX: usize = 256;
+/// The maximum total size of the transactions in flight, unless there is only one.
 const BYTES_MAX: usize = 8 << 20;
 
 pub(super) struct Follower<'c> {
@@ -43,21 +43,21 @@ pub(super) struct Follower<'c> {
     new: &'c Side,
     watch: Watch<'c>,
     revision: Revision,
-    under_way: usize,
+    window: usize,
 }
 
 /// All changes of a revision, in order.
 type Changes = (Revision, Vec<Event>);
 
 impl<'c> Follower<'c> {
-    /// The new cluster has all of the old one up to `revision`.
+    /// `revision` is the last revision that the new cluster already has.
     pub(super) fn new(old: &'c Client, new: &'c Side, revision: Revision) -> Self {
         Self {
             old,
             new,
             watch: Self::watch(old, revision),
             revision,
-            under_way: 1,
+            window: 1,
         }
     }
 
@@ -73,33 +73,33 @@ impl<'c> Follower<'c> {
         Watch::new(old, request)
     }
 
-    /// What the new cluster has.
+    /// The last revision applied to the new cluster.
     pub(super) fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The next revisions of the old cluster, and those that are here already. May be dropped and called again.
-    pub(super) async fn hear(&mut self) -> Result<Vec<Changes>, Failure> {
-        let mut heard = self.hear_some().await?;
-        let mut bytes: usize = heard.iter().map(size).sum();
-        while heard.len() < UNDER_WAY_MAX
+    /// Waits for the old cluster's next revisions, and adds any others that have already arrived. Cancel safe.
+    pub(super) async fn receive(&mut self) -> Result<Vec<Changes>, Failure> {
+        let mut received = self.receive_some().await?;
+        let mut bytes: usize = received.iter().map(size).sum();
+        while received.len() < IN_FLIGHT_MAX
             && bytes < BYTES_MAX
-            && let Some(more) = self.hear_some().now_or_never()
+            && let Some(more) = self.receive_some().now_or_never()
         {
             let more = more?;
             bytes += more.iter().map(size).sum::<usize>();
-            heard.extend(more);
+            received.extend(more);
         }
-        Ok(heard)
+        Ok(received)
     }
 
-    async fn hear_some(&mut self) -> Result<Vec<Changes>, Failure> {
+    async fn receive_some(&mut self) -> Result<Vec<Changes>, Failure> {
         let answer = match self.watch.next().await {
             Some(Ok(answer)) => answer,
             Some(Err(error)) if !error.is_passing() && !error.to_string().contains("no leader") => {
                 return Err(error.into());
             }
-            // Without a leader a watch ends. There will be another one.
+            // A watch ends when its member has no leader. Open a new one.
             Some(Err(_)) | None => {
                 self.watch = Self::watch(self.old, self.revision);
                 tokio::time::sleep(PAUSE).await;
@@ -124,8 +124,8 @@ impl<'c> Follower<'c> {
         Ok(revisions)
     }
 
-    /// Makes the new cluster change in the same way.
-    pub(super) async fn carry_out(
+    /// Applies the revisions to the new cluster.
+    pub(super) async fn apply(
         &mut self,
         mut revisions: Vec<Changes>,
         leases: &Leases<'_>,
@@ -133,24 +133,24 @@ impl<'c> Follower<'c> {
         revisions.retain(|(revision, _)| *revision > self.revision);
         let events = revisions.iter().flat_map(|(_, changes)| changes);
         let granted = events.filter_map(|event| Some(event.kv.as_ref()?.lease));
-        leases.must_have(granted).await?;
+        leases.grant_missing(granted).await?;
         let mut left = revisions.as_slice();
         while !left.is_empty() {
-            let (run, later) = left.split_at(run_of(left, self.under_way));
-            self.carry_out_run(run).await?;
+            let (run, later) = left.split_at(run_length(left, self.window));
+            self.apply_run(run).await?;
             left = later;
         }
         Ok(())
     }
 
-    /// All of them at once, and alone those that came too early.
-    async fn carry_out_run(&mut self, run: &[Changes]) -> Result<(), Failure> {
+    /// Sends all transactions concurrently, then resends one by one those that arrived out of order.
+    async fn apply_run(&mut self, run: &[Changes]) -> Result<(), Failure> {
         let mut requests = Vec::with_capacity(run.len());
         let mut before = None;
         for (_, changes) in run {
             let mut request = self.transaction(changes.clone()).await?;
             request.compare.extend(before);
-            before = trace(changes);
+            before = marker(changes);
             requests.push(request);
         }
         let new = self.new;
@@ -159,18 +159,18 @@ impl<'c> Follower<'c> {
         let mut is_in_order = true;
         for (((revision, changes), request), answer) in run.iter().zip(requests).zip(answers) {
             let count = changes.len();
-            if !has_happened(*revision, count, answer)? {
+            if !is_applied(*revision, count, answer)? {
                 is_in_order = false;
                 let answer = writer::send(new, &request).await;
-                if !has_happened(*revision, count, answer)? {
-                    return Err(foreign(*revision, self.revision));
+                if !is_applied(*revision, count, answer)? {
+                    return Err(diverged(*revision, self.revision));
                 }
             }
             self.revision = *revision;
         }
-        self.under_way = match is_in_order {
-            true => (2 * self.under_way).min(UNDER_WAY_MAX),
-            false => (self.under_way / 2).max(1),
+        self.window = match is_in_order {
+            true => (2 * self.window).min(IN_FLIGHT_MAX),
+            false => (self.window / 2).max(1),
         };
         Ok(())
     }
@@ -186,7 +186,7 @@ impl<'c> Follower<'c> {
             }
         }
         let repeats = keys.len() < changes.len();
-        let many = changes.len() > OPERATIONS;
+        let many = changes.len() > OPERATIONS_MAX;
         let mut success = Vec::with_capacity(changes.len());
         let mut deleted: Vec<Bytes> = Vec::new();
         for event in changes {
@@ -204,11 +204,12 @@ impl<'c> Follower<'c> {
         }
         self.delete_together(&mut deleted, &mut success).await?;
         if repeats {
-            // A transaction may change a key once; one within it may do it again.
-            success = success.into_iter().map(alone).collect();
+            // A transaction can change a key only once, but nested transactions can change it again.
+            success = success.into_iter().map(nested).collect();
         }
         if many {
-            // One for each key would be too many as well. The last one tells enough: they change together.
+            // One comparison per key would exceed the operation limit too. Comparing only the last key is enough,
+            // because all the keys change atomically.
             compare = compare.split_off(compare.len().saturating_sub(1));
         }
         Ok(TxnRequest {
@@ -218,7 +219,8 @@ impl<'c> Follower<'c> {
         })
     }
 
-    /// One operation for neighbouring keys, if nothing else lies between them in the new cluster.
+    /// Deletes `keys` with one range operation if the new cluster has no other keys between them, and otherwise one by
+    /// one.
     async fn delete_together(
         &self,
         keys: &mut Vec<Bytes>,
@@ -228,7 +230,7 @@ impl<'c> Follower<'c> {
         let (Some(first), Some(last)) = (keys.first(), keys.last()) else {
             return Ok(());
         };
-        let end = behind(last);
+        let end = successor(last);
         let request = RangeRequest {
             key: first.clone(),
             range_end: end.clone(),
@@ -245,11 +247,12 @@ impl<'c> Follower<'c> {
     }
 }
 
-/// How many revisions from the first on may be under way together.
+/// How many revisions from the start of `revisions` can be in flight together.
 ///
-/// Each but the last has to leave a trace, for which each but the first needs room. And none may delete what another
-/// creates: were that one sent again, because its answer was lost, the key would be missing as it was before.
-fn run_of(revisions: &[Changes], most: usize) -> usize {
+/// Each revision except the last must end with a put, whose mod revision the next transaction compares. Each revision
+/// except the first must have space for that extra comparison. No revision may delete a key that another one creates:
+/// if the creation were resent after a lost response, it would find the key missing and succeed again.
+fn run_length(revisions: &[Changes], most: usize) -> usize {
     let mut created = HashSet::new();
     let mut bytes = 0;
     for (count, revision) in revisions.iter().take(most).enumerate() {
@@ -258,11 +261,11 @@ fn run_of(revisions: &[Changes], most: usize) -> usize {
         let deletes_created = changes
             .iter()
             .any(|event| event.r#type() == EventType::Delete && created.contains(key_of(event)));
-        let is_large = changes.len() >= OPERATIONS;
+        let is_large = changes.len() >= OPERATIONS_MAX;
         if count > 0 && (is_large || deletes_created || bytes > BYTES_MAX) {
             return count;
         }
-        if is_large || trace(changes).is_none() {
+        if is_large || marker(changes).is_none() {
             return count + 1;
         }
         created.extend(
@@ -287,8 +290,9 @@ fn is_creation(event: &Event) -> bool {
     event.r#type() == EventType::Put && event.kv.as_ref().is_some_and(|pair| pair.version == 1)
 }
 
-/// What is true from a revision on, and never was before: a key was written by it. A deletion leaves nothing of the kind.
-fn trace(changes: &[Event]) -> Option<Compare> {
+/// A comparison that is false until this revision is applied: the mod revision of its last key. `None` if the last
+/// change is a deletion, which leaves nothing to compare.
+fn marker(changes: &[Event]) -> Option<Compare> {
     let last = changes.last()?;
     let pair = last.kv.as_ref()?;
     (last.r#type() == EventType::Put).then(|| Compare {
@@ -300,9 +304,9 @@ fn trace(changes: &[Event]) -> Option<Compare> {
     })
 }
 
-/// Whether the new cluster has a revision, by its answer to that transaction: a later one, or an earlier one of the same.
-/// One without an answer is told by the next.
-fn has_happened(
+/// Whether the response to a revision's transaction shows that the new cluster has that revision. A failed comparison
+/// at this revision or a later one means that an earlier attempt succeeded, even if its response was lost.
+fn is_applied(
     revision: Revision,
     changes: usize,
     answer: Result<TxnResponse, ClientError>,
@@ -319,12 +323,12 @@ fn has_happened(
     let at = answer.header.map_or(0, |header| header.revision);
     match answer.succeeded {
         true if at == revision => Ok(true),
-        true => Err(foreign(revision, at)),
+        true => Err(diverged(revision, at)),
         false => Ok(at >= revision),
     }
 }
 
-fn foreign(revision: Revision, at: Revision) -> Failure {
+fn diverged(revision: Revision, at: Revision) -> Failure {
     Failure::error(format!(
         "cannot apply revision {revision} of the old cluster after revision {at} of the new one: \
          another client wrote to the new cluster, or a lease expired there while `adopt` wasn't \
@@ -332,17 +336,17 @@ fn foreign(revision: Revision, at: Revision) -> Failure {
     ))
 }
 
-/// The first key behind this one.
-fn behind(key: &Bytes) -> Bytes {
+/// The smallest key that is greater than `key`.
+fn successor(key: &Bytes) -> Bytes {
     let mut next = BytesMut::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
     next.put_u8(0);
     next.freeze()
 }
 
-/// That a key is still what it was before the change.
+/// A comparison that the key is still in its state from before the change.
 fn unchanged(event: &Event, pair: &KeyValue) -> Compare {
-    // Of a deletion nobody says which version it ended.
+    // A delete event doesn't include the deleted version, so only check that the key exists.
     let (result, version) = match event.r#type() {
         EventType::Put => (CompareResult::Equal, pair.version - 1),
         EventType::Delete => (CompareResult::Greater, 0),
@@ -373,7 +377,7 @@ fn delete(key: Bytes, range_end: Bytes) -> RequestOp {
     }))
 }
 
-fn alone(inner: RequestOp) -> RequestOp {
+fn nested(inner: RequestOp) -> RequestOp {
     operation(Operation::RequestTxn(TxnRequest {
         compare: Vec::new(),
         success: vec![inner],
@@ -405,46 +409,46 @@ mod tests {
     }
 
     #[test]
-    fn a_run_ends_where_a_revision_could_happen_too_early_or_twice() {
+    fn window_ends_where_a_revision_could_apply_out_of_order_or_twice() {
         let put = |revision| (revision, vec![change(EventType::Put, "a", revision)]);
         let delete_of = |key, revision| (revision, vec![change(EventType::Delete, key, revision)]);
         let delete = |revision| delete_of("b", revision);
         let large = |revision| {
-            let changes = vec![change(EventType::Put, "a", revision); OPERATIONS];
+            let changes = vec![change(EventType::Put, "a", revision); OPERATIONS_MAX];
             (revision, changes)
         };
-        assert_eq!(run_of(&[put(2), put(3), put(4)], 256), 3);
-        assert_eq!(run_of(&[put(2), put(3), put(4)], 2), 2);
-        assert_eq!(run_of(&[put(2), delete(3), put(4)], 256), 2);
-        assert_eq!(run_of(&[delete(2), put(3)], 256), 1);
-        assert_eq!(run_of(&[put(2), large(3)], 256), 1);
-        assert_eq!(run_of(&[large(2), put(3)], 256), 1);
-        assert_eq!(run_of(&[put(2), put(3), delete_of("a", 4)], 256), 2);
+        assert_eq!(run_length(&[put(2), put(3), put(4)], 256), 3);
+        assert_eq!(run_length(&[put(2), put(3), put(4)], 2), 2);
+        assert_eq!(run_length(&[put(2), delete(3), put(4)], 256), 2);
+        assert_eq!(run_length(&[delete(2), put(3)], 256), 1);
+        assert_eq!(run_length(&[put(2), large(3)], 256), 1);
+        assert_eq!(run_length(&[large(2), put(3)], 256), 1);
+        assert_eq!(run_length(&[put(2), put(3), delete_of("a", 4)], 256), 2);
         let megabytes = |revision| {
             let (_, mut changes) = put(revision);
             changes[0].kv.as_mut().unwrap().value = vec![0; BYTES_MAX / 3].into();
             (revision, changes)
         };
-        assert_eq!(run_of(&[2, 3, 4, 5].map(megabytes), 256), 2);
+        assert_eq!(run_length(&[2, 3, 4, 5].map(megabytes), 256), 2);
     }
 
     #[test]
-    fn an_answer_tells_whether_a_revision_is_there_or_came_too_early() {
+    fn response_shows_whether_a_revision_was_applied_or_arrived_early() {
         let answer = |succeeded, revision| {
             Ok(TxnResponse {
                 succeeded,
-                header: Some(crate::proto::etcdserverpb::ResponseHeader {
+                header: Some(quorate_proto::etcdserverpb::ResponseHeader {
                     revision,
                     ..Default::default()
                 }),
                 responses: Vec::new(),
             })
         };
-        let tells = |succeeded, at| has_happened(7, 1, answer(succeeded, at)).ok();
-        assert_eq!(tells(true, 7), Some(true));
-        assert_eq!(tells(false, 9), Some(true));
-        assert_eq!(tells(false, 6), Some(false));
-        // Somebody else has written.
-        assert_eq!(tells(true, 8), None);
+        let applied = |succeeded, at| is_applied(7, 1, answer(succeeded, at)).ok();
+        assert_eq!(applied(true, 7), Some(true));
+        assert_eq!(applied(false, 9), Some(true));
+        assert_eq!(applied(false, 6), Some(false));
+        // Another client has written to the new cluster.
+        assert_eq!(applied(true, 8), None);
     }
 }

@@ -1,23 +1,25 @@
-//! Only one `adopt` follows at a time, and the one that started last wins.
+//! A lock that lets only one `adopt` replicate at a time. The one that started last gets it.
 //!
-//! A duplicate transaction is harmless as long as its sender waits for it ([`follower`](super::follower)). Two followers
-//! don't wait for each other, so one could recreate a key that the other has since deleted. The lock is a lease in the new
-//! cluster, because granting a lease doesn't change the revision. A newcomer asks for the lock by granting a second lease,
-//! and waits until the holder has received all its responses or is gone.
+//! A duplicate transaction is harmless as long as its sender waits for it ([`follower`](super::follower)). Two `adopt`
+//! processes don't wait for each other's transactions, so one could recreate a key that the other has since deleted.
+//! The lock is a lease in the new cluster, because granting a lease doesn't change the revision. A new process asks for
+//! the lock by granting a second lease. It then waits until the holder has received all its responses or is gone.
 
-use crate::client::Client;
-use crate::ctl::outcome::{Failure, complain};
-use crate::ctl::session::retry::{PAUSE, ignore, retry};
-use crate::proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
-use crate::types::LeaseId;
+use crate::outcome::{Failure, complain};
+use crate::session::retry::{PAUSE, ignore, retry};
+use quorate_base::types::LeaseId;
+use quorate_client::Client;
+use quorate_proto::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Exists while an `adopt` follows. Clients get random lease IDs, so these two are free.
+/// The ID of the lease that exists while an `adopt` holds the lock. Clients get random lease IDs, so this ID and the
+/// next won't collide with theirs.
 pub(super) const HELD: LeaseId = 0x5175_6f72_6174_6501;
-/// Exists while another `adopt` is waiting.
+/// The ID of the lease that exists while another `adopt` is waiting for the lock.
 const WANTED: LeaseId = 0x5175_6f72_6174_6502;
-/// Longer than a request's timeout, so a killed holder has no request in flight when its lease expires.
+/// The TTL of the lock's lease. It is longer than a request's timeout, so a killed holder has no request in flight when
+/// the lease expires.
 pub(super) const SECONDS: i64 = 10;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(1);
 const NOT_FOUND: &str = "lease not found";
@@ -26,13 +28,13 @@ pub(super) fn is_ours(lease: LeaseId) -> bool {
     [HELD, WANTED].contains(&lease)
 }
 
-/// Waits until the lock is free.
+/// Waits until the lock is free, and takes it.
 pub(super) async fn acquire(new: &Client) -> Result<(), Failure> {
-    let mut told = false;
+    let mut reported = false;
     while !grant(new, HELD).await? {
-        if !told {
+        if !reported {
             complain("another `adopt` is running: waiting for it to stop");
-            told = true;
+            reported = true;
         }
         grant(new, WANTED).await?;
         sleep(PAUSE).await;
@@ -40,7 +42,7 @@ pub(super) async fn acquire(new: &Client) -> Result<(), Failure> {
     revoke(new, WANTED).await
 }
 
-/// If this fails, the lease expires.
+/// Releases the lock. Errors are ignored, because the lock's lease will expire anyway.
 pub(super) async fn release(new: &Client) {
     timeout(RELEASE_TIMEOUT, revoke(new, HELD)).await.ok();
 }

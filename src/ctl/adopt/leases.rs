@@ -1,47 +1,47 @@
-//! Leases of the new cluster: there as long as the old cluster has them.
+//! Keeps each lease alive in the new cluster for as long as the old cluster has it.
 //!
-//! Nobody renews them there yet, and one that ended by itself would delete keys that are still live in the old cluster. So
-//! they are renewed from here, whatever else is waited for ([`Leases::keep`]), and from the first moment on: a cluster that
-//! was restored from a snapshot has leases before anybody follows. When the old cluster ends a lease, its keys go by way of
-//! the watch, and the lease after them.
+//! No client renews leases in the new cluster yet, and an expiry there would delete keys that are still live in the old
+//! cluster. So `adopt` renews them during all its other work ([`Leases::keep`]). It starts immediately, because a
+//! cluster restored from a snapshot has leases before following begins. When a lease ends in the old cluster, the watch
+//! delivers the deletion of its keys, and the lease is revoked after that.
 
 use super::follower_lock;
 use super::side::Side;
-use crate::client::{Client, ClientError};
-use crate::ctl::outcome::Failure;
-use crate::ctl::session::retry::{ignore, retry};
-use crate::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    RangeRequest,
-};
-use crate::types::LeaseId;
+use crate::outcome::Failure;
+use crate::session::retry::{ignore, retry};
 use bytes::Bytes;
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use parking_lot::Mutex;
+use quorate_base::types::LeaseId;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Asked about at once.
-const AT_ONCE: usize = 32;
-/// Between two looks at what is due: the shortest lease lives a second.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// A member that takes longer for a renewal is left for the next one.
-const RENEWAL_MAX: Duration = Duration::from_millis(500);
-/// For one that has ended in the old cluster before anybody could ask how long it was to live. Its keys go soon.
-const SHORT_SECONDS: i64 = 60;
+/// The maximum number of concurrent lease requests.
+const CONCURRENCY: usize = 32;
+/// How often to check for due renewals. The shortest lease lasts one second.
+const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// If a member takes longer to renew a lease, the next member is tried.
+const RENEWAL_TIMEOUT: Duration = Duration::from_millis(500);
+/// The TTL for a lease that ended in the old cluster before its TTL could be read. Its keys will be deleted soon.
+const FALLBACK_TTL_SECONDS: i64 = 60;
 
 pub(super) struct Leases<'c> {
     old: &'c Side,
     new: &'c Side,
-    /// Those of the new cluster, and when each is to be renewed.
+    /// The new cluster's leases, and when each is due for renewal.
     held: Mutex<BTreeMap<LeaseId, Instant>>,
 }
 
 impl<'c> Leases<'c> {
-    /// All that the new cluster has by now, with their whole time.
+    /// Renews and starts tracking every lease that the new cluster has.
     pub(super) async fn begin(old: &'c Side, new: &'c Side) -> Result<Self, Failure> {
         let leases = Self {
             old,
@@ -59,18 +59,18 @@ impl<'c> Leases<'c> {
         self.renew(there).await
     }
 
-    /// Renews them for as long as the work takes.
+    /// Runs `work`, and renews the leases until it finishes.
     pub(super) async fn keep<T>(
         &self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
         tokio::select! {
             done = work => done,
-            failure = self.renew_what_is_due() => Err(failure),
+            failure = self.renew_due() => Err(failure),
         }
     }
 
-    async fn renew_what_is_due(&self) -> Failure {
+    async fn renew_due(&self) -> Failure {
         loop {
             let now = Instant::now();
             let due = {
@@ -81,11 +81,11 @@ impl<'c> Leases<'c> {
             if let Err(failure) = self.renew(due).await {
                 return failure;
             }
-            sleep(LOOK_EVERY).await;
+            sleep(RENEWAL_CHECK_INTERVAL).await;
         }
     }
 
-    /// So that each has all of its time when clients move over.
+    /// Renews every lease, so that each has its full TTL when clients switch over.
     pub(super) async fn renew_all(&self) -> Result<(), Failure> {
         self.compare().await?;
         let all = self.held.lock().keys().copied().collect();
@@ -96,16 +96,17 @@ impl<'c> Leases<'c> {
         let new = &self.new.client;
         let renewals = stream::iter(ids).map(|id| async move {
             let renewed = retry(|| async move {
-                let renewal = timeout(RENEWAL_MAX, new.lease_keep_alive_once(id));
+                let renewal = timeout(RENEWAL_TIMEOUT, new.lease_keep_alive_once(id));
                 renewal.await.unwrap_or(Err(ClientError::TimedOut))
             });
             (id, renewed.await)
         });
-        let mut renewals = renewals.buffer_unordered(AT_ONCE);
+        let mut renewals = renewals.buffer_unordered(CONCURRENCY);
         while let Some((id, renewed)) = renewals.next().await {
             match renewed {
                 Ok(answer) => self.hold(id, answer.ttl),
-                // What goes with it, if the old cluster has it still, the next change or the comparison of both finds.
+                // The lease has expired in the new cluster. If the old cluster still has it, the next change or the
+                // hash comparison detects any keys that the expiry deleted.
                 Err(error) if error.to_string().contains("lease not found") => self.forget(id),
                 Err(error) => return Err(error.into()),
             }
@@ -113,7 +114,7 @@ impl<'c> Leases<'c> {
         Ok(())
     }
 
-    /// From now on it is renewed.
+    /// Schedules the lease's next renewal.
     pub(super) fn hold(&self, id: LeaseId, ttl: i64) {
         let ttl = Duration::from_secs(ttl.unsigned_abs().max(1));
         self.held.lock().insert(id, Instant::now() + ttl / 3);
@@ -123,8 +124,8 @@ impl<'c> Leases<'c> {
         self.held.lock().remove(&id);
     }
 
-    /// Before keys are put with them.
-    pub(super) async fn must_have(
+    /// Grants the leases that the new cluster lacks. Call this before putting keys that use them.
+    pub(super) async fn grant_missing(
         &self,
         ids: impl IntoIterator<Item = LeaseId>,
     ) -> Result<(), Failure> {
@@ -140,7 +141,7 @@ impl<'c> Leases<'c> {
     async fn grant(&self, id: LeaseId) -> Result<(), Failure> {
         let there = time_to_live(&self.old.client, id, false).await?;
         let ttl = match there.granted_ttl {
-            0 => SHORT_SECONDS,
+            0 => FALLBACK_TTL_SECONDS,
             ttl => ttl,
         };
         let new = &self.new.client;
@@ -150,16 +151,17 @@ impl<'c> Leases<'c> {
         Ok(())
     }
 
-    /// Grants and ends leases as the old cluster has.
+    /// Grants and revokes leases to match the old cluster.
     pub(super) async fn compare(&self) -> Result<(), Failure> {
         let there = ids(self.old).await?;
-        self.must_have(there.iter().copied()).await?;
+        self.grant_missing(there.iter().copied()).await?;
         let mut over: Vec<LeaseId> = self.held.lock().keys().copied().collect();
         over.retain(|id| !there.contains(id) && !follower_lock::is_ours(*id));
         all(over.into_iter().map(|id| self.end(id))).await
     }
 
-    /// Once its keys have gone by way of the watch: else the revisions would part.
+    /// Revokes a lease, but only after the watch has delivered the deletion of its keys. Otherwise the revisions would
+    /// diverge.
     async fn end(&self, id: LeaseId) -> Result<(), Failure> {
         let new = &self.new.client;
         if !time_to_live(new, id, true).await?.keys.is_empty() {
@@ -172,17 +174,17 @@ impl<'c> Leases<'c> {
     }
 }
 
-/// Many at once: a busy cluster has thousands of leases.
+/// Runs the requests concurrently, because a busy cluster has thousands of leases.
 async fn all<Work>(work: impl Iterator<Item = Work>) -> Result<(), Failure>
 where
     Work: Future<Output = Result<(), Failure>>,
 {
-    let work = stream::iter(work).buffer_unordered(AT_ONCE);
+    let work = stream::iter(work).buffer_unordered(CONCURRENCY);
     work.try_collect().await
 }
 
-/// All that were granted before this was asked. A member lists what it has applied, so it is asked for a read first, which
-/// it answers only when it is not behind.
+/// Lists the leases, including all that were granted before this call. A member lists only what it has applied, so this
+/// first sends the same member a linearizable read.
 async fn ids(side: &Side) -> Result<BTreeSet<LeaseId>, Failure> {
     let attempts = AtomicUsize::new(0);
     let all = retry(|| async {

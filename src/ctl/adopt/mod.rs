@@ -1,20 +1,21 @@
-//! `adopt`: a cluster follows another one, change by change, until its clients move over.
+//! `adopt`: copies every change from an old cluster to a new one, until clients switch over.
 //!
-//! Each transaction that changes something raises the revision by one, in etcd as in Quorate, and nothing else does. So a
-//! cluster that has all of a snapshot, and then carries out each later revision as one transaction, has the same
-//! revisions, versions and history. It needs no more than the API that both speak, and works in both directions.
+//! In both etcd and Quorate, each transaction that changes something increments the revision, and nothing else does. So
+//! a cluster that starts from a snapshot and applies each later revision as one transaction gets the same revisions,
+//! versions and history. This needs only the API that both share, so it works in both directions.
 //!
 //! * [`side`]: the clients of one cluster.
-//! * [`filling`]: an empty cluster gets a snapshot.
-//! * [`follower`]: a revision becomes a transaction that can happen only once. [`writer`]: which member gets it.
-//! * [`leases`]: those of the new cluster live as long as those of the old one.
-//! * [`users`]: and roles, when clients move. [`fetched`]: a snapshot of the old cluster.
+//! * [`filling`]: imports a snapshot into an empty cluster.
+//! * [`follower`]: applies each revision exactly once. [`writer`]: chooses the member to send it to.
+//! * [`leases`]: keeps leases alive in the new cluster while the old one has them.
+//! * [`users`]: copies users and roles at the cutover. [`fetched`]: a snapshot of the old cluster.
 //! * [`follower_lock`]: only one `adopt` runs at a time.
 //! * [`compare`]: checks that the new cluster is a copy of the old one.
 //!
-//! **The cut-over.** The alarm CORRUPT closes the old cluster: it is an entry of its log, and behind it every write is
-//! refused on every member, while reads and watches go on. What was acknowledged is before it. So the new cluster has all of
-//! it once it has that revision. If anything fails until then the alarm is taken back, and nothing has happened.
+//! **The cutover.** A CORRUPT alarm fences the old cluster. The alarm is a log entry, and every member rejects all
+//! writes after it, while reads and watches continue. Every acknowledged write precedes that entry, so the new cluster
+//! has them all once it reaches the old one's revision. If anything fails before then, the alarm is cleared and the old
+//! cluster continues as before.
 
 mod compare;
 mod fetched;
@@ -32,29 +33,29 @@ use super::session::Session;
 use super::session::dial_log::DialLog;
 use super::session::retry::retry;
 use super::signal::Signals;
-use crate::client::{Client, ClientError};
-use crate::proto::etcdserverpb::alarm_request::AlarmAction;
-use crate::proto::etcdserverpb::{AlarmRequest, AlarmType};
-use crate::types::Revision;
 use follower::Follower;
 use leases::Leases;
+use quorate_base::types::Revision;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 use side::Side;
 use std::future::Future;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
-use users::Taken;
+use users::CopiedAuth;
 
 /// How often to report progress and to check for another `adopt`.
 const TICK: Duration = Duration::from_secs(1);
-/// The old cluster is closed when all that is left takes about so long,
+/// The cutover blocks writes to the old cluster once the remaining changes can be copied in less than this time.
 const BEHIND_MAX: Duration = Duration::from_millis(500);
-/// or, when it does not come to that,
+/// How long to keep trying to reduce the backlog to `BEHIND_MAX`.
 const CATCH_UP_MAX: Duration = Duration::from_secs(60);
-/// if it is not for longer than this.
-const CLOSED_MAX: Duration = Duration::from_secs(5);
-/// Between two comparisons of all leases.
+/// After `CATCH_UP_MAX`, the cutover proceeds only if it is estimated to block writes for no longer than this.
+const WRITE_PAUSE_MAX: Duration = Duration::from_secs(5);
+/// How often to reconcile the leases of both clusters.
 const COMPARE_EVERY: Duration = Duration::from_secs(5);
-/// Whose alarm it is, as far as anybody asks.
+/// The member ID under which the fencing alarm is listed.
 const FENCE_MEMBER: u64 = 1;
 
 pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Failure> {
@@ -96,14 +97,15 @@ pub(super) async fn run(session: &Session, options: &Adopt) -> Result<Done, Fail
             Box::pin(moving).await
         }
     };
-    // What was under way when a signal came may still be carried out: the lease ends by itself, a little later.
+    // After a signal, requests in flight could still be applied. In that case, don't release the lock, but let its
+    // lease expire.
     if !signals.came() {
         follower_lock::release(&new.client).await;
     }
     done
 }
 
-/// Fills, follows, and moves if that is asked for.
+/// Fills the new cluster, follows the old one, and cuts over if requested.
 async fn take_over(
     options: &Adopt,
     [from, to]: [&Session; 2],
@@ -118,7 +120,7 @@ async fn take_over(
         }
         let adoption = Adoption::begin(old, new, leases).await?;
         let users = match options.cut_over {
-            true => Some(Taken::over(from, old, to, new, filled).await?),
+            true => Some(CopiedAuth::over(from, old, to, new, filled).await?),
             false => {
                 users::warn_if_cut_over_would_fail(old, to, new).await?;
                 None
@@ -134,7 +136,7 @@ async fn take_over(
     };
     let Some(users) = users else {
         tokio::select! {
-            ended = leases.keep(adoption.follow(Until::Ever)) => ended?,
+            ended = leases.keep(adoption.follow(Until::Interrupted)) => ended?,
             () = signals.next() => {}
         }
         return Ok(Done::text(format!(
@@ -153,10 +155,10 @@ async fn take_over(
     };
     let (revision, hash) = match closed {
         Ok(same) => same,
-        Err(failure) => return Err(open_again(old, failure).await),
+        Err(failure) => return Err(unfence(old, failure).await),
     };
     let pause = begun.elapsed().as_secs_f64();
-    // Leases are renewed for longer, perhaps, and whoever leads on from here may begin.
+    // Release the lock now: this process may keep renewing leases, but another `adopt` can already start.
     follower_lock::release(&new.client).await;
     let text = format!(
         "the new cluster has everything: revision {revision}, HashKV {hash} in both. Writes were \
@@ -178,8 +180,8 @@ async fn take_over(
     Ok(Done::default())
 }
 
-/// The old cluster takes writes again, and nothing has happened. What to tell.
-async fn open_again(old: &Side, failure: Failure) -> Failure {
+/// Lets the old cluster accept writes again after a failed cutover, and adds the outcome to the error message.
+async fn unfence(old: &Side, failure: Failure) -> Failure {
     let text = match fence(&old.client, AlarmAction::Deactivate).await {
         Ok(()) => format!("{} (the old cluster accepts writes again)", failure.text),
         Err(error) => format!(
@@ -192,7 +194,7 @@ async fn open_again(old: &Side, failure: Failure) -> Failure {
 }
 
 impl Adopt {
-    /// How the old cluster is reached.
+    /// The connection flags for the old cluster.
     fn old(&self, global: &Global) -> Global {
         let or = |own: &Option<String>, common: &Option<String>| own.clone().or(common.clone());
         Global {
@@ -201,7 +203,8 @@ impl Adopt {
                 .from_user
                 .clone()
                 .unwrap_or_else(|| global.user.clone()),
-            // With --password, all of `NAME:PASSWORD` would be taken for the name.
+            // If `--from-user` includes a password, drop `--password`. Otherwise all of `NAME:PASSWORD` would be
+            // treated as the user name.
             password: match &self.from_user {
                 Some(user) if user.contains(':') => String::new(),
                 _ => global.password.clone(),
@@ -214,7 +217,7 @@ impl Adopt {
     }
 }
 
-/// Raises the alarm that closes a cluster for writes, or takes it back.
+/// Raises or clears the alarm that makes a cluster reject writes.
 async fn fence(old: &Client, action: AlarmAction) -> Result<(), ClientError> {
     let request = AlarmRequest {
         action: action.into(),
@@ -227,8 +230,8 @@ async fn fence(old: &Client, action: AlarmAction) -> Result<(), ClientError> {
 /// When to stop following.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Until {
-    Ever,
-    /// Little is left.
+    Interrupted,
+    /// Stop once the backlog is small enough for the cutover.
     CaughtUp,
     Revision(Revision),
 }
@@ -268,9 +271,9 @@ impl<'c> Adoption<'c> {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut latest = match until {
             Until::Revision(revision) => revision,
-            Until::Ever | Until::CaughtUp => compare::revision(&self.old.client).await?,
+            Until::Interrupted | Until::CaughtUp => compare::revision(&self.old.client).await?,
         };
-        let mut told = None;
+        let mut reported = None;
         let from = self.follower.revision();
         let begun = Instant::now();
         let mut round = begun;
@@ -278,7 +281,7 @@ impl<'c> Adoption<'c> {
             let has_all = self.follower.revision() >= latest;
             match until {
                 Until::Revision(_) if has_all => return Ok(()),
-                // What was written meanwhile takes no longer than this did.
+                // This round was quick, so the writes that arrived during it will be quick to copy too.
                 Until::CaughtUp if has_all && round.elapsed() < BEHIND_MAX => return Ok(()),
                 Until::CaughtUp if has_all => {
                     latest = compare::revision(&self.old.client).await?;
@@ -286,18 +289,18 @@ impl<'c> Adoption<'c> {
                 }
                 Until::CaughtUp if begun.elapsed() > CATCH_UP_MAX => {
                     let latest = compare::revision(&self.old.client).await?;
-                    return self.may_close(latest, begun.elapsed(), from);
+                    return self.check_pause_is_short(latest, begun.elapsed(), from);
                 }
                 _ => {}
             }
             tokio::select! {
-                heard = self.follower.hear() => {
-                    let revisions = heard?;
-                    self.follower.carry_out(revisions, self.leases).await?;
+                received = self.follower.receive() => {
+                    let revisions = received?;
+                    self.follower.apply(revisions, self.leases).await?;
                 }
                 _ = comparisons.tick() => {
                     self.leases.compare().await?;
-                    // However long it took, changes have their turn.
+                    // Restart the interval, so that a slow reconciliation cannot starve the copying.
                     comparisons.reset();
                 }
                 _ = ticks.tick() => {
@@ -307,26 +310,31 @@ impl<'c> Adoption<'c> {
                             "another `adopt` is taking over from revision {revision}"
                         )));
                     }
-                    if until == Until::Ever {
+                    if until == Until::Interrupted {
                         latest = compare::revision(&self.old.client).await?;
                     }
                     let now = (self.follower.revision(), latest);
-                    if told != Some(now) {
-                        tell(now.0, now.1);
-                        told = Some(now);
+                    if reported != Some(now) {
+                        report_progress(now.0, now.1);
+                        reported = Some(now);
                     }
                 }
             }
         }
     }
 
-    /// Refuses to close a cluster for long that is written to faster than it can be followed. Since it was at `from` so much
-    /// time has gone by.
-    fn may_close(&self, latest: Revision, time: Duration, from: Revision) -> Result<(), Failure> {
+    /// Fails if the cutover would block writes for too long, because changes reach the old cluster faster than they can
+    /// be copied. The estimate uses the copy rate so far: copying started at revision `from` and has taken `time`.
+    fn check_pause_is_short(
+        &self,
+        latest: Revision,
+        time: Duration,
+        from: Revision,
+    ) -> Result<(), Failure> {
         let count = |revisions: Revision| u32::try_from(revisions.max(1)).unwrap_or(u32::MAX);
         let (here, left) = (self.follower.revision(), latest - self.follower.revision());
         let needed = time.saturating_mul(count(left)) / count(here - from);
-        if needed <= CLOSED_MAX {
+        if needed <= WRITE_PAUSE_MAX {
             return Ok(());
         }
         Err(Failure::error(format!(
@@ -337,13 +345,13 @@ impl<'c> Adoption<'c> {
         )))
     }
 
-    /// Closes the old cluster, and waits until the new one has all that it ever acknowledged. Answers the revision, and the
-    /// hash of both.
-    async fn cut_over(&mut self, users: &Taken) -> Result<(Revision, u32), Failure> {
+    /// Fences the old cluster, and waits until the new one has every write that the old one acknowledged. Returns the
+    /// final revision and the hash that both share.
+    async fn cut_over(&mut self, users: &CopiedAuth) -> Result<(Revision, u32), Failure> {
         fence(&self.old.client, AlarmAction::Activate).await?;
         let last = compare::revision(&self.old.client).await?;
         let caught_up = self.follow(Until::Revision(last));
-        in_time(caught_up).await??;
+        with_final_timeout(caught_up).await??;
         users.check(&self.old.client).await?;
         let hash = compare::hash(self.old, self.new, last).await?;
         self.leases.renew_all().await?;
@@ -351,13 +359,14 @@ impl<'c> Adoption<'c> {
     }
 }
 
-/// The last changes take as long as the ones before did; what takes longer does not come.
-async fn in_time<T>(last: impl Future<Output = T>) -> Result<T, Failure> {
+/// Limits the wait for the last revisions to one minute. They should arrive as quickly as the earlier ones did, so a
+/// longer wait means that they are not coming.
+async fn with_final_timeout<T>(last: impl Future<Output = T>) -> Result<T, Failure> {
     let waited = timeout(Duration::from_secs(60), last).await;
     waited.map_err(|_| Failure::error("the last revisions did not arrive within a minute"))
 }
 
-fn tell(here: Revision, there: Revision) {
+fn report_progress(here: Revision, there: Revision) {
     let behind = there.saturating_sub(here);
     complain(&format!("revision {here} of {there}, {behind} behind"));
 }

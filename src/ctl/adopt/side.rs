@@ -1,13 +1,13 @@
 //! The clients of one of the two clusters.
 
-use crate::client::Client;
-use crate::ctl::outcome::{Failure, complain};
-use crate::ctl::session::Session;
-use crate::ctl::session::retry::retry;
+use crate::outcome::{Failure, complain};
+use crate::session::Session;
+use crate::session::retry::retry;
+use quorate_client::Client;
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// Hashing reads the whole store.
+/// The timeout for hash requests. It is long, because hashing reads the whole store.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(1800);
 /// A member that takes longer to respond is skipped.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -15,9 +15,9 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Side {
     pub(super) client: Client,
-    /// Prefers the member that [`writer`](super::writer) has chosen.
+    /// The client for writes. It prefers the member that [`writer`](super::writer) has chosen.
     pub(super) writer: Client,
-    /// For calls that read the whole store.
+    /// A client with a long timeout, for calls that read the whole store.
     pub(super) scanner: Client,
     /// One client per member.
     pub(super) members: Vec<Client>,
@@ -36,7 +36,7 @@ impl Side {
         })
     }
 
-    /// The cluster may still be starting.
+    /// Waits until the cluster responds, because it may still be starting.
     pub(super) async fn wait_until_up(&self) -> Result<(), Failure> {
         let known = match self.client.authenticate().await {
             Err(error) if error.is_passing() => {

@@ -1,36 +1,36 @@
-//! Users and roles of the new cluster: those that the old one has when its clients move.
+//! Gives the new cluster the users and roles that the old one has at the cutover.
 //!
-//! They come with the snapshot that fills the new cluster, and no watch tells of later changes. So where there are any, the
-//! cut-over begins with another snapshot, for nobody else says what a password is known by, and the new cluster is told by the
-//! calls that everybody uses: an etcd understands them too. (The auth revision of the new cluster does not tell whether they are
-//! the same: it counts what is done to make them so.)
+//! They arrive with the snapshot that fills the new cluster, but no watch reports later changes. So if there are any
+//! users or roles, the cutover starts with another snapshot, which is the only source of password hashes. They are
+//! written with the ordinary auth calls, which etcd supports too. The new cluster's auth revision cannot show whether
+//! both match, because it also counts those calls.
 //!
-//! While both clusters ask who calls, the door of the new one stays shut: `root` and the caller are changed, everybody else
-//! is made anew.
+//! If both clusters have authentication enabled, it stays enabled in the new one throughout: `root` and the caller are
+//! updated in place, and all other users are recreated.
 
 use super::fetched::{Fetched, row};
 use super::side::Side;
-use crate::backup::etcd::open;
-use crate::bbolt::{self, Database};
-use crate::client::{Client, ClientError};
-use crate::ctl::outcome::{Failure, complain};
-use crate::ctl::session::Session;
-use crate::ctl::session::retry::{ignore, retry};
-use crate::proto::adoption::{Last, Row};
-use crate::proto::authpb::{Role, User, UserAddOptions};
-use crate::proto::etcdserverpb::{
+use crate::outcome::{Failure, complain};
+use crate::session::Session;
+use crate::session::retry::{ignore, retry};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message;
+use quorate_client::{Client, ClientError};
+use quorate_proto::adoption::{Last, Row};
+use quorate_proto::authpb::{Role, User, UserAddOptions};
+use quorate_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthRoleDeleteRequest,
     AuthRoleGrantPermissionRequest, AuthRoleListRequest, AuthStatusRequest, AuthUserAddRequest,
     AuthUserChangePasswordRequest, AuthUserDeleteRequest, AuthUserGetRequest,
     AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
-use crate::rights::ROOT;
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
-use prost::Message;
+use quorate_store::auth::ROOT;
+use quorate_store::backup::etcd::open;
+use quorate_store::bbolt::{self, Database};
 use tonic::Code;
 
-/// All that a snapshot says of them.
+/// The rows of a snapshot's auth buckets.
 pub(super) fn rows(database: &Database<'_>) -> Result<Last, bbolt::Error> {
     let all = |bucket: &[u8]| {
         let mut found = Vec::new();
@@ -48,7 +48,8 @@ pub(super) fn rows(database: &Database<'_>) -> Result<Last, bbolt::Error> {
     })
 }
 
-/// Whether anybody is asked who it is, and how often that, users and roles have changed.
+/// Whether authentication is enabled, and the auth revision, which counts changes to that setting, to users and to
+/// roles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct State {
     is_enabled: bool,
@@ -56,7 +57,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// `None`: etcd 3.4 does not tell.
+    /// Returns `None` for etcd 3.4, which has no `AuthStatus` call.
     async fn of(client: &Client) -> Result<Option<Self>, Failure> {
         match retry(|| client.auth_status(AuthStatusRequest {})).await {
             Ok(answer) => Ok(Some(Self {
@@ -78,11 +79,12 @@ impl State {
     }
 }
 
-/// What the new cluster has of the old one's users and roles.
-pub(super) struct Taken(Option<State>);
+/// The old cluster's auth state at the time its users and roles were copied.
+pub(super) struct CopiedAuth(Option<State>);
 
-impl Taken {
-    /// Has the new cluster get those of now. `filled`: what it was filled with just now.
+impl CopiedAuth {
+    /// Copies the current users and roles to the new cluster. `filled` is the state that this run has just imported, if
+    /// any.
     pub(super) async fn over(
         from: &Session,
         old: &Side,
@@ -114,7 +116,7 @@ impl Taken {
         wanted
             .apply(&new.client, here, &caller, &placeholder)
             .await?;
-        // By the password of now.
+        // Check that the caller can still log in with the copied password.
         if let Err(error) = State::of(&new.client).await {
             return Err(Failure {
                 text: format!(
@@ -128,7 +130,7 @@ impl Taken {
         Ok(Self(there.and(Some(wanted.state))))
     }
 
-    /// Refuses if there are others by now.
+    /// Fails if the old cluster's users or roles have changed since they were copied.
     pub(super) async fn check(&self, old: &Client) -> Result<(), Failure> {
         match State::of(old).await? == self.0 {
             true => Ok(()),
@@ -140,14 +142,15 @@ impl Taken {
     }
 }
 
-/// Following can last for days before the cutover needs the caller's rights.
+/// Warns now if the caller lacks the permissions for the cutover, because replication can run for days before they are
+/// needed.
 pub(super) async fn warn_if_cut_over_would_fail(
     old: &Side,
     to: &Session,
     new: &Side,
 ) -> Result<(), Failure> {
     let is_enabled = |state: State| state.is_enabled;
-    // An etcd may refuse to tell a caller who isn't root.
+    // etcd can refuse this call if the caller isn't root.
     let (there, here) = (State::of(&old.client).await, State::of(&new.client).await);
     if there.is_ok_and(|state| !state.is_none_or(is_enabled))
         || here.is_ok_and(|state| !state.is_some_and(is_enabled))
@@ -181,7 +184,7 @@ async fn has_no_users_or_roles(client: &Client) -> Result<bool, ClientError> {
     Ok(users.users.is_empty() && roles.roles.is_empty())
 }
 
-/// What the old cluster has.
+/// The old cluster's users, roles and auth state.
 struct Wanted {
     state: State,
     users: Vec<(String, User)>,
@@ -205,8 +208,8 @@ impl Wanted {
         })
     }
 
-    /// Gives the new cluster, whose state is `now`, these users and roles. `caller` must have the root role there.
-    /// Users are created with the password `placeholder`, and then get their own.
+    /// Writes these users and roles to the new cluster, whose current auth state is `now`. `caller` must have the root
+    /// role there. Each user is created with the password `placeholder`, which is then replaced by the user's real one.
     async fn apply(
         &self,
         new: &Client,
@@ -230,12 +233,12 @@ impl Wanted {
                 ignore(deleted, "not found")?;
             }
         }
-        // The caller comes last, because changing a password invalidates its tokens.
+        // Update the calling user last, because changing its password invalidates the token that these calls use.
         let mut users: Vec<_> = self.users.iter().collect();
         users.sort_by_key(|(name, _)| (stays(name), name == caller));
         for (name, user) in users {
             match stays(name) {
-                true => take_other_roles(new, name, user).await?,
+                true => revoke_other_roles(new, name, user).await?,
                 false => add(new, name, user, placeholder).await?,
             }
             grant_roles_and_password(new, name, user).await?;
@@ -296,7 +299,7 @@ async fn add(new: &Client, name: &str, user: &User, placeholder: &str) -> Result
     Ok(ignore(added, "already exists")?)
 }
 
-async fn take_other_roles(new: &Client, name: &str, user: &User) -> Result<(), Failure> {
+async fn revoke_other_roles(new: &Client, name: &str, user: &User) -> Result<(), Failure> {
     let request = AuthUserGetRequest {
         name: name.to_owned(),
     };

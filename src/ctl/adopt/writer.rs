@@ -3,17 +3,17 @@
 //! Transactions that go through different members overtake each other, and then have to be repeated one by one.
 
 use super::side::Side;
-use crate::client::ClientError;
-use crate::ctl::session::retry::retry;
-use crate::proto::etcdserverpb::{StatusRequest, TxnRequest, TxnResponse};
+use crate::session::retry::retry;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_client::ClientError;
+use quorate_proto::etcdserverpb::{StatusRequest, TxnRequest, TxnResponse};
 use std::convert::Infallible;
 use std::time::Duration;
 
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// If the chosen member fails, tries all of them in turn.
+/// Sends a transaction to the chosen member. If that fails, tries all members in turn.
 pub(super) async fn send(new: &Side, request: &TxnRequest) -> Result<TxnResponse, ClientError> {
     match new.writer.txn(request.clone()).await {
         Err(error) if error.is_passing() => retry(|| new.client.txn(request.clone())).await,
@@ -40,7 +40,8 @@ pub(super) async fn choose_member(new: &Side) {
     new.writer.prefer(followers.into_iter().min().unwrap_or(0));
 }
 
-/// Runs beside the transactions, so that a silent member doesn't delay them.
+/// Periodically chooses the member to write through, preferring the leader. This runs concurrently with the
+/// transactions, so that an unresponsive member doesn't delay them.
 pub(super) async fn track_leader(new: &Side) -> Infallible {
     loop {
         tokio::time::sleep(LEADER_CHECK_INTERVAL).await;

@@ -1,27 +1,81 @@
 //! Finds out how the API server on this node reaches its etcd.
 
 use super::options::Sources;
-use crate::config::inside_quotes;
-use crate::ctl::go;
-use crate::ctl::options::Global;
-use crate::ctl::outcome::Failure;
-use crate::env::{Env, settings_file};
+use super::text::{note, shell_word};
+use super::unread::Unread;
+use crate::go;
 use crate::kubernetes::encryption::Keys;
-use std::collections::BTreeMap;
+use crate::options::Global;
+use crate::outcome::Failure;
+use quorate_base::config::inside_quotes;
+use quorate_base::env::{Env, settings_file};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 const KUBEADM_MANIFEST: &str = "/etc/kubernetes/manifests/kube-apiserver.yaml";
 const CERTIFICATE_FLAGS: [&str; 3] = ["etcd-cafile", "etcd-certfile", "etcd-keyfile"];
 const ENCRYPTION_FLAG: &str = "encryption-provider-config";
+const OPENSHIFT_PREFIX: &str = "/kubernetes.io/";
 
-/// What it takes to understand the stored keys and values.
+/// The settings needed to decode the stored keys and values.
 pub(super) struct Access {
-    /// Ends in a slash.
+    /// The API server's key prefix, ending in a slash.
     pub(super) prefix: String,
+    /// Whether the prefix is more than a guess.
+    is_prefix_known: bool,
+    /// What to add to an error if a source has no namespace under the prefix.
+    pub(super) prefix_advice: Option<String>,
     pub(super) keys: Keys,
+    /// Why the node's encryption keys are missing. That matters only if an object needs one.
+    pub(super) keys_failure: Option<String>,
+    pub(super) unread: Unread,
     /// The distribution whose certificates are used, if any.
     pub(super) distribution: Option<&'static str>,
+}
+
+impl Default for Access {
+    fn default() -> Self {
+        Self {
+            prefix: "/registry/".to_owned(),
+            is_prefix_known: false,
+            prefix_advice: None,
+            keys: Keys::default(),
+            keys_failure: None,
+            unread: Unread::default(),
+            distribution: None,
+        }
+    }
+}
+
+impl Access {
+    /// Checks the prefix against those under which a source has namespaces, as every cluster does. The first source
+    /// corrects a wrong guess, if it holds only one cluster.
+    pub(super) fn check_prefix(&mut self, found: &BTreeSet<String>) {
+        let is_guess = !std::mem::replace(&mut self.is_prefix_known, true);
+        let word = |prefix: &String| match prefix.trim_end_matches('/') {
+            "" => "/".to_owned(),
+            path => shell_word(path),
+        };
+        let words: Vec<_> = found.iter().map(word).collect();
+        let advice = match (found.first(), &words[..]) {
+            _ if found.contains(&self.prefix) => return,
+            (Some(only), [shown]) if is_guess => {
+                note(&format!("Using --etcd-prefix {shown}."));
+                if only == OPENSHIFT_PREFIX {
+                    note(
+                        "! OpenShift's own kinds, such as Routes, are under /openshift.io, and aren't read.",
+                    );
+                }
+                self.prefix.clone_from(only);
+                return;
+            }
+            (None, _) => "Check --etcd-prefix".to_owned(),
+            _ => format!("Try --etcd-prefix {}", words.join(" or ")),
+        };
+        let prefix = word(&self.prefix);
+        self.prefix_advice = Some(format!("There are no namespaces under {prefix}. {advice}"));
+    }
 }
 
 /// An API server's flags, without their dashes.
@@ -35,10 +89,14 @@ pub(super) fn find(global: &mut Global, sources: &Sources, env: &Env) -> Result<
     let needs_certificates = sources.is_live()
         && files.into_iter().all(Option::is_none)
         && (global.has_default_endpoint() || global.endpoints.iter().any(is_secure));
+    let mut access = Access::default();
     let (distribution, flags) = match api_server(root, env) {
         Ok(found) => found.unzip(),
         Err(error) if needs_certificates => return Err(error),
-        Err(_) => (None, None),
+        Err(error) => {
+            access.keys_failure = Some(error.text);
+            (None, None)
+        }
     };
     let flags = flags.unwrap_or_default();
     let file = |flag| flags.get(flag).map(|path| below(root, path));
@@ -51,20 +109,20 @@ pub(super) fn find(global: &mut Global, sources: &Sources, env: &Env) -> Result<
             global.endpoints = servers.split(',').map(str::to_owned).collect();
         }
     }
-    let keys = match &sources.encryption_provider_config {
-        Some(path) => read_keys(path)?,
-        // Each object that needs a missing key says so.
-        None => file(ENCRYPTION_FLAG)
-            .and_then(|path| read_keys(&path).ok())
-            .unwrap_or_default(),
-    };
-    let prefix = sources.etcd_prefix.as_ref().or(flags.get("etcd-prefix"));
-    let prefix = prefix.map_or("registry", |prefix| prefix.trim_matches('/'));
-    Ok(Access {
-        prefix: format!("/{prefix}/").replace("//", "/"),
-        keys,
-        distribution: distribution.filter(|_| needs_certificates),
-    })
+    if let Some(path) = &sources.encryption_provider_config {
+        (access.keys, access.keys_failure) = (read_keys(path)?, None);
+    } else if let Some(path) = file(ENCRYPTION_FLAG) {
+        match read_keys(&path) {
+            Ok(keys) => access.keys = keys,
+            Err(error) => access.keys_failure = Some(error.text),
+        }
+    }
+    if let Some(prefix) = sources.etcd_prefix.as_ref().or(flags.get("etcd-prefix")) {
+        access.prefix = format!("/{}/", prefix.trim_matches('/')).replace("//", "/");
+        access.is_prefix_known = true;
+    }
+    access.distribution = distribution.filter(|_| needs_certificates);
+    Ok(access)
 }
 
 fn read_keys(path: &Path) -> Result<Keys, Failure> {
@@ -91,20 +149,20 @@ fn api_server(root: &Path, env: &Env) -> Result<Option<(&'static str, Flags)>, F
             Some(encryption),
         )
     };
-    // People move the manifest away to stop the API server.
-    let kubeadm = [
-        "etcd/ca.crt",
-        "apiserver-etcd-client.crt",
-        "apiserver-etcd-client.key",
-    ];
-    let kubeadm = (
-        kubeadm.map(|file| format!("/etc/kubernetes/pki/{file}")),
-        None,
-    );
+    // Fall back to kubeadm's default paths, because operators move the API server's manifest away to stop it.
+    let pki = |directory: &str| {
+        let files = [
+            "etcd/ca.crt",
+            "apiserver-etcd-client.crt",
+            "apiserver-etcd-client.key",
+        ];
+        (files.map(|file| format!("{directory}/pki/{file}")), None)
+    };
     for (name, (files, encryption)) in [
-        ("kubeadm", kubeadm),
+        ("kubeadm", pki("/etc/kubernetes")),
         ("k3s", rancher("k3s")),
         ("RKE2", rancher("rke2")),
+        ("k0s", pki("/var/lib/k0s")),
     ] {
         let key = below(root, &files[2]);
         match env.disk.open_to_read(&key) {
@@ -114,13 +172,15 @@ fn api_server(root: &Path, env: &Env) -> Result<Option<(&'static str, Flags)>, F
         }
         let mut flags =
             Flags::from_iter(CERTIFICATE_FLAGS.map(str::to_owned).into_iter().zip(files));
+        // k3s writes this file only if it encrypts.
+        let encryption = encryption.filter(|path| settings_file::exists(&below(root, path)));
         flags.extend(encryption.map(|path| (ENCRYPTION_FLAG.to_owned(), path)));
         return Ok(Some((name, flags)));
     }
     Ok(None)
 }
 
-/// The flags in a pod's manifest, as kubeadm writes them: one list item for each.
+/// Extracts the command-line flags from a pod's manifest. It expects one list item per flag, as kubeadm writes them.
 fn flags_in(manifest: &str) -> Flags {
     let flag = |line: &str| {
         let item = line.split(" #").next()?.trim().strip_prefix('-')?.trim();

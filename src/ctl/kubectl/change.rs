@@ -9,8 +9,8 @@ use crate::kubernetes::difference::{self, Difference, Path, Step};
 use crate::kubernetes::managers::{self, Author};
 use crate::kubernetes::stored::Unreadable;
 use crate::kubernetes::{Location, Object, manifest};
-use crate::types::Revision;
 use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_base::types::Revision;
 use serde_json::Value;
 
 pub(super) struct Change {
@@ -24,7 +24,7 @@ pub(super) enum What {
     Created,
     DeletionRequested,
     Deleted,
-    /// The UID changed in a gap.
+    /// The object's UID changed during a gap in the history, so it was deleted and created again.
     Recreated,
     Unreadable(Unreadable),
     Field(Field),
@@ -32,7 +32,7 @@ pub(super) enum What {
 
 pub(super) struct Field {
     pub(super) difference: Difference,
-    /// Whether its values must not be shown.
+    /// Whether the field's values are secret and must not be shown.
     pub(super) is_secret: bool,
 }
 
@@ -49,7 +49,9 @@ impl What {
             Self::DeletionRequested => "deletion requested".to_owned(),
             Self::Deleted => "deleted".to_owned(),
             Self::Recreated => "deleted and created again".to_owned(),
-            Self::Unreadable(why) => printable(&format!("written, but {why}")),
+            Self::Unreadable(why) => {
+                printable(&format!("written, but one of the two versions is {why}"))
+            }
             Self::Field(field) => format!("{} {}", field.short_path(), field.summary()),
         }
     }
@@ -60,7 +62,7 @@ impl Field {
         Path(&self.difference.path).to_string()
     }
 
-    /// The path from its last list on, which is enough to recognize it.
+    /// The end of the field's path, starting at the last list in it. That is enough to recognize the field.
     fn short_path(&self) -> String {
         let path = &self.difference.path;
         let last_item = path.iter().rposition(|it| matches!(it, Step::Item(_)));
@@ -149,6 +151,9 @@ pub(super) fn of(
         let (revision, new) = (version.revision, history.decode(location, version));
         let is_one_write = timeline.is_continuous(revision);
         for what in compare(old.as_ref(), new.as_ref(), options) {
+            if let What::Unreadable(why) = &what {
+                history.mark_incomplete(location, why);
+            }
             let author = match (&what, &old, &new) {
                 (What::Created, _, Some(Ok(new))) => managers::creator(new),
                 (What::Field(field), Some(Ok(old)), Some(Ok(new))) => {
@@ -159,6 +164,9 @@ pub(super) fn of(
             let (manager, time) = author
                 .map(|Author { manager, unix_ms }| (manager, unix_ms))
                 .unzip();
+            // The author may well be recorded, in the part that can't be read.
+            let is_hidden = matches!(what, What::Unreadable(_)) || matches!(new, Some(Err(_)));
+            let manager = manager.or_else(|| is_hidden.then(|| "(unknown)".to_owned()));
             let when = time
                 .flatten()
                 .map_or_else(|| timeline.clock.written(revision), When::About);

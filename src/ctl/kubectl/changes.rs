@@ -3,26 +3,22 @@
 use super::change::{self, Change, What};
 use super::clock::When;
 use super::options::Changes;
+use super::target::{self, Target};
 use super::text::{arguments, note, table};
 use super::timeline::Timeline;
-use super::{consumers, patterns, target};
-use crate::ctl::outcome::Failure;
-use crate::kubernetes::{Location, Selection};
+use super::{Answer, consumers, patterns};
+use crate::kubernetes::Location;
+use crate::outcome::Failure;
 
-pub(super) async fn run(timeline: &Timeline<'_>, options: &Changes) -> Result<String, Failure> {
+pub(super) async fn run(timeline: &Timeline<'_>, options: &Changes) -> Result<Answer, Failure> {
     let period = &options.period;
-    let selection = target::select(timeline, &period.objects).await?;
+    let target = target::select(timeline, &period.objects).await?;
     let (from, to) = timeline.period(period)?;
-    let span = timeline.span_text(from, to);
-    let history = timeline.history(&selection, from, to).await?;
-    if history.locations().next().is_none() {
-        return Err(target::not_found(&selection, &span));
-    }
+    let history = target.history(timeline, from, to).await?;
+    let found = target.during(timeline, &history, (from, to)).await?;
+    let failure = target.missing_names(timeline, &found).await;
     let mut changes = Vec::new();
-    for location in history
-        .locations()
-        .filter(|it| target::is_shown(&selection, it))
-    {
+    for location in found {
         let own = change::of(timeline, &history, location, from, period);
         changes.extend(own.into_iter().map(|change| (location, change)));
     }
@@ -32,44 +28,42 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Changes) -> Result<St
         change.when = change.when.following(previous);
         previous = change.when;
     }
-    if changes.is_empty() {
-        note(&format!("No changes {span}."));
-        return Ok(String::new());
-    }
-    if options.count {
-        return Ok(patterns::counts(&selection, &changes));
-    }
-    if options.fights {
-        return Ok(patterns::fights(&selection, &changes));
-    }
-    let mut output = list(timeline, &selection, &changes);
-    if let Some((location, last)) = changes.last().filter(|_| target::is_single(&selection)) {
-        output += &consumers::outdated(timeline, location, last.revision).await?;
-        output += &way_back(timeline, location, last).unwrap_or_default();
-    }
-    Ok(output)
+    let text = match changes.last() {
+        None => {
+            note(&format!("No changes {}.", timeline.span_text(from, to)));
+            String::new()
+        }
+        Some(_) if options.count => patterns::counts(&target, &changes),
+        Some(_) if options.fights => patterns::fights(&target, &changes),
+        Some((location, last)) => {
+            let mut text = list(timeline, &target, &changes);
+            if target.is_single() {
+                text += &consumers::outdated(timeline, location, last.revision).await?;
+                text += &way_back(timeline, location, last).unwrap_or_default();
+            }
+            text
+        }
+    };
+    Ok(Answer { text, failure })
 }
 
-fn list(timeline: &Timeline<'_>, selection: &Selection, changes: &[(&Location, Change)]) -> String {
+fn list(timeline: &Timeline<'_>, target: &Target, changes: &[(&Location, Change)]) -> String {
     let row = |(location, change): &(&Location, Change)| {
         [
             timeline.clock.text(change.when),
             change.revision.to_string(),
-            target::label(selection, location),
+            target.label(location),
             change.what.text(),
             change.by(),
         ]
     };
-    let object = if target::is_single(selection) {
-        ""
-    } else {
-        "OBJECT"
-    };
+    let object = target.header();
     let rows: Vec<_> = changes.iter().map(row).collect();
     table(["TIME", "REVISION", object, "CHANGE", "BY"], &rows).concat()
 }
 
-/// The command that undoes the last change.
+/// The command that leads back to before the last change. It is always `restore`, because piping an object into kubectl
+/// would overwrite its last-applied annotation and its field manager.
 fn way_back(timeline: &Timeline<'_>, location: &Location, last: &Change) -> Option<String> {
     let secrets = if location.folder == "secrets" {
         " --show-secrets"
@@ -85,10 +79,8 @@ fn way_back(timeline: &Timeline<'_>, location: &Location, last: &Change) -> Opti
         }
         What::Recreated | What::Field(_) => {
             let before = timeline.available(last.revision - 1)?;
-            let command = timeline.command(&format!("get {object} --at {before} -o yaml"));
-            Some(format!(
-                "To undo the last change: {command} | kubectl replace -f -\n"
-            ))
+            let command = timeline.command(&format!("restore {object} --at {before}"));
+            Some(format!("To undo the last change: {command}\n"))
         }
     }
 }

@@ -1,15 +1,20 @@
-//! When revisions were written.
+//! Estimates when each revision was written.
 //!
-//! etcd records no times. But the control plane renews its leases every two seconds, and each renewal stores the time.
+//! etcd records no times. But the Kubernetes control plane renews its Lease objects every two seconds, and each renewal
+//! stores the current time.
 
-use crate::proto::quorate::Note;
-use crate::types::Revision;
+use crate::options::moment::Time;
 use chrono::{DateTime, Local};
+use quorate_base::types::Revision;
+use quorate_proto::quorate::Note;
 
-/// Without a note for this long, a time is only a lower bound. An API server alone renews its lease every ten seconds.
+/// If two time samples are further apart than this, a time between them is known only as a lower bound. Even an API
+/// server that runs alone renews its lease every ten seconds.
 const GAP_MS: u64 = 15_000;
+/// A time of day up to this long before the start of the history can be meant for the previous evening.
+const EVENING_MS: u64 = 3 * 60 * 60 * 1000;
 
-/// Each note says that no later revision existed at its time. Both numbers ascend.
+/// Time samples, in ascending order of both revision and time. Each says that no later revision existed at its time.
 #[derive(Default)]
 pub(super) struct Clock {
     notes: Vec<Note>,
@@ -24,7 +29,8 @@ pub(super) enum When {
 }
 
 impl When {
-    /// A lease's time can be a little earlier than the one that a manager recorded for the revision before.
+    /// Keeps consecutive times from going backward. A time taken from a lease can be slightly earlier than the time
+    /// that `managedFields` has for the previous revision.
     pub(super) fn following(self, previous: Self) -> Self {
         match (self, previous) {
             (Self::About(own), Self::About(other)) if own.abs_diff(other) <= GAP_MS => {
@@ -43,24 +49,38 @@ impl When {
 }
 
 impl Clock {
-    /// Notes must come in the order of their revisions. The machines that renew the leases can disagree about the time.
+    /// Adds a time sample. Samples must be added in revision order. Their times can be out of order, because the
+    /// machines that renew the leases have different clocks.
     pub(super) fn add(&mut self, revision: Revision, unix_ms: u64) {
         let unix_ms = unix_ms.max(self.end().unwrap_or(0));
         self.notes.push(Note { revision, unix_ms });
     }
 
-    /// Relative times count back from here.
+    /// The time at which the history ends. Relative times such as `10m` count back from it.
     pub(super) fn end(&self) -> Option<u64> {
         self.notes.last().map(|note| note.unix_ms)
     }
 
-    /// The newest revision that is certain to be no later than a time.
+    /// Whether a time of day is meant for after the end of the history. It normally means its last occurrence, but for a
+    /// snapshot that covers 08:50 to 08:59, `09:30` is not the previous day.
+    pub(super) fn means_next(&self, time: Time) -> bool {
+        let (Some(first), Some(end)) = (self.notes.first(), self.end()) else {
+            return false;
+        };
+        let too_early = first.unix_ms.saturating_sub(time.unix_ms(end));
+        time.next_after(end).is_some_and(|next| {
+            let is_same_day = local(next).date_naive() == local(end).date_naive();
+            next.saturating_sub(end) < too_early || is_same_day && too_early > EVENING_MS
+        })
+    }
+
+    /// The newest revision that is known to have been written by `unix_ms`.
     pub(super) fn revision_at(&self, unix_ms: u64) -> Option<Revision> {
         let after = self.notes.partition_point(|note| note.unix_ms <= unix_ms);
         Some(self.notes[after.checked_sub(1)?].revision)
     }
 
-    /// When a revision was the newest.
+    /// The time at which `revision` was the current revision.
     pub(super) fn time_of(&self, revision: Revision) -> When {
         let next = self.notes.partition_point(|note| note.revision < revision);
         match (self.notes[..next].last(), self.notes.get(next)) {
@@ -98,4 +118,28 @@ impl Clock {
 pub(super) fn local(unix_ms: u64) -> DateTime<Local> {
     let time = DateTime::from_timestamp_millis(unix_ms.cast_signed());
     time.unwrap_or_default().into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::options::Moment;
+
+    #[test]
+    fn a_time_of_day_outside_a_snapshot_belongs_to_the_nearer_day() {
+        let means_next = |start: &str, end: &str, typed: &str| {
+            let mut clock = Clock::default();
+            for (revision, time) in [(1, start), (2, end)] {
+                let time = DateTime::parse_from_rfc3339(&format!("2025-12-{time}:00Z")).unwrap();
+                clock.add(revision, time.timestamp_millis().cast_unsigned());
+            }
+            matches!(typed.parse(), Ok(Moment::Time(time)) if clock.means_next(time))
+        };
+        assert!(means_next("19T08:50", "19T08:59", "09:30 UTC"));
+        assert!(means_next("19T23:40", "19T23:50", "00:10 UTC"));
+        assert!(!means_next("19T08:50", "19T08:59", "08:30 UTC"));
+        assert!(!means_next("19T00:10", "19T00:20", "23:00 UTC"));
+        assert!(!means_next("18T08:50", "19T08:59", "09:30 UTC"));
+        assert!(!means_next("19T08:50", "19T08:59", "yesterday 09:30 UTC"));
+    }
 }

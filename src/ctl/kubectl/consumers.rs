@@ -1,21 +1,24 @@
-//! Pods that were started before their ConfigMap or Secret changed. Many programs read those only once.
+//! The workloads that use a ConfigMap, a Secret or a claim.
 
 use super::clock::When;
-use super::text::printable;
+use super::manifests;
+use super::plan::{Plan, Stage};
+use super::text::{arguments, printable, shell_word};
 use super::timeline::Timeline;
-use crate::ctl::outcome::Failure;
-use crate::kubernetes::{Location, Object, Selection, manifest, object, resource};
-use crate::types::Revision;
-use serde_json::Value;
+use crate::kubernetes::{Location, Object, Selection, managers, manifest, object, resource};
+use crate::outcome::Failure;
+use quorate_base::types::Revision;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 
-/// A line for each workload that uses the object, and has a pod from before `revision`.
+/// Returns one output line for each workload that uses the object and has a pod that was created before `revision`.
+/// Many programs read a ConfigMap or Secret only once.
 pub(super) async fn outdated(
     timeline: &Timeline<'_>,
     used: &Location,
     revision: Revision,
 ) -> Result<String, Failure> {
-    // The fields of a pod that refer to one: volumes, projections, `env` and `envFrom`.
+    // The pod fields that can refer to a ConfigMap or Secret: volumes, projections, `env` and `envFrom`.
     let references = match used.folder.as_str() {
         "secrets" => ["secret", "secretKeyRef", "secretRef"],
         "configmaps" => ["configMap", "configMapKeyRef", "configMapRef"],
@@ -26,7 +29,11 @@ pub(super) async fn outdated(
     let pods = timeline.history_since(&pods, before).await?;
     let mut workloads = BTreeMap::new();
     for location in pods.locations() {
-        if let (Some(Ok(then)), Some(pod)) = (pods.at(location, before), pods.latest(location))
+        let versions = (pods.at(location, before), pods.current(location));
+        if let (Some(Err(why)), Some(_)) | (Some(_), Some(Err(why))) = &versions {
+            pods.mark_incomplete(location, why);
+        }
+        if let (Some(Ok(then)), Some(Ok(pod))) = versions
             && then.uid() == pod.uid()
             && !manifest::is_finished(&pod)
             && refers(&pod.0["spec"], &references, &used.name)
@@ -68,5 +75,106 @@ fn workload(location: &Location, pod: &Object) -> String {
     match name.strip_suffix(&hash) {
         Some(deployment) if kind == "ReplicaSet" => format!("deploy/{deployment}"),
         _ => format!("{}/{name}", kind.to_lowercase()),
+    }
+}
+
+/// Adds the commands that stop the pods of these claims, and start them again after the apply. A claim's deletion waits for
+/// its pods, and a StatefulSet would replace the claim at once.
+pub(super) async fn stop(
+    timeline: &Timeline<'_>,
+    plan: &mut Plan,
+    claims: &[&Location],
+) -> Result<(), Failure> {
+    let mut namespaces = BTreeMap::<_, Vec<_>>::new();
+    for claim in claims {
+        namespaces
+            .entry(claim.namespace.as_str())
+            .or_default()
+            .push(*claim);
+    }
+    for (namespace, claims) in namespaces {
+        let mut stopped = Vec::new();
+        for folder in ["deployments", "statefulsets", "pods"] {
+            let selection = Selection::folder(folder).within(namespace);
+            let history = timeline
+                .history_since(&selection, timeline.newest())
+                .await?;
+            for location in history.locations() {
+                let object = match history.current(location) {
+                    Some(Ok(object)) if !object.is_terminating() => object,
+                    Some(Err(why)) => {
+                        history.mark_incomplete(location, &why);
+                        continue;
+                    }
+                    _ => continue,
+                };
+                let Some(claim) = claims.iter().find(|it| uses(&object, &it.name)) else {
+                    continue;
+                };
+                if folder != "pods" {
+                    stopped.push(resource::short(location).replace("sts/", "statefulset/"));
+                    scale_down(plan, location, &object);
+                    continue;
+                }
+                let user = workload(location, &object);
+                if !stopped.contains(&user) {
+                    plan.warn(
+                        claim,
+                        &format!("can't be deleted while {user} uses it, so stop that first."),
+                    );
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether a pod, or the pods of a workload, use a claim.
+fn uses(object: &Object, claim: &str) -> bool {
+    let volumes = object.items("/spec/volumes").iter();
+    let mut volumes = volumes.chain(object.items("/spec/template/spec/volumes"));
+    let is_made_from = |template: &Value| {
+        let template = template["metadata"]["name"].as_str().unwrap_or_default();
+        let ordinal = claim.strip_prefix(&format!("{template}-{}-", object.text("/metadata/name")));
+        ordinal.is_some_and(|it| it.parse::<u32>().is_ok())
+    };
+    volumes.any(|it| it["persistentVolumeClaim"]["claimName"] == claim)
+        || object
+            .items("/spec/volumeClaimTemplates")
+            .iter()
+            .any(is_made_from)
+}
+
+fn scale_down(plan: &mut Plan, location: &Location, workload: &Object) {
+    let replicas = workload.0["spec"]["replicas"].as_u64().unwrap_or(1);
+    if replicas == 0 {
+        return;
+    }
+    if workload.owners().any(|it| it.is_controller) {
+        plan.warn(
+            location,
+            "has a controller that may scale it up again, so pause that first.",
+        );
+    }
+    let object = arguments(location);
+    let scale = |replicas: u64, policy: &str| {
+        match workload.text("/spec/persistentVolumeClaimRetentionPolicy/whenScaled") {
+            // Scaling such a StatefulSet down would delete all of its claims.
+            "Delete" => {
+                let spec = json!({"replicas": replicas, "persistentVolumeClaimRetentionPolicy": {"whenScaled": policy}});
+                format!(
+                    "kubectl patch {object} -p {}",
+                    shell_word(&json!({"spec": spec}).to_string())
+                )
+            }
+            _ => format!("kubectl scale {object} --replicas={replicas}"),
+        }
+    };
+    plan.run(Stage::Stop, scale(0, "Retain"));
+    // The apply starts a workload that is among the manifests.
+    if !plan.objects.contains_key(location) {
+        plan.run(Stage::Start, scale(replicas, "Delete"));
+        let entries = managers::of(workload, &manifest::of(workload.clone()));
+        manifests::give_back(plan, location, &entries);
     }
 }

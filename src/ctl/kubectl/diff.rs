@@ -4,36 +4,32 @@ use super::change::{self, Change, Field, What};
 use super::clock::When;
 use super::history::Decoded;
 use super::options::Period;
-use super::target;
 use super::text::{VALUE_CHARS_MAX, note, printable, table, whole};
 use super::timeline::Timeline;
-use crate::ctl::outcome::Failure;
+use super::{Answer, target};
 use crate::kubernetes::difference::{Path, Step};
 use crate::kubernetes::yaml;
+use crate::outcome::Failure;
 use serde_json::Value;
 use similar::{Algorithm, ChangeTag, capture_diff_slices_deadline, group_diff_ops};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Unchanged lines around a changed one.
+/// The number of unchanged lines to show around a changed line.
 const CONTEXT_LINES: usize = 2;
-/// After this long, a comparison of lines settles for a longer result.
+/// The time limit for a line diff. After it, the algorithm returns a diff that may not be minimal.
 const LINES_TIME_MAX: Duration = Duration::from_secs(1);
 
-pub(super) async fn run(timeline: &Timeline<'_>, options: &Period) -> Result<String, Failure> {
-    let selection = target::select(timeline, &options.objects).await?;
+pub(super) async fn run(timeline: &Timeline<'_>, options: &Period) -> Result<Answer, Failure> {
+    let target = target::select(timeline, &options.objects).await?;
     let (from, to) = timeline.period(options)?;
     let span = timeline.span_text(from, to);
-    let history = timeline.history(&selection, from, to).await?;
-    if history.locations().next().is_none() {
-        return Err(target::not_found(&selection, &span));
-    }
+    let history = target.history(timeline, from, to).await?;
+    let found = target.during(timeline, &history, (from, to)).await?;
+    let failure = target.missing_names(timeline, &found).await;
     let (mut rows, mut details) = (Vec::new(), vec![String::new()]);
-    for location in history
-        .locations()
-        .filter(|it| target::is_shown(&selection, it))
-    {
+    for location in found {
         let value = |revision| history.version_at(location, revision).map(|it| &it.value);
         if value(from) == value(to) {
             continue;
@@ -42,7 +38,7 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Period) -> Result<Str
         let differences = change::compare(old.as_ref(), new.as_ref(), options);
         let changes = change::of(timeline, &history, location, from, options);
         let by_subject: BTreeMap<_, _> = changes.iter().map(|it| (subject(&it.what), it)).collect();
-        let label = target::label(&selection, location);
+        let label = target.label(location);
         for what in &differences {
             let last = by_subject.get(&subject(what)).copied();
             let last = last.or_else(|| changes.iter().rfind(|it| overlaps(&it.what, what)));
@@ -76,20 +72,14 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Period) -> Result<Str
     }
     if rows.is_empty() {
         note(&format!("Unchanged {span}."));
-        return Ok(String::new());
+        let text = String::new();
+        return Ok(Answer { text, failure });
     }
     note(&format!("Differences {span}:"));
-    let object = if target::is_single(&selection) {
-        ""
-    } else {
-        "OBJECT"
-    };
-    let lines = table(["TIME", object, "FIELD", "CHANGE", "BY"], &rows);
-    Ok(lines
-        .into_iter()
-        .zip(details)
-        .map(|(line, below)| line + &below)
-        .collect())
+    let lines = table(["TIME", target.header(), "FIELD", "CHANGE", "BY"], &rows);
+    let lines = lines.into_iter().zip(details);
+    let text = lines.map(|(line, below)| line + &below).collect();
+    Ok(Answer { text, failure })
 }
 
 fn subject(what: &What) -> String {
@@ -99,7 +89,8 @@ fn subject(what: &What) -> String {
     }
 }
 
-/// Whether a change can be part of a difference, such as an edit of a container that was added earlier.
+/// Whether `change` could have contributed to `difference`. For example, editing a container contributes to the
+/// difference that shows the container as added.
 fn overlaps(change: &What, difference: &What) -> bool {
     match (change, difference) {
         (What::Field(one), What::Field(other)) => {
@@ -127,7 +118,7 @@ fn unchanged_secrets<'o>(
     })
 }
 
-/// The cell of the table, and the lines below it for values that don't fit there.
+/// Returns the field's table cell, and extra lines to print below its row for values that don't fit in the cell.
 fn describe(field: &Field) -> (String, String) {
     let values = [&field.difference.old, &field.difference.new];
     let is_long = |value: &&Value| {

@@ -1,24 +1,22 @@
 //! A snapshot file. One pass finds where each version is, and values are read only when they are needed.
 
+use super::access::Access;
 use super::history::{Version, Versions};
-use crate::backup::etcd::contents::Contents;
-use crate::backup::etcd::row::{self, Record};
-use crate::backup::etcd::{self, EtcdError};
-use crate::ctl::outcome::Failure;
-use crate::env::{DiskFile, Env};
-use crate::kubernetes::{Location, Selection};
-use crate::proto::mvccpb::KeyValue;
-use crate::start::restore::open_as_etcd;
-use crate::types::Revision;
-use anyhow::{Context, ensure};
+use super::unpack;
+use crate::kubernetes::{Location, Selection, location};
+use crate::outcome::Failure;
+use anyhow::Context;
 use bytes::Bytes;
 use prost::Message;
+use quorate_base::env::{DiskFile, Env};
+use quorate_base::types::Revision;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_store::backup::etcd::contents::Contents;
+use quorate_store::backup::etcd::row::{self, EtcdRecord};
+use quorate_store::backup::etcd::{self, EtcdError};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::path::Path;
-
-/// How gzip, zip, xz and zstd files begin. k3s and RKE2 can compress their snapshots.
-const COMPRESSED: [&[u8]; 4] = [b"\x1f\x8b", b"PK\x03\x04", b"\xfd7zX", b"\x28\xb5\x2f\xfd"];
 
 pub(super) struct SnapshotFile {
     file: Box<dyn DiskFile>,
@@ -27,50 +25,47 @@ pub(super) struct SnapshotFile {
 
 struct Row {
     revision: Revision,
-    /// The offset and length of its `KeyValue`. `None` for a deletion.
+    /// The offset and length of this version's `KeyValue` in the file, or `None` for a deletion.
     place: Option<(u64, usize)>,
 }
 
 impl SnapshotFile {
-    /// Also returns the revisions that the file has.
+    /// Opens and indexes a snapshot file. Also returns the range of revisions that it contains.
     pub(super) fn open(
         path: &Path,
-        prefix: &str,
+        access: &mut Access,
         env: &Env,
     ) -> Result<(Self, RangeInclusive<Revision>), Failure> {
-        let open = || {
-            let file = open_as_etcd(path, &env.disk)?;
-            let start = file.read_vec_at(4, 0).unwrap_or_default();
-            ensure!(
-                !COMPRESSED.iter().any(|magic| start.starts_with(magic)),
-                "the file is compressed: unpack it first"
-            );
-            Ok(Self::index(file, prefix)?)
-        };
-        let source = open().with_context(|| format!("cannot read {}", path.display()));
+        let file = unpack::open(path, &env.disk);
+        let source = file.and_then(|file| Ok(Self::index(file, access)?));
+        let source = source.with_context(|| format!("cannot read {}", path.display()));
         source.map_err(|error| Failure::error(format!("{error:#}")))
     }
 
     fn index(
         file: Box<dyn DiskFile>,
-        prefix: &str,
+        access: &mut Access,
     ) -> Result<(Self, RangeInclusive<Revision>), EtcdError> {
         let database = etcd::open(file.as_ref())?;
         etcd::check_sum_if_present(file.as_ref(), &database)?;
         let oldest = Contents::read(&database)?.compacted.max(1);
-        let (mut rows, mut newest) = (BTreeMap::<_, Vec<_>>::new(), oldest);
+        let (mut by_key, mut newest) = (BTreeMap::<Vec<u8>, Vec<Row>>::new(), oldest);
         if let Some(mut bucket) = database.bucket(row::BUCKET)? {
             while bucket.advance()? {
-                let Record { place, key, now } = row::read(&bucket)?;
+                let EtcdRecord { place, key, now } = row::read(&bucket)?;
                 newest = newest.max(place.0);
-                if let Some(location) = Location::of(&key, prefix) {
-                    rows.entry(location).or_default().push(Row {
-                        revision: place.0,
-                        place: now.map(|_| (bucket.value_offset(), bucket.value().len())),
-                    });
-                }
+                by_key.entry(key.to_vec()).or_default().push(Row {
+                    revision: place.0,
+                    place: now.map(|_| (bucket.value_offset(), bucket.value().len())),
+                });
             }
         }
+        let prefixes = by_key.keys().filter_map(|key| location::prefix_of(key));
+        access.check_prefix(&prefixes.collect());
+        let rows = by_key
+            .into_iter()
+            .filter_map(|(key, rows)| Some((Location::of(&key, &access.prefix)?, rows)))
+            .collect();
         Ok((Self { file, rows }, oldest..=newest))
     }
 

@@ -1,54 +1,71 @@
 //! `kubectl past get`: objects as they were.
 
 use super::history::History;
-use super::options::{Get, Output};
-use super::target;
+use super::options::{Format, Get, Output};
+use super::target::{self, Target};
 use super::text::{note, printable, table};
 use super::timeline::Timeline;
-use crate::ctl::outcome::Failure;
-use crate::kubernetes::{Location, Object, Selection, manifest, resource, yaml};
-use crate::types::Revision;
+use super::{Answer, manifests};
+use crate::kubernetes::{Location, Object, resource, yaml};
+use crate::outcome::Failure;
+use crate::print::counted;
+use quorate_base::types::Revision;
 use serde_json::{Value, json};
 
-pub(super) async fn run(timeline: &Timeline<'_>, options: &Get) -> Result<String, Failure> {
-    let selection = target::select(timeline, &options.objects).await?;
+pub(super) async fn run(timeline: &Timeline<'_>, options: &Get) -> Result<Answer, Failure> {
+    let target = target::select(timeline, &options.objects).await?;
     let at = options.at.map(|at| timeline.resolve(at)).transpose()?;
     if let Some(at) = at {
         note(&format!("As of {}.", timeline.moment_text(at)));
     }
-    let history = timeline
-        .history_since(&selection, at.unwrap_or(timeline.oldest()))
+    let history = target
+        .history_since(timeline, at.unwrap_or(timeline.oldest()))
         .await?;
-    let shown = history
-        .locations()
-        .filter(|it| target::is_shown(&selection, it));
-    let with_revision = |location| {
-        let revision = at.or_else(|| last_intact(timeline, &history, location))?;
-        history
-            .version_at(location, revision)
-            .map(|_| (location, revision))
-    };
-    let found: Vec<_> = shown.filter_map(with_revision).collect();
-    if found.is_empty() {
-        return Err(target::not_found_at(timeline, &selection, at));
-    }
-    let objects = || objects(&history, &selection, &found, options);
-    Ok(match options.output {
-        None => list(timeline, &history, &selection, &found),
-        Some(Output::Name) => found
-            .iter()
-            .map(|it| printable(&resource::short(it.0)) + "\n")
-            .collect(),
-        Some(Output::Yaml) => documents(&objects()?),
-        Some(Output::Json) => {
-            let mut items: Vec<Value> = objects()?.into_iter().map(|it| it.0).collect();
-            let json = match target::is_single(&selection) {
-                true => items.pop().unwrap_or_default(),
-                false => json!({"apiVersion": "v1", "kind": "List", "items": items}),
-            };
-            escaped(&format!("{json:#}\n"))
+    let mut found = Vec::new();
+    for location in history.locations() {
+        if let Some(revision) = at.or_else(|| last_intact(timeline, &history, location)) {
+            match target.matches(&history, location, revision) {
+                Ok(true) => found.push((location, revision)),
+                Ok(false) => {}
+                Err(why) => history.mark_incomplete(location, &why),
+            }
         }
-    })
+    }
+    if found.is_empty() {
+        return Err(target.not_found_at(timeline, at).await);
+    }
+    let locations: Vec<_> = found.iter().map(|it| it.0).collect();
+    let mut failure = target.missing_names(timeline, &locations).await;
+    let objects = || objects(timeline, &history, &target, &found, options);
+    let text = match &options.output {
+        None => list(timeline, &history, &target, &found),
+        Some(Output::Name) => locations
+            .iter()
+            .map(|it| printable(&resource::short(it)) + "\n")
+            .collect(),
+        Some(Output::Objects(format)) => match (&objects().await?[..], format) {
+            ([], _) => String::new(),
+            ([only], Format::Json) if target.is_single() => json_text(&only.0),
+            (all, _) => printed(all, *format),
+        },
+        Some(Output::Template(template)) => {
+            let exact = match &objects().await?[..] {
+                [] => Ok(String::new()),
+                [only] if target.is_single() => template.render(&only.0),
+                all => template.render(&json_list(all)),
+            };
+            let exact =
+                exact.map_err(|why| Failure::error(format!("cannot apply the template: {why}")))?;
+            let text = printable_lines(&exact);
+            if text != exact {
+                failure.get_or_insert(Failure::error(
+                    "control characters were replaced with escapes. Use -o json for the exact values",
+                ));
+            }
+            text
+        }
+    };
+    Ok(Answer { text, failure })
 }
 
 /// The revision to show if the user names none.
@@ -62,7 +79,7 @@ fn last_intact(
     }
     match history.deletion(location) {
         Some(deletion) => timeline.available(deletion - 1),
-        // Its deletion began before the history.
+        // The object's deletion began before the available history, so use its oldest known version.
         None => Some(history.versions(location).first()?.revision),
     }
 }
@@ -70,7 +87,7 @@ fn last_intact(
 fn list(
     timeline: &Timeline<'_>,
     history: &History<'_>,
-    selection: &Selection,
+    target: &Target,
     found: &[(&Location, Revision)],
 ) -> String {
     let row = |&(location, revision): &(&Location, Revision)| {
@@ -86,64 +103,92 @@ fn list(
         };
         let since = since.map(|since| timeline.clock.text(timeline.clock.written(since)));
         [
-            target::label(selection, location),
+            target.label(location),
             state.to_owned(),
             since.unwrap_or_default(),
         ]
     };
+    let unreadable =
+        |it: &(&Location, Revision)| Some((target.label(it.0), history.current(it.0)?.err()?));
+    let unreadable: Vec<_> = found.iter().filter_map(unreadable).collect();
+    if let Some((label, why)) = unreadable.first() {
+        let count = counted(unreadable.len() as u64, "unreadable object");
+        note(&format!(
+            "! The state of {count} is uncertain. For example, {label} is {why}."
+        ));
+    }
     let rows: Vec<_> = found.iter().map(row).collect();
     table(["OBJECT", "STATE", "SINCE"], &rows).concat()
 }
 
-fn objects(
+/// The objects to print. The values of Secrets are hidden here, so that no format or template can reach them.
+async fn objects(
+    timeline: &Timeline<'_>,
     history: &History<'_>,
-    selection: &Selection,
+    target: &Target,
     found: &[(&Location, Revision)],
     options: &Get,
 ) -> Result<Vec<Object>, Failure> {
-    let mut objects = Vec::new();
+    // Templates are mostly used for the fields that a manifest lacks, such as the status.
+    let is_template = matches!(options.output, Some(Output::Template(_)));
+    let mut stored = Vec::new();
     for &(location, revision) in found {
-        let label = target::label(selection, location);
-        let mut object = match history.at(location, revision) {
-            Some(Ok(object)) => object,
-            Some(Err(why)) if found.len() == 1 => {
-                return Err(Failure::error(printable(&format!("{label} is {why}"))));
+        let label = target.label(location);
+        match history.at(location, revision) {
+            Some(Ok(object)) => {
+                if !is_template {
+                    warn_before_applying(&label, &object, options.full);
+                }
+                stored.push((location.clone(), object, revision));
             }
             Some(Err(why)) => {
                 note(&format!("! {label} is left out: it is {why}."));
-                continue;
+                history.mark_incomplete(location, &why);
             }
-            None => continue,
-        };
-        if !options.full {
-            if !matches!(
-                object.text("/spec/persistentVolumeReclaimPolicy"),
-                "" | "Retain"
-            ) {
-                note(&format!(
-                    "! {label} is shown with the reclaim policy Retain, because Delete could destroy its disk."
-                ));
-            }
-            object = manifest::of(object);
-        } else if !object.text("/spec/claimRef/uid").is_empty() {
-            note(&format!(
-                "! Don't apply {label} like this: the UID of a deleted claim can destroy its disk."
-            ));
+            None => {}
         }
-        if object.has_unknown_fields() {
-            note(&format!(
-                "! {label} has fields that this version doesn't know."
-            ));
-        }
-        if !options.objects.show_secrets {
-            object.hide_secrets();
-        }
-        objects.push(object);
     }
-    if !options.objects.show_secrets && objects.iter().any(Object::is_secret) {
+    let hides = !options.objects.show_secrets && stored.iter().any(|it| it.1.is_secret());
+    let mut objects = match options.full || is_template || stored.is_empty() {
+        true => stored.into_iter().map(|it| it.1).collect(),
+        false => manifests::shown(timeline, stored, !hides).await?,
+    };
+    if hides {
+        objects.iter_mut().for_each(Object::hide_secrets);
         note("! The values of Secrets are hidden. Add --show-secrets to print them.");
     }
     Ok(objects)
+}
+
+fn warn_before_applying(label: &str, object: &Object, is_full: bool) {
+    let policy = object.text("/spec/persistentVolumeReclaimPolicy");
+    if !is_full && !matches!(policy, "" | "Retain") {
+        note(&format!(
+            "! {label} is shown with the reclaim policy Retain, because Delete could destroy its disk."
+        ));
+    }
+    if is_full && !object.text("/spec/claimRef/uid").is_empty() {
+        note(&format!(
+            "! Don't apply {label} like this: the UID of a deleted claim can destroy its disk."
+        ));
+    }
+    // A manifest has no status, so unknown fields there don't matter.
+    let mut shown = object.clone();
+    if !is_full {
+        shown.remove("", &["status"]);
+    }
+    if shown.has_unknown_fields() {
+        note(&format!(
+            "! {label} has fields that this version doesn't know."
+        ));
+    }
+}
+
+pub(super) fn printed(objects: &[Object], format: Format) -> String {
+    match format {
+        Format::Yaml => documents(objects),
+        Format::Json => json_text(&json_list(objects)),
+    }
 }
 
 pub(super) fn documents(objects: &[Object]) -> String {
@@ -151,10 +196,25 @@ pub(super) fn documents(objects: &[Object]) -> String {
     documents.join("---\n")
 }
 
+fn json_list(objects: &[Object]) -> Value {
+    let items: Vec<_> = objects.iter().map(|it| &it.0).collect();
+    json!({"apiVersion": "v1", "kind": "List", "items": items})
+}
+
+/// Escapes everything that a terminal would act on, except line endings and tabs.
+fn printable_lines(text: &str) -> String {
+    let line = |line: &str| {
+        let body = line.strip_suffix("\r\n").or(line.strip_suffix('\n'));
+        let body = body.unwrap_or(line);
+        printable(body) + &line[body.len()..]
+    };
+    text.split_inclusive('\n').map(line).collect()
+}
+
 /// JSON allows some control characters unescaped, but a terminal would act on them.
-fn escaped(json: &str) -> String {
+fn json_text(json: &Value) -> String {
     let mut out = String::new();
-    for character in json.chars() {
+    for character in format!("{json:#}\n").chars() {
         match yaml::is_printable(character) || character == '\n' {
             true => out.push(character),
             false => out += &format!("\\u{:04x}", u32::from(character)),

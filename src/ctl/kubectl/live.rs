@@ -1,27 +1,33 @@
-//! A running etcd or Quorate.
+//! Reads from a running etcd or Quorate.
 //!
-//! Every certificate of a Kubernetes etcd can write, so nothing on the server would stop a mistake. Only this file of
-//! `kubectl past` has a client, and it only reads. Tests check both.
+//! Every client certificate for a Kubernetes etcd grants write access, so the server would not stop an accidental
+//! write. This is therefore the only file of `kubectl past` that has a client, and it only reads. Tests check both
+//! rules.
 
+use super::access::Access;
 use super::history::{Version, Versions};
-use crate::client::{Client, ClientError, prefix_end};
-use crate::ctl::outcome::Failure;
-use crate::ctl::past::{is_foreign, watched};
-use crate::ctl::session::Session;
+use crate::kubernetes::location::NAMESPACES;
 use crate::kubernetes::{Location, Selection};
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::proto::mvccpb::KeyValue;
-use crate::proto::mvccpb::event::EventType;
-use crate::proto::quorate::{ChangesRequest, Note, PastRequest};
-use crate::types::Revision;
+use crate::outcome::Failure;
+use crate::past::{is_unimplemented, watched};
+use crate::session::Session;
 use bytes::Bytes;
+use quorate_base::types::Revision;
+use quorate_client::{Client, ClientError, prefix_end};
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::quorate::{ChangesRequest, PastRequest, TimesResponse};
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The API server lists as many at a time.
+/// The number of keys per page, which is the page size that the API server uses.
 const PAGE_KEYS: u32 = 500;
-/// A page of large objects can take a busy etcd a while.
+/// The request timeout. A busy etcd can take a while to return a page of large objects.
 const TIMEOUT: Duration = Duration::from_secs(15);
+/// The limit on requests in the search for the API server's prefix.
+const SEARCH_REQUESTS_MAX: usize = 200;
 const COMPACTED: &str = "required revision has been compacted";
 
 /// A key and the end of its range.
@@ -31,21 +37,22 @@ pub(super) struct Live<'s> {
     client: Client,
     session: &'s Session,
     prefix: String,
-    /// Quorate has calls for the past, which reach behind a compaction with `--undo-retention`.
+    /// Whether the server is Quorate, whose history calls can read compacted revisions that `--undo-retention` has
+    /// kept.
     is_quorate: bool,
 }
 
 impl<'s> Live<'s> {
-    /// Also returns the revisions that the server has.
+    /// Connects to the server. Also returns the range of revisions that it can serve.
     pub(super) async fn open(
         session: &'s Session,
-        prefix: &str,
+        access: &mut Access,
     ) -> Result<(Self, RangeInclusive<Revision>), Failure> {
         let global = &session.global;
         let timeout = global.command_timeout.unwrap_or(TIMEOUT);
         let client = session.client_with_timeout(&global.endpoints, timeout)?;
         let probe = RangeRequest {
-            key: prefix.to_owned().into(),
+            key: access.prefix.clone().into(),
             ..RangeRequest::default()
         };
         let now = client.range(probe.clone()).await?;
@@ -56,14 +63,18 @@ impl<'s> Live<'s> {
         };
         let (oldest, is_quorate) = match client.changes(request).await {
             Ok(answer) => (answer.compact_revision, true),
-            Err(error) if is_foreign(&error) => (oldest_in_etcd(&client, probe).await?, false),
+            Err(error) if is_unimplemented(&error) => {
+                (oldest_in_etcd(&client, probe).await?, false)
+            }
             Err(error) => return Err(error.into()),
         };
         let newest = now.header.map_or(0, |header| header.revision).max(oldest);
+        let found = prefixes(&client, &access.prefix).await?;
+        access.check_prefix(&found);
         let live = Self {
             client,
             session,
-            prefix: prefix.to_owned(),
+            prefix: access.prefix.clone(),
             is_quorate,
         };
         Ok((live, oldest.max(1)..=newest))
@@ -74,14 +85,15 @@ impl<'s> Live<'s> {
     }
 
     /// Quorate records when revisions were written. etcd doesn't.
-    pub(super) async fn notes(&self) -> Result<Option<Vec<Note>>, Failure> {
+    pub(super) async fn times(&self) -> Result<Option<TimesResponse>, Failure> {
         match self.is_quorate {
-            true => Ok(Some(self.client.times().await?.notes)),
+            true => Ok(Some(self.client.times().await?)),
             false => Ok(None),
         }
     }
 
-    /// A namespace is one range in each folder, so this jumps from one folder's first key to the next one's.
+    /// Reads the selected objects at a revision. A namespace's objects form one key range in each resource folder, so
+    /// this skips from the first key of one folder to the first key of the next.
     pub(super) async fn state(
         &self,
         selection: &Selection,
@@ -162,7 +174,7 @@ impl<'s> Live<'s> {
         value: Option<Bytes>,
     ) -> Option<(Location, Version)> {
         let location = Location::of(key, &self.prefix).filter(|it| selection.contains(it))?;
-        // A copy, so that the rest of the response can be freed.
+        // Copy the value, so that the rest of the response's buffer can be freed.
         let value = value.map(|value| Bytes::copy_from_slice(&value));
         Some((location, Version { revision, value }))
     }
@@ -204,6 +216,51 @@ impl<'s> Live<'s> {
             false => error.into(),
         })
     }
+}
+
+/// The prefixes that have namespaces. Others are looked for only if `expected` has none.
+async fn prefixes(client: &Client, expected: &str) -> Result<BTreeSet<String>, Failure> {
+    let namespaces = |prefix: &str| prefix_range(format!("{prefix}{NAMESPACES}/"));
+    if first_key(client, namespaces(expected)).await?.is_some() {
+        return Ok(BTreeSet::from([expected.to_owned()]));
+    }
+    let (mut rest, mut found) = (prefix_range("/".to_owned()), BTreeSet::new());
+    let mut requests = 0;
+    // A user whose role covers only part of the keys can't search, and gets the advice to check the prefix.
+    while let Ok(Some(key)) = first_key(client, rest.clone()).await {
+        // Try each directory above the key, and then skip the cluster, or else the whole top directory.
+        let text = str::from_utf8(&key).unwrap_or_default();
+        let directories: Vec<&str> = text.match_indices('/').map(|it| &text[..=it.0]).collect();
+        requests += 1 + directories.len();
+        if requests > SEARCH_REQUESTS_MAX {
+            return Ok(BTreeSet::new());
+        }
+        let mut skipped = directories.get(1).copied();
+        for directory in directories {
+            if first_key(client, namespaces(directory)).await?.is_some() {
+                found.insert(directory.to_owned());
+                skipped = Some(directory);
+                break;
+            }
+        }
+        rest.0 = skipped.map_or_else(|| successor(&key), |it| prefix_end(it.as_bytes()));
+    }
+    Ok(found)
+}
+
+async fn first_key(client: &Client, (key, range_end): Range) -> Result<Option<Bytes>, Failure> {
+    if key >= range_end {
+        return Ok(None);
+    }
+    let request = RangeRequest {
+        key,
+        range_end,
+        limit: 1,
+        keys_only: true,
+        ..RangeRequest::default()
+    };
+    let mut pairs = client.range(request).await?.kvs;
+    Ok(pairs.pop().map(|pair| pair.key))
 }
 
 async fn oldest_in_etcd(client: &Client, probe: RangeRequest) -> Result<Revision, Failure> {

@@ -5,15 +5,19 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | [`options`] [`access`] [`target`] | the command line; certificates found on a control plane node; `TYPE/NAME` |
+//! | [`options`] [`access`] | the command line; certificates found on a control plane node |
+//! | [`types`] [`target`] | `TYPE/NAME`; the objects that types, names, labels and a Helm release select |
 //! | [`live`] [`file`](mod@file) | the two kinds of source |
+//! | [`unpack`] [`renewals`] [`unread`] | a snapshot in an archive; the leases whose clocks are right; what a command couldn't read |
 //! | [`clock`] [`history`] [`change`] | when a revision was written; the versions of objects; what happened to one |
-//! | [`get`] [`diff`] [`changes`] [`restore`] | the commands |
-//! | [`patterns`] [`consumers`] | repeated changes; pods that still run with an old ConfigMap or Secret |
-//! | [`plan`] [`volumes`] | the report of a restore; what became of a claim's disk |
+//! | [`get`] [`diff`] [`changes`] [`restore`] [`answer`] | the commands, and what they return |
+//! | [`patterns`] [`consumers`] | repeated changes; the workloads that use a ConfigMap, Secret or claim |
+//! | [`roots`] [`plan`] [`manifests`] | what a restore starts from; its report; its YAML and how to apply that |
+//! | [`volumes`] [`owners`] [`obstacles`] | what became of a claim's disk; owner references; what would make the apply fail |
 //! | [`text`] | values, tables and commands for a terminal |
 
 mod access;
+mod answer;
 mod change;
 mod changes;
 mod clock;
@@ -23,37 +27,51 @@ mod file;
 mod get;
 mod history;
 mod live;
+mod manifests;
+mod obstacles;
 mod options;
+mod owners;
 mod patterns;
 mod plan;
+mod renewals;
 mod restore;
+mod roots;
 mod source;
 mod target;
 mod text;
 mod timeline;
+mod types;
+mod unpack;
+mod unread;
 mod volumes;
 
 pub(super) use options::described;
 
 use super::invocation::in_session;
-use super::outcome::{Done, Failure};
+use super::outcome::{Done, Failure, write_out};
 use super::session::Session;
-use super::{go, usage};
-use crate::env::Env;
+use super::usage;
+use answer::Answer;
 use options::Command;
+use quorate_base::env::Env;
 use std::ffi::OsString;
-use std::io::{self, ErrorKind, Write};
 use std::process::ExitCode;
 use timeline::Timeline;
 
-const WHERE_TO_RUN: &str = "Hint: this command reads etcd, not the API server. Run it on a control plane node, or pass \
-                            a snapshot with --file. EKS, GKE and AKS give no access to their etcd.\n";
+const WHERE_TO_RUN: &str = "Hint: this command reads etcd, not the API server. Run it on a control plane node, pass \
+                            --endpoints, --cacert, --cert and --key, or pass a snapshot with --file. EKS, GKE and AKS \
+                            give no access to their etcd.\n";
 
 /// `name` is how the user called the command, and `arguments` are the words after that.
 pub fn run(name: &str, arguments: &[OsString], env: &Env) -> ExitCode {
     let (mut global, past) = match options::parse(name, arguments) {
         Ok(options) => options,
-        Err(error) => return usage::report(&error),
+        Err(error) => {
+            return match options::typo(name, &error) {
+                Some(text) => Done::failed(Failure::error(text)).finish(),
+                None => usage::report(&error),
+            };
+        }
     };
     let access = match access::find(&mut global, &past.sources, env) {
         Ok(access) => access,
@@ -67,28 +85,20 @@ pub fn run(name: &str, arguments: &[OsString], env: &Env) -> ExitCode {
     let work = async |session: &Session| {
         let name = options::name_with_access(name, arguments);
         let timeline = Timeline::open(session, &past.sources, access, name).await?;
-        print(&match &past.command {
-            Command::Get(options) => get::run(&timeline, options).await?,
-            Command::Diff(options) => diff::run(&timeline, options).await?,
-            Command::Changes(options) => changes::run(&timeline, options).await?,
-            Command::Restore(options) => restore::run(&timeline, options).await?,
-        })?;
+        let answer = match &past.command {
+            Command::Get(options) => get::run(&timeline, options).await,
+            Command::Diff(options) => diff::run(&timeline, options).await,
+            Command::Changes(options) => changes::run(&timeline, options).await,
+            Command::Restore(options) => restore::run(&timeline, options).await,
+        };
+        let Answer { text, failure } = answer.map_err(|it| timeline.explain(it))?;
+        // A manifest that a full disk has truncated must make the command fail.
+        write_out(text.as_bytes())?;
+        if let Some(failure) = failure {
+            return Err(timeline.explain(failure));
+        }
+        timeline.check_complete()?;
         Ok(Done::default())
     };
     in_session(env, global, false, advice, work)
-}
-
-/// Half a manifest on a full disk must not look like success.
-fn print(output: &str) -> Result<(), Failure> {
-    let mut stdout = io::stdout();
-    let written = stdout
-        .write_all(output.as_bytes())
-        .and_then(|()| stdout.flush());
-    written.map_err(|error| match error.kind() {
-        ErrorKind::BrokenPipe => Failure::silent(),
-        _ => Failure::error(format!(
-            "cannot write the output: {}",
-            go::system_error(&error)
-        )),
-    })
 }

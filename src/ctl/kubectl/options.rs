@@ -1,8 +1,12 @@
 //! The command line.
 #![allow(rustdoc::broken_intra_doc_links, reason = "these are help texts")]
 
-use super::text::shell_word;
-use crate::ctl::options::{Global, Moment, with_environment};
+use super::text::nearest;
+use crate::kubernetes::jsonpath::Template;
+use crate::kubernetes::labels::Selector;
+use crate::options::{Global, Moment, guide, with_environment};
+use crate::shell::repeated_flags;
+use clap::error::ContextKind;
 use clap::{Args, FromArgMatches, Subcommand, ValueEnum};
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -11,15 +15,17 @@ const ABOUT: &str =
     "Shows and restores earlier versions of Kubernetes objects, and never writes to the cluster";
 const EXAMPLES: &str = "\
 It reads etcd itself, not the API server, so it ignores your kubeconfig. Run it as root on a control plane node of
-kubeadm, k3s or RKE2, or pass --endpoints and certificates. etcd keeps the last five to ten minutes. For anything older,
-pass a snapshot with --file.
+kubeadm, k3s, RKE2 or k0s, or pass --endpoints and certificates. etcd keeps the last five to ten minutes. For anything
+older, pass a snapshot with --file.
 
-TIME is a revision, or a time such as 10m, 7d, 14:05, yesterday or \"2006-01-02 15:04\". With only --file, relative
+TIME is a revision, or a time such as now, 10m, 1w, 14:05, 9am, yesterday or \"2006-01-02 15:04\". With only --file, relative
 times count back from the end of the newest file.
 
 Examples:
   kubectl past changes -n shop
   kubectl past restore ns/shop --show-secrets > shop.yaml
+  kubectl past restore --release web -n shop --show-secrets > web.yaml
+  kubectl past get deploy,svc -l app=web -n shop
   kubectl past get deploy/web -n shop --at 14:05 -o yaml
   kubectl past diff cm/pricing -n shop --file last-night.db --live";
 
@@ -92,12 +98,16 @@ pub(super) enum Command {
 
 #[derive(Args)]
 pub(super) struct Objects {
-    /// A type such as deploy or certificates.cert-manager.io, or one object such as deploy/web
+    /// Types and names: deploy, certificates.cert-manager.io, deploy,svc web, or deploy/web cm/pricing
     #[arg(value_name = "TYPE[/NAME]")]
-    pub(super) typed: Option<String>,
-    /// The object's name, if it doesn't follow the type
-    pub(super) name: Option<String>,
-    /// The namespace [default: "default" with a type, and all without]
+    pub(super) words: Vec<String>,
+    /// Only objects with these labels, such as 'app=web,tier in (gold,silver),!canary'
+    #[arg(long, short = 'l')]
+    pub(super) selector: Option<Selector>,
+    /// Only the objects of this Helm release, and Helm's records of it
+    #[arg(long, value_name = "NAME")]
+    pub(super) release: Option<String>,
+    /// The namespace [default: "default" with a type or a release, and all without]
     #[arg(long, short)]
     pub(super) namespace: Option<String>,
     /// Look in all namespaces
@@ -113,10 +123,10 @@ pub(super) struct Period {
     #[command(flatten)]
     pub(super) objects: Objects,
     /// Start here [default: the oldest revision, or the end of the first of several sources]
-    #[arg(long, value_name = "TIME", alias = "since")]
+    #[arg(long, value_name = "TIME", value_parser = moment, alias = "since")]
     pub(super) from: Option<Moment>,
     /// End here [default: the newest revision]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
     pub(super) to: Option<Moment>,
     /// Include the status and other fields that Kubernetes writes by itself
     #[arg(long)]
@@ -140,21 +150,48 @@ pub(super) struct Get {
     #[command(flatten)]
     pub(super) objects: Objects,
     /// The time to look at [default: each object's last version]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
     pub(super) at: Option<Moment>,
-    /// Print the objects instead of a table, ready for `kubectl apply`
-    #[arg(long, short)]
+    /// Print yaml or json that is ready for `kubectl apply`, each name, or jsonpath=TEMPLATE
+    #[arg(long, short, value_name = "FORMAT", value_parser = output)]
     pub(super) output: Option<Output>,
     /// Print every stored field, including the status and UID; don't apply this
     #[arg(long, requires = "output")]
     pub(super) full: bool,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
+#[derive(Clone)]
 pub(super) enum Output {
+    Objects(Format),
+    Name,
+    Template(Template),
+}
+
+#[derive(Clone, Copy, ValueEnum)]
+pub(super) enum Format {
     Yaml,
     Json,
-    Name,
+}
+
+fn output(text: &str) -> Result<Output, String> {
+    match text {
+        "yaml" => Ok(Output::Objects(Format::Yaml)),
+        "json" => Ok(Output::Objects(Format::Json)),
+        "name" => Ok(Output::Name),
+        _ => match text.strip_prefix("jsonpath=").filter(|it| !it.is_empty()) {
+            Some(template) => template.parse().map(Output::Template),
+            None => Err("expected yaml, json, name or jsonpath=TEMPLATE".to_owned()),
+        },
+    }
+}
+
+/// Reads `0859` as a time of day, because revisions are never printed with a leading zero.
+fn moment(text: &str) -> Result<Moment, String> {
+    let halves = text
+        .split_at_checked(2)
+        .filter(|_| text.len() == 4 && text.starts_with('0'));
+    let time = halves.and_then(|(hour, minute)| format!("{hour}:{minute}").parse::<Moment>().ok());
+    time.map_or_else(|| text.parse(), Ok)
 }
 
 #[derive(Args)]
@@ -162,15 +199,18 @@ pub(super) struct Restore {
     #[command(flatten)]
     pub(super) objects: Objects,
     /// The time to go back to [default: just before the deletion]
-    #[arg(long, value_name = "TIME")]
+    #[arg(long, value_name = "TIME", value_parser = moment)]
     pub(super) at: Option<Moment>,
     /// Leave out objects that exist now
     #[arg(long)]
     pub(super) missing: bool,
+    /// How to print the objects
+    #[arg(long, short, value_name = "FORMAT", default_value = "yaml")]
+    pub(super) output: Format,
 }
 
 /// The command without the connection flags, which man pages and completions add themselves.
-pub(in crate::ctl) fn described() -> clap::Command {
+pub(crate) fn described() -> clap::Command {
     let command = Past::augment_args(clap::Command::new("past"));
     let command = command.about(ABOUT).after_help(EXAMPLES);
     command.arg_required_else_help(true)
@@ -186,6 +226,9 @@ pub(super) fn parse(name: &str, arguments: &[OsString]) -> Result<(Global, Past)
             false => flag.hide(is_etcdctls && !is_useful),
         }
     });
+    let command = guide::with_examples(command, "kubectl past");
+    // The main help starts with examples, so it doesn't repeat those of the man page.
+    let command = command.after_help(EXAMPLES.split("\n\nExamples:").next().unwrap_or_default());
     let words = with_environment(arguments, |name| std::env::var_os(name));
     let matches = command.bin_name(name).try_get_matches_from(words)?;
     Ok((
@@ -194,17 +237,29 @@ pub(super) fn parse(name: &str, arguments: &[OsString]) -> Result<(Global, Past)
     ))
 }
 
+/// The error for a mistyped command or flag, with a suggestion. Returns `None` for other errors.
+pub(super) fn typo(name: &str, error: &clap::Error) -> Option<String> {
+    let context = |kind| error.get(kind).map(ToString::to_string);
+    if let Some(meant) = context(ContextKind::SuggestedArg) {
+        let typed = context(ContextKind::InvalidArg)?;
+        return Some(format!("unknown flag: {typed}. Did you mean {meant}?"));
+    }
+    if error.kind() != clap::error::ErrorKind::InvalidSubcommand {
+        return None;
+    }
+    let (typed, past) = (context(ContextKind::InvalidSubcommand)?, described());
+    let commands: Vec<_> = past
+        .get_subcommands()
+        .map(clap::Command::get_name)
+        .collect();
+    let advice = match nearest(&typed, commands.iter().copied()) {
+        Some(meant) => format!("Did you mean {meant:?}?"),
+        None => format!("The commands are {}", commands.join(", ")),
+    };
+    Some(format!("unknown command {typed:?} for {name:?}. {advice}"))
+}
+
 /// The command's name with the flags that lead to this cluster. A suggested command without them could read another one.
 pub(super) fn name_with_access(name: &str, arguments: &[OsString]) -> String {
-    let mut words = arguments.iter().map(|word| word.to_string_lossy());
-    let mut text = name.to_owned();
-    while let Some(word) = words.next() {
-        let (flag, value) = word.split_once('=').unzip();
-        let flag = flag.unwrap_or(&word);
-        if ACCESS_FLAGS.contains(&flag) {
-            let value = value.map(Into::into).or_else(|| words.next());
-            text += &format!(" {flag} {}", shell_word(&value.unwrap_or_default()));
-        }
-    }
-    text
+    name.to_owned() + &repeated_flags(arguments, &ACCESS_FLAGS)
 }

@@ -1,15 +1,15 @@
 //! `changes --count` and `--fights`: fields that change again and again.
 
 use super::change::{Change, Field, What};
-use super::target;
+use super::target::Target;
 use super::text::{note, table};
-use crate::ctl::go;
-use crate::kubernetes::{Location, Selection};
+use crate::go;
+use crate::kubernetes::Location;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// One reversal is an undo. Two are a fight.
+/// How often a field must be changed back before it counts as a conflict between programs. Once is just an undo.
 const REVERSALS_MIN: usize = 2;
 
 /// The changes of one field of one object, oldest first. Never empty.
@@ -19,12 +19,12 @@ struct Series<'c> {
     changes: Vec<(&'c Change, &'c Field)>,
 }
 
-/// The most frequent first.
-fn series<'c>(selection: &Selection, changes: &'c [(&Location, Change)]) -> Vec<Series<'c>> {
+/// Groups the changes by object and field, with the most frequently changed field first.
+fn series<'c>(target: &Target, changes: &'c [(&Location, Change)]) -> Vec<Series<'c>> {
     let mut fields = BTreeMap::<_, Vec<_>>::new();
     for (location, change) in changes {
         if let What::Field(field) = &change.what {
-            let key = (target::label(selection, location), field.path());
+            let key = (target.label(location), field.path());
             fields.entry(key).or_default().push((change, field));
         }
     }
@@ -65,7 +65,7 @@ impl Series<'_> {
         Some(go::duration(Duration::from_secs((ms + 500) / 1000)))
     }
 
-    /// The two sides of the latest reversal, if programs keep reversing each other.
+    /// If programs keep reverting each other's changes to this field, describes the two latest values and who set each.
     fn fight(&self) -> Option<String> {
         let pairs = self
             .changes
@@ -84,7 +84,7 @@ impl Series<'_> {
     }
 }
 
-pub(super) fn counts(selection: &Selection, changes: &[(&Location, Change)]) -> String {
+pub(super) fn counts(target: &Target, changes: &[(&Location, Change)]) -> String {
     let row = |series: Series<'_>| {
         let managers: BTreeSet<_> = series.changes.iter().map(|it| it.0.by()).collect();
         [
@@ -96,21 +96,17 @@ pub(super) fn counts(selection: &Selection, changes: &[(&Location, Change)]) -> 
             Vec::from_iter(managers).join(", "),
         ]
     };
-    let rows: Vec<_> = series(selection, changes).into_iter().map(row).collect();
-    let object = if target::is_single(selection) {
-        ""
-    } else {
-        "OBJECT"
-    };
+    let rows: Vec<_> = series(target, changes).into_iter().map(row).collect();
+    let object = target.header();
     table([object, "FIELD", "VALUES", "CHANGES", "EVERY", "BY"], &rows).concat()
 }
 
-pub(super) fn fights(selection: &Selection, changes: &[(&Location, Change)]) -> String {
+pub(super) fn fights(target: &Target, changes: &[(&Location, Change)]) -> String {
     let row = |series: Series<'_>| {
         let (fight, count) = (series.fight()?, series.changes.len().to_string());
         Some([series.object, series.path, fight, count])
     };
-    let rows: Vec<_> = series(selection, changes)
+    let rows: Vec<_> = series(target, changes)
         .into_iter()
         .filter_map(row)
         .collect();

@@ -1,15 +1,15 @@
-//! A place that has every revision of a span.
+//! A source of history: a snapshot file or a live server. Each one has a contiguous range of revisions.
 
 use super::file::SnapshotFile;
 use super::history::Versions;
 use super::live::Live;
-use crate::ctl::outcome::Failure;
 use crate::kubernetes::Selection;
-use crate::types::Revision;
+use crate::outcome::Failure;
+use quorate_base::types::Revision;
 use std::ops::RangeInclusive;
 
 pub(super) struct Source<'s> {
-    /// For people.
+    /// The name shown to the user.
     pub(super) name: String,
     pub(super) oldest: Revision,
     pub(super) newest: Revision,

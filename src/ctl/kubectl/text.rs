@@ -1,13 +1,16 @@
 //! Text for a terminal. Anyone who can write to the cluster chooses what objects contain, so nothing is printed unescaped.
 
-use crate::ctl::outcome::complain;
 use crate::kubernetes::{Location, resource, yaml};
+use crate::outcome::complain;
+pub(super) use crate::shell::word as shell_word;
 use serde_json::Value;
 
-/// Longer values are cut in tables.
+/// Values with more characters than this are truncated in tables.
 pub(super) const VALUE_CHARS_MAX: usize = 48;
+/// A name that differs in more characters than this is not suggested.
+const TYPOS_MAX: usize = 3;
 
-/// Notes go to stderr, so that stdout can go to kubectl.
+/// Prints a note to stderr, so that stdout can be piped to kubectl.
 pub(super) fn note(line: &str) {
     complain(&printable(line));
 }
@@ -33,7 +36,7 @@ pub(super) fn whole(value: &Value) -> String {
     }
 }
 
-/// Two values for one line. Long ones are cut around the place where they begin to differ.
+/// Formats two values to fit on one line. Long values are shortened to the part where they begin to differ.
 pub(super) fn briefly(old: &Value, new: &Value) -> [String; 2] {
     let [old, new] = [old, new].map(whole);
     let same = old
@@ -54,14 +57,6 @@ pub(super) fn briefly(old: &Value, new: &Value) -> [String; 2] {
     })
 }
 
-pub(super) fn shell_word(word: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:".contains(it);
-    match word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 /// An object as arguments of a command: `deploy/web -n shop`.
 pub(super) fn arguments(location: &Location) -> String {
     let object = shell_word(&resource::short(location));
@@ -69,6 +64,17 @@ pub(super) fn arguments(location: &Location) -> String {
         "" => object,
         namespace => format!("{object} -n {}", shell_word(namespace)),
     }
+}
+
+/// The name that was probably meant by `typed`. Returns `None` if `typed` is one of the names, or none is close.
+pub(super) fn nearest<'n>(typed: &str, names: impl Iterator<Item = &'n str>) -> Option<&'n str> {
+    let length = typed.chars().count();
+    let distances = names.map(|name| (strsim::osa_distance(typed, name), name));
+    // Swapped letters are the most common typo, so a name of the same length wins a tie.
+    let (distance, name) = distances.min_by_key(|it| (it.0, it.1.chars().count() != length))?;
+    (1..=((length + 1) / 3).min(TYPOS_MAX))
+        .contains(&distance)
+        .then_some(name)
 }
 
 /// A line for each row, in aligned columns. A column without a header is left out.

@@ -6,21 +6,27 @@ use super::file::SnapshotFile;
 use super::history::History;
 use super::live::Live;
 use super::options::{Period, Sources};
+use super::renewals::{Renewals, Sample};
 use super::source::{Source, Store};
-use super::text::{note, shell_word};
-use crate::ctl::options::Moment;
-use crate::ctl::outcome::Failure;
-use crate::ctl::session::Session;
-use crate::kubernetes::{Selection, object};
-use crate::types::Revision;
+use super::text::{note, printable, shell_word};
+use crate::kubernetes::{Location, Selection};
+use crate::options::moment::{Moment, Time};
+use crate::outcome::Failure;
+use crate::past::Times;
+use crate::session::Session;
+use quorate_base::types::Revision;
+use quorate_proto::quorate::TimesResponse;
+use std::fmt::Display;
 
 pub(super) struct Timeline<'s> {
     /// Never empty.
     sources: Vec<Source<'s>>,
     access: Access,
     pub(super) clock: Clock,
+    /// The times that the live source has recorded, if it is Quorate.
+    recorded: Option<TimesResponse>,
     pub(super) is_live: bool,
-    /// How a suggested command begins.
+    /// The name under which the user invoked this program, for use in suggested commands.
     name: String,
     /// The flags that make another command read the same files.
     flags: String,
@@ -30,19 +36,21 @@ impl<'s> Timeline<'s> {
     pub(super) async fn open(
         session: &'s Session,
         options: &Sources,
-        access: Access,
+        mut access: Access,
         name: String,
     ) -> Result<Self, Failure> {
         let (mut sources, mut flags) = (Vec::new(), String::new());
         for path in &options.files {
-            let (file, revisions) = SnapshotFile::open(path, &access.prefix, &session.env)?;
+            let (file, revisions) = SnapshotFile::open(path, &mut access, &session.env)?;
             let file = Source::new(path.display().to_string(), revisions, Store::File(file));
             flags += &format!(" --file {}", shell_word(&file.name));
             sources.push(file);
         }
         sources.sort_by_key(|source| source.newest);
+        let mut recorded = None;
         if options.is_live() {
-            let (live, revisions) = Live::open(session, &access.prefix).await?;
+            let (live, revisions) = Live::open(session, &mut access).await?;
+            recorded = live.times().await?;
             let name = match access.distribution {
                 Some(distribution) => format!("the etcd of {distribution}"),
                 None => session.global.endpoints.join(","),
@@ -58,6 +66,7 @@ impl<'s> Timeline<'s> {
             sources,
             access,
             clock: Clock::default(),
+            recorded,
             is_live: options.is_live(),
             name,
             flags,
@@ -66,13 +75,14 @@ impl<'s> Timeline<'s> {
         Ok(timeline)
     }
 
-    /// Also tells the user which times each source covers.
+    /// Builds the mapping from revisions to times, and tells the user which period each source covers.
     async fn read_clock(&self) -> Result<Clock, Failure> {
         let (mut clock, mut reached) = (Clock::default(), 0);
         for source in &self.sources {
             let mut notes = self.notes(source).await?;
             notes.sort_unstable();
-            // An abandoned lease keeps its old time, so only the latest one tells when the source begins.
+            // A lease that is no longer renewed keeps its old time. So among the leases in the source's oldest
+            // revision, only the most recent time shows when the source begins.
             let begins = notes.partition_point(|it| it.0 <= source.oldest);
             let first = notes.drain(..begins).map(|it| it.1).max();
             notes.splice(..0, first.map(|time| (source.oldest, time)));
@@ -99,9 +109,8 @@ impl<'s> Timeline<'s> {
         Ok(clock)
     }
 
-    async fn notes(&self, source: &Source<'_>) -> Result<Vec<(Revision, u64)>, Failure> {
-        if let Store::Live(live) = &source.store
-            && let Some(notes) = live.notes().await?
+    async fn notes(&self, source: &Source<'_>) -> Result<Vec<Sample>, Failure> {
+        if let (Store::Live(_), Some(TimesResponse { notes, .. })) = (&source.store, &self.recorded)
         {
             return Ok(notes.iter().map(|it| (it.revision, it.unix_ms)).collect());
         }
@@ -113,14 +122,57 @@ impl<'s> Timeline<'s> {
                 .await?,
         );
         let decoder = History::new(&self.access);
-        let notes = versions.iter().filter_map(|(location, version)| {
-            let lease = decoder.decode(location, version)?.ok()?;
-            Some((
-                version.revision,
-                object::unix_ms(lease.text("/spec/renewTime"))?,
-            ))
-        });
-        Ok(notes.collect())
+        let (mut renewals, mut unreadable) = (Renewals::default(), None);
+        for (location, version) in &versions {
+            match decoder.decode(location, version) {
+                Some(Ok(lease)) => renewals.add(location, version.revision, &lease),
+                Some(Err(why)) => unreadable = Some(why),
+                None => {}
+            }
+        }
+        let (samples, outvoted) = renewals.trusted(source.oldest);
+        for lease in outvoted {
+            note(&format!(
+                "! Ignoring a clock that disagrees with others, in lease/{lease} -n kube-system."
+            ));
+        }
+        if let Some(why) = unreadable.filter(|_| samples.is_empty()) {
+            note(&format!(
+                "! Times are unknown, because the leases that give them are {why}."
+            ));
+        }
+        Ok(samples)
+    }
+
+    /// Records that the command's result is incomplete without this object. `why` completes "it is …".
+    pub(super) fn mark_incomplete(&self, location: &Location, why: &impl Display) {
+        History::new(&self.access).mark_incomplete(location, why);
+    }
+
+    /// Fails if the command needed an object that it couldn't read.
+    pub(super) fn check_complete(&self) -> Result<(), Failure> {
+        match self.unread_text() {
+            Some(text) => Err(Failure::error(format!("the result is incomplete. {text}"))),
+            None => Ok(()),
+        }
+    }
+
+    /// Adds to a command's failure what couldn't be read, because that can be the cause.
+    pub(super) fn explain(&self, mut failure: Failure) -> Failure {
+        let advice = self.access.prefix_advice.as_deref().map(printable);
+        if failure.code == 1 && !failure.text.is_empty() {
+            for text in advice.into_iter().chain(self.unread_text()) {
+                failure.text += &format!("\n{text}");
+            }
+        }
+        failure
+    }
+
+    fn unread_text(&self) -> Option<String> {
+        let mut lines = Some(self.access.unread.lines()).filter(|it| !it.is_empty())?;
+        let keys = self.access.keys_failure.as_deref().map(printable);
+        lines.extend(keys.map(|why| format!("the node's keys are missing: {why}")));
+        Some(format!("Could not read:\n  {}", lines.join("\n  ")))
     }
 
     pub(super) fn oldest(&self) -> Revision {
@@ -131,7 +183,7 @@ impl<'s> Timeline<'s> {
         self.sources[self.sources.len() - 1].newest
     }
 
-    /// The newest revision that a source has, and that is no later than this one.
+    /// The newest revision at or before `revision` that any source contains.
     pub(super) fn available(&self, revision: Revision) -> Option<Revision> {
         let begun = self.sources.iter().filter(|it| it.oldest <= revision);
         let found = begun.map(|source| source.newest.min(revision)).max();
@@ -144,7 +196,7 @@ impl<'s> Timeline<'s> {
         self.sources.iter().any(has_both)
     }
 
-    /// A revision for people: `14:05:58 (revision 4711)`.
+    /// Formats a revision for display: `14:05:58 (revision 4711)`.
     pub(super) fn moment_text(&self, revision: Revision) -> String {
         match self.clock.time_of(revision) {
             When::Unknown => format!("revision {revision}"),
@@ -160,22 +212,42 @@ impl<'s> Timeline<'s> {
         )
     }
 
-    /// Another command of ours on the same files, to suggest to the user.
+    /// Formats another `kubectl past` command on the same sources, to suggest to the user.
     pub(super) fn command(&self, words: &str) -> String {
         format!("{} {words}{}", self.name, self.flags)
     }
 
-    /// `None` if the moment is before the history.
+    /// The revision that was current at `unix_ms`. Fails if only the live member covers that time, and it was down or
+    /// lagging then.
+    fn revision_at(&self, unix_ms: u64) -> Result<Option<Revision>, Failure> {
+        let revision = self.clock.revision_at(unix_ms);
+        let last_file = self.sources.iter().rev().nth(1);
+        if let Some(recorded) = &self.recorded
+            && revision > last_file.map(|file| file.newest)
+        {
+            Times::known(recorded.clone()).check_covers(unix_ms)?;
+        }
+        Ok(revision)
+    }
+
+    /// Resolves a moment to a revision. Returns `None` if the moment is before the start of the history.
     fn find(&self, moment: Moment) -> Result<Option<Revision>, Failure> {
         let revision = match (moment, self.clock.end()) {
             (Moment::Revision(revision), _) if revision > self.newest() => {
                 let newest = self.newest();
+                let hint = match (revision / 100, revision % 100) {
+                    (hour @ 1..24, minute @ 0..60) => {
+                        format!(". For a time of day, write {hour}:{minute:02}")
+                    }
+                    _ => String::new(),
+                };
                 return Err(Failure::error(format!(
-                    "revision {revision} is after the newest one, {newest}"
+                    "revision {revision} is after the newest one, {newest}{hint}"
                 )));
             }
             (Moment::Revision(revision), _) => Some(revision),
-            (Moment::Time(time), Some(end)) => self.clock.revision_at(time.unix_ms(end)),
+            (Moment::Time(Time::Ago(0)), None) => Some(self.newest()),
+            (Moment::Time(time), Some(end)) => self.revision_at(time.unix_ms(end))?,
             (Moment::Time(_), None) => {
                 return Err(Failure::error(format!(
                     "cannot tell the time, because there are no leases under {}leases/kube-system/. Specify a revision, \
@@ -187,7 +259,40 @@ impl<'s> Timeline<'s> {
         Ok(revision.and_then(|revision| self.available(revision)))
     }
 
+    /// Whether only snapshots are read, and they end before this moment.
+    fn ends_before(&self, moment: Moment) -> bool {
+        match (moment, self.clock.end()) {
+            (Moment::Time(time), Some(end)) if !self.is_live => {
+                time.unix_ms(end) > end || self.clock.means_next(time)
+            }
+            _ => false,
+        }
+    }
+
+    fn too_late(&self) -> Failure {
+        let newest = self.moment_text(self.newest());
+        Failure::error(format!(
+            "the history ends earlier, at {newest}. For later times, add --live or pass a newer snapshot"
+        ))
+    }
+
+    /// Returns the newest revision, in place of a later one that the user asked for.
+    fn end_instead(&self) -> Revision {
+        let newest = self.moment_text(self.newest());
+        note(&format!(
+            "! The history ends earlier, at {newest}. Nothing is known after that."
+        ));
+        self.newest()
+    }
+
     pub(super) fn resolve(&self, moment: Moment) -> Result<Revision, Failure> {
+        if self.ends_before(moment) {
+            // Without a date, the day is only a guess, so the end of the history could be the wrong answer.
+            return match moment {
+                Moment::Time(time) if self.clock.means_next(time) => Err(self.too_late()),
+                _ => Ok(self.end_instead()),
+            };
+        }
         self.find(moment)?.ok_or_else(|| {
             let oldest = self.moment_text(self.oldest());
             Failure::error(format!(
@@ -198,8 +303,13 @@ impl<'s> Timeline<'s> {
 
     /// The two revisions of `--from` and `--to`.
     pub(super) fn period(&self, period: &Period) -> Result<(Revision, Revision), Failure> {
-        let to = period.to.map_or(Ok(self.newest()), |to| self.resolve(to))?;
+        let to = match period.to {
+            Some(to) if self.ends_before(to) => self.end_instead(),
+            Some(to) => self.resolve(to)?,
+            None => self.newest(),
+        };
         let from = match (period.from, &self.sources[..]) {
+            (Some(from), _) if self.ends_before(from) => return Err(self.too_late()),
             (Some(from), _) => self.find(from)?.unwrap_or_else(|| {
                 let oldest = self.moment_text(self.oldest());
                 note(&format!("Nothing is known before {oldest}."));

@@ -1,34 +1,34 @@
 //! `adopt`.
 
-use crate::ctl::go;
+use crate::go;
 use clap::Args;
 use std::time::Duration;
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Adopt {
+pub(crate) struct Adopt {
     /// Endpoints of the old cluster
     #[arg(long, value_delimiter = ',', required = true)]
-    pub(in crate::ctl) from: Vec<String>,
+    pub(crate) from: Vec<String>,
     /// Endpoints of the new cluster [default: --endpoints]
     #[arg(long, value_delimiter = ',')]
-    pub(in crate::ctl) to: Vec<String>,
+    pub(crate) to: Vec<String>,
     /// Block writes to the old cluster, and exit once the new one has everything
     #[arg(long)]
-    pub(in crate::ctl) cut_over: bool,
+    pub(crate) cut_over: bool,
     /// How long to keep renewing all leases after the cutover, while clients move over; ends early
     /// if the old cluster stops
     #[arg(long, default_value = "0s", value_parser = go::parse_duration, requires = "cut_over")]
-    pub(in crate::ctl) keep_leases: Duration,
+    pub(crate) keep_leases: Duration,
     /// NAME:PASSWORD for the old cluster [default: --user]
     #[arg(long)]
-    pub(in crate::ctl) from_user: Option<String>,
+    pub(crate) from_user: Option<String>,
     /// CA bundle for the old cluster [default: --cacert]
     #[arg(long)]
-    pub(in crate::ctl) from_cacert: Option<String>,
+    pub(crate) from_cacert: Option<String>,
     /// Client certificate for the old cluster [default: --cert]
     #[arg(long)]
-    pub(in crate::ctl) from_cert: Option<String>,
+    pub(crate) from_cert: Option<String>,
     /// Private key for the old cluster [default: --key]
     #[arg(long)]
-    pub(in crate::ctl) from_key: Option<String>,
+    pub(crate) from_key: Option<String>,
 }

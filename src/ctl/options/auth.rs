@@ -1,11 +1,11 @@
-//! Users, roles, and whether anybody asks for them.
+//! Users, roles and authentication.
 
-use crate::ctl::go;
+use crate::go;
 use clap::{ArgAction, Args, Subcommand};
 use std::ffi::OsString;
 
 #[derive(Subcommand, Debug)]
-pub(in crate::ctl) enum AuthCommand {
+pub(crate) enum AuthCommand {
     /// Enables authentication
     Enable {
         #[arg(hide = true)]
@@ -24,7 +24,7 @@ pub(in crate::ctl) enum AuthCommand {
 }
 
 #[derive(Subcommand, Debug)]
-pub(in crate::ctl) enum UserCommand {
+pub(crate) enum UserCommand {
     /// Adds a new user
     Add(UserAdd),
     /// Deletes a user
@@ -65,29 +65,29 @@ pub(in crate::ctl) enum UserCommand {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct UserAdd {
+pub(crate) struct UserAdd {
     /// <user name or user:password>
-    pub(in crate::ctl) arguments: Vec<String>,
+    pub(crate) arguments: Vec<String>,
     #[command(flatten)]
-    pub(in crate::ctl) prompt: Prompt,
+    pub(crate) prompt: Prompt,
     /// Supply password from the command line flag
     #[arg(long, default_value = "", hide_default_value = true)]
-    pub(in crate::ctl) new_user_password: String,
+    pub(crate) new_user_password: String,
     /// Create a user without password (CN based auth only)
     #[arg(long)]
-    pub(in crate::ctl) no_password: bool,
+    pub(crate) no_password: bool,
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Prompt {
+pub(crate) struct Prompt {
     /// Prompt twice for the password, without echo; =false reads it once from stdin
     #[arg(long, default_value = "true", value_parser = go::parse_bool, action = ArgAction::Set)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
-    pub(in crate::ctl) interactive: bool,
+    pub(crate) interactive: bool,
 }
 
 #[derive(Subcommand, Debug)]
-pub(in crate::ctl) enum RoleCommand {
+pub(crate) enum RoleCommand {
     /// Adds a new role
     Add {
         /// <role name>
@@ -115,14 +115,14 @@ pub(in crate::ctl) enum RoleCommand {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Permission {
+pub(crate) struct Permission {
     /// <role name> [read, write or readwrite, when granting] <key> [endkey]
-    pub(in crate::ctl) arguments: Vec<OsString>,
+    pub(crate) arguments: Vec<OsString>,
     /// Apply the permission to all keys with this prefix
     #[arg(long)]
-    pub(in crate::ctl) prefix: bool,
+    pub(crate) prefix: bool,
     /// Apply the permission to keys that are greater than or equal to the given key using byte
     /// compare
     #[arg(long)]
-    pub(in crate::ctl) from_key: bool,
+    pub(crate) from_key: bool,
 }

@@ -1,18 +1,18 @@
 //! Endpoints and members.
 
-use crate::ctl::go;
+use crate::go;
 use clap::{Args, Subcommand};
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Cluster {
+pub(crate) struct Cluster {
     /// Use all endpoints from the cluster member list
     #[arg(long, global = true)]
-    pub(in crate::ctl) cluster: bool,
+    pub(crate) cluster: bool,
 }
 
-// Words behind these commands mean nothing, as in etcdctl.
+// As in etcdctl, these commands ignore extra arguments.
 #[derive(Subcommand, Debug)]
-pub(in crate::ctl) enum EndpointCommand {
+pub(crate) enum EndpointCommand {
     /// Prints out the status of endpoints specified in `--endpoints` flag
     Status {
         #[arg(hide = true)]
@@ -35,7 +35,7 @@ pub(in crate::ctl) enum EndpointCommand {
 }
 
 #[derive(Subcommand, Debug)]
-pub(in crate::ctl) enum MemberCommand {
+pub(crate) enum MemberCommand {
     /// Adds a member into the cluster
     Add {
         /// <memberName>
@@ -49,12 +49,12 @@ pub(in crate::ctl) enum MemberCommand {
     },
     /// Removes a member from the cluster
     Remove {
-        /// <memberID>
+        /// <member name or ID>
         arguments: Vec<String>,
     },
     /// Updates a member in the cluster
     Update {
-        /// <memberID>
+        /// <member name or ID>
         arguments: Vec<String>,
         /// Comma separated peer URLs for the updated member
         #[arg(long, default_value = "")]
@@ -62,12 +62,15 @@ pub(in crate::ctl) enum MemberCommand {
     },
     /// Promotes a non-voting member in the cluster
     Promote {
-        /// <memberID>
+        /// <member name or ID>
         arguments: Vec<String>,
     },
     /// Lists all members in the cluster
     List {
         #[arg(hide = true)]
         arguments: Vec<String>,
+        /// Linearizable(l), or Serializable(s), which needs no quorum
+        #[arg(long, default_value = "l")]
+        consistency: String,
     },
 }

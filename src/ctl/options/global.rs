@@ -1,9 +1,9 @@
-//! The flags that every command takes, and their variables.
+//! The flags that every command takes, and their environment variables.
 
-use crate::client;
-use crate::config::inside_quotes;
-use crate::ctl::go;
+use crate::go;
 use clap::Args;
+use quorate_base::config::inside_quotes;
+use quorate_client as client;
 use std::ffi::{OsStr, OsString};
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -12,59 +12,59 @@ const ENDPOINT: &str = "127.0.0.1:2379";
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Args, Clone, Debug)]
-pub(in crate::ctl) struct Global {
+pub(crate) struct Global {
     /// gRPC endpoints
     #[arg(long, global = true, default_value = ENDPOINT)]
     #[arg(value_delimiter = ',')]
-    pub(in crate::ctl) endpoints: Vec<String>,
+    pub(crate) endpoints: Vec<String>,
     /// Set the output format
     #[arg(short = 'w', long, global = true, default_value = "simple")]
-    pub(in crate::ctl) write_out: String,
+    pub(crate) write_out: String,
     /// Print byte strings as hex encoded strings
     #[arg(long, global = true)]
-    pub(in crate::ctl) hex: bool,
+    pub(crate) hex: bool,
     /// Dial timeout for client connections
     #[arg(long, global = true, default_value = "2s")]
     #[arg(value_parser = go::parse_duration)]
-    pub(in crate::ctl) dial_timeout: Duration,
+    pub(crate) dial_timeout: Duration,
     /// Timeout for short running command (excluding dial timeout; 5s by default)
     #[arg(long, global = true, value_parser = go::parse_duration)]
-    pub(in crate::ctl) command_timeout: Option<Duration>,
+    pub(crate) command_timeout: Option<Duration>,
     /// Disable transport security for client connections; =false requires TLS for every endpoint
     #[arg(long, global = true, default_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(action = clap::ArgAction::Set, value_parser = go::parse_bool)]
-    pub(in crate::ctl) insecure_transport: bool,
+    pub(crate) insecure_transport: bool,
     /// Skip server certificate verification (insecure: any server is trusted)
     #[arg(long, global = true)]
-    pub(in crate::ctl) insecure_skip_tls_verify: bool,
+    pub(crate) insecure_skip_tls_verify: bool,
     /// Verify certificates of TLS-enabled secure servers using this CA bundle
     #[arg(long, global = true)]
-    pub(in crate::ctl) cacert: Option<String>,
+    pub(crate) cacert: Option<String>,
     /// Identify secure client using this TLS certificate file
     #[arg(long, global = true)]
-    pub(in crate::ctl) cert: Option<String>,
+    pub(crate) cert: Option<String>,
     /// Identify secure client using this TLS key file
     #[arg(long, global = true)]
-    pub(in crate::ctl) key: Option<String>,
+    pub(crate) key: Option<String>,
     /// Accepted for compatibility with etcdctl
     #[arg(long, global = true, default_value = "2s", value_parser = go::parse_duration, hide = true)]
-    pub(in crate::ctl) keepalive_time: Duration,
+    pub(crate) keepalive_time: Duration,
     /// Accepted for compatibility with etcdctl
     #[arg(long, global = true, default_value = "6s", value_parser = go::parse_duration, hide = true)]
-    pub(in crate::ctl) keepalive_timeout: Duration,
+    pub(crate) keepalive_timeout: Duration,
     /// Accepted for compatibility with etcdctl
     #[arg(long, global = true, hide = true)]
-    pub(in crate::ctl) debug: bool,
+    pub(crate) debug: bool,
     /// username[:password] for authentication (prompt if password is not supplied)
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
-    pub(in crate::ctl) user: String,
+    pub(crate) user: String,
     /// Password for authentication (--user must then be just the name)
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
-    pub(in crate::ctl) password: String,
+    pub(crate) password: String,
     /// JWT token used for authentication, instead of --user and --password
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
-    pub(in crate::ctl) auth_jwt_token: String,
+    pub(crate) auth_jwt_token: String,
     /// Domain name to query for SRV records describing cluster endpoints
     #[arg(
         short = 'd',
@@ -73,40 +73,40 @@ pub(in crate::ctl) struct Global {
         default_value = "",
         hide_default_value = true
     )]
-    pub(in crate::ctl) discovery_srv: String,
+    pub(crate) discovery_srv: String,
     /// Service name to query when using DNS discovery
     #[arg(long, global = true, default_value = "", hide_default_value = true)]
-    pub(in crate::ctl) discovery_srv_name: String,
+    pub(crate) discovery_srv_name: String,
     /// Accept insecure SRV records; =false also requires certificates to be valid for the domain
     #[arg(long, global = true, default_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(action = clap::ArgAction::Set, value_parser = go::parse_bool)]
-    pub(in crate::ctl) insecure_discovery: bool,
+    pub(crate) insecure_discovery: bool,
     /// Name server for SRV lookups, as IP:PORT, instead of the system's
     #[arg(long, global = true, hide = true)]
-    pub(in crate::ctl) nameserver: Option<SocketAddr>,
+    pub(crate) nameserver: Option<SocketAddr>,
 }
 
 impl Global {
-    /// How long a call may take, with all its tries.
-    pub(in crate::ctl) fn timeout(&self) -> Duration {
+    /// The timeout of a call, including all retries.
+    pub(crate) fn timeout(&self) -> Duration {
         self.command_timeout.unwrap_or(COMMAND_TIMEOUT)
     }
 
-    pub(in crate::ctl) fn has_default_endpoint(&self) -> bool {
+    pub(crate) fn has_default_endpoint(&self) -> bool {
         self.endpoints == [ENDPOINT]
     }
 
-    /// One sentence about an endpoint that cannot be dialled at all.
-    pub(in crate::ctl) fn refusal(&self) -> Option<String> {
+    /// The error message for the first invalid endpoint, if there is one.
+    pub(crate) fn refusal(&self) -> Option<String> {
         self.endpoints.iter().find_map(|endpoint| {
             let why = client::address(endpoint).err()?;
             Some(format!("invalid endpoint {endpoint:?}: {why}"))
         })
     }
 
-    /// The endpoints without what people type around them. A list with nothing in it is as good as none.
-    pub(in crate::ctl) fn tidy_endpoints(&mut self) {
+    /// Trims whitespace and drops empty endpoints. If none are left, uses the default.
+    pub(crate) fn tidy_endpoints(&mut self) {
         for endpoint in &mut self.endpoints {
             *endpoint = endpoint.trim().to_owned();
         }
@@ -140,13 +140,13 @@ const VARIABLES: &[&str] = &[
     "discovery-srv-name",
 ];
 
-/// The command line with what the environment says in front of it, where a flag given by hand
-/// overrides it. An empty variable is an unset one, as in etcdctl.
-pub(in crate::ctl) fn with_environment(
+/// Prepends flags from the `ETCDCTL_*` variables to the command line. An explicit flag overrides its variable. As in
+/// etcdctl, an empty variable counts as unset.
+pub(crate) fn with_environment(
     arguments: &[OsString],
     variable: impl Fn(&str) -> Option<OsString>,
 ) -> Vec<OsString> {
-    let by_hand = |flag: &str| {
+    let is_explicit = |flag: &str| {
         let flag = format!("--{flag}");
         let words = arguments.iter().take_while(|word| *word != "--");
         words.filter_map(|word| word.to_str()).any(|word| {
@@ -159,9 +159,9 @@ pub(in crate::ctl) fn with_environment(
         let name = format!("ETCDCTL_{}", flag.to_uppercase().replace('-', "_"));
         let value = variable(&name).map(|value| normalize(flag, value));
         let value = value.filter(|value| !value.is_empty());
-        // A flag that may come several times adds up.
+        // Skip the variable if the flag is given, because the values of a repeatable flag would accumulate.
         if let Some(value) = value
-            && !by_hand(flag)
+            && !is_explicit(flag)
         {
             let mut word = OsString::from(format!("--{flag}="));
             word.push(OsStr::new(&value));

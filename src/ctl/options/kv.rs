@@ -1,6 +1,6 @@
 //! Keys and transactions.
 
-use crate::ctl::go;
+use crate::go;
 use clap::{Args, Parser};
 use std::ffi::OsString;
 
@@ -8,101 +8,122 @@ use std::ffi::OsString;
 #[derive(Parser, Debug)]
 #[command(name = "txn", no_binary_name = true, disable_help_flag = true)]
 #[command(args_override_self = true)]
-pub(in crate::ctl) enum Operation {
+pub(crate) enum Operation {
     Get(Get),
     Put(Put),
     Del(Del),
 }
 
 #[derive(Args, Debug, Clone)]
-pub(in crate::ctl) struct Get {
+pub(crate) struct Get {
     /// <key> [range_end]
-    pub(in crate::ctl) arguments: Vec<OsString>,
+    pub(crate) arguments: Vec<OsString>,
     /// Get keys with matching prefix
     #[arg(long)]
-    pub(in crate::ctl) prefix: bool,
+    pub(crate) prefix: bool,
     /// Get keys that are greater than or equal to the given key using byte compare
     #[arg(long)]
-    pub(in crate::ctl) from_key: bool,
+    pub(crate) from_key: bool,
     /// Maximum number of results
     #[arg(long, default_value = "0", allow_negative_numbers = true)]
     #[arg(value_parser = go::parse_decimal)]
-    pub(in crate::ctl) limit: i64,
+    pub(crate) limit: i64,
     /// Specify the kv revision
     #[arg(long, default_value = "0", allow_negative_numbers = true)]
     #[arg(value_parser = go::parse_decimal)]
-    pub(in crate::ctl) rev: i64,
+    pub(crate) rev: i64,
     /// Order of results; ASCEND or DESCEND (ASCEND by default)
     #[arg(long, default_value = "")]
-    pub(in crate::ctl) order: String,
+    pub(crate) order: String,
     /// Sort target; CREATE, KEY, MODIFY, VALUE, or VERSION
     #[arg(long, default_value = "")]
-    pub(in crate::ctl) sort_by: String,
+    pub(crate) sort_by: String,
     /// Get only the keys
     #[arg(long)]
-    pub(in crate::ctl) keys_only: bool,
+    pub(crate) keys_only: bool,
     /// Get only the count
     #[arg(long)]
-    pub(in crate::ctl) count_only: bool,
+    pub(crate) count_only: bool,
     /// Only write values when using the "simple" output format
     #[arg(long)]
-    pub(in crate::ctl) print_value_only: bool,
+    pub(crate) print_value_only: bool,
     /// Linearizable(l) or Serializable(s)
     #[arg(long, default_value = "l")]
-    pub(in crate::ctl) consistency: String,
+    pub(crate) consistency: String,
     /// Use the RangeStream RPC
     #[arg(long)]
-    pub(in crate::ctl) stream: bool,
+    pub(crate) stream: bool,
 }
 
 #[derive(Args, Debug, Clone)]
-pub(in crate::ctl) struct Put {
+pub(crate) struct Put {
     /// <key> [value]; the value is read from stdin if omitted
-    pub(in crate::ctl) arguments: Vec<OsString>,
+    pub(crate) arguments: Vec<OsString>,
     /// Lease ID (in hexadecimal) to attach to the key
     #[arg(long, default_value = "0", allow_hyphen_values = true)]
-    pub(in crate::ctl) lease: String,
+    pub(crate) lease: String,
+    /// Delete the key after this time, such as 30s or 1h, by attaching it to a new lease
+    #[arg(long, value_parser = parse_ttl, conflicts_with_all = ["lease", "ignore_lease"], allow_hyphen_values = true)]
+    pub(crate) ttl: Option<i64>,
     /// Return the previous key-value pair before modification
     #[arg(long)]
-    pub(in crate::ctl) prev_kv: bool,
+    pub(crate) prev_kv: bool,
     /// Updates the key using its current value
     #[arg(long)]
-    pub(in crate::ctl) ignore_value: bool,
+    pub(crate) ignore_value: bool,
     /// Updates the key using its current lease
     #[arg(long)]
-    pub(in crate::ctl) ignore_lease: bool,
+    pub(crate) ignore_lease: bool,
+}
+
+/// A duration or a number of seconds. It is rounded up, because leases count whole seconds.
+fn parse_ttl(text: &str) -> Result<i64, &'static str> {
+    let seconds = text.parse().ok().or_else(|| {
+        let nanoseconds = go::parse_duration(text).ok()?.as_nanos();
+        i64::try_from(nanoseconds.div_ceil(1_000_000_000)).ok()
+    });
+    seconds
+        .filter(|it| *it > 0)
+        .ok_or("expected a positive duration in s, m or h, such as 30s or 24h")
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct Ls {
+    /// The start of the keys to list. End it with / to look inside a folder
+    #[arg(value_name = "PREFIX")]
+    pub(crate) arguments: Vec<OsString>,
 }
 
 #[derive(Args, Debug, Clone)]
-pub(in crate::ctl) struct Del {
+pub(crate) struct Del {
     /// <key> [range_end]
-    pub(in crate::ctl) arguments: Vec<OsString>,
+    pub(crate) arguments: Vec<OsString>,
     /// Delete keys with matching prefix
     #[arg(long)]
-    pub(in crate::ctl) prefix: bool,
+    pub(crate) prefix: bool,
     /// Delete keys that are greater than or equal to the given key using byte compare
     #[arg(long)]
-    pub(in crate::ctl) from_key: bool,
+    pub(crate) from_key: bool,
     /// Return deleted key-value pairs
     #[arg(long)]
-    pub(in crate::ctl) prev_kv: bool,
+    pub(crate) prev_kv: bool,
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Txn {
+pub(crate) struct Txn {
     #[arg(hide = true)]
-    pub(in crate::ctl) arguments: Vec<String>,
+    pub(crate) arguments: Vec<String>,
     /// Input transaction in interactive mode
     #[arg(short, long)]
-    pub(in crate::ctl) interactive: bool,
+    pub(crate) interactive: bool,
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Compaction {
+pub(crate) struct Compaction {
     /// <revision>
     #[arg(allow_negative_numbers = true)]
-    pub(in crate::ctl) arguments: Vec<String>,
+    pub(crate) arguments: Vec<String>,
     /// 'true' to wait for compaction to physically remove all old revisions
     #[arg(long)]
-    pub(in crate::ctl) physical: bool,
+    pub(crate) physical: bool,
 }

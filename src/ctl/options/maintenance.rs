@@ -1,11 +1,11 @@
-//! Alarms, space, snapshots, checks.
+//! Alarms, defragmentation, snapshots and checks.
 
 use super::Elsewhere;
 use clap::{Args, Subcommand};
 use std::ffi::OsString;
 
 #[derive(Subcommand, Debug)]
-pub(in crate::ctl) enum AlarmCommand {
+pub(crate) enum AlarmCommand {
     /// Disarms all alarms
     Disarm {
         #[arg(hide = true)]
@@ -19,25 +19,25 @@ pub(in crate::ctl) enum AlarmCommand {
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Defrag {
+pub(crate) struct Defrag {
     #[arg(hide = true)]
-    pub(in crate::ctl) arguments: Vec<String>,
+    pub(crate) arguments: Vec<String>,
     /// Use all endpoints from the cluster member list
     #[arg(long)]
-    pub(in crate::ctl) cluster: bool,
+    pub(crate) cluster: bool,
     /// Not supported: etcdctl uses it to defragment etcd's own files
     #[arg(long, default_value = "", hide = true)]
-    pub(in crate::ctl) data_dir: String,
+    pub(crate) data_dir: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub(in crate::ctl) enum SnapshotFormat {
+pub(crate) enum SnapshotFormat {
     Quorate,
     Etcd,
 }
 
 #[derive(Subcommand, Debug)]
-pub(in crate::ctl) enum SnapshotCommand {
+pub(crate) enum SnapshotCommand {
     /// Stores an etcd node backend snapshot to a given file
     Save {
         /// <filename>
@@ -59,7 +59,7 @@ pub(in crate::ctl) enum SnapshotCommand {
 }
 
 #[derive(Subcommand, Debug)]
-pub(in crate::ctl) enum CheckCommand {
+pub(crate) enum CheckCommand {
     /// Check the performance of the etcd cluster
     Perf {
         #[arg(hide = true)]

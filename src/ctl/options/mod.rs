@@ -1,4 +1,4 @@
-//! The command line: [`global`] the flags of every command, then one file for each group of them.
+//! The command line: [`global`] has the flags that all commands share, and each group of commands has one file.
 #![allow(
     rustdoc::broken_intra_doc_links,
     rustdoc::invalid_html_tags,
@@ -8,20 +8,25 @@
 mod adopt;
 mod auth;
 mod cluster;
+mod doctor;
 mod global;
+pub(super) mod guide;
+mod hex_keys;
 mod kv;
 mod lease;
 mod maintenance;
 pub(super) mod moment;
 mod past;
+mod surplus;
 #[cfg(test)]
 mod tests;
 
 pub(super) use adopt::Adopt;
 pub(super) use auth::{AuthCommand, Permission, Prompt, RoleCommand, UserAdd, UserCommand};
 pub(super) use cluster::{Cluster, EndpointCommand, MemberCommand};
+pub(super) use doctor::Doctor;
 pub(super) use global::{Global, with_environment};
-pub(super) use kv::{Compaction, Del, Get, Operation, Put, Txn};
+pub(super) use kv::{Compaction, Del, Get, Ls, Operation, Put, Txn};
 pub(super) use lease::{Elect, LeaseCommand, Lock, Watch, WatchLine};
 pub(super) use maintenance::{AlarmCommand, CheckCommand, Defrag, SnapshotCommand, SnapshotFormat};
 
@@ -29,7 +34,8 @@ pub(super) use moment::Moment;
 pub(super) use past::{Diff, History, PastRange, Revert};
 
 use super::go;
-use clap::{ArgAction, Args, CommandFactory, Parser, Subcommand};
+use clap::error::{ContextKind, ContextValue};
+use clap::{ArgAction, ArgMatches, Args, Parser, Subcommand};
 use std::ffi::OsString;
 
 #[derive(Parser, Debug)]
@@ -42,6 +48,9 @@ use std::ffi::OsString;
 pub(super) struct Options {
     #[command(flatten)]
     pub(super) global: Global,
+    /// Read keys and range ends in arguments as hex, such as 6100 for "a" and a zero byte
+    #[arg(long, global = true)]
+    pub(super) hex_keys: bool,
     #[command(subcommand)]
     pub(super) command: Command,
 }
@@ -54,11 +63,15 @@ pub(super) enum Command {
     Put(Put),
     /// Removes the specified key or range of keys [key, range_end)
     Del(Del),
-    /// Txn processes all the requests in one transaction
+    /// Lists the keys and folders under a prefix, one level at a time
+    Ls(Ls),
+    /// Runs commands interactively, with history and completion
+    Shell,
+    /// Runs several requests in one transaction
     Txn(Txn),
-    /// Compacts the event history in etcd
+    /// Discards the history before a revision
     Compaction(Compaction),
-    /// Watches events stream on keys or prefixes
+    /// Streams the changes to a key or prefix
     Watch(Watch),
     /// Lease related commands
     Lease {
@@ -78,6 +91,8 @@ pub(super) enum Command {
     },
     /// Prints out the status of endpoints (etcdctl: endpoint status)
     Status(Cluster),
+    /// Says what is wrong with the cluster, and what to do next
+    Doctor(Doctor),
     /// Membership related commands
     Member {
         #[command(subcommand)]
@@ -107,7 +122,7 @@ pub(super) enum Command {
     Defrag(Defrag),
     /// Transfers leadership to another etcd cluster member
     MoveLeader {
-        /// <transferee-member-id>
+        /// <member name or ID>
         arguments: Vec<String>,
     },
     /// Manages etcd node snapshots
@@ -146,39 +161,58 @@ pub(super) enum Command {
     Data(Elsewhere),
 }
 
-/// The command that somebody who typed this meant, if one is near: at most every second letter is wrong.
-pub(super) fn nearest_command(typed: &str) -> Option<String> {
-    fn names(command: &clap::Command) -> Vec<String> {
-        let below = command.get_subcommands();
-        below
-            .flat_map(|command| [vec![command.get_name().to_owned()], names(command)].concat())
-            .collect()
-    }
-    let distance = |name: &str| strsim::osa_distance(typed, name);
-    let nearest = names(&Options::command()).into_iter();
-    let nearest = nearest.min_by_key(|name| distance(name))?;
-    (distance(&nearest) * 2 <= nearest.chars().count()).then_some(nearest)
-}
-
-/// A program of its own, which `program` starts if it is the first word. It is known here so that it is
-/// found for whoever mistypes it.
+/// A command with its own parser, which `program` starts if it is the first word. It is declared here so that typos get
+/// a suggestion.
 #[derive(Args, Debug)]
 pub(super) struct Elsewhere {
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<OsString>,
 }
 
-/// Reads `words` as `P` declares them, with what etcd's programs understand: switches take `=true` and `=false`, and the
-/// beginning of a command is enough where no other one begins so.
+/// Parses `words` as `P` declares them, with the conventions of etcd's tools: boolean flags accept `=true` and
+/// `=false`, and a command can be shortened to any unique prefix.
 pub(super) fn parse<P: Parser>(
     words: impl IntoIterator<Item = impl Into<OsString> + Clone>,
 ) -> Result<P, clap::Error> {
-    let mut command = in_cobras_way(P::command());
-    let mut matches = command.try_get_matches_from_mut(words)?;
-    P::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command))
+    let words = Vec::from_iter(words.into_iter().map(Into::into));
+    parse_with_matches(&words).map(|(parsed, _)| parsed)
 }
 
-fn in_cobras_way(command: clap::Command) -> clap::Command {
+/// [`parse`], for a caller that needs to know which flags were given.
+pub(super) fn parse_with_matches<P: Parser>(
+    words: &[OsString],
+) -> Result<(P, ArgMatches), clap::Error> {
+    let command =
+        with_cobra_conventions(P::command()).mut_args(|flag| match flag.is_global_set() {
+            true => flag.help_heading("Global options"),
+            false => flag,
+        });
+    let name = command.get_name().to_owned();
+    let mut command = guide::with_examples(command, &name);
+    let matches = command.try_get_matches_from_mut(words);
+    let matches = matches.map_err(|error| with_suggestion(error, &command, words))?;
+    let parsed = P::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    Ok((parsed, matches))
+}
+
+fn with_suggestion(
+    mut error: clap::Error,
+    root: &clap::Command,
+    words: &[OsString],
+) -> clap::Error {
+    if let Some(typed) = error.get(ContextKind::InvalidSubcommand) {
+        let words = words.iter().skip(1).filter(|it| *it != "help").cloned();
+        let at = guide::position(root, &Vec::from_iter(words));
+        let meant = guide::suggestions(root, &at, &typed.to_string());
+        let meant = Vec::from_iter(meant.iter().map(|it| format!("{it:?}"))).join(" or ");
+        if !meant.is_empty() {
+            error.insert(ContextKind::SuggestedCommand, ContextValue::String(meant));
+        }
+    }
+    error
+}
+
+fn with_cobra_conventions(command: clap::Command) -> clap::Command {
     command
         .infer_subcommands(true)
         .mut_args(|argument| match argument.get_action() {
@@ -187,9 +221,11 @@ fn in_cobras_way(command: clap::Command) -> clap::Command {
                 .num_args(0..=1)
                 .require_equals(true)
                 .default_value("false")
+                .hide_default_value(true)
+                .value_name("BOOL")
                 .default_missing_value("true")
                 .value_parser(go::parse_bool),
             _ => argument,
         })
-        .mut_subcommands(in_cobras_way)
+        .mut_subcommands(with_cobra_conventions)
 }

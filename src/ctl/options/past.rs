@@ -5,55 +5,64 @@ use clap::Args;
 use std::ffi::OsString;
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct PastRange {
+pub(crate) struct PastRange {
     /// <key>
-    pub(in crate::ctl) arguments: Vec<OsString>,
+    pub(crate) arguments: Vec<OsString>,
     /// Apply to all keys that start with <key>
     #[arg(long)]
-    pub(in crate::ctl) prefix: bool,
+    pub(crate) prefix: bool,
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct History {
+pub(crate) struct History {
     #[command(flatten)]
-    pub(in crate::ctl) range: PastRange,
-    /// Maximum number of changes to show, newest first
-    #[arg(long, default_value_t = 20)]
-    pub(in crate::ctl) limit: usize,
+    pub(crate) range: PastRange,
+    /// Maximum number of changes to show, newest first (20 by default)
+    #[arg(long)]
+    pub(crate) limit: Option<usize>,
     /// Show only changes after this revision or time, such as 10m (ago), 14:05 or 2006-01-02T15:04:05Z
     #[arg(long, value_name = "REVISION|TIME", default_value = "0")]
-    pub(in crate::ctl) from: Moment,
+    pub(crate) from: Moment,
     /// Show only changes up to this revision or time (0 means now)
     #[arg(long, value_name = "REVISION|TIME", default_value = "0")]
-    pub(in crate::ctl) to: Moment,
+    pub(crate) to: Moment,
     /// Show only deletions
     #[arg(long)]
-    pub(in crate::ctl) deleted: bool,
+    pub(crate) deleted: bool,
+}
+
+impl History {
+    pub(crate) fn changes_max(&self) -> usize {
+        self.limit.unwrap_or(20)
+    }
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Diff {
+pub(crate) struct Diff {
     #[command(flatten)]
-    pub(in crate::ctl) range: PastRange,
+    pub(crate) range: PastRange,
     /// The older revision, or a time such as 10m (ago), 14:05 or 2006-01-02T15:04:05Z
     #[arg(long, value_name = "REVISION|TIME")]
-    pub(in crate::ctl) from: Moment,
+    pub(crate) from: Moment,
     /// The newer revision or time (0 means now)
     #[arg(long, value_name = "REVISION|TIME", default_value = "0")]
-    pub(in crate::ctl) to: Moment,
+    pub(crate) to: Moment,
 }
 
 #[derive(Args, Debug)]
-pub(in crate::ctl) struct Revert {
+pub(crate) struct Revert {
     #[command(flatten)]
-    pub(in crate::ctl) range: PastRange,
+    pub(crate) range: PastRange,
     /// The revision to go back to, or a time such as 10m (ago), 14:05 or 2006-01-02T15:04:05Z
     #[arg(long, value_name = "REVISION|TIME")]
-    pub(in crate::ctl) to: Moment,
+    pub(crate) to: Moment,
     /// Restore only deleted keys, and leave changed and new keys as they are
     #[arg(long)]
-    pub(in crate::ctl) missing: bool,
+    pub(crate) missing: bool,
+    /// Also restore keys whose lease is gone. They never expire, so a restored lock stays held
+    #[arg(long)]
+    pub(crate) without_lease: bool,
     /// Don't ask for confirmation
     #[arg(long, short = 'y')]
-    pub(in crate::ctl) yes: bool,
+    pub(crate) yes: bool,
 }

@@ -1,4 +1,5 @@
 use super::*;
+use clap::CommandFactory;
 
 fn parse(words: &[&str], variables: &[(&str, &str)]) -> Result<Options, clap::Error> {
     let words: Vec<OsString> = words.iter().map(OsString::from).collect();
@@ -17,7 +18,7 @@ fn get(words: &[&str]) -> Get {
 }
 
 #[test]
-fn booleans_are_gos() {
+fn booleans_parse_as_in_go() {
     for on in [
         "--prefix",
         "--prefix=t",
@@ -33,23 +34,112 @@ fn booleans_are_gos() {
     assert!(parse(&["get", "k", "--prefix=yes"], &[]).is_err());
 }
 
+fn line(text: &str) -> Result<Options, clap::Error> {
+    parse(&Vec::from_iter(text.split(' ')), &[])
+}
+
 #[test]
-fn who_mistypes_a_command_is_told_the_nearest_one() {
+fn unknown_command_gets_a_suggestion_that_exists() {
     for (typed, meant) in [
-        ("gte", Some("get")),
-        ("putt", Some("put")),
-        ("lsit", Some("list")),
-        ("serv", Some("serve")),
-        ("endpiont", Some("endpoint")),
-        ("frobnicate", None),
-        ("", None),
+        ("gte", "get"),
+        ("GET", "get"),
+        ("endpiont", "endpoint"),
+        ("set a b", "put"),
+        ("-w json delete k", "del"),
+        ("undo", "revert"),
+        ("list", "ls"),
+        ("health", "endpoint health"),
+        ("archve", "archive"),
+        ("member lsit", "member list"),
+        ("mem --hex rm n1", "member remove"),
+        ("user rm a", "user delete"),
+        ("de", "del or defrag or dev"),
+        ("lease put", ""),
+        ("frobnicate", ""),
+        ("", ""),
     ] {
-        assert_eq!(nearest_command(typed).as_deref(), meant, "{typed}");
+        let error = line(typed).unwrap_err();
+        let found = error
+            .get(ContextKind::SuggestedCommand)
+            .map(ToString::to_string);
+        assert_eq!(found.unwrap_or_default().replace('"', ""), meant, "{typed}");
     }
 }
 
 #[test]
-fn a_flag_may_come_again() {
+fn the_shortest_abbreviations_still_work() {
+    for short in
+        "g,p,t,w,lo,le l,el,en s,st,sn sa,me l,mo,au s,u l,ro l,al l,def,hi,ch p,v".split(',')
+    {
+        assert!(line(short).is_ok(), "{short}");
+    }
+}
+
+#[test]
+fn every_help_begins_with_a_valid_example_and_ends_with_the_global_options() {
+    let mut commands = vec![("quorate".to_owned(), Options::command())];
+    while let Some((path, command)) = commands.pop() {
+        let help = super::parse::<Options>(path.split(' ').chain(["--help"]))
+            .unwrap_err()
+            .to_string();
+        let (own, global) = help.split_once("Global options:").unwrap();
+        assert!(own.starts_with("Example"), "add {path} to examples.txt");
+        assert!(
+            !own.contains("--dial-timeout <") && global.contains("--dial-timeout <"),
+            "{help}"
+        );
+        for example in guide::examples(&path) {
+            let options: Options = super::parse(example.split(' ')).unwrap();
+            assert!(options.command.surplus().is_empty(), "{example}");
+        }
+        let below = command
+            .get_subcommands()
+            .filter(|it| !it.is_hide_set() && !it.is_disable_help_flag_set());
+        commands.extend(below.map(|it| (format!("{path} {}", it.get_name()), it.clone())));
+    }
+}
+
+#[test]
+fn ignored_arguments_are_found() {
+    for text in [
+        "put a b x",
+        "get a b x",
+        "watch -i x",
+        "defrag x",
+        "lease list x",
+        "member list x",
+        "endpoint health x",
+        "check perf x",
+        "role grant-permission r read a b x",
+        "role revoke-permission r  x",
+    ] {
+        assert_eq!(line(text).unwrap().command.surplus(), ["\"x\""], "{text}");
+    }
+    assert_eq!(line("watch a b c").unwrap().command.surplus().len(), 2);
+}
+
+#[test]
+fn ttl_is_positive_and_rounded_up() {
+    let ttl = |text: &str| match line(&format!("put k v --ttl {text}")).ok()?.command {
+        Command::Put(put) => put.ttl,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(["30", "1m30s", "1ms"].map(ttl), [30, 90, 1].map(Some));
+    for invalid in [
+        "0",
+        "0s",
+        "-5",
+        "-5s",
+        "soon",
+        "5 --lease 1",
+        "5 --ignore-lease",
+    ] {
+        assert_eq!(ttl(invalid), None, "{invalid}");
+    }
+}
+
+#[test]
+fn flags_can_be_repeated() {
     let found = get(&[
         "get",
         "k",
@@ -77,7 +167,7 @@ fn a_flag_may_come_again() {
 }
 
 #[test]
-fn the_environment_is_asked_unless_it_is_empty() {
+fn environment_variables_apply_unless_empty() {
     let variables = [
         ("ETCDCTL_ENDPOINTS", ""),
         ("ETCDCTL_HEX", "1"),
@@ -99,7 +189,7 @@ fn the_environment_is_asked_unless_it_is_empty() {
 }
 
 #[test]
-fn an_endpoint_that_cannot_be_dialled_is_refused_in_one_sentence() {
+fn invalid_endpoint_is_rejected_with_a_short_message() {
     let refusal = |word: &str| parse(&["get", "k", word], &[]).unwrap().global.refusal();
     assert_eq!(
         refusal("--endpoints=a b").as_deref(),
@@ -111,7 +201,7 @@ fn an_endpoint_that_cannot_be_dialled_is_refused_in_one_sentence() {
 }
 
 #[test]
-fn a_file_that_is_named_by_nothing_is_told_from_none() {
+fn empty_file_flag_differs_from_an_absent_one() {
     let global = parse(&["get", "k", "--cert=", "--cacert=ca.pem"], &[]);
     let global = global.unwrap().global;
     let files = [global.cert, global.cacert, global.key];

@@ -1,19 +1,19 @@
 //! Compares two revisions in the client, for etcd and for members without the `Diff` call. Holds one page of each in memory.
 
-use super::{is_foreign, watched};
-use crate::client::{Client, ClientError};
-use crate::ctl::session::retry::retry;
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::proto::mvccpb::KeyValue;
-use crate::proto::quorate::{DiffRequest, Difference, PastRequest};
-use crate::types::Revision;
+use super::{is_unimplemented, watched};
+use crate::session::retry::retry;
 use bytes::{BufMut, BytesMut};
+use quorate_base::types::Revision;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::RangeRequest;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quorate::{DiffRequest, Difference, PastRequest};
 use std::cmp::Ordering;
 use std::vec;
 use tonic::{Code, Status};
 
-/// Keys asked for at first. A member counts all that is left of the range for each page, so later ones are larger: as many
-/// keys as are likely to come to [`PAGE_BYTES`].
+/// The number of keys in the first page. Every page is expensive, because the member counts all remaining keys in the
+/// range. So later pages are larger, and are sized to hold about [`PAGE_BYTES`].
 const PAGE_KEYS: i64 = 500;
 const PAGE_KEYS_MAX: i64 = 20_000;
 const PAGE_BYTES: i64 = 4 << 20;
@@ -23,10 +23,10 @@ fn is_compacted(error: &ClientError) -> bool {
         if status.code() == Code::OutOfRange && status.message().ends_with("has been compacted"))
 }
 
-/// A range at one revision, in the order of keys.
+/// Pages through a range at one revision, in key order.
 struct Pages<'c> {
     client: &'c Client,
-    /// For the next page; none if this was the last.
+    /// The request for the next page, or `None` after the last one.
     request: Option<RangeRequest>,
     pairs: vec::IntoIter<KeyValue>,
     retries: bool,
@@ -64,7 +64,7 @@ impl<'c> Pages<'c> {
         };
         match self.client.past(past).await {
             Ok(answer) => Ok((answer.pairs, answer.more)),
-            Err(error) if is_foreign(&error) => {
+            Err(error) if is_unimplemented(&error) => {
                 let Some(oldest) = watched::oldest_revision(self.client, request).await else {
                     return Err(refused);
                 };
@@ -107,7 +107,7 @@ impl<'c> Pages<'c> {
 fn next_limit(limit: i64, page: &[KeyValue]) -> i64 {
     let bytes = page.iter().map(|pair| pair.key.len() + pair.value.len());
     let bytes = i64::try_from(bytes.sum::<usize>()).unwrap_or(i64::MAX);
-    // What comes may be larger than what came.
+    // Limit the growth, because later values can be larger than those seen so far.
     let most = PAGE_KEYS_MAX.min(limit * 4);
     limit
         .saturating_mul(PAGE_BYTES)
@@ -118,7 +118,7 @@ fn next_limit(limit: i64, page: &[KeyValue]) -> i64 {
 pub(super) struct Compared<'c> {
     then: Pages<'c>,
     now: Pages<'c>,
-    /// The first ones that were not compared yet.
+    /// For each of the two revisions, the next key-value pair that has not been compared yet.
     waiting: (Option<KeyValue>, Option<KeyValue>),
     has_begun: bool,
 }
@@ -133,7 +133,7 @@ impl<'c> Compared<'c> {
         }
     }
 
-    /// The next key whose value is another one, or that is not in both.
+    /// The next key that has different values at the two revisions, or exists at only one.
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
         if !self.has_begun {
             self.has_begun = true;

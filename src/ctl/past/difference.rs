@@ -2,26 +2,23 @@
 
 use super::compared::Compared;
 use super::times::Times;
-use super::{current_revision, is_foreign, json, shown, warn_unless_text};
-use crate::client::{Client, ClientError};
-use crate::ctl::options::Diff;
-use crate::ctl::outcome::{Done, Failure, write_out};
-use crate::ctl::print::Format;
-use crate::ctl::session::Session;
-use crate::ctl::session::retry::retry;
-use crate::proto::quorate::{DiffRequest, Difference};
-use crate::types::Revision;
+use super::{current_revision, is_unimplemented, json, shown, warn_unless_text};
+use crate::options::Diff;
+use crate::outcome::{Done, Failure, write_out};
+use crate::print::Format;
+use crate::session::Session;
+use crate::session::retry::retry;
 use bytes::Bytes;
+use quorate_base::types::{LeaseId, Revision};
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::LeaseTimeToLiveRequest;
+use quorate_proto::quorate::{DiffRequest, Difference};
+use quorate_server::undo::key_of;
+use std::collections::HashMap;
 use std::vec;
 
-pub(super) fn key_of(difference: &Difference) -> &Bytes {
-    static NONE: Bytes = Bytes::new();
-    let pair = difference.then.as_ref().or(difference.now.as_ref());
-    pair.map_or(&NONE, |pair| &pair.key)
-}
-
-/// What happens to the key on the way from `then` to `now`.
-pub(super) fn mark_of(difference: &Difference) -> char {
+/// Marks the change from `then` to `now`: `+` for created, `-` for deleted, `~` for modified.
+fn mark_of(difference: &Difference) -> char {
     match (&difference.then, &difference.now) {
         (None, _) => '+',
         (_, None) => '-',
@@ -36,72 +33,57 @@ pub(super) struct Differences<'c> {
     page: vec::IntoIter<Difference>,
     is_last_page: bool,
     fallback: Option<Box<Compared<'c>>>,
-    retries: bool,
-    missing_only: bool,
+    is_for_undo: bool,
+    /// Whether each lease has ended. Only the fallback needs this.
+    leases: HashMap<LeaseId, bool>,
 }
 
 impl<'c> Differences<'c> {
-    pub(super) fn new(
-        client: &'c Client,
-        range: &(Bytes, Bytes),
-        (from, to): (Revision, Revision),
-    ) -> Self {
-        let (key, range_end) = range.clone();
+    pub(super) fn new(client: &'c Client, request: DiffRequest) -> Self {
         Self {
             client,
-            request: DiffRequest {
-                key,
-                range_end,
-                from,
-                to,
-                keys_only: false,
-            },
+            request,
             page: Vec::new().into_iter(),
             is_last_page: false,
             fallback: None,
-            retries: false,
-            missing_only: false,
+            is_for_undo: false,
+            leases: HashMap::new(),
         }
     }
 
-    /// Lets the member omit the old values.
-    pub(super) fn keys_only(mut self) -> Self {
-        self.request.keys_only = true;
+    /// Retries while the cluster is unavailable, and fills in `lease_ended` for members that can't.
+    pub(super) fn for_undo(mut self) -> Self {
+        self.is_for_undo = true;
         self
     }
 
-    /// Retries while the cluster is unavailable.
-    pub(super) fn retrying(mut self) -> Self {
-        self.retries = true;
-        self
-    }
-
-    /// With `true`, skips the keys that exist at the newer revision.
-    pub(super) fn missing_only(mut self, missing_only: bool) -> Self {
-        self.missing_only = missing_only;
-        self
+    async fn has_ended(&mut self, id: LeaseId) -> Result<bool, ClientError> {
+        if let Some(known) = self.leases.get(&id) {
+            return Ok(*known);
+        }
+        let (client, request) = (self.client, LeaseTimeToLiveRequest { id, keys: false });
+        let has_ended = retry(|| client.lease_time_to_live(request)).await?.ttl < 0;
+        self.leases.insert(id, has_ended);
+        Ok(has_ended)
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
         loop {
-            match self.next_of_any_kind().await? {
-                Some(difference) if self.missing_only && difference.now.is_some() => {}
-                next => return Ok(next),
-            }
-        }
-    }
-
-    async fn next_of_any_kind(&mut self) -> Result<Option<Difference>, ClientError> {
-        loop {
             if let Some(fallback) = &mut self.fallback {
-                return fallback.next().await;
+                let Some(mut difference) = fallback.next().await? else {
+                    return Ok(None);
+                };
+                let lease = difference.then.as_ref().map_or(0, |pair| pair.lease);
+                difference.lease_ended =
+                    self.is_for_undo && lease != 0 && self.has_ended(lease).await?;
+                return Ok(Some(difference));
             }
             let next = self.page.next();
             if next.is_some() || self.is_last_page {
                 return Ok(next);
             }
             let ask = || self.client.diff(self.request.clone());
-            let answer = match self.retries {
+            let answer = match self.is_for_undo {
                 true => retry(ask).await,
                 false => ask().await,
             };
@@ -112,9 +94,15 @@ impl<'c> Differences<'c> {
                     self.request.key = page.next;
                     (self.request.from, self.request.to) = (page.from, page.to);
                 }
-                // During an upgrade, any page can be the first to reach an older member.
-                Err(error) if is_foreign(&error) => {
-                    let rest = Compared::new(self.client, &self.request, self.retries);
+                // Check this on every page, because during an upgrade any request can reach an older member that lacks
+                // `Diff`.
+                Err(error) if is_unimplemented(&error) => {
+                    if self.is_for_undo && self.request.to == 0 {
+                        // All pages of the check must show the same revision.
+                        let now = retry(|| current_revision(self.client, &self.request.key));
+                        self.request.to = now.await?;
+                    }
+                    let rest = Compared::new(self.client, &self.request, self.is_for_undo);
                     self.fallback = Some(Box::new(rest));
                 }
                 Err(error) => return Err(error),
@@ -123,7 +111,7 @@ impl<'c> Differences<'c> {
     }
 }
 
-pub(in crate::ctl) async fn diff(session: &Session, options: &Diff) -> Result<Done, Failure> {
+pub(crate) async fn diff(session: &Session, options: &Diff) -> Result<Done, Failure> {
     let range = options.range.of()?;
     let client = session.client().await?;
     let times = Times::of(client, [&options.from, &options.to]).await?;
@@ -132,7 +120,14 @@ pub(in crate::ctl) async fn diff(session: &Session, options: &Diff) -> Result<Do
         return diff_as_json(client, range, revisions).await;
     }
     warn_unless_text(session, "diff");
-    let mut differences = Differences::new(client, &range, revisions).keys_only();
+    let request = DiffRequest {
+        key: range.0,
+        range_end: range.1,
+        from: revisions.0,
+        to: revisions.1,
+        keys_only: true,
+    };
+    let mut differences = Differences::new(client, request);
     while let Some(difference) = differences.next().await? {
         let (mark, key) = (mark_of(&difference), shown(key_of(&difference)));
         write_out(format!("{mark} {key}\n").as_bytes())?;
@@ -140,7 +135,8 @@ pub(in crate::ctl) async fn diff(session: &Session, options: &Diff) -> Result<Do
     Ok(Done::default())
 }
 
-/// Compares in the client, because a member's differences lack the newer values.
+/// Prints the diff as JSON. The comparison runs in the client, because the member's `Diff` response omits the newer
+/// values.
 async fn diff_as_json(
     client: &Client,
     (key, range_end): (Bytes, Bytes),

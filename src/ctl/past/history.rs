@@ -1,52 +1,61 @@
 //! The changes of a range, newest first: when, what, and by which user.
 //!
-//! On a terminal, a mass deletion takes one line. Scripts get one line for each key.
-//! Notes about changes that are not listed go to stderr.
+//! On a terminal, puts show their values, and a mass deletion takes one line. Scripts get one line for each key.
+//! Notes about changes that are not listed go to stderr. Scripts that pass no `--limit` find the undo commands on stdout.
 
 use super::times::Times;
-use super::{counted, is_foreign, json, shown, warn_unless_text, watched};
-use crate::client::Client;
-use crate::ctl::options::History;
-use crate::ctl::outcome::{Done, Failure};
-use crate::ctl::print::Format;
-use crate::ctl::session::Session;
-use crate::proto::quorate::{
+use super::{counted, is_unimplemented, json, shown, warn_unless_text, watched};
+use crate::options::History;
+use crate::outcome::{Done, Failure};
+use crate::print::Format;
+use crate::session::Session;
+use crate::{go, shell, terminal};
+use quorate_base::telemetry::time_text;
+use quorate_base::types::Revision;
+use quorate_client::Client;
+use quorate_proto::quorate::{
     Change, ChangesRequest, ChangesResponse, Deletion, DeletionsRequest, DeletionsResponse,
 };
-use crate::telemetry::time_text;
-use crate::types::Revision;
 use std::io::{IsTerminal, stdout};
 use std::os::unix::ffi::OsStrExt;
 
-/// Counting the changes beyond `--limit` stops after this many changes or pages.
+/// Counting the changes beyond `--limit` stops after this many changes, or after `HIDDEN_PAGES_MAX` pages.
 const HIDDEN_MAX: u32 = 10_000;
 const HIDDEN_PAGES_MAX: usize = 20;
-/// Mass deletions that are mentioned although they are beyond `--limit`.
+/// The maximum number of mass deletions beyond `--limit` that the notes mention.
 const MENTIONED_MAX: usize = 5;
+/// Longer values are truncated.
+const VALUE_CHARS_MAX: usize = 48;
+const HEADINGS: &str = "  REVISION  TIME                  CHANGE   KEY\n";
 
-pub(in crate::ctl) async fn history(session: &Session, options: &History) -> Result<Done, Failure> {
+pub(crate) async fn history(session: &Session, options: &History) -> Result<Done, Failure> {
     let (key, range_end) = options.range.of()?;
     let client = session.client().await?;
     let times = match client.times().await {
         Ok(known) => Times::known(known),
-        Err(error) if is_foreign(&error) => Times::of(client, [&options.from, &options.to]).await?,
+        Err(error) if is_unimplemented(&error) => {
+            Times::of(client, [&options.from, &options.to]).await?
+        }
         Err(error) => return Err(error.into()),
     };
-    let (from, to) = (times.at(&options.from)?, times.at(&options.to)?);
+    let ((from, caveat), to) = (times.since(&options.from)?, times.at(&options.to)?);
     let request = ChangesRequest {
         key,
         range_end,
         before: if to > 0 { to.saturating_add(1) } else { 0 },
         before_part: 0,
-        limit: u32::try_from(options.limit).unwrap_or(u32::MAX),
+        limit: u32::try_from(options.changes_max()).unwrap_or(u32::MAX),
         keys_only: false,
         deletes_only: options.deleted,
     };
-    if session.format == Format::Json {
-        return as_json(client, options, &times, request, from).await;
-    }
-    warn_unless_text(session, "history");
-    as_text(client, options, times, request, (from, to)).await
+    let mut done = if session.format == Format::Json {
+        as_json(client, options, &times, request, from).await?
+    } else {
+        warn_unless_text(session, "history");
+        as_text(client, options, times, request, (from, to)).await?
+    };
+    done.stderr.insert_str(0, &caveat);
+    Ok(done)
 }
 
 async fn as_json(
@@ -56,20 +65,20 @@ async fn as_json(
     mut request: ChangesRequest,
     from: Revision,
 ) -> Result<Done, Failure> {
-    // One more change shows whether the limit left anything out.
+    // Request one extra change, to find out whether the limit left any out.
     request.limit = request.limit.saturating_add(1);
     let mut found = Vec::new();
     loop {
-        let answer = changes(client, &request, from).await?;
+        let answer = changes(client, options, &request, from).await?;
         for change in wanted(&answer, options, from) {
             found.push(json::change(
                 change,
                 time_of(times, change.revision).as_deref(),
             ));
         }
-        let more = found.len() > options.limit;
+        let more = found.len() > options.changes_max();
         if more || answer.next <= from.max(0) {
-            found.truncate(options.limit);
+            found.truncate(options.changes_max());
             let oldest = Some(answer.compact_revision).filter(|oldest| *oldest > from);
             return Ok(Done::text(json::history(&found, more, oldest.unwrap_or(0))));
         }
@@ -93,25 +102,26 @@ async fn as_text(
         ..DeletionsRequest::default()
     };
     let search = mass_deletions(client, search).await?;
-    // Newer changes could belong to a mass deletion that the search didn't see.
+    // Stop at the revision that the search for mass deletions reached. Newer changes could belong to a mass deletion
+    // that the search didn't see.
     if search.revision > 0 {
         request.before = search.revision.saturating_add(1);
     }
     request.limit = request.limit.saturating_add(HIDDEN_MAX);
-    request.keys_only = true;
+    request.keys_only = !terminal::is_stdout();
     let mut listing = Listing {
         options,
         times,
         folds_deletions: stdout().is_terminal(),
         oldest: 0,
         deletions: &search.deletions,
-        last_listed: None,
+        listed: Vec::new(),
         lines: Vec::new(),
         hidden: 0,
     };
     let mut hidden_pages = 0;
     let is_complete = loop {
-        let answer = changes(client, &request, from).await?;
+        let answer = changes(client, options, &request, from).await?;
         listing.oldest = answer.compact_revision;
         for change in wanted(&answer, options, from) {
             listing.add(change);
@@ -119,16 +129,19 @@ async fn as_text(
         if answer.next <= from.max(0) {
             break true;
         }
-        // The rest of a mass deletion that is already listed doesn't count as a page.
-        let is_skipping = listing
-            .last_listed
-            .is_some_and(|it| answer.next >= it.revision);
+        // A page that only continues an already listed mass deletion doesn't count toward the page limit.
+        let is_skipping = listing.listed.iter().any(|it| answer.next >= it.revision);
         hidden_pages += usize::from(listing.is_full() && !is_skipping);
         if listing.hidden >= HIDDEN_MAX.into() || hidden_pages > HIDDEN_PAGES_MAX {
             break false;
         }
+        // The remaining changes are only counted.
+        request.keys_only |= listing.is_full();
         (request.before, request.before_part) = (answer.next, answer.next_part);
     };
+    if terminal::is_stdout() && !listing.lines.is_empty() {
+        listing.lines.insert(0, HEADINGS.to_owned());
+    }
     let mut done = Done::text(listing.lines.concat());
     if is_complete && listing.hidden == 0 && listing.oldest > from {
         let text = format!(
@@ -136,6 +149,9 @@ async fn as_text(
             listing.oldest
         );
         done.stdout.extend(text.bytes());
+    }
+    if listing.appends_deletions() {
+        done.stdout.extend(listing.deletion_lines().bytes());
     }
     done.stderr = listing.notes(is_complete, search.next);
     Ok(done)
@@ -151,13 +167,14 @@ fn wanted<'a>(
     newer.filter(|it| it.deleted || !options.deleted)
 }
 
-/// In whole seconds, because members record nothing finer.
+/// Formats a revision's time in whole seconds, because members don't record times more precisely.
 fn time_of(times: &Times, revision: Revision) -> Option<String> {
     let text = time_text(times.when(revision)?);
     Some(format!("{}Z", text.get(..19)?))
 }
 
-/// Finds nothing for a single key, or if the member can't search.
+/// Asks the member for mass deletions. The result is empty for a single key, or if the member doesn't support the
+/// search.
 async fn mass_deletions(
     client: &Client,
     request: DeletionsRequest,
@@ -166,18 +183,21 @@ async fn mass_deletions(
         return Ok(DeletionsResponse::default());
     }
     match client.deletions(request).await {
-        Err(error) if is_foreign(&error) => Ok(DeletionsResponse::default()),
+        Err(error) if is_unimplemented(&error) => Ok(DeletionsResponse::default()),
         answer => Ok(answer?),
     }
 }
 
 async fn changes(
     client: &Client,
+    options: &History,
     request: &ChangesRequest,
     from: Revision,
 ) -> Result<ChangesResponse, Failure> {
     match client.changes(request.clone()).await {
-        Err(error) if is_foreign(&error) => watched::changes(client, request, from).await,
+        Err(error) if is_unimplemented(&error) => {
+            watched::changes(client, request, from, options.changes_max()).await
+        }
         answer => Ok(answer?),
     }
 }
@@ -189,17 +209,30 @@ struct Listing<'a> {
     folds_deletions: bool,
     /// The oldest revision that is still available.
     oldest: Revision,
-    /// The mass deletions that are not listed yet, newest first, and the last one that is.
+    /// The mass deletions that have not been listed yet, newest first.
     deletions: &'a [Deletion],
-    last_listed: Option<&'a Deletion>,
+    /// The listed mass deletions that still have older changes to come. Bursts can overlap.
+    listed: Vec<&'a Deletion>,
     lines: Vec<String>,
-    /// Changes beyond the limit.
+    /// The number of changes that the limit left out.
     hidden: u64,
 }
 
 impl Listing<'_> {
     fn is_full(&self) -> bool {
-        self.lines.len() >= self.options.limit
+        self.lines.len() >= self.options.changes_max()
+    }
+
+    /// Whether the mass deletions follow the changes on stdout. The default limit is too low to list a deletion's keys, so
+    /// a script that keeps it is looking for the undo command. With `--limit`, a script gets only one line for each change.
+    fn appends_deletions(&self) -> bool {
+        !self.folds_deletions && self.options.limit.is_none()
+    }
+
+    /// The newest of the mass deletions that have not been listed.
+    fn deletion_lines(&self) -> String {
+        let newest = self.deletions.iter().take(MENTIONED_MAX);
+        newest.map(|it| self.deletion_line(it)).collect()
     }
 
     /// Takes the next older change.
@@ -207,8 +240,11 @@ impl Listing<'_> {
         let is_part_of = |deletion: &Deletion| {
             change.deleted
                 && (deletion.revision..=deletion.last_revision).contains(&change.revision)
+                && change.key.starts_with(&deletion.prefix)
+                && change.user == deletion.user
         };
-        if self.last_listed.is_some_and(is_part_of) {
+        self.listed.retain(|it| it.revision <= change.revision);
+        if self.listed.iter().any(|it| is_part_of(it)) {
             return;
         }
         if self.is_full() {
@@ -218,13 +254,15 @@ impl Listing<'_> {
             && is_part_of(deletion)
         {
             self.lines.push(self.deletion_line(deletion));
-            (self.last_listed, self.deletions) = (Some(deletion), older);
+            self.listed.push(deletion);
+            self.deletions = older;
         } else {
             self.lines.push(self.change_line(change));
         }
     }
 
-    /// What was left out. `unsearched` is the newest revision that was not searched for mass deletions, or 0.
+    /// The notes about changes that were not listed. `unsearched` is the newest revision that was not searched for mass
+    /// deletions, or 0.
     fn notes(&self, is_complete: bool, unsearched: Revision) -> String {
         let hidden = counted(self.hidden, "older change");
         let advice = "Use --limit or --to to see more.";
@@ -240,9 +278,10 @@ impl Listing<'_> {
                 true => (" further back", "Use --deleted"),
                 false => ("", "Use --deleted on a terminal"),
             };
-            text.push_str(&format!("Found {older}{place}:\n"));
-            let newest = self.deletions.iter().take(MENTIONED_MAX);
-            text.extend(newest.map(|deletion| self.deletion_line(deletion)));
+            text.push_str(&match self.appends_deletions() {
+                true => format!("Found {older}.\n"),
+                false => format!("Found {older}{place}:\n{}", self.deletion_lines()),
+            });
             if self.deletions.len() > MENTIONED_MAX {
                 text.push_str(&format!("{rest} to see the rest.\n"));
             }
@@ -262,11 +301,19 @@ impl Listing<'_> {
             _ => "put",
         };
         let (start, key) = (self.line_start(change.revision), shown(&change.key));
-        format!("{start}  {what:<7}  {key}{}\n", by("  ", &change.user))
+        let value = match terminal::is_stdout() && !change.deleted {
+            true => format!(" = {}", preview(&change.value)),
+            false => String::new(),
+        };
+        format!(
+            "{start}  {what:<7}  {key}{value}{}\n",
+            by("  ", &change.user)
+        )
     }
 
     fn deletion_line(&self, deletion: &Deletion) -> String {
-        // The deleted keys start with both. The longer one keeps the undo within the range that was listed.
+        // The deleted keys start with both the prefix that the user asked for and the mass deletion's prefix. Use the
+        // longer one, so that the undo command stays within the listed range.
         let asked = self.options.range.arguments.first();
         let asked = asked.map_or(&[][..], |prefix| prefix.as_bytes());
         let prefix = std::cmp::max_by_key(asked, &deletion.prefix[..], |prefix| prefix.len());
@@ -276,10 +323,7 @@ impl Listing<'_> {
         };
         let before = deletion.revision - 1;
         let undo = match before >= self.oldest {
-            true => format!(
-                "To undo: quorate revert --missing --to {before} --prefix {}",
-                shell_argument(prefix)
-            ),
+            true => format!("To undo: {}", shell::restore_command(prefix, before)),
             false => "The old values have been compacted.".to_owned(),
         };
         format!(
@@ -296,6 +340,19 @@ impl Listing<'_> {
     }
 }
 
+/// The start of a value, on one line.
+fn preview(value: &[u8]) -> String {
+    let text = terminal::word(value);
+    match text.char_indices().nth(VALUE_CHARS_MAX) {
+        Some((end, _)) => format!(
+            "{}... ({})",
+            &text[..end],
+            go::size(value.len().try_into().unwrap_or(i64::MAX))
+        ),
+        None => text,
+    }
+}
+
 fn by(space: &str, user: &str) -> String {
     match user {
         "" => String::new(),
@@ -303,37 +360,9 @@ fn by(space: &str, user: &str) -> String {
     }
 }
 
-/// A key as the last argument of a command that is safe to paste into a shell.
-fn shell_argument(key: &[u8]) -> String {
-    let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"/._-:".contains(byte);
-    let separator = if key.starts_with(b"-") { "-- " } else { "" };
-    match std::str::from_utf8(key) {
-        Ok(text) if !key.is_empty() && key.iter().all(is_plain) => format!("{separator}{text}"),
-        Ok(text) if !text.contains(char::is_control) => {
-            format!("{separator}'{}'", text.replace('\'', r"'\''"))
-        }
-        _ => format!("{separator}$'{}'", key.escape_ascii()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_prefix_is_quoted_for_the_shell() {
-        let cases: [(&[u8], &str); 6] = [
-            (b"shop/", "shop/"),
-            (b"", "''"),
-            (b"-x/", "-- -x/"),
-            (b"$(a) b/", "'$(a) b/'"),
-            (b"it's/", r"'it'\''s/'"),
-            (b"\xff'\n/", r"$'\xff\'\n/'"),
-        ];
-        for (key, expected) in cases {
-            assert_eq!(shell_argument(key), expected);
-        }
-    }
 
     #[test]
     fn numbers_are_grouped_by_thousands() {

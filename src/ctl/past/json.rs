@@ -1,13 +1,14 @@
 //! The output of `history` and `diff` with `-w json`. As in etcdctl, keys and values are in base64.
 
-use crate::proto::mvccpb::KeyValue;
-use crate::proto::quorate::{Change, Difference};
-use crate::types::Revision;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quorate_base::types::Revision;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quorate::{Change, Difference};
 use serde_json::{Value, json};
 
-/// `more` says that the limit left out older changes. `compact_revision` is 0 unless a compaction did.
+/// `more` is true if the limit left out older changes. `compact_revision` is 0 unless older changes are missing because
+/// of a compaction.
 pub(super) fn history(changes: &[String], more: bool, compact_revision: Revision) -> String {
     let changes = changes.join(",");
     format!("{{\"changes\":[{changes}],\"more\":{more},\"compact_revision\":{compact_revision}}}\n")
@@ -29,7 +30,8 @@ pub(super) fn change(change: &Change, time: Option<&str>) -> String {
     object.to_string()
 }
 
-/// A diff has no limit, so it is written in parts: this, the differences separated by commas, and [`DIFF_END`].
+/// The start of a diff's JSON. A diff can be arbitrarily large, so it is streamed: first this text, then the
+/// differences separated by commas, and finally [`DIFF_END`].
 pub(super) fn diff_start(from: Revision, to: Revision) -> String {
     format!("{{\"from\":{from},\"to\":{to},\"differences\":[")
 }

@@ -1,15 +1,16 @@
 //! `history`, `diff`, `revert`: look at earlier revisions, and go back to one.
 //!
-//! * [`difference`]: two revisions of a range, compared key by key; [`compared`]: the same for an etcd.
+//! * [`difference`]: two revisions of a range, compared key by key; [`compared`]: the client-side fallback for etcd.
 //! * [`times`]: which revision was current at a given time.
-//! * [`history`](mod@history): the changes of a range, newest first; [`watched`]: those of an etcd.
+//! * [`history`](mod@history): the changes of a range, newest first; [`watched`]: the watch-based fallback for etcd.
 //! * [`json`]: the output of `history` and `diff` for programs.
-//! * [`revert`](mod@revert): the past, written as new revisions.
+//! * [`revert`](mod@revert): writes earlier values back as new revisions; [`remote`]: its calls.
 
 mod compared;
 mod difference;
 mod history;
 mod json;
+mod remote;
 mod revert;
 mod times;
 pub(super) mod watched;
@@ -17,6 +18,7 @@ pub(super) mod watched;
 pub(super) use difference::diff;
 pub(super) use history::history;
 pub(super) use revert::revert;
+pub(crate) use times::Times;
 
 use super::go;
 use super::kv::range;
@@ -24,14 +26,14 @@ use super::options::PastRange;
 use super::outcome::{Failure, complain};
 use super::print::{Format, counted};
 use super::session::Session;
-use crate::client::{Client, ClientError};
-use crate::proto::etcdserverpb::RangeRequest;
-use crate::types::Revision;
 use bytes::Bytes;
+use quorate_base::types::Revision;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::RangeRequest;
 use tonic::Code;
 
 impl PastRange {
-    /// As etcd's wire has it.
+    /// The key and the range end, as etcd's API expects them.
     fn of(&self) -> Result<(Bytes, Bytes), Failure> {
         match self.arguments.as_slice() {
             [key] => Ok(range(key, None, self.prefix, false)),
@@ -42,8 +44,8 @@ impl PastRange {
     }
 }
 
-/// Whether a cluster does not know the question: it is an etcd, or a Quorate of an older version.
-pub(super) fn is_foreign(error: &ClientError) -> bool {
+/// Whether the server doesn't implement the call, because it is etcd or an older version of Quorate.
+pub(super) fn is_unimplemented(error: &ClientError) -> bool {
     matches!(error, ClientError::Status(status) if status.code() == Code::Unimplemented)
 }
 

@@ -1,26 +1,28 @@
-//! Translates between times and revisions. Each member keeps its own record, which goes back only as far as the member does.
+//! Translates between times and revisions. Each member keeps its own record, which has no times from before that member
+//! was created.
 
-use super::is_foreign;
-use crate::client::{Client, ClientError};
-use crate::ctl::options::Moment;
-use crate::ctl::outcome::Failure;
-use crate::proto::quorate::{Note, TimesResponse};
-use crate::telemetry::time_text;
-use crate::types::Revision;
+use super::is_unimplemented;
+use crate::options::Moment;
+use crate::outcome::Failure;
+use quorate_base::telemetry::time_text;
+use quorate_base::types::Revision;
+use quorate_client::{Client, ClientError};
+use quorate_proto::quorate::{Note, TimesResponse};
 
-/// Notes are so far apart at the most where nothing is missing: a part of their age, or a few seconds.
+/// Two consecutive time samples have a gap between them if their distance exceeds both `GAP_MS` and their age divided
+/// by `GAP_SHARE`.
 const GAP_SHARE: u64 = 256;
-const GAP_MS: u64 = 10_000;
+const GAP_MS: u64 = 3_000;
 
-/// When revisions were the newest, as a member noted it.
+/// A member's record of which revision was current at which time.
 #[derive(Default)]
-pub(super) struct Times {
+pub(crate) struct Times {
     notes: Vec<Note>,
     now: u64,
 }
 
 impl Times {
-    /// Asked for only if one of the moments is a time.
+    /// Fetches the member's record of revision times, but only if one of the moments is a time rather than a revision.
     pub(super) async fn of<'m>(
         client: &Client,
         moments: impl IntoIterator<Item = &'m Moment>,
@@ -32,14 +34,14 @@ impl Times {
         Ok(Self::known(client.times().await.map_err(not_known)?))
     }
 
-    pub(super) fn known(answer: TimesResponse) -> Self {
+    pub(crate) fn known(answer: TimesResponse) -> Self {
         Self {
             notes: answer.notes,
             now: answer.unix_ms,
         }
     }
 
-    /// The revision that was the newest then.
+    /// The revision that was current at a moment.
     pub(super) fn at(&self, moment: &Moment) -> Result<Revision, Failure> {
         let time = match *moment {
             Moment::Revision(revision) => return Ok(revision),
@@ -62,20 +64,61 @@ impl Times {
                 time_text(time)
             )));
         };
-        match next {
-            Some(next) if next.revision > before.revision && self.is_gap(before, next) => {
-                Err(Failure::error(format!(
-                    "this member has no record for {}: it saw revision {} at {}, then revision {} at {}. Specify one of \
-                     these revisions, or try another member with --endpoints",
-                    time_text(time),
-                    before.revision,
-                    time_text(before.unix_ms),
-                    next.revision,
-                    time_text(next.unix_ms)
-                )))
+        self.check_covers(time)?;
+        Ok(before.revision)
+    }
+
+    /// Like [`Self::at`], for the start of a listing. A time before the first record means "from the beginning". Also
+    /// returns a note for the user if that can include changes from before the time.
+    pub(super) fn since(&self, moment: &Moment) -> Result<(Revision, String), Failure> {
+        match (moment, self.notes.first()) {
+            (Moment::Time(time), Some(first)) if time.unix_ms(self.now) < first.unix_ms => {
+                let caveat = format!(
+                    "This member's record of times starts at {}, so changes up to revision {} may be older than --from.\n",
+                    time_text(first.unix_ms),
+                    first.revision
+                );
+                // Revision 1 is the empty store.
+                Ok((
+                    0,
+                    if first.revision > 1 {
+                        caveat
+                    } else {
+                        String::new()
+                    },
+                ))
             }
-            _ => Ok(before.revision),
+            _ => Ok((self.at(moment)?, String::new())),
         }
+    }
+
+    /// Fails for a time at which the member was down or behind, unless nothing was written meanwhile.
+    pub(crate) fn check_covers(&self, time: u64) -> Result<(), Failure> {
+        let after = self.notes.partition_point(|note| note.unix_ms <= time);
+        let Some(before) = self.notes[..after].last() else {
+            return Ok(());
+        };
+        let now = Note {
+            unix_ms: self.now,
+            ..*before
+        };
+        let rest = match self.notes.get(after) {
+            Some(next) if next.revision > before.revision && self.is_gap(before, next) => format!(
+                "then revision {} at {}. Specify one of these revisions",
+                next.revision,
+                time_text(next.unix_ms)
+            ),
+            None if self.is_gap(before, &now) => {
+                "and has been out of touch with the cluster since. Specify a revision".to_owned()
+            }
+            _ => return Ok(()),
+        };
+        Err(Failure::error(format!(
+            "this member has no record for {}: it saw revision {} at {}, {rest}, or try another member with --endpoints",
+            time_text(time),
+            before.revision,
+            time_text(before.unix_ms),
+        )))
     }
 
     fn is_gap(&self, before: &Note, next: &Note) -> bool {
@@ -83,11 +126,11 @@ impl Times {
         next.unix_ms.saturating_sub(before.unix_ms) > GAP_MS.max(age / GAP_SHARE)
     }
 
-    /// When a revision came, if that is known well enough.
+    /// When a revision was written, unless it falls in a gap of the record.
     pub(super) fn when(&self, revision: Revision) -> Option<u64> {
         let first = self.notes.partition_point(|note| note.revision < revision);
         let before = &self.notes[first.checked_sub(1)?];
-        // What came in the last second is not noted yet.
+        // The revisions of the last second are not recorded yet.
         let now = Note {
             revision,
             unix_ms: self.now,
@@ -110,7 +153,7 @@ impl Times {
 }
 
 fn not_known(error: ClientError) -> Failure {
-    match is_foreign(&error) {
+    match is_unimplemented(&error) {
         true => Failure::error(
             "this member runs etcd or an older version of Quorate, and doesn't record the times of revisions. Specify a revision instead",
         ),
@@ -121,7 +164,7 @@ fn not_known(error: ClientError) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ctl::options::moment::Time;
+    use crate::options::moment::Time;
 
     fn times(notes: &[(Revision, u64)], now: u64) -> Times {
         let note = |&(revision, unix_ms): &(Revision, u64)| Note { revision, unix_ms };
@@ -132,7 +175,35 @@ mod tests {
     }
 
     #[test]
-    fn a_time_leads_to_the_revision_before_it() {
+    fn time_at_which_the_member_was_behind_is_rejected() {
+        let notes = [(5, 10_000), (9, 14_000), (9, 50_000), (10, 51_000)];
+        let times = times(&notes, 55_000);
+        let at = |time| {
+            times
+                .at(&Moment::Time(Time::At(time)))
+                .map_err(|it| it.text)
+        };
+        assert!(at(13_000).unwrap_err().contains("then revision 9"));
+        assert_eq!(at(30_000), Ok(9));
+        assert_eq!(at(50_500), Ok(9));
+        assert!(at(54_000).unwrap_err().contains("out of touch"));
+    }
+
+    #[test]
+    fn listing_from_before_the_first_record_starts_at_the_beginning() {
+        let since = |first, ago| {
+            let times = times(&[(first, 10_000), (9, 11_000)], 11_000);
+            times.since(&Moment::Time(Time::Ago(ago))).unwrap()
+        };
+        assert_eq!(since(1, 3_600_000), (0, String::new()));
+        assert_eq!(since(5, 500), (5, String::new()));
+        let (from, caveat) = since(5, 3_600_000);
+        assert_eq!(from, 0);
+        assert!(caveat.contains("up to revision 5 may be older"), "{caveat}");
+    }
+
+    #[test]
+    fn time_resolves_to_the_latest_revision_before_it() {
         let times = times(
             &[(5, 10_000), (9, 11_000), (9, 60_000), (20, 90_000)],
             90_500,

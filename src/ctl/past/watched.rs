@@ -1,29 +1,26 @@
-//! The history of an etcd. It has no call for that, so a watch replays every change from the oldest one on.
+//! Reads history from etcd, which has no call for that: a watch replays every change, starting at the oldest.
 
 use super::current_revision;
-use crate::client::{Client, Watch};
-use crate::ctl::outcome::Failure;
-use crate::proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
-use crate::proto::mvccpb::Event;
-use crate::proto::mvccpb::event::EventType;
-use crate::proto::quorate::{Change, ChangesRequest, ChangesResponse};
-use crate::types::Revision;
+use crate::outcome::Failure;
 use bytes::Bytes;
+use quorate_base::types::Revision;
+use quorate_client::{Client, Watch};
+use quorate_proto::etcdserverpb::{RangeRequest, WatchCreateRequest};
+use quorate_proto::mvccpb::Event;
+use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::quorate::{Change, ChangesRequest, ChangesResponse};
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// A watcher that hears nothing for so long is asked how far it is.
-const SILENCE: Duration = Duration::from_millis(200);
+/// After this long without a response, request a progress notification.
+const PROGRESS_REQUEST_DELAY: Duration = Duration::from_millis(200);
 /// etcd cancels a watch of a compacted revision within 100 ms.
 const CANCEL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The oldest revision that is left, for a read that failed because of a compaction.
-pub(in crate::ctl) async fn oldest_revision(
-    client: &Client,
-    read: &RangeRequest,
-) -> Option<Revision> {
+/// Finds the oldest available revision, after `read` has failed because its revision was compacted.
+pub(crate) async fn oldest_revision(client: &Client, read: &RangeRequest) -> Option<Revision> {
     let request = WatchCreateRequest {
         key: read.key.clone(),
         start_revision: read.revision,
@@ -34,11 +31,13 @@ pub(in crate::ctl) async fn oldest_revision(
     Some(answer.compact_revision).filter(|oldest| *oldest > 0)
 }
 
-/// The same response as Quorate's, for the changes after `from`.
+/// Builds the response that Quorate's history call would return for the changes after `from`. Only the newest
+/// `values_max` changes keep their values.
 pub(super) async fn changes(
     client: &Client,
     request: &ChangesRequest,
     from: Revision,
+    values_max: usize,
 ) -> Result<ChangesResponse, Failure> {
     let now = current_revision(client, &request.key).await?;
     let last = match request.before {
@@ -50,6 +49,7 @@ pub(super) async fn changes(
         most: usize::try_from(request.limit).unwrap_or(usize::MAX),
         deletes_only: request.deletes_only,
         keys_only: request.keys_only,
+        values_max,
         has_more: false,
     };
     let range = (request.key.clone(), request.range_end.clone());
@@ -66,8 +66,9 @@ pub(super) async fn changes(
     })
 }
 
-/// Visits the events of a range at some revisions, oldest first. If a compaction stops it, returns the oldest revision left.
-pub(in crate::ctl) async fn replay(
+/// Calls `visit` for each event of a key range within `revisions`, oldest first. If those revisions have been
+/// compacted, returns the oldest revision that is still available.
+pub(crate) async fn replay(
     client: &Client,
     (key, range_end): &(Bytes, Bytes),
     revisions: RangeInclusive<Revision>,
@@ -82,7 +83,7 @@ pub(in crate::ctl) async fn replay(
     };
     let (mut watch, mut reached) = (Watch::new(client, request), revisions.start() - 1);
     while reached < *revisions.end() {
-        let Ok(answer) = timeout(SILENCE, watch.next()).await else {
+        let Ok(answer) = timeout(PROGRESS_REQUEST_DELAY, watch.next()).await else {
             watch.request_progress();
             continue;
         };
@@ -91,7 +92,8 @@ pub(in crate::ctl) async fn replay(
         if answer.compact_revision > 0 {
             return Ok(Some(answer.compact_revision));
         }
-        // With events, the header says how far the cluster is, not the watcher. The last event tells that.
+        // In a response with events, the header has the cluster's revision. The last event shows the watcher's
+        // progress.
         reached = answer.header.map_or(0, |header| header.revision);
         for event in answer.events {
             reached = event.kv.as_ref().map_or(0, |pair| pair.mod_revision);
@@ -103,13 +105,14 @@ pub(in crate::ctl) async fn replay(
     Ok(None)
 }
 
-/// The last changes that were told, newest first.
+/// The most recent changes received, newest first.
 struct Newest {
     changes: VecDeque<Change>,
     most: usize,
     deletes_only: bool,
     keys_only: bool,
-    /// Whether there are older ones than these.
+    values_max: usize,
+    /// Whether there are older changes than the ones kept here.
     has_more: bool,
 }
 
@@ -120,6 +123,9 @@ impl Newest {
             self.changes.push_front(change);
             self.has_more |= self.changes.len() > self.most;
             self.changes.truncate(self.most);
+            if let Some(older) = self.changes.get_mut(self.values_max) {
+                older.value = Bytes::new();
+            }
         }
     }
 }
@@ -128,7 +134,7 @@ fn change(event: Event, keys_only: bool) -> Change {
     let deleted = event.r#type() == EventType::Delete;
     let pair = event.kv.unwrap_or_default();
     Change {
-        // Copies, so that the rest of the response can be freed.
+        // Copy the bytes, so that the rest of the response's buffer can be freed.
         key: pair.key.to_vec().into(),
         value: match keys_only {
             true => Bytes::new(),
@@ -145,7 +151,7 @@ fn change(event: Event, keys_only: bool) -> Change {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::mvccpb::KeyValue;
+    use quorate_proto::mvccpb::KeyValue;
 
     #[test]
     fn only_the_newest_changes_are_kept() {
@@ -154,6 +160,7 @@ mod tests {
             most: 3,
             deletes_only: false,
             keys_only: true,
+            values_max: 0,
             has_more: false,
         };
         for (mod_revision, has_more) in [(2, false), (3, false), (5, false), (8, true)] {

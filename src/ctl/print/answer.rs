@@ -1,6 +1,7 @@
 //! Everything that a command can print.
 
-use crate::proto::etcdserverpb::{
+use quorate_base::types::LeaseId;
+use quorate_proto::etcdserverpb::{
     AlarmResponse, AuthRoleGetResponse, AuthRoleListResponse, AuthStatusResponse,
     AuthUserGetResponse, AuthUserListResponse, DeleteRangeResponse, HashKvResponse,
     LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse, LeaseRevokeResponse,
@@ -8,26 +9,25 @@ use crate::proto::etcdserverpb::{
     MemberRemoveResponse, MemberUpdateResponse, MoveLeaderResponse, PutResponse, RangeResponse,
     ResponseHeader, StatusResponse, TxnResponse, WatchResponse,
 };
-use crate::types::LeaseId;
 use std::time::Duration;
 
-pub(in crate::ctl) enum Answer {
-    /// With `true`, only the values are printed.
+pub(crate) enum Answer {
+    /// If the flag is `true`, only the values are printed.
     Range(RangeResponse, bool),
     Put(PutResponse),
     Delete(DeleteRangeResponse),
     Txn(TxnResponse),
     Watch(WatchResponse),
     LeaseGrant(LeaseGrantResponse),
-    /// With the lease's ID.
+    /// The second field is the lease's ID.
     LeaseRevoke(LeaseRevokeResponse, LeaseId),
     LeaseKeepAlive(LeaseKeepAliveResponse),
-    /// With `true`, the keys were requested.
+    /// The flag is `true` if the lease's keys were requested.
     LeaseTimeToLive(LeaseTimeToLiveResponse, bool),
     Leases(LeaseLeasesResponse),
     Members(MemberListResponse),
     MemberAdd(MemberAddResponse),
-    /// With the member's ID, like the next two.
+    /// The second field is the member's ID, here and in the next two variants.
     MemberRemove(MemberRemoveResponse, u64),
     MemberUpdate(MemberUpdateResponse, u64),
     MemberPromote(MemberPromoteResponse, u64),
@@ -35,13 +35,13 @@ pub(in crate::ctl) enum Answer {
     EndpointHealth(Vec<EndpointHealth>),
     EndpointHash(Vec<EndpointHash>),
     Alarms(AlarmResponse),
-    /// With the old and the new leader.
+    /// The IDs are those of the old and the new leader.
     MoveLeader(MoveLeaderResponse, u64, u64),
     AuthStatus(AuthStatusResponse),
-    /// With the user's name.
+    /// The string is the user's name.
     User(AuthUserGetResponse, String),
     Users(AuthUserListResponse),
-    /// With the role's name.
+    /// The string is the role's name.
     Role(AuthRoleGetResponse, String),
     Roles(AuthRoleListResponse),
     /// The response to a change of users or roles is only a header, so it comes with a sentence that describes the change.
@@ -49,26 +49,23 @@ pub(in crate::ctl) enum Answer {
 }
 
 impl Answer {
-    pub(in crate::ctl) fn changed(
-        header: Option<ResponseHeader>,
-        sentence: impl Into<Vec<u8>>,
-    ) -> Self {
+    pub(crate) fn changed(header: Option<ResponseHeader>, sentence: impl Into<Vec<u8>>) -> Self {
         Self::Changed(header, sentence.into())
     }
 }
 
-pub(in crate::ctl) struct EndpointStatus {
-    pub(in crate::ctl) endpoint: String,
-    pub(in crate::ctl) status: StatusResponse,
+pub(crate) struct EndpointStatus {
+    pub(crate) endpoint: String,
+    pub(crate) status: StatusResponse,
 }
 
-pub(in crate::ctl) struct EndpointHealth {
-    pub(in crate::ctl) endpoint: String,
-    pub(in crate::ctl) took: Duration,
-    pub(in crate::ctl) error: Option<String>,
+pub(crate) struct EndpointHealth {
+    pub(crate) endpoint: String,
+    pub(crate) took: Duration,
+    pub(crate) error: Option<String>,
 }
 
-pub(in crate::ctl) struct EndpointHash {
-    pub(in crate::ctl) endpoint: String,
-    pub(in crate::ctl) hash: HashKvResponse,
+pub(crate) struct EndpointHash {
+    pub(crate) endpoint: String,
+    pub(crate) hash: HashKvResponse,
 }

@@ -2,16 +2,16 @@
 //! be derived from `proto/`.
 
 use super::answer::{Answer, EndpointHash, EndpointHealth, EndpointStatus};
-use crate::ctl::go;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::{
+use crate::go;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{
     AlarmResponse, AuthRoleGetResponse, DeleteRangeResponse, LeaseTimeToLiveResponse, Member,
     PutResponse, RangeResponse, ResponseHeader, TxnResponse, WatchResponse,
 };
-use crate::proto::mvccpb::KeyValue;
+use quorate_proto::mvccpb::KeyValue;
 use std::fmt::Display;
 
-/// `None` for what has no such format.
+/// Returns `None` if the response has no `fields` format.
 pub(super) fn render(hex: bool, answer: &Answer) -> Option<String> {
     let mut out = Fields {
         text: String::new(),
@@ -195,7 +195,7 @@ impl Fields {
     fn role(&mut self, response: &AuthRoleGetResponse) {
         self.header(response.header.as_ref());
         for permission in &response.perm {
-            // etcdctl's second space.
+            // etcdctl prints an extra space here.
             let kind = format!(" {}", permission.perm_type().as_str_name());
             self.field("PermType", kind);
             self.field("Key", go::quote(&permission.key));

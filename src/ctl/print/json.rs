@@ -5,13 +5,13 @@
 
 use super::answer::{Answer, EndpointHash, EndpointHealth, EndpointStatus};
 use super::json_writer::{Object, array, base64, reflect, reflect_with_hex_ids, string};
-use crate::ctl::go;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::{
+use crate::go;
+use prost::Message;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{
     LeaseLeasesResponse, LeaseTimeToLiveResponse, ResponseHeader, ResponseOp, TxnResponse,
     WatchResponse,
 };
-use prost::Message;
 
 /// As in etcdctl, `hex` only affects the IDs that the `member` commands print.
 pub(super) fn render(hex: bool, answer: &Answer) -> String {
@@ -80,7 +80,7 @@ fn txn(response: &TxnResponse) -> String {
     object.end()
 }
 
-/// Go prints a oneof with the names of its own types.
+/// Formats one response of a transaction. Go prints a protobuf oneof using the names of its generated Go types.
 fn operation(operation: &ResponseOp) -> String {
     let (name, json) = match &operation.response {
         Some(Response::ResponseRange(it)) => ("ResponseRange", reflect("RangeResponse", it).end()),
@@ -162,13 +162,13 @@ fn health(of: &EndpointHealth) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::RangeResponse;
+    use quorate_proto::etcdserverpb::RangeResponse;
 
     fn empty<T: Default>() -> T {
         T::default()
     }
 
-    /// A misspelled message name would panic.
+    /// Printing panics if a message name is misspelled, so this test prints the responses that use reflection.
     #[test]
     fn every_reflected_response_has_a_descriptor() {
         for answer in [
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_looks_like_etcdctls() {
+    fn txn_response_matches_etcdctl() {
         let header = ResponseHeader {
             revision: 23,
             ..ResponseHeader::default()

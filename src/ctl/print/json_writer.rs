@@ -1,11 +1,11 @@
 //! Writes JSON like Go's `encoding/json`: fields in order, numbers as numbers, bytes in base64, `<`, `>` and `&` escaped.
 
-use crate::proto::DESCRIPTORS;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_reflect::{DescriptorPool, Kind, MessageDescriptor};
+use quorate_proto::DESCRIPTORS;
 use std::fmt::{Display, Write};
 use std::iter;
 use std::sync::LazyLock;
@@ -31,7 +31,7 @@ pub(super) fn reflect_with_hex_ids(name: &str, message: &impl Message) -> Object
 fn descriptor(name: &str) -> MessageDescriptor {
     let find = |package| POOL.get_message_by_name(&format!("{package}.{name}"));
     let found = PACKAGES.into_iter().find_map(find);
-    found.expect("the name of a message in proto/")
+    found.expect("the message is defined in proto/")
 }
 
 /// Reads prost's own encoding, which already has the fields in order and omits zeros. A `DynamicMessage` would hold a map
@@ -143,11 +143,11 @@ pub(super) fn string(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::proto::etcdserverpb::{Member, MemberListResponse};
-    use crate::proto::mvccpb::KeyValue;
+    use quorate_proto::etcdserverpb::{Member, MemberListResponse};
+    use quorate_proto::mvccpb::KeyValue;
 
     #[test]
-    fn bytes_are_base64_numbers_keep_their_sign_and_zeros_are_omitted() {
+    fn bytes_signed_numbers_and_zeros_are_encoded_as_in_go() {
         let pair = KeyValue {
             key: b"line\nbin\x01\xff\"q\\"[..].into(),
             lease: -2,
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn every_field_of_a_response_has_a_type_that_is_supported() {
+    fn json_writer_supports_the_type_of_every_response_field() {
         let messages = POOL.all_messages().filter(|message| {
             PACKAGES.contains(&message.package_name()) && !message.name().ends_with("Request")
         });
@@ -188,7 +188,7 @@ mod tests {
             for field in message.fields() {
                 let is_supported = match field.kind() {
                     Kind::Message(_) | Kind::String | Kind::Bytes => true,
-                    // A list of these would be packed.
+                    // A repeated field of these types would use packed encoding, which the writer doesn't support.
                     Kind::Bool | Kind::Enum(_) | Kind::Int64 | Kind::Uint32 | Kind::Uint64 => {
                         !field.is_list()
                     }

@@ -1,8 +1,9 @@
 //! Prints an [`answer`] in one of etcdctl's formats: [`simple`], [`fields`], [`json`], [`table`], or protobuf, which is the
-//! response as received. As in etcdctl, not every answer has every format.
+//! response as received. As in etcdctl, not every answer has every format. On a terminal, [`friendly`] is the default.
 
 mod answer;
 mod fields;
+mod friendly;
 mod json;
 mod json_writer;
 mod render;
@@ -10,6 +11,7 @@ mod simple;
 mod table;
 
 pub(super) use answer::{Answer, EndpointHash, EndpointHealth, EndpointStatus};
+pub(super) use friendly::Names;
 pub(super) use render::{Format, render};
 pub(super) use table::draw as draw_table;
 

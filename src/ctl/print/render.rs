@@ -2,12 +2,12 @@
 
 use super::answer::Answer;
 use super::{fields, json, simple, table};
-use crate::ctl::outcome::Failure;
-use crate::proto::etcdserverpb::{AuthUserAddResponse, ResponseHeader, WatchResponse};
+use crate::outcome::Failure;
 use prost::Message;
+use quorate_proto::etcdserverpb::{AuthUserAddResponse, ResponseHeader, WatchResponse};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::ctl) enum Format {
+pub(crate) enum Format {
     Simple,
     Fields,
     Json,
@@ -16,7 +16,7 @@ pub(in crate::ctl) enum Format {
 }
 
 impl Format {
-    pub(in crate::ctl) fn parse(text: &str) -> Result<Self, Failure> {
+    pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
         match text {
             "simple" => Ok(Self::Simple),
             "fields" => Ok(Self::Fields),
@@ -28,25 +28,21 @@ impl Format {
     }
 }
 
-pub(in crate::ctl) fn render(
-    format: Format,
-    hex: bool,
-    answer: &Answer,
-) -> Result<Vec<u8>, Failure> {
+pub(crate) fn render(format: Format, hex: bool, answer: &Answer) -> Result<Vec<u8>, Failure> {
     match format {
         Format::Simple => Ok(simple::render(hex, answer)),
         Format::Fields => fields::render(hex, answer)
             .map(String::into_bytes)
-            .ok_or_else(|| no("fields")),
+            .ok_or_else(|| unsupported("fields")),
         Format::Json => Ok(json::render(hex, answer).into_bytes()),
         Format::Table => table::render(answer)
             .map(String::into_bytes)
-            .ok_or_else(|| no("table")),
-        Format::Protobuf => protobuf(answer).ok_or_else(|| no("protobuf")),
+            .ok_or_else(|| unsupported("table")),
+        Format::Protobuf => protobuf(answer).ok_or_else(|| unsupported("protobuf")),
     }
 }
 
-/// The answer as it came. Of what its Go types embed a header in, etcdctl prints the header alone.
+/// Encodes the response as received. For Go types that embed a header, etcdctl prints only the header.
 fn protobuf(answer: &Answer) -> Option<Vec<u8>> {
     let header = |header: &Option<ResponseHeader>| header.unwrap_or_default().encode_to_vec();
     Some(match answer {
@@ -77,7 +73,7 @@ fn protobuf(answer: &Answer) -> Option<Vec<u8>> {
         Answer::Users(response) => response.encode_to_vec(),
         Answer::Role(response, _) => response.encode_to_vec(),
         Answer::Roles(response) => response.encode_to_vec(),
-        // All of these look the same.
+        // All of these responses have the same encoding.
         Answer::Changed(header, _) => AuthUserAddResponse { header: *header }.encode_to_vec(),
         Answer::LeaseRevoke(..)
         | Answer::EndpointStatus(_)
@@ -86,6 +82,6 @@ fn protobuf(answer: &Answer) -> Option<Vec<u8>> {
     })
 }
 
-fn no(format: &str) -> Failure {
+fn unsupported(format: &str) -> Failure {
     Failure::bad_feature(format!("{format} not supported as output format"))
 }

@@ -1,18 +1,18 @@
-//! The format for people and shell scripts: keys and values on lines of their own.
+//! The default format, for users and shell scripts: each key and value on its own line.
 
 use super::answer::{Answer, EndpointHealth};
 use super::table::{hash_row, member_row, status_row};
-use crate::client::prefix_end;
-use crate::ctl::go;
-use crate::proto::authpb::Permission;
-use crate::proto::authpb::permission::Type;
-use crate::proto::etcdserverpb::response_op::Response;
-use crate::proto::etcdserverpb::{
+use crate::go;
+use quorate_base::types::HexId;
+use quorate_client::prefix_end;
+use quorate_proto::authpb::Permission;
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{
     AlarmMember, AlarmType, AuthRoleGetResponse, DeleteRangeResponse, LeaseTimeToLiveResponse,
     PutResponse, RangeResponse, ResponseHeader, TxnResponse, WatchResponse,
 };
-use crate::proto::mvccpb::KeyValue;
-use crate::types::HexId;
+use quorate_proto::mvccpb::KeyValue;
 
 pub(super) fn render(hex: bool, answer: &Answer) -> Vec<u8> {
     let mut out = Simple {
@@ -102,7 +102,7 @@ impl Simple {
         rows.for_each(|row| self.line(&row.join(", ")));
     }
 
-    /// The command reports unhealthy endpoints on stderr.
+    /// Prints only healthy endpoints, because the command reports unhealthy ones on stderr.
     fn health(&mut self, health: &EndpointHealth) {
         if health.error.is_none() {
             let (endpoint, took) = (&health.endpoint, go::duration(health.took));

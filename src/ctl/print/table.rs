@@ -1,9 +1,9 @@
-//! Tables with borders; only what is a table anyway.
+//! Tables with borders, for the responses that are tabular.
 
 use super::answer::{Answer, EndpointHash, EndpointStatus};
-use crate::ctl::go;
-use crate::proto::etcdserverpb::Member;
-use crate::types::HexId;
+use crate::go;
+use quorate_base::types::HexId;
+use quorate_proto::etcdserverpb::Member;
 
 pub(super) fn render(answer: &Answer) -> Option<String> {
     match answer {
@@ -75,7 +75,7 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
     }
 }
 
-/// The simple format prints the same columns as these three functions.
+/// A member's table row. The simple format prints the same columns as this function and the next two.
 pub(super) fn member_row(member: &Member) -> [String; 6] {
     let state = if member.name.is_empty() {
         "unstarted"
@@ -113,12 +113,12 @@ pub(super) fn hash_row(of: &EndpointHash) -> [String; 2] {
     [of.endpoint.clone(), of.hash.hash.to_string()]
 }
 
-/// Titles centred, cells to the right.
+/// Draws a table with centered titles and right-aligned cells.
 #[allow(
     clippy::needless_pass_by_value,
     reason = "callers have nothing else to do with the rows"
 )]
-pub(in crate::ctl) fn draw<const COLUMNS: usize>(
+pub(crate) fn draw<const COLUMNS: usize>(
     titles: [&str; COLUMNS],
     rows: Vec<[String; COLUMNS]>,
 ) -> String {
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_looks_like_etcdctls() {
+    fn table_matches_etcdctl() {
         let row = |endpoint: &str, health: &str, took: &str, error: &str| {
             [endpoint, health, took, error].map(str::to_owned)
         };

@@ -1,10 +1,11 @@
 //! Records what happened at each endpoint, to explain why a command failed.
 
-use crate::ctl::go;
-use crate::env::network::{BoxFuture, without_security};
-use crate::env::{Listener, Network, Stream};
+use crate::outcome::complain;
+use crate::{go, terminal};
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use quorate_base::env::network::{BoxFuture, without_security};
+use quorate_base::env::{Listener, Network, Stream};
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The client's error for a timeout.
 const TIMED_OUT: &str = "context deadline exceeded";
+pub(super) const MAYBE_NO_QUORUM: &str = "The cluster may have lost its quorum";
 const CHECK_CERTIFICATE: &str =
     "Is your certificate valid, and signed by a CA in the member's --trusted-ca-file?";
 
@@ -24,16 +26,26 @@ enum Outcome {
 }
 
 /// A network that records the latest outcome for each address.
-pub(in crate::ctl) struct LoggingNetwork {
+pub(crate) struct LoggingNetwork {
     network: Arc<dyn Network>,
     dial_log: DialLog,
 }
 
 #[derive(Clone, Default)]
-pub(in crate::ctl) struct DialLog(Arc<Mutex<BTreeMap<String, Outcome>>>);
+pub(crate) struct DialLog(Arc<Mutex<Records>>);
+
+/// Everything is by address.
+#[derive(Default)]
+struct Records {
+    outcomes: BTreeMap<String, Outcome>,
+    /// Why each member last said that it is unavailable.
+    reasons: BTreeMap<String, String>,
+    /// The failed connections that the user has been told about. `None` if they are only reported at the end.
+    announced: Option<BTreeSet<String>>,
+}
 
 impl LoggingNetwork {
-    pub(in crate::ctl) fn new(network: Arc<dyn Network>, dial_log: DialLog) -> Self {
+    pub(crate) fn new(network: Arc<dyn Network>, dial_log: DialLog) -> Self {
         Self { network, dial_log }
     }
 }
@@ -47,6 +59,9 @@ impl Network for LoggingNetwork {
                 Ok(_) => Outcome::Connected,
                 Err(error) => Outcome::Failed(error.kind(), go::system_error(error)),
             };
+            if let Outcome::Failed(_, why) = &outcome {
+                self.dial_log.announce(address, why);
+            }
             self.dial_log.record(address, outcome);
             let stream = stream?;
             let peer = stream.peer().to_owned();
@@ -73,11 +88,17 @@ struct LoggingStream {
 
 impl LoggingStream {
     fn record(&self, error: &io::Error) {
+        // A peer that closes the connection sends a reset if it has unread data. That is a matter of timing, and
+        // says nothing more than a clean close does.
+        if error.kind() == io::ErrorKind::ConnectionReset {
+            return;
+        }
         let outcome = Outcome::Failed(error.kind(), go::system_error(error));
         self.dial_log.record(&self.address, outcome);
     }
 
-    /// A failed write only explains something if it carries the member's TLS alert.
+    /// Records a write error only if it carries the member's TLS alert. Other write errors don't explain why the
+    /// connection failed.
     fn written<T>(&self, written: io::Result<T>) -> io::Result<T> {
         written.inspect_err(|error| {
             if error.kind() == io::ErrorKind::InvalidData {
@@ -131,47 +152,122 @@ impl AsyncWrite for LoggingStream {
     }
 }
 
+/// An address as the user would write it.
+fn endpoint(address: &str) -> String {
+    match without_security(address).map(|place| (place, place.strip_prefix("unix:"))) {
+        Some((_, Some(path))) => format!("unixs://{path}"),
+        Some((place, None)) => format!("https://{place}"),
+        None => address.to_owned(),
+    }
+}
+
 impl DialLog {
+    /// Why a call to this address got no result, if the connection or the member said so.
+    pub(crate) fn cause(&self, address: &str) -> Option<String> {
+        let records = self.0.lock();
+        let place = |address: &str| without_security(address).unwrap_or(address).to_owned();
+        match records
+            .outcomes
+            .iter()
+            .find(|(known, _)| place(known) == place(address))?
+        {
+            (_, Outcome::Failed(_, why)) => Some(why.clone()),
+            (known, _) => records.reasons.get(known).cloned(),
+        }
+    }
+
+    /// For a command that has reported the outcomes itself.
+    pub(crate) fn forget_outcomes(&self) {
+        self.0.lock().outcomes.clear();
+    }
+
+    /// Forgets the problems of earlier commands. From now on, a terminal is told about a failed connection at once.
+    pub(crate) fn begin_command(&self) {
+        let mut records = self.0.lock();
+        records
+            .outcomes
+            .retain(|_, it| matches!(it, Outcome::Connected));
+        records.reasons.clear();
+        records.announced = terminal::is_stderr().then(BTreeSet::new);
+    }
+
+    /// Stops announcing failed connections.
+    pub(crate) fn be_quiet(&self) {
+        self.0.lock().announced = None;
+    }
+
+    fn announce(&self, address: &str, why: &str) {
+        let is_new = self
+            .0
+            .lock()
+            .announced
+            .as_mut()
+            .is_some_and(|it| it.insert(address.to_owned()));
+        if is_new {
+            complain(&format!("{}: {why}. Still trying...", endpoint(address)));
+        }
+    }
+
+    pub(super) fn record_reason(&self, address: &str, reason: &str) {
+        // A member that runs out of time adds nothing to the client's own timeout.
+        if !reason.contains("timed out") && !reason.contains(TIMED_OUT) {
+            self.0
+                .lock()
+                .reasons
+                .insert(address.to_owned(), reason.to_owned());
+        }
+    }
+
+    /// Whether any endpoint has accepted a connection.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.0
+            .lock()
+            .outcomes
+            .values()
+            .any(|it| matches!(it, Outcome::Connected))
+    }
+
     fn record(&self, address: &str, outcome: Outcome) {
-        let mut outcomes = self.0.lock();
-        let is_news = match (&outcome, outcomes.get(address)) {
-            // A pending attempt says less than an earlier outcome.
+        let outcomes = &mut self.0.lock().outcomes;
+        let replaces_earlier = match (&outcome, outcomes.get(address)) {
+            // Keep an earlier outcome, which is more informative than a pending attempt.
             (Outcome::Pending, Some(_)) => false,
-            // After a rejected certificate, the next attempt connects just as well, and can be reset before its
-            // alert is read.
+            // Don't overwrite a certificate rejection. The next attempt also connects, but its connection can be reset
+            // before the TLS alert is read, which would hide the cause.
             (
                 Outcome::Connected | Outcome::Failed(io::ErrorKind::ConnectionReset, _),
                 Some(Outcome::Failed(io::ErrorKind::InvalidData, _)),
             ) => false,
             _ => true,
         };
-        if is_news {
+        if replaces_earlier {
             outcomes.insert(address.to_owned(), outcome);
         }
     }
 
     /// One line for each endpoint that had a problem: what happened, and what to try.
-    pub(in crate::ctl) fn explain(&self, failure: &str, has_certificate: bool) -> String {
-        let outcomes = self.0.lock();
+    pub(crate) fn explain(&self, failure: &str, has_certificate: bool) -> String {
+        let records = self.0.lock();
         let mut text = String::new();
         let mut is_any_reached = false;
-        for (address, outcome) in outcomes.iter() {
+        for (address, outcome) in &records.outcomes {
             let is_secure = without_security(address);
-            let address = match is_secure.map(|place| (place, place.strip_prefix("unix:"))) {
-                Some((_, Some(path))) => format!("unixs://{path}"),
-                Some((place, None)) => format!("https://{place}"),
-                None => address.clone(),
-            };
+            let reason = records
+                .reasons
+                .get(address)
+                .filter(|_| hides_reason(failure));
+            let address = endpoint(address);
             let what = match outcome {
+                Outcome::Connected if let Some(reason) = reason => {
+                    is_any_reached = true;
+                    reason.trim_start_matches("quorate: ").to_owned()
+                }
                 Outcome::Connected if failure.contains(TIMED_OUT) => {
                     let scheme = match is_secure {
                         Some(_) => "",
                         None => ". If the port uses TLS, connect with https://",
                     };
-                    format!(
-                        "connected, but the request timed out. Check with `endpoint status` that \
-                         the cluster has a leader{scheme}"
-                    )
+                    format!("connected, but the request timed out. {MAYBE_NO_QUORUM}{scheme}")
                 }
                 Outcome::Connected
                     if failure.contains("transport error") && is_secure.is_none() =>
@@ -220,13 +316,22 @@ impl DialLog {
     }
 }
 
+/// Whether this error can stand in for a member's own reason. `status` and `defrag` fail without a text of their own.
+fn hides_reason(failure: &str) -> bool {
+    failure.contains(TIMED_OUT)
+        || matches!(
+            failure,
+            "" | "unhealthy cluster" | "watch is canceled by the server"
+        )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::network_memory::MemoryNetwork;
+    use quorate_base::env::network_memory::MemoryNetwork;
 
     #[tokio::test]
-    async fn a_failure_names_the_endpoints_and_what_happened_there() {
+    async fn failure_lists_each_endpoint_with_its_outcome() {
         let memory = MemoryNetwork::default();
         let _listener = memory.listen("silent:1").await.unwrap();
         let dial_log = DialLog::default();
@@ -239,13 +344,25 @@ mod tests {
         network.connect("silent:1").await.unwrap();
         let text = dial_log.explain(TIMED_OUT, false);
         assert!(text.contains("silent:1: connected, but"), "{text}");
-        // It answered, so only the other one is to blame.
+        // One endpoint responded, so only the other one is reported.
         let text = dial_log.explain("etcdserver: key is not provided", false);
         assert_eq!(text.lines().count(), 1, "{text}");
     }
 
     #[test]
-    fn a_client_with_a_certificate_is_not_told_to_name_one() {
+    fn timeout_is_explained_with_the_members_reason() {
+        let dial_log = DialLog::default();
+        dial_log.record("a:1", Outcome::Connected);
+        dial_log.record_reason("a:1", "quorate: no quorum");
+        dial_log.record_reason("a:1", "etcdserver: request timed out");
+        assert_eq!(dial_log.explain(TIMED_OUT, false), "a:1: no quorum\n");
+        assert_eq!(dial_log.explain("etcdserver: key not found", false), "");
+        dial_log.begin_command();
+        assert!(dial_log.explain(TIMED_OUT, false).contains(MAYBE_NO_QUORUM));
+    }
+
+    #[test]
+    fn client_with_a_certificate_is_not_advised_to_pass_one() {
         let dial_log = DialLog::default();
         dial_log.record("tls://member:1", Outcome::Connected);
         assert!(

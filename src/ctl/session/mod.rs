@@ -1,36 +1,49 @@
 //! What every command needs: clients for the endpoints and the user that the flags name, and the output format.
 //!
-//! [`reach`] finds endpoints and sets up TLS, and [`dial_log`] records what happened at each. [`mod@retry`] carries long
-//! commands through an election. [`password`] reads passwords without echo.
+//! [`reach`] finds endpoints and sets up TLS, and [`dial_log`] records what happened at each. [`mod@retry`] lets long
+//! commands survive an election. [`password`] reads passwords without echo, from [`input`]. [`trouble`] has the hints
+//! for an unhealthy cluster.
 
 pub(super) mod dial_log;
+pub(super) mod input;
 pub(super) mod password;
 mod reach;
 pub(super) mod retry;
+mod trouble;
 
-use crate::client::{Client, Credentials};
-use crate::ctl::options::Global;
-use crate::ctl::outcome::{Done, Failure, write_out};
-use crate::ctl::print::{self, Answer, Format};
-use crate::env::Env;
-use crate::tls;
+use crate::options::Global;
+use crate::outcome::{Done, Failure, write_out};
+use crate::print::{self, Answer, Format, Names};
+use crate::terminal;
 use dial_log::{DialLog, LoggingNetwork};
-use std::cell::OnceCell;
+use quorate_base::env::Env;
+use quorate_base::tls;
+use quorate_client::{Client, Credentials};
+use std::cell::{OnceCell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+/// Clones share their connections and their login.
+#[derive(Clone)]
 pub(super) struct Session {
     pub(super) env: Env,
     pub(super) global: Global,
     pub(super) format: Format,
     /// The last word was `--`, and nothing came after it.
     pub(super) ends_in_separator: bool,
-    client: OnceCell<Client>,
-    credentials: OnceCell<Option<Credentials>>,
+    pub(super) dial_log: DialLog,
+    /// The names to print beside member IDs.
+    pub(super) names: Rc<RefCell<Names>>,
+    /// The command line of `quorate doctor` for this cluster, if hints should suggest it.
+    pub(super) doctor: OnceCell<String>,
+    hints: Rc<RefCell<Vec<String>>>,
+    client: Rc<OnceCell<Client>>,
+    credentials: Rc<OnceCell<Option<Credentials>>>,
 }
 
 impl Session {
-    /// What is asked for and cannot be done is refused here.
+    /// Validates the global flags, discovers the endpoints and sets up TLS.
     pub(super) async fn open(
         env: &Env,
         mut global: Global,
@@ -46,7 +59,7 @@ impl Session {
         let network = reach::secured(env, &global)?;
         reach::look_up_endpoints(&global).await;
         let env = Env {
-            network: Arc::new(LoggingNetwork::new(network, dial_log)),
+            network: Arc::new(LoggingNetwork::new(network, dial_log.clone())),
             ..env.clone()
         };
         Ok(Self {
@@ -54,13 +67,26 @@ impl Session {
             global,
             format,
             ends_in_separator,
-            client: OnceCell::new(),
-            credentials: OnceCell::new(),
+            dial_log,
+            names: Rc::default(),
+            doctor: OnceCell::new(),
+            hints: Rc::default(),
+            client: Rc::default(),
+            credentials: Rc::default(),
         })
     }
 
-    /// The client of all endpoints, made when a command first needs one, as in etcdctl: by then its arguments are
-    /// understood. It asks for a password that is missing, and a wrong one has an exit code of its own.
+    /// This session with the output flags of `global`.
+    pub(super) fn with_output(&self, global: &Global) -> Result<Self, Failure> {
+        let mut session = self.clone();
+        session.format = Format::parse(&global.write_out)?;
+        session.global.write_out.clone_from(&global.write_out);
+        session.global.hex = global.hex;
+        Ok(session)
+    }
+
+    /// The client for all endpoints. As in etcdctl, it is created on first use, after the command's arguments are
+    /// validated. It prompts for a missing password, and a failed login has its own exit code.
     pub(super) async fn client(&self) -> Result<&Client, Failure> {
         if let Some(client) = self.client.get() {
             return Ok(client);
@@ -74,19 +100,19 @@ impl Session {
         Ok(self.client.get_or_init(|| client))
     }
 
-    /// [`Self::client`], for a command that changes something and then says so: in a format that cannot say it, nothing
-    /// is changed.
+    /// [`Self::client`] for a command that makes a change and reports it. Fails before the change if the output format
+    /// cannot print that report.
     pub(super) async fn changing_client(&self) -> Result<&Client, Failure> {
         self.must_print(&Answer::changed(None, ""))?;
         self.client().await
     }
 
-    /// A client of one endpoint, with its own deadline.
+    /// A client for one endpoint, with its own deadline.
     pub(super) fn client_of(&self, endpoint: &str) -> Result<Client, Failure> {
         self.client_of_all(&[endpoint.to_owned()])
     }
 
-    /// A client with connections of its own.
+    /// A client with its own connections.
     pub(super) fn client_of_all(&self, endpoints: &[String]) -> Result<Client, Failure> {
         self.client_with_timeout(endpoints, self.global.timeout())
     }
@@ -102,13 +128,16 @@ impl Session {
             .collect();
         let dial_timeout = self.global.dial_timeout;
         let client = Client::new(&self.env.network, &endpoints, dial_timeout, timeout);
+        let dial_log = self.dial_log.clone();
+        let client =
+            client.with_observer(move |address, reason| dial_log.record_reason(address, reason));
         Ok(match self.credentials()? {
             Some(credentials) => client.with_credentials(credentials),
             None => client,
         })
     }
 
-    /// Whom the flags name, asked for a password once.
+    /// The credentials from the flags. They are cached, so the user is prompted only once.
     fn credentials(&self) -> Result<Option<Credentials>, Failure> {
         if let Some(known) = self.credentials.get() {
             return Ok(known.clone());
@@ -117,7 +146,8 @@ impl Session {
         Ok(self.credentials.get_or_init(|| found).clone())
     }
 
-    /// The user that members see: `--user`, or else the common name in `--cert`. Empty with neither, and with a JWT.
+    /// The user name that members see: `--user`, or else the common name in `--cert`. It is empty if neither flag is
+    /// set, or if a JWT is used.
     pub(super) fn user_name(&self) -> Result<String, Failure> {
         let name = match (self.credentials()?, &self.global.cert) {
             (Some(credentials), _) => credentials.user_name().map(str::to_owned),
@@ -128,7 +158,36 @@ impl Session {
         Ok(name.unwrap_or_default())
     }
 
-    /// What to try after a member refused somebody. What it said may stand in what the command said so far.
+    /// Adds a hint, which is printed after the command's output and its error.
+    pub(super) fn advise(&self, hint: impl Into<String>) {
+        self.hints.borrow_mut().push(hint.into());
+    }
+
+    /// The hints for a command that has ended. `said` is its stderr output, and what happened at each endpoint.
+    pub(super) fn take_hints(&self, failure: Option<&Failure>, said: &str) -> Vec<String> {
+        let mut hints = self.hints.take();
+        let Some(failure) = failure else {
+            return hints;
+        };
+        if let Some(hint) = self.hint(failure, said) {
+            hints.push(hint);
+        } else if let Some(doctor) = self.doctor.get().filter(|_| self.dial_log.is_connected()) {
+            let is_on_socket = self.global.user.is_empty()
+                && self
+                    .global
+                    .endpoints
+                    .iter()
+                    .any(|it| it.ends_with("admin.sock"));
+            hints.extend(trouble::hints(
+                &format!("{} {said}", failure.text),
+                doctor,
+                is_on_socket,
+            ));
+        }
+        hints
+    }
+
+    /// Advice for an auth error. The error can be in `failure`, or in the command's stderr output `said`.
     pub(super) fn hint(&self, failure: &Failure, said: &str) -> Option<String> {
         let refusal = format!("{} {said}", failure.text);
         let member = match (&failure.endpoint, self.global.endpoints.as_slice()) {
@@ -139,23 +198,33 @@ impl Session {
         hint(&self.global, &refusal, member)
     }
 
+    /// Whether the output is for a person, who has not asked for a particular format.
+    pub(super) fn is_friendly(&self) -> bool {
+        self.format == Format::Simple && terminal::is_stdout()
+    }
+
     pub(super) fn print(&self, answer: &Answer) -> Result<Done, Failure> {
+        if self.is_friendly()
+            && let Some(text) = self.names.borrow().render(answer)
+        {
+            return Ok(Done::text(text));
+        }
         let stdout = print::render(self.format, self.global.hex, answer)?;
         Ok(Done::text(stdout))
     }
 
-    /// Prints at once: for commands that print more than one answer.
+    /// Prints immediately, for commands that print more than one response.
     pub(super) fn show(&self, answer: &Answer) -> Result<(), Failure> {
         write_out(&print::render(self.format, self.global.hex, answer)?)
     }
 
-    /// Refuses a format that an answer cannot be printed in, before anything is done.
+    /// Fails if the output format cannot print this kind of response. Call it before making a change.
     pub(super) fn must_print(&self, answer: &Answer) -> Result<(), Failure> {
         print::render(self.format, self.global.hex, answer).map(drop)
     }
 }
 
-/// A token, or a name and a password: behind the name, in a flag of its own, or typed.
+/// A token, or a name and a password. The password comes from `--user NAME:PASSWORD`, `--password` or a prompt.
 fn credentials(global: &Global) -> Result<Option<Credentials>, Failure> {
     if !global.auth_jwt_token.is_empty() {
         let token = Credentials::token(&global.auth_jwt_token);
@@ -172,7 +241,7 @@ fn credentials(global: &Global) -> Result<Option<Credentials>, Failure> {
     })
 }
 
-/// What a refusal means for whoever typed the command, and what to try. `None` if it is about something else.
+/// Explains an auth error and suggests what to try. Returns `None` for other errors.
 fn hint(global: &Global, refusal: &str, member: &str) -> Option<String> {
     let (name, _) = global.user.split_once(':').unwrap_or((&global.user, ""));
     let has_token = !global.auth_jwt_token.is_empty();

@@ -1,22 +1,24 @@
-//! Passwords from whoever sits at the terminal, or from a script behind stdin.
+//! Reads passwords from the terminal, or from a script through stdin.
 
-use crate::ctl::outcome::{Failure, write_out};
+use super::input;
+use crate::outcome::{Failure, write_out};
 use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
+use std::io::BufRead;
 
-/// One line, which is not shown as it is typed.
-pub(in crate::ctl) fn ask(prompt: &str) -> Result<String, Failure> {
+/// Prints a prompt and reads one line without echo.
+pub(crate) fn ask(prompt: &str) -> Result<String, Failure> {
     write_out(prompt.as_bytes())?;
     let line = {
-        let _hidden = Hidden::begin();
+        let _hidden = EchoDisabled::begin();
         read_line()?
     };
-    // The one that was typed was not shown either.
+    // The user's newline was not echoed either.
     write_out(b"\n")?;
     Ok(line)
 }
 
-/// A new password, twice the same.
-pub(in crate::ctl) fn ask_twice(name: &str) -> Result<String, Failure> {
+/// Prompts for a new password and its confirmation.
+pub(crate) fn ask_twice(name: &str) -> Result<String, Failure> {
     let password = ask(&format!("Password of {name}: "))?;
     if password.is_empty() {
         return Err(Failure::bad_arguments("empty password"));
@@ -28,7 +30,7 @@ pub(in crate::ctl) fn ask_twice(name: &str) -> Result<String, Failure> {
 }
 
 /// The first word of the next line.
-pub(in crate::ctl) fn read_word() -> Result<String, Failure> {
+pub(crate) fn read_word() -> Result<String, Failure> {
     let line = read_line()?;
     Ok(line
         .split_whitespace()
@@ -37,29 +39,22 @@ pub(in crate::ctl) fn read_word() -> Result<String, Failure> {
         .to_owned())
 }
 
-/// Byte by byte: what follows is somebody else's.
 fn read_line() -> Result<String, Failure> {
     let mut line = Vec::new();
-    let mut byte = [0];
-    loop {
-        match rustix::io::read(rustix::stdio::stdin(), &mut byte) {
-            Ok(1) if byte != *b"\n" => line.extend(byte),
-            Ok(_) => break,
-            Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(Failure::error(format!("cannot read the password: {error}"))),
-        }
-    }
+    let read = input::unbuffered().read_until(b'\n', &mut line);
+    read.map_err(|error| Failure::error(format!("cannot read the answer: {error}")))?;
+    line.pop_if(|last| *last == b'\n');
     if line.last() == Some(&b'\r') {
         line.pop();
     }
     String::from_utf8(line).map_err(|_| Failure::bad_arguments("the password must be valid UTF-8"))
 }
 
-/// A terminal that shows nothing of what is typed, for as long as this lives.
-struct Hidden(Termios);
+/// Disables the terminal's echo until it is dropped.
+struct EchoDisabled(Termios);
 
-impl Hidden {
-    /// `None`: stdin is no terminal.
+impl EchoDisabled {
+    /// Returns `None` if stdin is not a terminal.
     fn begin() -> Option<Self> {
         let shown = tcgetattr(rustix::stdio::stdin()).ok()?;
         let mut hidden = shown.clone();
@@ -69,9 +64,9 @@ impl Hidden {
     }
 }
 
-impl Drop for Hidden {
+impl Drop for EchoDisabled {
     fn drop(&mut self) {
-        // A terminal that is gone needs none of it.
+        // If the terminal is gone, there is nothing to restore.
         tcsetattr(rustix::stdio::stdin(), OptionalActions::Now, &self.0).unwrap_or_default();
     }
 }

@@ -1,22 +1,22 @@
-//! How the endpoints are reached: found by DNS where the flags say so, and by TLS where they or an endpoint ask for it.
+//! Reaching the endpoints: DNS discovery if the flags request it, and TLS if the flags or an endpoint require it.
 
-use crate::client;
-use crate::config::CertificateFiles;
-use crate::ctl::options::Global;
-use crate::ctl::outcome::{Failure, complain};
-use crate::env::network::without_security;
-use crate::env::network_dns::{look_up_ahead, services};
-use crate::env::{Env, Network};
-use crate::tls::{ClientTls, ClientTlsSettings};
+use crate::options::Global;
+use crate::outcome::{Failure, complain};
+use quorate_base::config::CertificateFiles;
+use quorate_base::env::network::without_security;
+use quorate_base::env::network_dns::{look_up_ahead, services};
+use quorate_base::env::{Env, Network};
+use quorate_base::tls::{ClientTls, ClientTlsSettings};
+use quorate_client as client;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The services that etcd's clients look for, and how each is spoken to.
+/// The SRV services that etcd's clients look up, each with its URL scheme.
 const SERVICES: [(&str, &str); 2] = [("etcd-client-ssl", "https"), ("etcd-client", "http")];
 
-/// Puts the endpoints that a domain names in the place of those that were given.
-pub(in crate::ctl) async fn discover(global: &mut Global) -> Result<(), Failure> {
+/// With `--discovery-srv`, replaces the endpoints with those in the domain's SRV records.
+pub(crate) async fn discover(global: &mut Global) -> Result<(), Failure> {
     if global.discovery_srv.is_empty() {
         return Ok(());
     }
@@ -58,8 +58,8 @@ pub(in crate::ctl) async fn discover(global: &mut Global) -> Result<(), Failure>
     Ok(())
 }
 
-/// Keeps the wait for a silent name server out of the command's timeouts.
-pub(in crate::ctl) async fn look_up_endpoints(global: &Global) {
+/// Resolves the host names in advance, so that a slow name server doesn't use up the command's timeouts.
+pub(crate) async fn look_up_endpoints(global: &Global) {
     let host = |endpoint: &String| {
         let address = client::address(endpoint).ok()?;
         let place = without_security(&address).unwrap_or(&address);
@@ -71,8 +71,8 @@ pub(in crate::ctl) async fn look_up_endpoints(global: &Global) {
     look_up_ahead(&hosts).await;
 }
 
-/// A network that speaks TLS as the flags say, with whomever an endpoint asks it to.
-pub(in crate::ctl) fn secured(env: &Env, global: &Global) -> Result<Arc<dyn Network>, Failure> {
+/// A network that uses the TLS settings from the flags for every endpoint with a secure scheme.
+pub(crate) fn secured(env: &Env, global: &Global) -> Result<Arc<dyn Network>, Failure> {
     let settings = settings(global)?;
     let has_files = settings.trusted_ca_file.is_some() || settings.certificate.is_some();
     let worker = env.threads.worker("tls");
@@ -81,15 +81,15 @@ pub(in crate::ctl) fn secured(env: &Env, global: &Global) -> Result<Arc<dyn Netw
         worker.map_err(|error| Failure::error(error.to_string()))?,
     );
     if has_files {
-        // Also where no endpoint needs them: who names a file means it.
+        // Check the files even if no endpoint needs them, because the user expects them to work.
         tls.check()
             .map_err(|error| Failure::bad_arguments(format!("{error:#}")))?;
     }
     Ok(tls.over(env.network.clone()))
 }
 
-/// The endpoint with its scheme: where it has none, it is reached by TLS if anything about that was said.
-pub(in crate::ctl) fn with_scheme(global: &Global, endpoint: &str) -> String {
+/// Adds a scheme to an endpoint that has none. It uses TLS if any TLS flag is set.
+pub(crate) fn with_scheme(global: &Global, endpoint: &str) -> String {
     let files = [&global.cacert, &global.cert, &global.key];
     let is_secure = !global.insecure_transport
         || global.insecure_skip_tls_verify
@@ -98,7 +98,7 @@ pub(in crate::ctl) fn with_scheme(global: &Global, endpoint: &str) -> String {
     client::with_scheme(endpoint, is_secure)
 }
 
-/// Whether whoever a domain names must have a certificate for that domain.
+/// Whether discovered servers must present a certificate for the discovery domain.
 fn is_name_checked(global: &Global) -> bool {
     !global.discovery_srv.is_empty() && !global.insecure_discovery
 }

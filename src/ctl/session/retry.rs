@@ -1,16 +1,16 @@
 //! Retries that let long commands survive a change of leader.
 
-use crate::client::ClientError;
+use quorate_client::ClientError;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 /// After an outage this long the command fails. The user can run it again.
 const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// The pause between two attempts.
-pub(in crate::ctl) const PAUSE: Duration = Duration::from_millis(50);
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
 
 /// Repeats `call` while the cluster is unavailable. The request can take effect more than once.
-pub(in crate::ctl) async fn retry<T, Call>(call: impl Fn() -> Call) -> Result<T, ClientError>
+pub(crate) async fn retry<T, Call>(call: impl Fn() -> Call) -> Result<T, ClientError>
 where
     Call: Future<Output = Result<T, ClientError>>,
 {
@@ -23,12 +23,9 @@ where
     }
 }
 
-/// Treats the error that contains `text` as success. It is how a retry fails if the first attempt succeeded and only its
-/// response was lost.
-pub(in crate::ctl) fn ignore<T>(
-    result: Result<T, ClientError>,
-    text: &str,
-) -> Result<(), ClientError> {
+/// Treats an error that contains `text` as success. A retry gets such an error if the first attempt succeeded and only
+/// its response was lost.
+pub(crate) fn ignore<T>(result: Result<T, ClientError>, text: &str) -> Result<(), ClientError> {
     match result {
         Err(error) if !error.to_string().contains(text) => Err(error),
         _ => Ok(()),

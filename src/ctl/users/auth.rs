@@ -1,11 +1,11 @@
 //! `auth enable|disable|status`.
 
-use crate::client::{Client, ClientError};
-use crate::ctl::options::AuthCommand;
-use crate::ctl::outcome::{Done, Failure};
-use crate::ctl::print::Answer;
-use crate::ctl::session::Session;
-use crate::proto::etcdserverpb::{
+use crate::options::AuthCommand;
+use crate::outcome::{Done, Failure};
+use crate::print::Answer;
+use crate::session::Session;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::{
     AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
     AuthUserGrantRoleRequest,
 };
@@ -13,7 +13,7 @@ use crate::proto::etcdserverpb::{
 const ROOT: &str = "root";
 const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
-pub(in crate::ctl) async fn run(session: &Session, command: &AuthCommand) -> Result<Done, Failure> {
+pub(crate) async fn run(session: &Session, command: &AuthCommand) -> Result<Done, Failure> {
     let (name, arguments) = match command {
         AuthCommand::Enable { arguments } => ("enable", arguments),
         AuthCommand::Disable { arguments } => ("disable", arguments),
@@ -41,7 +41,7 @@ pub(in crate::ctl) async fn run(session: &Session, command: &AuthCommand) -> Res
     }
 }
 
-/// The role that user `root` must have is made where it lacks, as by etcdctl.
+/// Enables authentication. Like etcdctl, it creates and grants the `root` role if the user `root` lacks it.
 async fn enable(client: &Client) -> Result<(), ClientError> {
     loop {
         match client.auth_enable(AuthEnableRequest {}).await {

@@ -1,4 +1,4 @@
-//! Who may do what, as its administrator sees it: `auth`, `user` and `role`.
+//! The commands that manage access control: `auth`, `user` and `role`.
 
 pub(super) mod auth;
 pub(super) mod role;

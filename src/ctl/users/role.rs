@@ -1,22 +1,22 @@
 //! `role add|delete|get|list|grant-permission|revoke-permission`.
 
 use super::user::{none, only};
-use crate::client::prefix_end;
-use crate::ctl::kv::bytes_of;
-use crate::ctl::options::{Permission, RoleCommand};
-use crate::ctl::outcome::{Done, Failure};
-use crate::ctl::print::Answer;
-use crate::ctl::session::Session;
-use crate::proto::authpb::Permission as Granted;
-use crate::proto::authpb::permission::Type;
-use crate::proto::etcdserverpb::{
+use crate::kv::bytes_of;
+use crate::options::{Permission, RoleCommand};
+use crate::outcome::{Done, Failure};
+use crate::print::Answer;
+use crate::session::Session;
+use bytes::Bytes;
+use quorate_client::prefix_end;
+use quorate_proto::authpb::Permission as Granted;
+use quorate_proto::authpb::permission::Type;
+use quorate_proto::etcdserverpb::{
     AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
     AuthRoleListRequest, AuthRoleRevokePermissionRequest,
 };
-use bytes::Bytes;
 use std::ffi::{OsStr, OsString};
 
-pub(in crate::ctl) async fn run(session: &Session, command: &RoleCommand) -> Result<Done, Failure> {
+pub(crate) async fn run(session: &Session, command: &RoleCommand) -> Result<Done, Failure> {
     match command {
         RoleCommand::Add { arguments } => {
             let name = only(
@@ -59,10 +59,10 @@ pub(in crate::ctl) async fn run(session: &Session, command: &RoleCommand) -> Res
 
 async fn grant(session: &Session, options: &Permission) -> Result<Done, Failure> {
     let [role, kind, range @ ..] = options.arguments.as_slice() else {
-        return Err(few_to_grant());
+        return Err(missing_grant_arguments());
     };
     let Some((key, ends)) = range.split_first() else {
-        return Err(few_to_grant());
+        return Err(missing_grant_arguments());
     };
     let kind = kind.to_string_lossy();
     let perm_type = Type::from_str_name(&kind.to_uppercase())
@@ -112,7 +112,7 @@ async fn revoke(session: &Session, options: &Permission) -> Result<Done, Failure
     session.print(&Answer::Changed(header, text))
 }
 
-fn few_to_grant() -> Failure {
+fn missing_grant_arguments() -> Failure {
     Failure::bad_arguments(
         "role grant command requires role name, permission type, and key [endkey] as its argument",
     )
@@ -125,8 +125,8 @@ fn name_of(role: &OsStr) -> Result<String, Failure> {
     })
 }
 
-/// The range of a permission. An empty key is none: it stands for the first one, or with a flag for all of them,
-/// whatever end is named.
+/// The key range of a permission. An empty key means the smallest key, or all keys with `--prefix` or `--from-key`.
+/// With an empty key, any range end is ignored.
 fn permitted(
     key: &OsStr,
     ends: &[OsString],
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permission_is_of_a_key_a_range_a_prefix_or_all_from_a_key_on() {
+    fn permission_covers_a_key_a_range_a_prefix_or_an_open_range() {
         for (words, prefix, from_key, key, end) in [
             (&["k"][..], false, false, "k", ""),
             (&["k", "m"], false, false, "k", "m"),

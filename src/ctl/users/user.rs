@@ -1,17 +1,17 @@
 //! `user add|delete|get|list|passwd|grant-role|revoke-role`.
 
-use crate::ctl::options::{Prompt, UserAdd, UserCommand};
-use crate::ctl::outcome::{Done, Failure};
-use crate::ctl::print::{self, Answer};
-use crate::ctl::session::Session;
-use crate::ctl::session::password;
-use crate::proto::authpb::UserAddOptions;
-use crate::proto::etcdserverpb::{
+use crate::options::{Prompt, UserAdd, UserCommand};
+use crate::outcome::{Done, Failure};
+use crate::print::{self, Answer};
+use crate::session::Session;
+use crate::session::password;
+use quorate_proto::authpb::UserAddOptions;
+use quorate_proto::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
 
-pub(in crate::ctl) async fn run(session: &Session, command: &UserCommand) -> Result<Done, Failure> {
+pub(crate) async fn run(session: &Session, command: &UserCommand) -> Result<Done, Failure> {
     match command {
         UserCommand::Add(options) => add(session, options).await,
         UserCommand::Delete { arguments } => {
@@ -88,7 +88,7 @@ pub(in crate::ctl) async fn run(session: &Session, command: &UserCommand) -> Res
     }
 }
 
-/// The password may stand behind the name, or in a flag of its own, which leaves the name whole.
+/// The password can follow the name after a colon. With `--new-user-password`, the whole argument is the name.
 async fn add(session: &Session, options: &UserAdd) -> Result<Done, Failure> {
     let word = only(
         &options.arguments,
@@ -96,7 +96,7 @@ async fn add(session: &Session, options: &UserAdd) -> Result<Done, Failure> {
     )?;
     let is_name = options.no_password || !options.new_user_password.is_empty();
     let (name, password) = match word.split_once(':') {
-        // One that is sent along would be of no use, and could be read on the way.
+        // Send no password: it would be unused, and could be intercepted.
         _ if options.no_password => (word.as_str(), String::new()),
         _ if is_name => (word.as_str(), options.new_user_password.clone()),
         Some(("", _)) => return Err(Failure::bad_arguments("empty user name is not allowed")),
@@ -141,15 +141,15 @@ async fn get_with_roles(session: &Session, name: &str) -> Result<Done, Failure> 
     Ok(done)
 }
 
-/// The one word that a command takes.
-pub(in crate::ctl) fn only<'a, T>(arguments: &'a [T], otherwise: &str) -> Result<&'a T, Failure> {
+/// The command's only argument. Fails with the message `otherwise` for any other number of arguments.
+pub(crate) fn only<'a, T>(arguments: &'a [T], otherwise: &str) -> Result<&'a T, Failure> {
     match arguments {
         [only] => Ok(only),
         _ => Err(Failure::bad_arguments(otherwise)),
     }
 }
 
-pub(in crate::ctl) fn none(arguments: &[String], otherwise: &str) -> Result<(), Failure> {
+pub(crate) fn none(arguments: &[String], otherwise: &str) -> Result<(), Failure> {
     match arguments.is_empty() {
         true => Ok(()),
         false => Err(Failure::bad_arguments(otherwise)),

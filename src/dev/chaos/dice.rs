@@ -1,42 +1,42 @@
-//! What happens to which request: a function of the seed and the request's number, the same in every release.
+//! Picks each request's fault from the seed and the request's number. The result is the same in every release.
 
 use std::fmt;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// What may happen to a request, or just before it.
+/// A fault that is injected into a request, or just before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Trouble {
-    /// It is done, and its client hears that the time has passed.
+pub(super) enum InjectedFault {
+    /// The request is applied, but the client gets a timeout.
     TimedOutAfterwards,
-    /// Another member leads from here on. The request was under way, and is not done.
+    /// The leader changes while the request is in flight, and the request isn't applied.
     LeaderChange,
-    /// The lease that was granted last ends, with its keys, as if its owner had been silent for too long.
+    /// The newest lease is revoked along with its keys, as if it had expired.
     LostLease,
-    /// Nothing before the revision of now can be read any more.
+    /// All history before the current revision is compacted.
     Compaction,
 }
 
-/// Each, and to how many of a thousand requests it happens.
-const SHARES: [(Trouble, u64); 4] = [
-    (Trouble::TimedOutAfterwards, 30),
-    (Trouble::LeaderChange, 15),
-    (Trouble::LostLease, 20),
-    (Trouble::Compaction, 15),
+/// How often each fault occurs per 1,000 requests.
+const SHARES: [(InjectedFault, u64); 4] = [
+    (InjectedFault::TimedOutAfterwards, 30),
+    (InjectedFault::LeaderChange, 15),
+    (InjectedFault::LostLease, 20),
+    (InjectedFault::Compaction, 15),
 ];
 
-/// Requests count from 1.
-pub(super) fn trouble(seed: u64, request: u64) -> Option<Trouble> {
+/// The fault for a request, if any. Requests are numbered from 1.
+pub(super) fn fault(seed: u64, request: u64) -> Option<InjectedFault> {
     let mut drawn = xxh3_64_with_seed(&request.to_le_bytes(), seed) % 1000;
-    for (trouble, share) in SHARES {
+    for (fault, share) in SHARES {
         if drawn < share {
-            return Some(trouble);
+            return Some(fault);
         }
         drawn -= share;
     }
     None
 }
 
-impl fmt::Display for Trouble {
+impl fmt::Display for InjectedFault {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(match self {
             Self::TimedOutAfterwards => "applied, but the client got a timeout",
@@ -52,32 +52,32 @@ mod tests {
     use super::*;
     use std::collections::BTreeMap;
 
-    /// Whoever has noted a seed must find the same trouble with it after an upgrade.
+    /// A recorded seed must reproduce the same faults after an upgrade.
     #[test]
-    fn a_seed_means_the_same_for_ever() {
-        use Trouble::{Compaction, LeaderChange, LostLease, TimedOutAfterwards};
-        let troubles = (1..=40).filter_map(|request| Some((request, trouble(14, request)?)));
+    fn seed_gives_the_same_faults_in_every_release() {
+        use InjectedFault::{Compaction, LeaderChange, LostLease, TimedOutAfterwards};
+        let faults = (1..=40).filter_map(|request| Some((request, fault(14, request)?)));
         let expected = [
             (1, LostLease),
             (13, Compaction),
             (15, LeaderChange),
             (20, TimedOutAfterwards),
         ];
-        assert_eq!(troubles.collect::<Vec<_>>(), expected);
+        assert_eq!(faults.collect::<Vec<_>>(), expected);
     }
 
     #[test]
-    fn each_trouble_has_its_share() {
+    fn each_fault_occurs_at_its_configured_rate() {
         let mut seen = BTreeMap::new();
-        for trouble in (1..=100_000).filter_map(|request| trouble(7, request)) {
-            *seen.entry(trouble).or_insert(0_u64) += 1;
+        for fault in (1..=100_000).filter_map(|request| fault(7, request)) {
+            *seen.entry(fault).or_insert(0_u64) += 1;
         }
-        for (trouble, share) in SHARES {
+        for (fault, share) in SHARES {
             let expected = share * 100;
-            let seen = seen[&trouble];
+            let seen = seen[&fault];
             assert!(
                 seen.abs_diff(expected) < expected / 5,
-                "{trouble:?}: {seen} for {expected}"
+                "{fault:?}: got {seen}, expected about {expected}"
             );
         }
     }

@@ -1,47 +1,48 @@
 //! `--chaos`: a proxy between clients and members that makes rare failures common.
 //!
-//! Requests are numbered as they arrive, and [`dice`] picks each one's fate from the seed and that number. A test that sends the
-//! same requests in the same order therefore gets the same failures. Requests that clients send on a timer (keep-alives, member
-//! lists, health checks) are forwarded without being counted. The built-in load bypasses the proxy.
+//! Requests are numbered as they arrive, and [`dice`] picks each one's fate from the seed and that number. A test that
+//! sends the same requests in the same order therefore gets the same failures. Requests that clients send on a timer
+//! (keep-alives, member lists, health checks) are forwarded without being counted. The built-in load bypasses the
+//! proxy.
 //!
 //! | file | idea |
 //! |---|---|
-//! | [`dice`] | what happens to which request |
-//! | [`door`] | a request's way to a member, and what becomes of its answer |
+//! | [`dice`] | picks each request's fault |
+//! | [`proxy`] | the proxy that forwards requests and injects the faults |
 
 mod dice;
-mod door;
+mod proxy;
 
-pub(super) use door::Door;
+pub(super) use proxy::ChaosProxy;
 
-use crate::client::{Client, ClientError};
-use crate::proto::etcdserverpb::{
+use bytes::Bytes;
+use dice::InjectedFault;
+use parking_lot::Mutex;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::{
     CompactionRequest, LeaseRevokeRequest, MoveLeaderRequest, RangeRequest, StatusRequest,
 };
-use bytes::Bytes;
-use dice::Trouble;
-use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// What the members' doors share.
+/// State shared by the proxies of all members.
 pub(super) struct Chaos {
     seed: u64,
     requests: AtomicU64,
-    /// A client of each member, past the doors.
+    /// One client per member, bypassing the proxy.
     clients: Vec<Client>,
-    /// As clients were told of them, the last one at the end.
+    /// The leases granted to clients, oldest first.
     leases: Mutex<Vec<i64>>,
-    /// One trouble after the other: a leader that changes twice at once does it once.
+    /// Serializes faults, because two concurrent leader changes would have the effect of one.
     turn: tokio::sync::Mutex<()>,
-    tell: Box<dyn Fn(String) + Send + Sync>,
+    report: Box<dyn Fn(String) + Send + Sync>,
 }
 
 impl Chaos {
-    /// `tell` hears what happened to which request.
+    /// `report` is called with a description of each injected fault.
     pub(super) fn new(
         seed: u64,
         clients: Vec<Client>,
-        tell: impl Fn(String) + Send + Sync + 'static,
+        report: impl Fn(String) + Send + Sync + 'static,
     ) -> Self {
         Self {
             seed,
@@ -49,23 +50,23 @@ impl Chaos {
             clients,
             leases: Mutex::default(),
             turn: tokio::sync::Mutex::default(),
-            tell: Box::new(tell),
+            report: Box::new(report),
         }
     }
 
-    /// Lets it happen; answers whether anything did. What the cluster refuses just now does not.
-    async fn befall(&self, trouble: Trouble) -> bool {
+    /// Injects a fault. Returns `false` if it had no effect, for example because the cluster rejected it.
+    async fn befall(&self, fault: InjectedFault) -> bool {
         let _turn = self.turn.lock().await;
-        let done = match trouble {
-            Trouble::TimedOutAfterwards => Ok(true),
-            Trouble::LeaderChange => self.change_leader().await,
-            Trouble::LostLease => Ok(self.lose_lease().await),
-            Trouble::Compaction => self.compact().await,
+        let done = match fault {
+            InjectedFault::TimedOutAfterwards => Ok(true),
+            InjectedFault::LeaderChange => self.change_leader().await,
+            InjectedFault::LostLease => Ok(self.lose_lease().await),
+            InjectedFault::Compaction => self.compact().await,
         };
         done.unwrap_or(false)
     }
 
-    /// The next one in the order of their names.
+    /// Moves the leadership to the next member in name order.
     async fn change_leader(&self) -> Result<bool, ClientError> {
         let mut ids = Vec::new();
         let mut leader = 0;
@@ -84,7 +85,7 @@ impl Chaos {
         Ok(true)
     }
 
-    /// The last one that is still there.
+    /// Revokes the newest lease that still exists.
     async fn lose_lease(&self) -> bool {
         loop {
             let Some(id) = self.leases.lock().pop() else {
@@ -115,13 +116,13 @@ impl Chaos {
         Ok(true)
     }
 
-    /// The number of the next request, and what is to happen to it.
-    fn next(&self) -> (u64, Option<Trouble>) {
+    /// Numbers the next request and picks its fault.
+    fn next(&self) -> (u64, Option<InjectedFault>) {
         let number = self.requests.fetch_add(1, Ordering::Relaxed) + 1;
-        (number, dice::trouble(self.seed, number))
+        (number, dice::fault(self.seed, number))
     }
 
-    /// A client was given this lease.
+    /// Records a lease that was granted to a client.
     fn note_lease(&self, id: i64) {
         self.leases.lock().push(id);
     }

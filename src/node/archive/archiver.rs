@@ -1,51 +1,164 @@
-//! What the parts of the archive's thread share: the node, the bucket, and the reporting of errors.
+//! State that the archive tasks share: the node, the bucket and error reporting.
 
-use crate::archive::{Bucket, CHAPTER_MS_MAX};
-use crate::config::ArchiveSettings;
-use crate::env::Env;
-use crate::mvcc::Archived;
-use crate::node::Node;
-use crate::state_machine::Command;
+use super::key_file::KeyFile;
+use crate::Node;
 use anyhow::ensure;
 use parking_lot::Mutex;
+use quorate_base::config::{ArchiveSettings, Config};
+use quorate_base::env::Env;
+use quorate_base::types::Revision;
+use quorate_store::archive::{ArchiveLine, Bucket, CHAPTER_MS_MAX, Point};
+use quorate_store::mvcc::{Archived, FeatureLevel, Head};
+use quorate_store::state_machine::Command;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 pub(super) const DAY: Duration = Duration::from_millis(CHAPTER_MS_MAX);
-/// Members look at the bucket once in this many intervals: every five minutes by default.
+/// Each member scans the bucket once per this many upload intervals: every five minutes by default.
 const SURVEY_INTERVALS: u32 = 300;
 const SURVEY_PAUSE_MAX: Duration = Duration::from_secs(3600);
-/// A lasting error is logged this often.
+/// A persistent error is logged this often.
 const ERROR_PAUSE: Duration = Duration::from_secs(60);
+/// A member that led this recently doesn't rely on its successor, which may not have taken over the archive yet.
+const RECENTLY: Duration = Duration::from_secs(30);
 
 pub(super) struct Archiver {
     pub(super) node: Arc<Node>,
     pub(super) bucket: Bucket,
     pub(super) settings: ArchiveSettings,
-    /// For a proposal.
+    /// The timeout of a proposal.
     pub(super) time_limit: Duration,
-    /// When the current error was last logged, and when a failed deletion was.
+    pub(super) key_file: Option<KeyFile>,
+    /// Whether the bucket was marked as encrypted when this member last looked.
+    pub(super) has_marker: AtomicBool,
+    /// Since when this leader has been unable to decrypt the bucket's newest object.
+    pub(super) locked_out: Mutex<Option<Instant>>,
+    role: Mutex<Role>,
+    held: Mutex<Option<Held>>,
+    /// When an archive error, a key problem and a failed deletion were last logged.
     logged: Mutex<Option<Instant>>,
+    logged_keys: Mutex<Option<Instant>>,
     logged_retention: Mutex<Option<Instant>>,
+}
+
+/// Decides whether this member uploads the rest when it stops.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Role {
+    led: Option<Instant>,
+    /// The term of the other member that has been the leader since this one began to stop.
+    followed: Option<u64>,
+    pub(super) is_stopping: bool,
+}
+
+/// The newest state that this member knows to be restorable. It can be ahead of the last announcement.
+#[derive(Clone, Copy)]
+pub(super) struct Held {
+    pub(super) revision: Revision,
+    /// The state's change digest, if known.
+    pub(super) changes: Option<u64>,
+}
+
+impl Role {
+    pub(super) fn has_led(self) -> bool {
+        self.led.is_some_and(|at| at.elapsed() < RECENTLY)
+    }
+
+    /// Whether this member can leave the rest to its leader.
+    pub(super) fn relies_on_leader(self) -> bool {
+        self.followed.is_some() && !self.has_led()
+    }
+
+    fn note(&mut self, term: u64, leads: bool, has_leader: bool, is_stopping: bool) {
+        if leads {
+            self.led = Some(Instant::now());
+        }
+        if self.is_stopping {
+            // When all members stop at once, this one can lead, commit writes and hand over between two calls.
+            self.followed = self.followed.filter(|followed| *followed == term);
+        } else {
+            self.followed = (has_leader && !leads).then_some(term);
+            self.is_stopping = is_stopping;
+        }
+    }
 }
 
 impl Archiver {
     pub(super) fn new(
         node: Arc<Node>,
         settings: &ArchiveSettings,
-        time_limit: Duration,
+        config: &Config,
         env: &Env,
     ) -> anyhow::Result<Self> {
+        let bucket = Bucket::open(&settings.url, settings.uses_machine_role, env)?;
+        let key_file = config.archive_key_file.as_ref();
+        let key_file = key_file.map(|path| KeyFile::new(path, env));
+        if let Some(file) = &key_file
+            && let Some(keys) = file.read_if_changed()?
+        {
+            bucket.set_keys(keys);
+        }
         Ok(Self {
             node,
-            bucket: Bucket::open(&settings.url, settings.uses_machine_role, env)?,
+            bucket,
             settings: settings.clone(),
-            time_limit,
+            time_limit: config.request_timeout(),
+            key_file,
+            has_marker: AtomicBool::new(false),
+            locked_out: Mutex::default(),
+            role: Mutex::default(),
+            held: Mutex::default(),
             logged: Mutex::default(),
+            logged_keys: Mutex::default(),
             logged_retention: Mutex::default(),
         })
+    }
+
+    pub(super) fn role(&self) -> Role {
+        *self.role.lock()
+    }
+
+    pub(super) fn note_role(&self, is_stopping: bool) {
+        let replica = &self.node.replica;
+        let term = replica.term();
+        let (leads, has_leader) = (replica.consensus.leads(term), replica.has_leader());
+        self.role.lock().note(term, leads, has_leader, is_stopping);
+    }
+
+    pub(super) fn held(&self) -> Option<Held> {
+        *self.held.lock()
+    }
+
+    pub(super) fn set_held(&self, held: Held) {
+        *self.held.lock() = Some(held);
+    }
+
+    /// Whether all members support `level`. A sole member does, even before it has raised its level.
+    pub(super) fn has_level(&self, level: FeatureLevel) -> bool {
+        let replica = &self.node.replica;
+        replica.store().level() >= level || (self.role().is_stopping && replica.others().is_empty())
+    }
+
+    /// The chapter that starts with a base of the state at `head`. Each chapter's announcement is a log entry, so the
+    /// next one gets a new name even in an idle cluster whose clock stands still.
+    pub(super) fn chapter_at(&self, head: &Head) -> Point {
+        Point {
+            index: head.applied.map_or(0, |applied| applied.index),
+            revision: head.revision,
+            unix_ms: self.node.replica.unix_ms(),
+        }
+    }
+
+    /// Names a timeline that starts with `chapter`. Its ID is random unless one is given.
+    pub(super) fn new_line(&self, chapter: Point, id: Option<u64>) -> ArchiveLine {
+        let line = ArchiveLine {
+            started_ms: chapter.unix_ms,
+            random: id.unwrap_or_else(|| self.node.replica.randomness.next_u64()),
+        };
+        tracing::info!(archive = %self.bucket.url, %line, "starting a new archive timeline");
+        line
     }
 
     pub(super) fn survey_pause(&self) -> Duration {
@@ -55,12 +168,12 @@ impl Archiver {
     /// Reports an error, and pauses before the next attempt.
     pub(super) async fn failed(&self, error: &anyhow::Error) {
         let error = format!("{error:#}");
+        self.node
+            .archive
+            .update(|status| status.error = Some(error.clone()));
         if is_due(&self.logged, ERROR_PAUSE) {
             tracing::warn!(archive = %self.bucket.url, error, "cannot write to the archive");
         }
-        self.node
-            .archive
-            .update(|status| status.error = Some(error));
         sleep(RETRY_PAUSE).await;
     }
 
@@ -74,7 +187,18 @@ impl Archiver {
         }
     }
 
-    /// Leftovers cost money, but don't harm the archive.
+    pub(super) fn report_key_problem(&self, problem: Option<String>) {
+        if let Some(error) = &problem
+            && is_due(&self.logged_keys, ERROR_PAUSE)
+        {
+            tracing::warn!(archive = %self.bucket.url, error, "cannot use the archive's key");
+        }
+        self.node
+            .archive
+            .update(|status| status.key_error = problem);
+    }
+
+    /// Only logs a warning, because undeleted old objects cost money but don't harm the archive.
     pub(super) fn cannot_delete(&self, error: &str) {
         if is_due(&self.logged_retention, DAY) {
             tracing::warn!(archive = %self.bucket.url, error, "cannot delete old objects from the archive");
@@ -91,14 +215,17 @@ fn is_due(logged: &Mutex<Option<Instant>>, pause: Duration) -> bool {
     is_due
 }
 
-/// Tells all members how far the archive is. It has no effect unless this member still leads in `term`.
+/// Commits the archive's progress, so that all members know it. Has no effect unless this member still leads in `term`.
 pub(super) async fn announce(
     node: &Node,
     term: u64,
     archived: Option<Archived>,
     time_limit: Duration,
 ) -> anyhow::Result<()> {
-    let (caller, command) = (node.replica.itself(), Command::Archived { term, archived });
+    let (caller, command) = (
+        node.replica.internal_caller(),
+        Command::Archived { term, archived },
+    );
     node.writes
         .propose(&caller, command, Instant::now() + time_limit)
         .await?;
@@ -107,4 +234,20 @@ pub(super) async fn announce(
         "the leader has changed"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follower_relies_on_its_leader_only_if_no_election_happens_while_it_stops() {
+        let mut role = Role::default();
+        role.note(2, false, true, false);
+        role.note(3, false, true, true);
+        role.note(3, false, false, true);
+        assert!(role.relies_on_leader());
+        role.note(5, false, true, true);
+        assert!(!role.relies_on_leader());
+    }
 }

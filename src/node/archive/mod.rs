@@ -1,16 +1,28 @@
-//! Writes the archive (`src/archive/`).
+//! Writes the archive (`src/store/archive/`).
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
 //! | [`archiver`] | what the other files share |
 //! | [`task`] | the archive's own thread: checks the bucket, and sends while this member leads |
 //! | [`takeover`] | where a new leader continues |
-//! | [`sender`] [`base`] | sending entries; uploading a backup |
+//! | [`sender`] | what a leader uploads, and when |
+//! | [`entries`] [`base`] | uploading log entries; uploading a backup |
+//! | [`origin`] | recording where a new timeline comes from |
+//! | [`requests`] | bases for the operator and for failed proofs |
+//! | [`encryption`] [`key_file`] | never falling back to plaintext; rotating keys |
+//! | [`stop`] [`unannounced`] | the last uploads of a member that stops; recognizing a timeline that it started |
 
 mod archiver;
 mod base;
+mod encryption;
+mod entries;
+mod key_file;
+mod origin;
+mod requests;
 mod sender;
+mod stop;
 mod takeover;
 mod task;
+mod unannounced;
 
-pub(super) use task::ArchiveTask;
+pub use task::ArchiveTask;

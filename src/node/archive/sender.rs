@@ -1,15 +1,16 @@
-//! A leader sends what it has applied, one object at a time, so no hole can arise. The log itself is the queue.
+//! The leader uploads the entries that it has applied, one object at a time, so the archive has no gaps. The log itself
+//! is the queue.
 
-use super::archiver::{Archiver, DAY, announce};
-use super::base;
-use super::takeover::{Continuation, reaches_back};
-use crate::archive::object::{self, ENTRY_BYTES_MAX};
-use crate::archive::{Line, LogName, LogObject, Point, names, retention};
-use crate::canary::{Canary, planted};
-use crate::mvcc::hash::digest::MARK_FORMAT;
-use crate::mvcc::{Archived, Head};
-use crate::node::Backup;
+use super::archiver::{Archiver, DAY, Held, announce};
+use super::base::{self, Upload};
+use super::requests::Requests;
+use super::takeover::{self, Continuation};
+use super::{entries, origin};
+use crate::Backup;
 use anyhow::{Context, ensure};
+use quorate_base::canary::{Canary, planted};
+use quorate_store::archive::{ArchiveLine, Keys, Point, names, retention};
+use quorate_store::mvcc::{Archived, Head};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,40 +18,46 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 const HOUR: Duration = Duration::from_secs(3600);
-/// Progress is announced once in this many intervals, or this long. A healthy archive's lag stays just below that.
+/// The upload progress is committed to the Raft log once per this many upload intervals, or once per
+/// `ANNOUNCE_PAUSE_MAX` if that is shorter. A healthy archive's reported lag stays just below that period.
 const ANNOUNCE_INTERVALS: u32 = 10;
 const ANNOUNCE_PAUSE_MAX: Duration = Duration::from_secs(10);
-/// Entries that change nothing are announced only when there are this many, so that the log can be purged.
+/// If the uploaded entries changed no data, progress is announced only after this many of them. It has to be announced
+/// eventually, so that the log can be purged.
 const IDLE_ENTRIES_MAX: u64 = 1000;
-/// A new base is due when the log since the last one is larger than that base, and than this.
+/// A new base backup is due once the log uploaded since the previous one exceeds both that backup's size and this
+/// minimum.
 const CHAPTER_BYTES_MIN: u64 = 256 << 20;
-/// After a failed base. It doubles up to an hour.
+/// Pause after a failed base upload. It doubles up to an hour.
 const BASE_PAUSE: Duration = Duration::from_secs(5);
-/// A leader that is this late for an interval may have been paused.
+/// If an upload interval overruns by this much, the leader's process may have been paused.
 const STALL: Duration = Duration::from_secs(1);
 
 pub(super) struct Sender {
     archiver: Arc<Archiver>,
     term: u64,
-    /// As last announced. `None` before a new line has begun.
+    /// The progress that was last announced. `None` until a new timeline has begun.
     archived: Option<Archived>,
     announced: Instant,
-    /// When it last looked at what is applied.
+    /// When the sender last recorded the applied log position.
     noted: Instant,
     sent: Point,
-    /// The digest of changes at the newest note that was sent.
+    /// The state's change digest at the newest recorded position that was uploaded.
     changes: Option<u64>,
     is_restorable: bool,
     base: Base,
-    /// At most one upload, which returns the size of the base.
-    uploads: JoinSet<anyhow::Result<u64>>,
+    /// The keys of the newest base that was started.
+    base_keys: Keys,
+    /// Whether the next base is more than routine: the first one, a requested one, or one for new keys.
+    is_base_urgent: bool,
+    requests: Requests,
     retention: JoinSet<()>,
 }
 
 /// When the next base is due.
 struct Base {
     due: Instant,
-    /// The log can grow by this much until then.
+    /// The base is also due once the log has grown by this many more bytes.
     bytes_left: u64,
     pause: Duration,
     /// When to check that the current chapter's base still exists. `None` if it has none.
@@ -58,7 +65,7 @@ struct Base {
 }
 
 impl Sender {
-    pub(super) fn new(archiver: Arc<Archiver>, term: u64, from: Option<Continuation>) -> Self {
+    pub(super) fn new(archiver: Arc<Archiver>, term: u64, from: Option<&Continuation>) -> Self {
         let now = Instant::now();
         let mut base = Base {
             due: now,
@@ -66,24 +73,15 @@ impl Sender {
             pause: BASE_PAUSE,
             check: None,
         };
-        if let Some(Continuation {
-            archived,
-            base_bytes: Some(bytes),
-            ..
-        }) = &from
-        {
-            let age = archiver
-                .node
-                .replica
-                .unix_ms()
-                .saturating_sub(archived.chapter.unix_ms);
-            base.due += chapter_length(&archiver).saturating_sub(Duration::from_millis(age));
-            base.bytes_left = CHAPTER_BYTES_MIN.max(*bytes);
+        let found = from.and_then(|it| it.base.as_ref());
+        if let Some(found) = found {
+            base.due += chapter_length(&archiver).saturating_sub(found.age);
+            base.bytes_left = CHAPTER_BYTES_MIN.max(found.bytes);
             base.check = Some(now + archiver.survey_pause());
         }
-        let archived = from.as_ref().map(|it| it.archived);
-        let sent = from.as_ref().map(|it| it.sent).unwrap_or_default();
-        // The bucket can be further than the last announcement.
+        let archived = from.map(|it| it.archived);
+        let sent = from.map(|it| it.sent).unwrap_or_default();
+        // The bucket can be ahead of the last announcement.
         let announced = Point {
             index: archived.map_or(0, |it| it.sent),
             ..Point::default()
@@ -101,44 +99,83 @@ impl Sender {
                 .or(archived.and_then(|it| it.restorable)),
             is_restorable: from.is_some_and(|it| it.is_restorable),
             base,
-            uploads: JoinSet::new(),
+            base_keys: found.map_or_else(|| archiver.keys(), |it| it.keys.clone()),
+            is_base_urgent: found.is_none(),
+            requests: Requests::new(archiver.settings.interval),
             retention: JoinSet::new(),
             archiver,
         }
     }
 
-    /// Ends only with an error, after which the leader looks at the bucket again.
-    pub(super) async fn run(mut self) -> anyhow::Result<()> {
+    /// Uploads until an error occurs. The leader then checks the bucket again before it resumes. The caller owns
+    /// `upload`, so that a base can outlive this leader's term when the member stops.
+    pub(super) async fn run(mut self, upload: &mut Upload) -> anyhow::Result<()> {
         let mut ticks = interval(self.archiver.settings.interval);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        if self.archived.is_some() {
-            // Before anything slow, because the last leader may have left entries behind.
+        if let Some(archived) = self.archived {
+            // Commit that encryption is on before using it, so that no later leader continues in plaintext.
+            let progress = self.progress(archived.line, archived.chapter);
+            if progress.is_encrypted != archived.is_encrypted {
+                self.announce(progress).await?;
+            }
+            // Upload pending entries before any slow work, because the previous leader may not have uploaded them all.
             self.send_applied().await?;
             self.start_retention();
         }
         loop {
-            ticks.tick().await;
-            if let Some(uploaded) = self.uploads.try_join_next() {
-                self.base_ended(uploaded?).await;
+            let line = self.archived.map(|it| it.line).unwrap_or_default();
+            let can_poll = self.archived.is_some() && !upload.is_running();
+            let mut is_tick = false;
+            tokio::select! {
+                biased;
+                Some(uploaded) = upload.ended() => self.base_ended(uploaded).await,
+                reason = self.requests.next(&self.archiver, line), if can_poll => {
+                    if let Some(reason) = reason {
+                        self.want_base(reason);
+                    }
+                }
+                _ = ticks.tick() => is_tick = true,
             }
-            if self.uploads.is_empty()
-                && (Instant::now() >= self.base.due || self.base.bytes_left == 0)
-            {
-                self.base.check = None;
-                self.begin_chapter().await?;
+            if !upload.is_running() {
+                self.begin_chapter_if_due(upload).await?;
             }
-            self.send_applied().await?;
+            if is_tick {
+                self.send_applied().await?;
+            }
             self.check_base().await?;
         }
     }
 
-    /// Entries still upload to a bucket that someone has emptied, but nothing can be restored from it.
+    fn want_base(&mut self, reason: &str) {
+        tracing::info!(reason, "starting a new base in the archive");
+        (self.base.due, self.is_base_urgent) = (Instant::now(), true);
+    }
+
+    async fn begin_chapter_if_due(&mut self, upload: &mut Upload) -> anyhow::Result<()> {
+        let keys = self.archiver.keys();
+        if keys != self.base_keys {
+            self.base_keys = keys;
+            self.want_base("the keys have changed");
+        }
+        if Instant::now() >= self.base.due || self.base.bytes_left == 0 {
+            self.base.check = None;
+            self.requests.cancel();
+            self.begin_chapter(upload).await?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the current chapter's base still exists, and is the newest one. Otherwise entries would still upload,
+    /// but a restore wouldn't find them. The bucket may have been emptied, or a member that stopped may have added a base.
     async fn check_base(&mut self) -> anyhow::Result<()> {
         let is_due = self.base.check.is_some_and(|due| Instant::now() >= due);
         if let Some(Archived { line, chapter, .. }) = self.archived.filter(|_| is_due) {
             self.base.check = Some(Instant::now() + self.archiver.survey_pause());
             let base = self.archiver.bucket.base(line, chapter).await;
             ensure!(!matches!(base, Ok(None)), "the newest base was deleted");
+            let chapters = self.archiver.bucket.chapters(line).await;
+            let is_ahead = chapters.is_ok_and(|all| all.last() > Some(&chapter));
+            ensure!(!is_ahead, takeover::AHEAD);
         }
         Ok(())
     }
@@ -154,7 +191,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Takes a note, and returns the last entry to send.
+    /// Records the applied position with the current time, and returns the index of the last entry to upload.
     async fn applied(&mut self) -> anyhow::Result<u64> {
         let mut applied = self.archiver.node.archive.take_note();
         if planted(Canary::ArchiveUncommitted) {
@@ -174,10 +211,12 @@ impl Sender {
         Ok(applied)
     }
 
-    /// A leader that was paused may have been deposed meanwhile, and its newest note would then give old entries a late time.
+    /// Fails if this member is no longer the leader. A paused leader may have been deposed meanwhile, and would then
+    /// archive old entries with a timestamp that is too late.
     async fn check_leadership(&self) -> anyhow::Result<()> {
         let node = &self.archiver.node;
-        // Without a quorum it still sends, because its entries may be the last that the cluster commits.
+        // Ignore a failed barrier: a leader without a quorum must still upload, because its entries may be the last
+        // that the cluster commits.
         node.reads.barrier(Instant::now() + STALL).await.ok();
         ensure!(
             node.replica.consensus.leads(self.term),
@@ -187,64 +226,31 @@ impl Sender {
     }
 
     async fn send_object(&mut self, applied: u64) -> anyhow::Result<()> {
-        let Archiver { node, bucket, .. } = &*self.archiver;
-        let (replica, first) = (&node.replica, self.sent.index + 1);
-        let archived = self.archived.context("no line has begun")?;
-        let entries = replica.log().read(first, applied + 1, ENTRY_BYTES_MAX)?;
-        let is_next = entries.first().is_some_and(|it| it.position.index == first);
-        ensure!(is_next, "the log was purged before it could be archived");
-        let (last, notes, marks) = node
-            .archive
-            .between(self.sent, self.sent.index + entries.len() as u64);
-        let entries = entries
-            .into_iter()
-            .take_while(|entry| entry.position.index <= last);
-        let entries = entries.map(|entry| object::Entry {
-            term: entry.position.term,
-            payload: entry.payload,
-        });
-        let object = LogObject {
-            line: archived.line.random,
-            cluster: replica.identity.cluster_id,
-            member: replica.identity.name.clone(),
-            level: replica.store().level(),
-            first,
-            entries: entries.collect(),
-            notes: notes.iter().map(|note| note.point.into()).collect(),
-            mark_format: MARK_FORMAT,
-            marks,
-        };
-        let end = Point {
-            index: last,
-            ..notes.last().map_or(self.sent, |note| note.point)
-        };
-        let name = LogName {
-            end,
-            first,
-            chapter: archived.chapter,
-        };
-        let (path, bytes) = (name.path(archived.line), object.pack()?);
-        drop(object);
-        while let Err(error) = bucket.put(&path, bytes.clone()).await {
-            self.archiver.failed(&error.into()).await;
-            ensure!(
-                reaches_back(replica.log(), last),
-                "the log was purged before it could be archived"
-            );
-        }
-        self.archiver.succeeded();
-        self.sent = end;
-        self.changes = notes.last().map(|note| note.changes).or(self.changes);
-        self.base.bytes_left = self.base.bytes_left.saturating_sub(bytes.len() as u64);
+        let Archived { line, chapter, .. } = self.archived.context("no timeline has begun")?;
+        let uploaded = entries::upload(&self.archiver, line, chapter, self.sent, applied).await?;
+        self.sent = uploaded.name.end;
+        self.changes = uploaded.changes.or(self.changes);
+        self.base.bytes_left = self.base.bytes_left.saturating_sub(uploaded.bytes);
+        self.note_held();
         Ok(())
     }
 
-    fn progress(&self, line: Line, chapter: Point) -> Archived {
+    fn note_held(&self) {
+        if self.is_restorable {
+            self.archiver.set_held(Held {
+                revision: self.sent.revision,
+                changes: self.changes,
+            });
+        }
+    }
+
+    fn progress(&self, line: ArchiveLine, chapter: Point) -> Archived {
         Archived {
             line,
             chapter,
             sent: self.sent.index,
             restorable: self.changes.filter(|_| self.is_restorable),
+            is_encrypted: self.archiver.key_file.is_some(),
         }
     }
 
@@ -261,7 +267,8 @@ impl Sender {
         Ok(())
     }
 
-    /// An announcement is an entry too, but changes no digest. So an idle cluster stays idle.
+    /// Announces progress if there is any. An announcement is itself a log entry, but it doesn't change the digest, so
+    /// it doesn't trigger another announcement in an idle cluster.
     async fn announce_if_due(&mut self) {
         let Some(last) = self.archived else { return };
         let now = self.progress(last.line, last.chapter);
@@ -276,8 +283,9 @@ impl Sender {
         }
     }
 
-    /// Copying a busy state can take seconds, so entries keep going to the current chapter. They aren't announced, because
-    /// the next chapter needs them again. The inner error is about the copy.
+    /// Copies the state for a new base backup. That can take seconds under load, so entries are uploaded to the current
+    /// chapter meanwhile. Their upload isn't announced, because the next chapter needs them too. The inner error means
+    /// that the copy failed.
     async fn copy_state(&mut self) -> anyhow::Result<anyhow::Result<(Backup, Head)>> {
         let node = self.archiver.node.clone();
         let mut copy = pin!(node.backups.for_archive());
@@ -294,9 +302,8 @@ impl Sender {
         }
     }
 
-    /// The chapter goes through the log first, so that the next leader writes to the same one.
-    async fn begin_chapter(&mut self) -> anyhow::Result<()> {
-        let node = self.archiver.node.clone();
+    /// Starts a new chapter. It is recorded in the Raft log first, so that the next leader writes to the same chapter.
+    async fn begin_chapter(&mut self, upload: &mut Upload) -> anyhow::Result<()> {
         let (backup, head) = match self.copy_state().await? {
             Ok(begun) => begun,
             Err(error) if self.archived.is_none() => return Err(error),
@@ -305,32 +312,29 @@ impl Sender {
                 return Ok(());
             }
         };
-        let chapter = Point {
-            index: head.applied.map_or(0, |applied| applied.index),
-            revision: head.revision,
-            unix_ms: node.replica.unix_ms(),
-        };
-        // A chapter has every entry after its base, so that it stands alone.
+        let chapter = self.archiver.chapter_at(&head);
+        // A chapter must contain every entry after its base backup, so that it can be restored without other chapters.
         if self.archived.is_none() || self.sent.index > chapter.index {
             (self.sent, self.changes) = (chapter, Some(head.digest.changes));
         }
-        let line = self.archived.map(|it| it.line).unwrap_or_else(|| {
-            let random = node.replica.randomness.next_u64();
-            let line = Line { started_ms: chapter.unix_ms, random };
-            tracing::info!(archive = %self.archiver.bucket.url, %line, "starting a new line in the archive");
-            line
-        });
+        let line = match self.archived {
+            Some(archived) => archived.line,
+            None => {
+                let line = self.archiver.new_line(chapter, None);
+                origin::record(&self.archiver, line, chapter).await?;
+                line
+            }
+        };
         self.announce(self.progress(line, chapter)).await?;
-        // A chapter that has a base always has entries, by which the next leader checks its log.
+        // Upload entries before the base backup. A chapter with a base backup then always has entries that the next
+        // leader can compare with its own log.
         self.send_applied().await?;
-        self.start_upload(names::base(line, chapter), backup);
+        let (archiver, keys) = (self.archiver.clone(), self.base_keys.clone());
+        upload.start(self.is_base_urgent, async move {
+            archiver.record_keys(line, chapter, &keys).await?;
+            base::upload(&archiver.bucket, &names::base(line, chapter), backup, &keys).await
+        });
         Ok(())
-    }
-
-    fn start_upload(&mut self, path: String, backup: Backup) {
-        let archiver = self.archiver.clone();
-        self.uploads
-            .spawn(async move { base::upload(&archiver.bucket, &path, backup).await });
     }
 
     async fn base_ended(&mut self, uploaded: anyhow::Result<u64>) {
@@ -342,7 +346,8 @@ impl Sender {
         self.base = match uploaded {
             Ok(bytes) => {
                 tracing::info!(bytes, "uploaded a base to the archive");
-                self.is_restorable = true;
+                (self.is_restorable, self.is_base_urgent) = (true, false);
+                self.note_held();
                 self.start_retention();
                 self.announce_if_due().await;
                 Base {
@@ -367,7 +372,8 @@ impl Sender {
         };
     }
 
-    /// Only a new base makes older chapters expendable.
+    /// Starts deleting old chapters in the background. Chapters become unnecessary only when a newer base backup
+    /// exists.
     fn start_retention(&mut self) {
         while self.retention.try_join_next().is_some() {}
         let (Some(keep), Some(archived), true) = (
@@ -391,7 +397,8 @@ impl Sender {
     }
 }
 
-/// With a short retention, a day-long chapter would be kept far too long.
+/// The time that one chapter covers: a day, or the retention period if that is shorter. Otherwise old data would be
+/// kept far longer than a short retention period asks for.
 fn chapter_length(archiver: &Archiver) -> Duration {
     archiver.settings.keep.map_or(DAY, |keep| keep.min(DAY))
 }

@@ -1,83 +1,78 @@
 //! The archive's thread. Compressing, signing and encrypting happen there, so a slow or dead bucket delays no client.
 
 use super::archiver::{Archiver, RETRY_PAUSE, announce};
+use super::base::Upload;
 use super::sender::Sender;
-use super::takeover;
-use crate::archive::BucketError;
-use crate::config::{Archive, Config};
-use crate::env::{Env, Threads};
-use crate::mvcc::feature_level;
-use crate::node::Node;
+use super::{stop, takeover};
+use crate::{Node, NodeError, Running};
+use anyhow::Context;
+use quorate_base::config::{Archive, Config};
+use quorate_base::env::Env;
+use quorate_store::archive::BucketError;
+use quorate_store::mvcc::feature_level;
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-/// How often a member looks whether it leads.
+/// How often a member checks whether it leads.
 const TICK: Duration = Duration::from_millis(100);
 const SURVEY_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
-pub(in crate::node) struct ArchiveTask {
-    node: Arc<Node>,
-    threads: Arc<dyn Threads>,
-    time_limit: Duration,
-    work: Work,
-}
-
-enum Work {
-    Nothing,
-    End,
-    Write(Arc<Archiver>),
+/// Runs until it is dropped. It must outlive consensus, because it uploads the last entries after that has stopped.
+pub struct ArchiveTask {
+    archiver: Option<Arc<Archiver>>,
+    _tasks: JoinSet<()>,
+    _thread: oneshot::Sender<()>,
 }
 
 impl ArchiveTask {
-    /// Fails if there are no credentials. An unreachable bucket must not keep a member from starting.
-    pub(in crate::node) fn new(
-        node: Arc<Node>,
+    /// Fails if the bucket's credentials or the keys are missing. It doesn't wait for the bucket, because an unreachable
+    /// bucket must not keep a member from starting.
+    pub fn start(
+        node: &Arc<Node>,
+        running: &Running,
         config: &Config,
         env: &Env,
     ) -> anyhow::Result<Self> {
-        let time_limit = config.request_timeout();
-        let work = match &config.archive {
-            Archive::Unset => Work::Nothing,
-            Archive::Ended => Work::End,
-            Archive::To(settings) => Work::Write(Arc::new(Archiver::new(
-                node.clone(),
-                settings,
-                time_limit,
-                env,
-            )?)),
+        let (thread, dropped) = oneshot::channel();
+        let (mut tasks, monitored) = (JoinSet::new(), node.clone());
+        tasks.spawn(async move { monitored.archive.run().await });
+        let archiver = match &config.archive {
+            Archive::Unset => None,
+            Archive::Ended => {
+                let (node, time_limit) = (node.clone(), config.request_timeout());
+                tasks.spawn(async move { end(&node, time_limit).await });
+                None
+            }
+            Archive::To(to) => Some(Arc::new(Archiver::new(node.clone(), to, config, env)?)),
         };
+        if let Some(archiver) = archiver.clone() {
+            let last_call = running.last_call.subscribe();
+            let work = async move {
+                tokio::select! {
+                    biased;
+                    _ = dropped => {}
+                    () = Box::pin(archiver.run(last_call)) => {}
+                }
+            };
+            let started = env.threads.runtime("archive", Box::pin(work));
+            started.context("cannot start the archive's thread")?;
+        }
         Ok(Self {
-            node,
-            threads: env.threads.clone(),
-            time_limit,
-            work,
+            archiver,
+            _tasks: tasks,
+            _thread: thread,
         })
     }
 
-    /// Runs until it is dropped.
-    pub(in crate::node) async fn run(self) {
-        let (_running, dropped) = oneshot::channel::<()>();
-        match self.work {
-            Work::Nothing => {}
-            Work::End => {
-                tokio::join!(self.node.archive.run(), end(&self.node, self.time_limit));
-            }
-            Work::Write(archiver) => {
-                let work = async move {
-                    tokio::select! {
-                        biased;
-                        _ = dropped => {}
-                        () = archiver.run() => {}
-                    }
-                };
-                if let Err(error) = self.threads.runtime("archive", Box::pin(work)) {
-                    tracing::error!(%error, "cannot start the archive's thread");
-                }
-            }
+    /// Must be called before the member hands over leadership to stop.
+    pub fn prepare_to_stop(&self) {
+        if let Some(archiver) = &self.archiver {
+            archiver.note_role(true);
         }
-        self.node.archive.run().await;
     }
 }
 
@@ -106,17 +101,40 @@ async fn end(node: &Node, time_limit: Duration) {
 }
 
 impl Archiver {
-    async fn run(self: &Arc<Self>) {
-        // Followers check too, so that a wrong key shows before the day on which they lead.
+    /// The member keeps its log and state open until this returns and drops `last_call`.
+    async fn run(self: &Arc<Self>, mut last_call: watch::Receiver<bool>) {
+        let mut upload = Upload::default();
+        let is_called = tokio::select! {
+            biased;
+            called = last_call.wait_for(|is_called| *is_called) => called.is_ok(),
+            () = self.note_role_regularly() => false,
+            () = self.check_keys_regularly() => false,
+            () = self.work(&mut upload) => false,
+        };
+        if is_called {
+            self.note_role(true);
+            Box::pin(stop::upload_rest(self, &mut upload)).await;
+        }
+    }
+
+    async fn note_role_regularly(&self) {
+        loop {
+            self.note_role(false);
+            sleep(TICK).await;
+        }
+    }
+
+    async fn work(self: &Arc<Self>, upload: &mut Upload) {
+        // Followers probe the bucket too, so that wrong credentials are noticed before one of them becomes the leader.
         let random = self.node.replica.randomness.next_u64();
         while let Err(error) = self.bucket.probe(random).await {
             self.failed(&error.into()).await;
         }
         self.succeeded();
-        tokio::join!(self.send_while_leading(), self.survey_regularly());
+        tokio::join!(self.send_while_leading(upload), self.survey_regularly());
     }
 
-    async fn send_while_leading(self: &Arc<Self>) {
+    async fn send_while_leading(self: &Arc<Self>, upload: &mut Upload) {
         let replica = &self.node.replica;
         loop {
             let term = leadership(&self.node).await;
@@ -127,17 +145,29 @@ impl Archiver {
             };
             let send = async {
                 let position = takeover::position(self, term).await?;
-                Sender::new(self.clone(), term, position).run().await
+                *self.locked_out.lock() = None;
+                Sender::new(self.clone(), term, position.as_ref())
+                    .run(upload)
+                    .await
             };
-            tokio::select! {
+            let sent = tokio::select! {
                 biased;
-                () = deposed => {}
-                sent = Box::pin(send) => if let Err(error) = sent
-                    // Losing the leadership says nothing about the bucket.
-                    && replica.consensus.leads(term)
-                {
-                    self.failed(&error).await;
-                }
+                () = deposed => Ok(()),
+                sent = Box::pin(send) => sent,
+            };
+            if self.role().is_stopping {
+                // Let a base that is under way continue, because there may be no next leader to replace it.
+                return pending().await;
+            }
+            *upload = Upload::default();
+            // Losing leadership or the quorum is not a failure of the archive, so don't report it as one.
+            match sent {
+                Err(error) if replica.consensus.leads(term) => match error.downcast_ref() {
+                    Some(NodeError::NoQuorum | NodeError::Behind) => sleep(TICK).await,
+                    Some(cause) if cause.is_unknown_outcome() => sleep(RETRY_PAUSE).await,
+                    _ => self.failed(&error).await,
+                },
+                _ => *self.locked_out.lock() = None,
             }
         }
     }
@@ -156,7 +186,7 @@ impl Archiver {
             let surveyed = self.survey().await;
             let had_failed = std::mem::replace(&mut has_failed, surveyed.is_err());
             match surveyed {
-                // A leader's error in sending ends only when it has sent something.
+                // On the leader, only a successful upload clears an upload error.
                 Ok(()) if self.node.replica.is_leader() && !had_failed => {}
                 Ok(()) => self.succeeded(),
                 Err(error) => {
@@ -170,9 +200,12 @@ impl Archiver {
         }
     }
 
-    /// Reads the proofs of the current line, and finds the oldest base of any line.
+    /// Reads the verification results for the current timeline, and finds the oldest base backup of any timeline.
     async fn survey(&self) -> Result<(), BucketError> {
         let bucket = &self.bucket;
+        if self.key_file.is_none() {
+            self.read_marker().await?;
+        }
         let proofs = match self.node.replica.store().archived() {
             Some(archived) => bucket.proofs(archived.line).await?,
             None => [].into(),

@@ -1,20 +1,19 @@
-//! Compaction without being asked, by the rules of etcd's `v3compactor`: every member keeps count,
-//! the one that leads compacts.
+//! Automatic compaction, following etcd's `v3compactor`. Every member samples the revision, and the leader compacts.
 
-use crate::config::AutoCompaction;
-use crate::node::{Node, NodeError};
-use crate::state_machine::Refusal;
-use crate::state_machine::command::Command;
-use crate::types::Revision;
+use crate::{Node, NodeError};
+use quorate_base::config::AutoCompaction;
+use quorate_base::types::Revision;
+use quorate_store::state_machine::Refusal;
+use quorate_store::state_machine::command::Command;
 use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Periodic compactions are this far apart at most, however much is retained.
+/// Maximum time between periodic compactions, however long the retention is.
 const PERIODIC_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// A period has so many looks at the revision.
+/// How often the revision is sampled in each interval.
 const SAMPLES_PER_INTERVAL: u32 = 10;
-/// Between two looks where a number of revisions is retained.
+/// Time between checks when the retention is a number of revisions.
 const REVISION_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Runs until the node has stopped, or it is dropped. Each attempt may take `time_limit`.
@@ -23,6 +22,11 @@ pub(super) async fn run(node: &Node, mode: AutoCompaction, time_limit: Duration)
         return;
     };
     let name = schedule.name();
+    let retention = match mode {
+        AutoCompaction::Off => return,
+        AutoCompaction::Periodic(period) => format!("{period:?}"),
+        AutoCompaction::Revisions(count) => count.to_string(),
+    };
     loop {
         schedule.sample(node.replica.revision());
         sleep(schedule.pause()).await;
@@ -33,13 +37,13 @@ pub(super) async fn run(node: &Node, mode: AutoCompaction, time_limit: Duration)
             continue;
         };
         let started = Instant::now();
-        tracing::info!(revision, retention = ?mode, "starting auto {name} compaction");
+        tracing::info!(revision, retention, "starting auto {name} compaction");
         let command = Command::Compact { revision };
-        let caller = node.replica.itself();
+        let caller = node.replica.internal_caller();
         let proposed = node.writes.propose(&caller, command, started + time_limit);
         let failure = match proposed.await {
             Ok(reply) => reply.result.err().map(|refusal| match refusal {
-                // A client was quicker, which is as good.
+                // A client has already compacted this far, which counts as success.
                 Refusal::Compacted => String::new(),
                 refusal => refusal.to_string(),
             }),
@@ -50,39 +54,44 @@ pub(super) async fn run(node: &Node, mode: AutoCompaction, time_limit: Duration)
             None => {
                 schedule.done(revision, Instant::now());
                 let took = started.elapsed();
-                tracing::info!(revision, retention = ?mode, ?took, "completed auto {name} compaction");
+                tracing::info!(
+                    revision,
+                    retention,
+                    ?took,
+                    "completed auto {name} compaction"
+                );
             }
             Some(error) => {
-                tracing::warn!(revision, retention = ?mode, error, "failed auto {name} compaction");
+                tracing::warn!(revision, retention, error, "failed auto {name} compaction");
             }
         }
     }
 }
 
-/// When to compact, and to where. Knows nothing of the world but what it is told.
+/// Decides when to compact, and to which revision. It does no I/O and reads no clock.
 #[derive(Debug)]
 enum Schedule {
     Periodic(Periodic),
     Revisions { retained: i64, last: Revision },
 }
 
-/// To the revision of one retention ago; first after a whole retention, then every interval.
+/// Compacts to the revision from one retention period ago: first after a whole period, then once per interval.
 ///
-/// With a retention of an hour the revision is looked at every six minutes, and eleven looks are
-/// kept: the oldest is an hour old when the eleventh is taken.
+/// With a retention of one hour, the revision is sampled every six minutes and eleven samples are kept. The oldest is
+/// then an hour old when the eleventh is taken.
 #[derive(Debug)]
 struct Periodic {
     retention: Duration,
-    /// The oldest first.
+    /// Oldest first.
     samples: VecDeque<Revision>,
     last: Revision,
     succeeded: Instant,
-    /// From one success to the next.
+    /// The time from the last success to the next compaction.
     wait: Duration,
 }
 
 impl Schedule {
-    /// `None`: never.
+    /// Returns `None` if automatic compaction is off.
     fn new(mode: AutoCompaction, now: Instant) -> Option<Self> {
         Some(match mode {
             AutoCompaction::Off => return None,
@@ -104,7 +113,7 @@ impl Schedule {
         }
     }
 
-    /// From one look to the next.
+    /// The time between two checks.
     fn pause(&self) -> Duration {
         match self {
             Self::Periodic(periodic) => periodic.pause(),
@@ -112,14 +121,14 @@ impl Schedule {
         }
     }
 
-    /// The revision as it is now, also where another member leads.
+    /// Records the current revision. Followers do this too.
     fn sample(&mut self, revision: Revision) {
         if let Self::Periodic(periodic) = self {
             periodic.sample(revision);
         }
     }
 
-    /// The revision to compact to, if it is time and not done.
+    /// The revision to compact to, if a compaction is due and would not repeat the last one.
     fn due(&mut self, now: Instant, revision: Revision) -> Option<Revision> {
         match self {
             Self::Periodic(periodic) => periodic.due(now),
@@ -176,8 +185,8 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
     const MINUTE: Duration = Duration::from_secs(60);
 
-    /// Walks through `time` as the task does, with a change of state every second; answers at which
-    /// minute was compacted to which revision.
+    /// Simulates the task for `time`, with one new revision per second. Returns the minute and the target revision of
+    /// each compaction.
     fn walk(mode: AutoCompaction, time: Duration, leads: impl Fn(u64) -> bool) -> Vec<(u64, i64)> {
         let start = Instant::now();
         let mut schedule = Schedule::new(mode, start).unwrap();
@@ -199,15 +208,16 @@ mod tests {
     }
 
     #[test]
-    fn ten_minutes_are_kept_and_compacted_every_ten() {
+    fn ten_minute_retention_compacts_every_ten_minutes() {
         let mode = AutoCompaction::Periodic(10 * MINUTE);
         let compacted = walk(mode, 31 * MINUTE, |_| true);
-        // From the second one on the oldest sample is a tenth older, as in etcd.
+        // From the second compaction on, the target is older than the retention period by a tenth of that period, as in
+        // etcd.
         assert_eq!(compacted, [(10, 1), (20, 541), (30, 1141)]);
     }
 
     #[test]
-    fn a_day_is_kept_and_compacted_every_hour() {
+    fn one_day_retention_compacts_every_hour() {
         let mode = AutoCompaction::Periodic(24 * HOUR);
         let compacted = walk(mode, 26 * HOUR + MINUTE, |_| true);
         let hours: Vec<u64> = compacted.iter().map(|(minute, _)| minute / 60).collect();
@@ -217,16 +227,16 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_has_kept_count() {
+    fn new_leader_uses_the_samples_it_took_as_a_follower() {
         let mode = AutoCompaction::Periodic(10 * MINUTE);
         let compacted = walk(mode, 40 * MINUTE, |minute| minute >= 25);
-        // Overdue, so at once, and to ten minutes before.
+        // The compaction is overdue, so it runs immediately, to the revision from ten minutes ago.
         assert_eq!(compacted[0], (25, 841));
         assert_eq!(compacted[1].0, 35);
     }
 
     #[test]
-    fn nothing_new_is_not_compacted_again() {
+    fn same_revision_is_not_compacted_twice() {
         let start = Instant::now();
         let mode = AutoCompaction::Periodic(10 * MINUTE);
         let mut schedule = Schedule::new(mode, start).unwrap();
@@ -235,14 +245,14 @@ mod tests {
         }
         assert_eq!(schedule.due(start + 9 * MINUTE, 7), None);
         assert_eq!(schedule.due(start + 10 * MINUTE, 7), Some(7));
-        // It failed: the next look tries again.
+        // The compaction failed, so the next check retries it.
         assert_eq!(schedule.due(start + 11 * MINUTE, 7), Some(7));
         schedule.done(7, start + 11 * MINUTE);
         assert_eq!(schedule.due(start + 30 * MINUTE, 7), None);
     }
 
     #[test]
-    fn a_thousand_revisions_are_kept_and_looked_at_every_five_minutes() {
+    fn revision_mode_retains_the_configured_number_of_revisions() {
         let compacted = walk(AutoCompaction::Revisions(1000), 21 * MINUTE, |_| true);
         assert_eq!(compacted, [(20, 201), (25, 501)]);
         let start = Instant::now();
@@ -254,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn off_is_off() {
+    fn no_schedule_when_auto_compaction_is_off() {
         assert!(Schedule::new(AutoCompaction::Off, Instant::now()).is_none());
     }
 }

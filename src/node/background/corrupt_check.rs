@@ -1,61 +1,61 @@
-//! Do the members hold the same? The leader asks all of them, in two ways:
+//! Detects members whose data has diverged. The leader compares all members in two ways:
 //!
-//! * every minute, the *marks* that members keep of their digests (`mvcc::hash::digest`). That costs
-//!   nothing, so it needs no flag. It finds members that made different changes of the same
-//!   log, or the same changes of different data.
-//! * every `--corrupt-check-time`, if it is given, a hash of every row (`mvcc::hash::deep_hash`). It finds
-//!   rows that changed on the disk and that no command has met since.
+//! * Every minute, it compares the *marks* that members keep of their digests (`mvcc::hash::digest`). That is free, so
+//!   it needs no flag. It finds members that applied the same log differently, or applied it to different data.
+//! * Every `--corrupt-check-time`, if that is set, it compares a hash of every row (`mvcc::hash::deep_hash`). That
+//!   finds rows that changed on disk and that no command has touched since.
 //!
-//! A member that differs from the majority of voters gets the alarm CORRUPT. From then on the cluster
-//! refuses writes, because it is not known which clients that member has misled. An operator replaces
-//! it and then disarms the alarm.
+//! The leader raises the CORRUPT alarm for a member that differs from the majority of voters. The cluster then rejects
+//! writes, because any client could have read wrong data from that member. An operator replaces the member and then
+//! disarms the alarm.
 
-use crate::mvcc::hash::deep_hash::DeepHash;
-use crate::mvcc::hash::digest::Mark;
-use crate::mvcc::{Alarm, AlarmKind};
-use crate::node::majority::{Agreement, HASH_TIMEOUT, agreement};
-use crate::node::{Node, NodeError};
-use crate::raft::{HashUnknown, MemberNode};
-use crate::types::{HexId, NodeId, Position, Revision};
+use crate::majority::{Agreement, HASH_TIMEOUT, agreement};
+use crate::{Node, NodeError};
 use futures_util::future::join_all;
+use quorate_base::types::{HexId, NodeId, Position, Revision};
+use quorate_raft::{HashUnknown, MemberNode};
+use quorate_store::mvcc::hash::deep_hash::DeepHash;
+use quorate_store::mvcc::hash::digest::Mark;
+use quorate_store::mvcc::{Alarm, AlarmKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Between two comparisons of marks.
+/// Time between two comparisons of the members' digest samples.
 const MARKS_INTERVAL: Duration = Duration::from_secs(60);
-/// For so long it may be unclear who is wrong: a member that is away, or a moment behind, may say.
-const DOUBT_MAX: Duration = Duration::from_secs(10);
+/// How long to wait before raising an alarm if the members' hashes differ and none has a majority. A member that is
+/// offline or slightly behind may still break the tie.
+const SPLIT_MAX: Duration = Duration::from_secs(10);
 /// Pause before a member that is behind is asked again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// Runs until the node has stopped, or it is dropped. `every`: how often all rows are compared;
-/// `None` is never. Whatever is asked of other members may take `time_limit`, but for their hashes.
+/// Runs until the node has stopped, or it is dropped. `every` is how often all rows are compared, and `None` means
+/// never. `time_limit` applies to each call to another member, except for hashing.
 pub(super) async fn run(node: &Node, every: Option<Duration>, time_limit: Duration) {
     let check = Check { node, time_limit };
     let marks = async {
         let interval = every.map_or(MARKS_INTERVAL, |every| every.min(MARKS_INTERVAL));
-        let mut doubt = Doubt::default();
+        let mut split_timer = SplitTimer::default();
         loop {
             sleep(interval).await;
             if node.replica.is_leader() {
-                let found = doubt.settle(check.compare_marks().await, Instant::now());
+                let found = split_timer.settle(check.compare_marks().await, Instant::now());
                 let why = "its change history differs from the other members'";
-                check.accuse(found, why).await;
+                check.raise_alarms(found, why).await;
             }
         }
     };
     let rows = async {
         let Some(every) = every else { return };
-        let mut doubt = Doubt::default();
+        let mut split_timer = SplitTimer::default();
         loop {
             sleep(every).await;
             if node.replica.is_leader() {
                 match check.compare_rows().await {
                     Ok(found) => {
-                        let found = doubt.settle(found, Instant::now());
+                        let found = split_timer.settle(found, Instant::now());
                         let why = "its data differs from the other members'";
-                        check.accuse(found, why).await;
+                        check.raise_alarms(found, why).await;
                     }
                     Err(error) => tracing::warn!(%error, "cannot compare data across members"),
                 }
@@ -65,23 +65,24 @@ pub(super) async fn run(node: &Node, every: Option<Duration>, time_limit: Durati
     tokio::join!(marks, rows);
 }
 
-/// How long it has been unclear who is wrong.
+/// Tracks how long the members have disagreed without a majority.
 #[derive(Default)]
-struct Doubt {
+struct SplitTimer {
     since: Option<Instant>,
 }
 
-impl Doubt {
-    /// What to act on: a split counts only once it has lasted.
+impl SplitTimer {
+    /// Returns the result to act on. A disagreement without a majority is reported only once it has lasted for
+    /// `SPLIT_MAX`.
     fn settle(&mut self, found: Agreement, now: Instant) -> Agreement {
         if found != Agreement::Split {
             self.since = None;
             return found;
         }
         let since = *self.since.get_or_insert(now);
-        match now.duration_since(since) >= DOUBT_MAX {
+        match now.duration_since(since) >= SPLIT_MAX {
             true => Agreement::Split,
-            false => Agreement::Whole,
+            false => Agreement::Unanimous,
         }
     }
 }
@@ -112,12 +113,12 @@ impl Check<'_> {
             };
             (*id, marks)
         });
-        let mut heard = join_all(asked).await;
-        heard.push((
+        let mut reported = join_all(asked).await;
+        reported.push((
             self.node.replica.identity.member_id,
             self.node.replica.store().marks(),
         ));
-        judge_marks(&heard, &self.voters())
+        judge_marks(&reported, &self.voters())
     }
 
     async fn compare_rows(&self) -> Result<Agreement, NodeError> {
@@ -126,23 +127,23 @@ impl Check<'_> {
         let asked = others
             .iter()
             .map(async |(id, member)| (*id, self.deep_hash_of(*id, member, mine.revision).await));
-        let mut heard = BTreeMap::from([(self.node.replica.identity.member_id, mine.hash)]);
+        let mut reported = BTreeMap::from([(self.node.replica.identity.member_id, mine.hash)]);
         for (id, hash) in join_all(asked).await {
             match hash {
                 Ok(hash) if hash.compacted == mine.compacted => {
-                    heard.insert(id, hash.hash);
+                    reported.insert(id, hash.hash);
                 }
-                // It is, or was, about to compact: next time.
+                // One of the two members has applied a newer compaction, so compare them next time.
                 Ok(_) => {}
                 Err(error) => {
                     tracing::warn!(peer = %HexId(id), %error, "cannot compare data with member");
                 }
             }
         }
-        Ok(agreement(&heard, &self.voters()))
+        Ok(agreement(&reported, &self.voters()))
     }
 
-    /// Waits until the other member has applied as much.
+    /// Fetches another member's hash at `revision`, retrying until it has applied that far.
     async fn deep_hash_of(
         &self,
         id: NodeId,
@@ -164,12 +165,11 @@ impl Check<'_> {
         }
     }
 
-    /// Raises the alarm for every member that was found to differ, or without a name if there is no
-    /// majority.
-    async fn accuse(&self, found: Agreement, why: &'static str) {
+    /// Raises the CORRUPT alarm for each member that differs, or for member 0 if there is no majority.
+    async fn raise_alarms(&self, found: Agreement, why: &'static str) {
         let members = match found {
-            Agreement::Whole => return,
-            Agreement::Odd(members) => members,
+            Agreement::Unanimous => return,
+            Agreement::Outliers(members) => members,
             Agreement::Split => vec![0],
         };
         for member in members {
@@ -179,28 +179,29 @@ impl Check<'_> {
             };
             let deadline = Instant::now() + self.time_limit;
             if let Err(error) = self.node.writes.alarms.raise(alarm, why, deadline).await {
-                // It is found again next time.
+                // The next check tries again.
                 tracing::error!(member = %HexId(member), why, %error, "cannot raise CORRUPT alarm");
             }
         }
     }
 }
 
-/// Compares what members marked at the same places of the log.
-fn judge_marks(heard: &[(NodeId, Vec<Mark>)], voters: &BTreeSet<NodeId>) -> Agreement {
+/// Compares the members' digest samples at each log position that they have in common.
+fn judge_marks(reported: &[(NodeId, Vec<Mark>)], voters: &BTreeSet<NodeId>) -> Agreement {
     let mut places: BTreeMap<Position, BTreeMap<NodeId, u64>> = BTreeMap::new();
-    for (id, marks) in heard {
+    for (id, marks) in reported {
         for mark in marks {
             places.entry(mark.at).or_default().insert(*id, mark.hash);
         }
     }
-    // The newest first. Where few have a mark in common there may be no majority; elsewhere perhaps.
-    let mut judged = Agreement::Whole;
+    // Check the newest position first, but continue after a tie. A position that few members have sampled may have no
+    // majority, while an older one does.
+    let mut judged = Agreement::Unanimous;
     for hashes in places.values().rev() {
         match agreement(hashes, voters) {
-            Agreement::Whole => {}
+            Agreement::Unanimous => {}
             Agreement::Split => judged = Agreement::Split,
-            odd @ Agreement::Odd(_) => return odd,
+            outliers @ Agreement::Outliers(_) => return outliers,
         }
     }
     judged
@@ -222,34 +223,52 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unclear_has_a_while_to_become_clear() {
+    fn hash_mismatch_without_a_majority_is_reported_only_if_it_persists() {
         let start = Instant::now();
         let after = |seconds| start + Duration::from_secs(seconds);
-        let mut doubt = Doubt::default();
-        let odd = || Agreement::Odd(vec![3]);
-        assert_eq!(doubt.settle(odd(), start), odd());
-        assert_eq!(doubt.settle(Agreement::Split, start), Agreement::Whole);
-        assert_eq!(doubt.settle(Agreement::Split, after(9)), Agreement::Whole);
-        assert_eq!(doubt.settle(odd(), after(10)), odd());
-        assert_eq!(doubt.settle(Agreement::Split, after(11)), Agreement::Whole);
-        assert_eq!(doubt.settle(Agreement::Split, after(21)), Agreement::Split);
+        let mut split_timer = SplitTimer::default();
+        let outliers = || Agreement::Outliers(vec![3]);
+        assert_eq!(split_timer.settle(outliers(), start), outliers());
+        assert_eq!(
+            split_timer.settle(Agreement::Split, start),
+            Agreement::Unanimous
+        );
+        assert_eq!(
+            split_timer.settle(Agreement::Split, after(9)),
+            Agreement::Unanimous
+        );
+        assert_eq!(split_timer.settle(outliers(), after(10)), outliers());
+        assert_eq!(
+            split_timer.settle(Agreement::Split, after(11)),
+            Agreement::Unanimous
+        );
+        assert_eq!(
+            split_timer.settle(Agreement::Split, after(21)),
+            Agreement::Split
+        );
     }
 
     #[test]
-    fn marks_are_compared_where_members_have_them_in_common() {
-        let heard = |third: &[(u64, u64)]| {
-            let heard = [
+    fn digests_are_compared_at_log_positions_that_members_share() {
+        let reported = |third: &[(u64, u64)]| {
+            let reported = [
                 (1, marks(&[(64, 5), (128, 6), (150, 7)])),
                 (2, marks(&[(64, 5), (128, 6), (140, 9)])),
                 (3, marks(third)),
             ];
-            judge_marks(&heard, &(1..=3).collect())
+            judge_marks(&reported, &(1..=3).collect())
         };
-        assert_eq!(heard(&[]), Agreement::Whole);
-        assert_eq!(heard(&[(64, 5), (128, 6), (151, 8)]), Agreement::Whole);
-        assert_eq!(heard(&[(128, 8)]), Agreement::Odd(vec![3]));
-        // At 150 only two can be compared; at 128 it is clear who is wrong.
-        assert_eq!(heard(&[(128, 8), (150, 8)]), Agreement::Odd(vec![3]));
-        assert_eq!(heard(&[(150, 8)]), Agreement::Split);
+        assert_eq!(reported(&[]), Agreement::Unanimous);
+        assert_eq!(
+            reported(&[(64, 5), (128, 6), (151, 8)]),
+            Agreement::Unanimous
+        );
+        assert_eq!(reported(&[(128, 8)]), Agreement::Outliers(vec![3]));
+        // Only two members have a digest at index 150, but the digests at 128 show which member differs.
+        assert_eq!(
+            reported(&[(128, 8), (150, 8)]),
+            Agreement::Outliers(vec![3])
+        );
+        assert_eq!(reported(&[(150, 8)]), Agreement::Split);
     }
 }

@@ -1,48 +1,57 @@
-//! The space on the disk: a member that runs out of it steps aside before its writes fail, and the cluster does without
-//! it.
+//! Monitors free disk space. A member that runs low goes on standby before its writes fail, and the cluster continues
+//! without it.
 //!
-//! A member with little space left *stands by* as long as a majority of voters has room: it hands over leadership, takes in
-//! no more entries, refuses what it could not answer, and goes on by itself once there is room. Where the others cannot do
-//! without it, it takes entries in, out of the space that is kept for that:
+//! Standby requires that a majority of the voters still have space. The member hands over leadership, accepts no more
+//! entries, and rejects the calls that it cannot serve. It resumes by itself once it has space again. If the cluster
+//! needs it for a quorum, it keeps accepting entries and uses up its reserve:
 //!
-//! * a majority has no room, or there is only this member: it raises the alarm NOSPACE, as etcd does, and the cluster
-//!   takes only what frees space until an operator has cleared the alarm;
-//! * others are away for the moment: it holds out until they are back, or until half of the space is gone. Then comes the
-//!   alarm.
+//! * If a majority lacks space, or this is the only member, it raises the NOSPACE alarm, as etcd does. The cluster then
+//!   accepts only commands that free space.
+//! * If other members are offline, it holds out until they return. It raises the alarm once it has used half of its
+//!   remaining space.
+//!
+//! The member clears its alarm once a majority has space again.
 
-use crate::env::disk::free_bytes_min;
-use crate::env::{Disk, Worker};
-use crate::node::membership::hand_over;
-use crate::node::{Node, NodeError};
-use crate::raft::{Role, Room};
-use crate::types::NodeId;
+use super::disk_alarm::DiskAlarm;
+use crate::membership::hand_over;
+use crate::{Node, NodeError};
+use quorate_base::env::disk::free_bytes_min;
+use quorate_base::env::{Disk, Worker};
+use quorate_base::types::NodeId;
+use quorate_raft::{DiskSpace, Role};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Between two looks: at a gigabyte a second the watermark is not run through unseen.
+/// Time between checks. Even at a gigabyte a second, a check happens before the reserve is used up.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// How long others may be away before they are missed, however little space is left. After a start nobody is known to
-/// be there yet.
+/// The alarm isn't raised for offline members until they have been offline this long, however little space is left.
+/// This is needed because all other members appear to be offline just after a start.
 const ABSENCE_MAX: Duration = Duration::from_secs(10);
+/// How long a majority must have space before the alarm is cleared. A member that has just started reports enough space
+/// until it has checked its disk.
+const RECOVERY_MIN: Duration = Duration::from_secs(3);
 
-/// Whose space is watched.
+/// Monitors the disk that holds the data directory.
 pub(super) struct DiskWatch {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) data_dir: PathBuf,
-    /// The question blocks for as long as the file system likes.
+    /// Disk queries run on this worker, because they can block indefinitely.
     pub(super) worker: Worker,
     pub(super) time_limit: Duration,
 }
 
 impl DiskWatch {
-    /// Runs until the node has stopped, or it is dropped. The alarm is raised as often as it is
-    /// cleared without there being space; that there is space again does not clear it, as in etcd.
+    /// Runs until the node has stopped, or it is dropped. An alarm that is disarmed too early is raised again.
     pub(super) async fn run(self, node: &Node) {
+        let (disk, worker) = (self.disk.clone(), self.worker.clone());
+        let Ok(mut alarm) = DiskAlarm::load(node, disk, worker, &self.data_dir).await else {
+            return;
+        };
         let mut is_readable = true;
-        let mut holds_out_since = None;
+        let mut streaks = Streaks::default();
         loop {
             let (disk, dir) = (self.disk.clone(), self.data_dir.clone());
             match self.worker.run(move || Space::of(&*disk, &dir)).await {
@@ -50,7 +59,7 @@ impl DiskWatch {
                 Ok(Ok(space)) => {
                     is_readable = true;
                     node.replica.meters.free_bytes.set(space.free);
-                    let adjusted = self.adjust(node, space, &mut holds_out_since);
+                    let adjusted = self.adjust(node, space, &mut streaks, &mut alarm);
                     if adjusted.await.is_err() {
                         return;
                     }
@@ -65,47 +74,62 @@ impl DiskWatch {
         }
     }
 
-    /// # Errors
-    /// The node has stopped.
     async fn adjust(
         &self,
         node: &Node,
         space: Space,
-        holds_out_since: &mut Option<Instant>,
+        streaks: &mut Streaks,
+        alarm: &mut DiskAlarm<'_>,
     ) -> Result<(), NodeError> {
         let consensus = &node.replica.consensus;
-        let before = consensus.room();
-        let plan = space.plan(before, &Others::of(node));
-        match plan {
-            Plan::HoldOut { .. } => drop(holds_out_since.get_or_insert_with(Instant::now)),
-            Plan::GoOn | Plan::StandBy | Plan::RaiseAlarm => *holds_out_since = None,
+        alarm.forget_if_disarmed().await?;
+        let (before, others) = (consensus.disk_space(), Others::of(node));
+        // While the alarm is raised, always use the higher recovery threshold. Otherwise a restart would clear the
+        // alarm with less free space.
+        let plan = match alarm.is_raised() {
+            true => space.plan(DiskSpace::LowButNeeded, &others),
+            false => space.plan(before, &others),
+        };
+        let step = streaks.step(space, plan, &others, Instant::now());
+        if step == AlarmStep::Clear && alarm.is_raised() {
+            match alarm.clear(Instant::now() + self.time_limit).await {
+                Ok(()) => {}
+                Err(NodeError::Stopped) => return Err(NodeError::Stopped),
+                Err(error) => tracing::warn!(%error, "cannot clear NOSPACE alarm"),
+            }
         }
-        let is_long = holds_out_since.is_some_and(|since| since.elapsed() > ABSENCE_MAX);
-        let room = plan.room();
-        if room != before {
-            consensus.set_room(room);
+        // Postpone standby until the alarm is cleared, because a member on standby applies no entries and would not see
+        // that change.
+        let disk_space = match (before, plan.disk_space()) {
+            (DiskSpace::LowButNeeded, DiskSpace::Standby)
+                if step == AlarmStep::ClearSoon && alarm.is_raised() =>
+            {
+                before
+            }
+            (_, disk_space) => disk_space,
+        };
+        if disk_space != before {
+            consensus.set_disk_space(disk_space);
             let (free, wanted) = (space.free, space.wanted);
-            match room {
-                Room::Enough => tracing::info!(free, wanted, "disk space has recovered"),
-                Room::Needed => tracing::warn!(
+            match disk_space {
+                DiskSpace::Enough => tracing::info!(free, wanted, "disk space has recovered"),
+                DiskSpace::LowButNeeded => tracing::warn!(
                     free,
                     wanted,
                     "disk space is low, but the cluster needs this member for quorum"
                 ),
-                Room::StandsBy => tracing::warn!(
+                DiskSpace::Standby => tracing::warn!(
                     free,
                     wanted,
                     "disk space is low; this member is on standby until space is freed"
                 ),
             }
         }
-        if room == Room::StandsBy && consensus.status().role == Role::Leader {
+        if disk_space == DiskSpace::Standby && consensus.status().role == Role::Leader {
             hand_over(consensus).await;
         }
-        if plan == Plan::RaiseAlarm || (is_long && plan == Plan::HoldOut { runs_low: true }) {
-            let deadline = Instant::now() + self.time_limit;
-            let why = "disk space is low";
-            match node.writes.alarms.raise_no_space(why, deadline).await {
+        if step == AlarmStep::Raise {
+            match alarm.raise(Instant::now() + self.time_limit).await {
                 Ok(()) => {}
                 Err(NodeError::Stopped) => return Err(NodeError::Stopped),
                 Err(error) => {
@@ -120,26 +144,26 @@ impl DiskWatch {
 #[derive(Clone, Copy)]
 struct Space {
     free: u64,
-    /// Below this, the disk counts as full.
+    /// The disk counts as full if it has fewer free bytes than this.
     wanted: u64,
 }
 
 /// The other voters, as this member sees them.
 struct Others {
-    /// Whether they may need this member. A learner is never needed, and neither is who has not
-    /// heard yet who the members are.
-    need_me: bool,
+    /// Whether this member is a voter. False for a learner, and for a member that doesn't know the membership yet.
+    is_voter: bool,
     voters: usize,
-    have_room: usize,
-    /// They do not answer now.
-    are_away: usize,
+    with_space: usize,
+    /// The number of voters that are not connected.
+    offline: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Plan {
-    GoOn,
+    Continue,
     StandBy,
-    /// Take entries in until the others are back. `runs_low`: more than half of the space kept for it is gone.
+    /// Keep accepting entries until the offline voters are back. `runs_low` is true once more than half of the reserved
+    /// space is used.
     HoldOut {
         runs_low: bool,
     },
@@ -147,11 +171,58 @@ enum Plan {
 }
 
 impl Plan {
-    fn room(self) -> Room {
+    fn disk_space(self) -> DiskSpace {
         match self {
-            Self::GoOn => Room::Enough,
-            Self::StandBy => Room::StandsBy,
-            Self::HoldOut { .. } | Self::RaiseAlarm => Room::Needed,
+            Self::Continue => DiskSpace::Enough,
+            Self::StandBy => DiskSpace::Standby,
+            Self::HoldOut { .. } | Self::RaiseAlarm => DiskSpace::LowButNeeded,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum AlarmStep {
+    Raise,
+    Keep,
+    /// A majority has space, but has not had it for long enough yet.
+    ClearSoon,
+    Clear,
+}
+
+/// When each condition began. A condition must hold for a minimum time before the alarm is raised or cleared.
+#[derive(Default)]
+struct Streaks {
+    holding_out: Option<Instant>,
+    majority_has_space: Option<Instant>,
+    /// The free space when this member began to wait for offline voters.
+    free_before: u64,
+}
+
+impl Streaks {
+    fn step(&mut self, space: Space, plan: Plan, others: &Others, now: Instant) -> AlarmStep {
+        if self.holding_out.is_none() {
+            self.free_before = space.free;
+        }
+        // Another program may have filled the disk while writes still fit. So raise the alarm only once half of the
+        // remaining space has been used, or almost none is left.
+        let is_running_out = space.free < (self.free_before / 2).max(space.wanted / 8);
+        let lasted = |since: &mut Option<Instant>, holds: bool| {
+            *since = holds.then(|| since.unwrap_or(now));
+            since.map(|since| now - since)
+        };
+        let with_space = others.with_space + usize::from(others.is_voter && plan == Plan::Continue);
+        let held_out = lasted(&mut self.holding_out, matches!(plan, Plan::HoldOut { .. }));
+        let had_space = lasted(&mut self.majority_has_space, with_space > others.voters / 2);
+        match (plan, had_space) {
+            (Plan::RaiseAlarm, _) => AlarmStep::Raise,
+            (Plan::HoldOut { runs_low: true }, _)
+                if held_out > Some(ABSENCE_MAX) && is_running_out =>
+            {
+                AlarmStep::Raise
+            }
+            (_, Some(time)) if time >= RECOVERY_MIN => AlarmStep::Clear,
+            (_, Some(_)) => AlarmStep::ClearSoon,
+            (_, None) => AlarmStep::Keep,
         }
     }
 }
@@ -162,12 +233,14 @@ impl Others {
         let liveness = node.replica.consensus.peer_liveness();
         let me = node.replica.identity.member_id;
         let others = || status.voters.iter().filter(|voter| **voter != me);
-        let is_away = |voter: &&NodeId| liveness.connected_for(**voter).is_none();
+        let is_offline = |voter: &&NodeId| liveness.connected_for(**voter).is_none();
         Self {
-            need_me: status.voters.contains(&me),
+            is_voter: status.voters.contains(&me),
             voters: status.voters.len(),
-            have_room: others().filter(|voter| liveness.has_room(**voter)).count(),
-            are_away: others().filter(is_away).count(),
+            with_space: others()
+                .filter(|voter| liveness.has_disk_space(**voter))
+                .count(),
+            offline: others().filter(is_offline).count(),
         }
     }
 }
@@ -180,18 +253,18 @@ impl Space {
         })
     }
 
-    fn plan(self, before: Room, others: &Others) -> Plan {
-        // A quarter more ends it: what it missed comes in then, and must not fill the disk at once.
+    fn plan(self, before: DiskSpace, others: &Others) -> Plan {
+        // Recovery needs a quarter more space, so that the missed entries don't fill the disk again immediately.
         let enough = match before {
-            Room::Enough => self.wanted,
-            Room::Needed | Room::StandsBy => self.wanted + self.wanted / 4,
+            DiskSpace::Enough => self.wanted,
+            DiskSpace::LowButNeeded | DiskSpace::Standby => self.wanted + self.wanted / 4,
         };
         let majority = others.voters / 2 + 1;
         if self.free >= enough {
-            Plan::GoOn
-        } else if !others.need_me || others.have_room >= majority {
+            Plan::Continue
+        } else if !others.is_voter || others.with_space >= majority {
             Plan::StandBy
-        } else if others.have_room + others.are_away >= majority {
+        } else if others.with_space + others.offline >= majority {
             let runs_low = self.free < self.wanted / 2;
             Plan::HoldOut { runs_low }
         } else {
@@ -204,50 +277,98 @@ impl Space {
 mod tests {
     use super::*;
 
-    /// With so many bytes free of 100 that are wanted, among so many voters.
-    fn plan(free: u64, before: Room, (voters, have_room, are_away): (usize, usize, usize)) -> Plan {
+    /// The plan with `free` bytes, where the threshold is 100.
+    fn plan(
+        free: u64,
+        before: DiskSpace,
+        (voters, with_space, offline): (usize, usize, usize),
+    ) -> Plan {
         let others = Others {
-            need_me: true,
+            is_voter: true,
             voters,
-            have_room,
-            are_away,
+            with_space,
+            offline,
         };
         Space { free, wanted: 100 }.plan(before, &others)
     }
 
     #[test]
-    fn a_full_member_stands_by_if_the_others_can_do_without_it() {
-        let now = |free, others| plan(free, Room::Enough, others);
-        assert_eq!(now(100, (3, 0, 0)), Plan::GoOn);
+    fn full_member_goes_on_standby_if_not_needed_for_a_quorum() {
+        let now = |free, others| plan(free, DiskSpace::Enough, others);
+        assert_eq!(now(100, (3, 0, 0)), Plan::Continue);
         assert_eq!(now(99, (3, 2, 0)), Plan::StandBy);
         assert_eq!(now(0, (3, 2, 0)), Plan::StandBy);
         assert_eq!(now(99, (3, 1, 0)), Plan::RaiseAlarm, "another is full too");
         assert_eq!(now(99, (1, 0, 0)), Plan::RaiseAlarm);
-        assert_eq!(now(99, (2, 1, 0)), Plan::RaiseAlarm, "two need both");
+        assert_eq!(
+            now(99, (2, 1, 0)),
+            Plan::RaiseAlarm,
+            "a cluster of two needs both members"
+        );
         let holds_out = |runs_low| Plan::HoldOut { runs_low };
-        assert_eq!(now(99, (3, 1, 1)), holds_out(false), "who is away may come");
+        assert_eq!(
+            now(99, (3, 1, 1)),
+            holds_out(false),
+            "the offline one may return"
+        );
         assert_eq!(now(49, (3, 1, 1)), holds_out(true));
         assert_eq!(now(99, (5, 3, 0)), Plan::StandBy);
         assert_eq!(now(99, (5, 2, 0)), Plan::RaiseAlarm);
     }
 
     #[test]
-    fn a_learner_raises_no_alarm() {
-        let others = Others {
-            need_me: false,
-            voters: 0,
-            have_room: 0,
-            are_away: 0,
-        };
-        let full = Space { free: 0, wanted: 9 };
-        assert_eq!(full.plan(Room::Enough, &others), Plan::StandBy);
+    fn alarm_changes_only_after_peers_stay_offline_or_space_stays_free() {
+        use AlarmStep::{Clear, ClearSoon, Keep, Raise};
+        let (start, mut streaks) = (Instant::now(), Streaks::default());
+        // Each row has the time in seconds, the free bytes, how many of the two other voters have space, and the
+        // expected step. Voters without space are offline.
+        for (second, free, with_space, expected) in [
+            (0, 10, 1, Keep),
+            (10, 10, 1, Keep),
+            (11, 10, 1, Raise),
+            (12, 10, 2, ClearSoon),
+            (14, 10, 1, Keep),
+            (15, 10, 2, ClearSoon),
+            (17, 10, 2, ClearSoon),
+            (18, 10, 2, Clear),
+            (19, 125, 0, Keep),
+            (30, 124, 1, Keep),
+            (31, 125, 1, ClearSoon),
+            (34, 125, 1, Clear),
+            (40, 45, 1, Keep),
+            (60, 30, 1, Keep),
+            (61, 20, 1, Raise),
+        ] {
+            let others = Others {
+                is_voter: true,
+                voters: 3,
+                with_space,
+                offline: 2 - with_space,
+            };
+            let space = Space { free, wanted: 100 };
+            let plan = space.plan(DiskSpace::LowButNeeded, &others);
+            let step = streaks.step(space, plan, &others, start + Duration::from_secs(second));
+            assert_eq!(step, expected, "second {second}");
+        }
     }
 
     #[test]
-    fn it_goes_on_when_there_is_room_for_what_it_missed() {
-        for before in [Room::StandsBy, Room::Needed] {
+    fn learner_with_a_full_disk_raises_no_alarm() {
+        let others = Others {
+            is_voter: false,
+            voters: 0,
+            with_space: 0,
+            offline: 0,
+        };
+        let full = Space { free: 0, wanted: 9 };
+        assert_eq!(full.plan(DiskSpace::Enough, &others), Plan::StandBy);
+    }
+
+    #[test]
+    fn member_resumes_once_it_has_space_for_the_missed_entries() {
+        for before in [DiskSpace::Standby, DiskSpace::LowButNeeded] {
             assert_eq!(plan(124, before, (3, 2, 0)), Plan::StandBy);
-            assert_eq!(plan(125, before, (3, 2, 0)), Plan::GoOn);
+            assert_eq!(plan(125, before, (3, 2, 0)), Plan::Continue);
         }
     }
 }

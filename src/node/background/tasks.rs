@@ -2,18 +2,16 @@
 
 use super::disk_space::DiskWatch;
 use super::{auto_compaction, corrupt_check, undo_retention};
-use crate::config::Config;
-use crate::env::Env;
-use crate::node::Node;
-use crate::node::archive::ArchiveTask;
-use crate::node::times::TimeKeeper;
+use crate::Node;
+use crate::times::TimeKeeper;
+use quorate_base::config::Config;
+use quorate_base::env::Env;
 use std::sync::Arc;
 
 pub struct BackgroundTasks {
     node: Arc<Node>,
     disk_space: DiskWatch,
     times: TimeKeeper,
-    archive: ArchiveTask,
     config: Config,
 }
 
@@ -31,7 +29,6 @@ impl BackgroundTasks {
             worker: disk_space.worker.clone(),
         };
         Ok(Self {
-            archive: ArchiveTask::new(node.clone(), config, env)?,
             node,
             disk_space,
             times,
@@ -39,14 +36,13 @@ impl BackgroundTasks {
         })
     }
 
-    /// Runs until the node has stopped; its owner ends it before that.
+    /// Runs until the node has stopped. The owner normally drops it before that.
     pub async fn run(self) {
         let (node, config) = (&self.node, &self.config);
         let time_limit = config.request_timeout();
         tokio::join!(
             self.disk_space.run(node),
-            self.archive.run(),
-            self.times.run(&node.times, &node.availability),
+            self.times.run(&node.times, &node.reads),
             auto_compaction::run(node, config.auto_compaction, time_limit),
             undo_retention::run(node, config.undo_retention, time_limit),
             corrupt_check::run(node, config.corrupt_check_time, time_limit),

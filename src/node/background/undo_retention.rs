@@ -1,37 +1,47 @@
-//! The leader decides how much history is retained behind the compacted revision, for undo (`--undo-retention`).
+//! The leader decides how much history before the compacted revision is retained for undo (`--undo-retention`).
 //!
-//! A compaction only limits what clients can read. A log entry (`Command::KeepPast`) says what can be deleted: everything before
-//! the revision that was the newest one retention period ago, by the leader's [`times`](crate::node::times). So every member
-//! retains the same history, whatever its own flag and clock say.
+//! A compaction only limits what clients can read. A log entry (`Command::SetUndoRetention`) says what can be deleted:
+//! everything before the revision that was the newest one retention period ago, by the leader's
+//! [`times`](crate::times). So every member retains the same history, whatever its own flag and clock say.
 //!
-//! * A leader without the flag keeps the previous setting for one more period, then turns retention off. Forgetting the flag on
-//!   one member destroys nothing, and removing it everywhere takes effect eventually.
-//! * Retained history counts towards the quota, but must never get a client refused. When three quarters of the quota are used,
-//!   the older half is dropped, repeatedly if necessary.
+//! * A leader without the flag keeps the previous setting for one more period, then turns retention off. Forgetting the
+//!   flag on one member destroys nothing, and removing it everywhere takes effect eventually.
+//! * A clock that is wrong for a while must not make recent history look old. So time that the clock skips doesn't count,
+//!   and a member that has just started waits for its clock to be corrected.
+//! * Retained history counts towards the quota, but must never get a client refused. When three quarters of the quota
+//!   are used, the older half is dropped, repeatedly if necessary.
 
-use crate::mvcc::{KeptPast, feature_level};
-use crate::node::{Node, NodeError};
-use crate::state_machine::Command;
-use crate::types::Revision;
+use crate::{Node, NodeError};
+use quorate_base::types::Revision;
+use quorate_store::mvcc::{UndoRetention, feature_level};
+use quorate_store::state_machine::Command;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Between two looks.
+/// Time between checks.
 const TICK: Duration = Duration::from_secs(1);
-/// The past moves on when so large a part of it is too old, and this often at least: it costs each member a flush.
-const STEP_SHARE: u32 = 12;
+/// The start of the retained history advances this many times per retention period, and at least every `STEP_MAX`. Each
+/// step costs every member a flush.
+const STEPS_PER_PERIOD: u32 = 12;
 const STEP_MAX: Duration = Duration::from_secs(300);
+/// A machine can boot with a wrong clock. Its member drops no history by age for this long, or for one retention period
+/// if that is shorter.
+const CLOCK_SETTLES: Duration = Duration::from_secs(3600);
+/// The clock has jumped if it gains more than this between two checks.
+const JUMP_MIN: Duration = Duration::from_secs(1);
 
 /// Runs until the node has stopped, or it is dropped. Each attempt may take `time_limit`.
 pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Duration) {
     let replica = &node.replica;
-    let mut keeper = Keeper::new(wanted);
+    let mut planner = Planner::new(wanted);
+    let mut clock = CautiousClock::new(Instant::now(), replica.unix_ms());
     loop {
         sleep(TICK).await;
         let now = Instant::now();
+        clock.read(now, replica.unix_ms());
         let store = replica.store();
-        if !replica.is_leader() || store.level() < feature_level::KEPT_PAST {
-            keeper.leads_since = None;
+        if !replica.is_leader() || store.level() < feature_level::UNDO_RETENTION {
+            planner.leads_since = None;
             continue;
         }
         let history = History {
@@ -43,17 +53,18 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
         };
         drop(store);
         let newest = |ago| {
-            node.times
-                .newest_at(replica.unix_ms().saturating_sub(in_ms(ago)))
+            clock
+                .before(ago)
+                .map_or(0, |then| node.times.newest_at(then))
         };
-        let Some((since, retention)) = keeper.step(now, &history, newest) else {
+        let Some((since, retention)) = planner.step(now, &history, newest) else {
             continue;
         };
-        let command = Command::KeepPast {
+        let command = Command::SetUndoRetention {
             since,
             retention_ms: in_ms(retention),
         };
-        let caller = replica.itself();
+        let caller = replica.internal_caller();
         match node
             .writes
             .propose(&caller, command, now + time_limit)
@@ -79,24 +90,65 @@ fn in_ms(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
+/// The wall clock, checked against the monotonic one.
+struct CautiousClock {
+    started: Instant,
+    now: Instant,
+    unix_ms: u64,
+    /// When the clock last jumped forward, and the sum of its recent jumps.
+    jumped: Option<(Instant, Duration)>,
+}
+
+impl CautiousClock {
+    fn new(now: Instant, unix_ms: u64) -> Self {
+        Self {
+            started: now,
+            now,
+            unix_ms,
+            jumped: None,
+        }
+    }
+
+    fn read(&mut self, now: Instant, unix_ms: u64) {
+        let advanced = Duration::from_millis(unix_ms.saturating_sub(self.unix_ms));
+        let gained = advanced.saturating_sub(now - self.now);
+        if gained > JUMP_MIN {
+            let earlier = self.jumped.map_or(Duration::ZERO, |(_, sum)| sum);
+            self.jumped = Some((now, earlier.saturating_add(gained)));
+        }
+        (self.now, self.unix_ms) = (now, unix_ms);
+    }
+
+    /// A time such that all timestamps up to it are at least `ago` old, if the clock can be trusted yet.
+    fn before(&mut self, ago: Duration) -> Option<u64> {
+        if self.now - self.started < ago.min(CLOCK_SETTLES) {
+            return None;
+        }
+        // Everything from before an old jump is old enough anyway.
+        self.jumped = self.jumped.filter(|(at, _)| self.now - *at < ago);
+        let skipped = self.jumped.map_or(Duration::ZERO, |(_, sum)| sum);
+        self.unix_ms.checked_sub(in_ms(ago.saturating_add(skipped)))
+    }
+}
+
 struct History {
-    past: Option<KeptPast>,
+    past: Option<UndoRetention>,
     compacted: Revision,
-    /// Clients would soon be refused for want of space.
+    /// The quota is nearly used up, so writes would soon be rejected.
     is_full: bool,
 }
 
-/// Decides what is kept. Knows nothing of the world but what it is told.
-struct Keeper {
-    /// By this member's flag, if it was given.
+/// Decides how much history to retain. It does no I/O and reads no clock.
+struct Planner {
+    /// This member's `--undo-retention`, if it is set.
     wanted: Option<Duration>,
     leads_since: Option<Instant>,
     stepped: Option<Instant>,
 }
 
-impl Keeper {
+impl Planner {
     fn new(wanted: Option<Duration>) -> Self {
-        // As the log has it.
+        // Round down to milliseconds, the precision of the log entry.
         let whole = |wanted| Duration::from_millis(in_ms(wanted));
         Self {
             wanted: wanted.map(whole),
@@ -105,8 +157,8 @@ impl Keeper {
         }
     }
 
-    /// What a leader has to say now: from where on the past is kept, and for how long. `newest`: the newest revision of so
-    /// long ago; 0 if that is not known.
+    /// The update that the leader should propose now, if any: the first retained revision, and the retention period.
+    /// `newest(ago)` returns the revision that was current `ago` before now, or 0 if that is unknown.
     fn step(
         &mut self,
         now: Instant,
@@ -133,9 +185,9 @@ impl Keeper {
             since = since.max(past.since + half);
         }
         let since = since.clamp(past.since, history.compacted);
-        let pause = (retention / STEP_SHARE).min(STEP_MAX);
+        let pause = (retention / STEPS_PER_PERIOD).min(STEP_MAX);
         let is_due = history.is_full || self.stepped.is_none_or(|last| now - last >= pause);
-        // Revision 1 is the first.
+        // Revisions start at 1, so moving the start to 0 or less would drop nothing.
         let moves = since > past.since.max(0) && is_due;
         if !moves && before == Some(retention) {
             return None;
@@ -152,15 +204,15 @@ mod tests {
     const HOUR: Duration = Duration::from_secs(3600);
     const DAY: Duration = Duration::from_secs(86_400);
 
-    fn past(since: Revision, retention: Duration) -> Option<KeptPast> {
-        Some(KeptPast {
+    fn past(since: Revision, retention: Duration) -> Option<UndoRetention> {
+        Some(UndoRetention {
             since,
             event_bytes: 0,
             retention_ms: in_ms(retention),
         })
     }
 
-    fn history(past: Option<KeptPast>, compacted: Revision) -> History {
+    fn history(past: Option<UndoRetention>, compacted: Revision) -> History {
         History {
             past,
             compacted,
@@ -168,22 +220,22 @@ mod tests {
         }
     }
 
-    /// A revision a second, of which the first came at `start`.
+    /// A history of one revision per second, beginning at `start`.
     fn a_second(start: Instant, now: Instant) -> impl Fn(Duration) -> Revision {
         move |ago| i64::try_from((now - start).saturating_sub(ago).as_secs()).unwrap()
     }
 
     #[test]
-    fn a_day_is_kept_and_moves_on_every_five_minutes() {
+    fn one_day_retention_advances_its_start_every_five_minutes() {
         let start = Instant::now();
-        let mut keeper = Keeper::new(Some(DAY));
+        let mut planner = Planner::new(Some(DAY));
         let (mut now, mut kept, mut steps) = (start, None, Vec::new());
         while now < start + DAY + HOUR {
             now += TICK;
-            // Kubernetes compacts to what was five minutes ago.
+            // Kubernetes compacts to the revision from five minutes ago.
             let compacted = i64::try_from((now - start).as_secs()).unwrap() - 300;
             let history = history(kept, compacted.max(-1));
-            if let Some((since, retention)) = keeper.step(now, &history, a_second(start, now)) {
+            if let Some((since, retention)) = planner.step(now, &history, a_second(start, now)) {
                 steps.push((now - start, since));
                 kept = past(since, retention);
             }
@@ -197,37 +249,59 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_know_the_flag_goes_on_for_as_long_again() {
-        let start = Instant::now();
-        let mut keeper = Keeper::new(None);
-        assert_eq!(keeper.step(start, &history(None, 50), |_| 90), None);
-        let kept = history(past(7, DAY), 50);
-        assert_eq!(keeper.step(start, &kept, |_| 9), Some((9, DAY)));
-        let late = start + DAY;
-        assert_eq!(
-            keeper.step(late, &kept, |_| 9),
-            Some((50, Duration::ZERO)),
-            "nobody wants it any more"
-        );
-        // Who was told to keep nothing ends it at once; another time counts from now on.
-        let mut keeper = Keeper::new(Some(Duration::ZERO));
-        assert_eq!(keeper.step(start, &kept, |_| 9), Some((50, Duration::ZERO)));
-        assert_eq!(keeper.step(start, &history(None, 50), |_| 9), None);
-        let mut keeper = Keeper::new(Some(HOUR));
-        assert_eq!(keeper.step(start, &kept, |_| 0), Some((7, HOUR)));
+    fn a_clock_that_is_a_year_ahead_does_not_age_the_history() {
+        let (start, today) = (Instant::now(), in_ms(20_000 * DAY));
+        let wall = |passed: Duration| today + in_ms(passed);
+        let year = 365 * DAY;
+        let mut booted_wrong = CautiousClock::new(start, wall(year));
+        booted_wrong.read(start + 40 * TICK, wall(year + 40 * TICK));
+        assert_eq!(booted_wrong.before(DAY), None);
+        booted_wrong.read(start + HOUR, wall(HOUR));
+        assert_eq!(booted_wrong.before(DAY), Some(wall(HOUR) - in_ms(DAY)));
+
+        let mut clock = CautiousClock::new(start, today);
+        clock.read(start + 2 * DAY, wall(2 * DAY + year));
+        assert_eq!(clock.before(DAY), Some(wall(DAY)));
+        // If the new time was the right one, history expires again one period later.
+        clock.read(start + 3 * DAY, wall(3 * DAY + year));
+        assert_eq!(clock.before(DAY), Some(wall(2 * DAY + year)));
     }
 
     #[test]
-    fn what_is_kept_gives_way_before_clients_are_refused() {
+    fn leader_without_the_flag_keeps_the_setting_for_one_more_period() {
+        let start = Instant::now();
+        let mut planner = Planner::new(None);
+        assert_eq!(planner.step(start, &history(None, 50), |_| 90), None);
+        let kept = history(past(7, DAY), 50);
+        assert_eq!(planner.step(start, &kept, |_| 9), Some((9, DAY)));
+        let late = start + DAY;
+        assert_eq!(
+            planner.step(late, &kept, |_| 9),
+            Some((50, Duration::ZERO)),
+            "retention ends after one period without the flag"
+        );
+        // An explicit zero ends retention immediately. Any other period also takes effect immediately.
+        let mut planner = Planner::new(Some(Duration::ZERO));
+        assert_eq!(
+            planner.step(start, &kept, |_| 9),
+            Some((50, Duration::ZERO))
+        );
+        assert_eq!(planner.step(start, &history(None, 50), |_| 9), None);
+        let mut planner = Planner::new(Some(HOUR));
+        assert_eq!(planner.step(start, &kept, |_| 0), Some((7, HOUR)));
+    }
+
+    #[test]
+    fn retained_history_shrinks_when_the_quota_is_nearly_full() {
         let now = Instant::now();
-        let mut keeper = Keeper::new(Some(DAY));
+        let mut planner = Planner::new(Some(DAY));
         let (mut since, mut steps) = (0, 0);
         loop {
             let history = History {
                 is_full: true,
                 ..history(past(since, DAY), 1000)
             };
-            let Some((next, _)) = keeper.step(now, &history, |_| 0) else {
+            let Some((next, _)) = planner.step(now, &history, |_| 0) else {
                 break;
             };
             assert!(next > since);

@@ -4,34 +4,35 @@ use super::expiry::Expiry;
 use super::keeper::{Keeper, Question};
 use super::questions::{LeaseQuestions, PeerQuestions, ask_leader};
 use super::shared::Shared;
-use crate::config::request_timeout;
-use crate::lease::Left;
-use crate::mvcc::{ReadView, RequestError};
-use crate::node::NodeError;
-use crate::node::propose::Writes;
-use crate::node::read::Reads;
-use crate::node::replica::Replica;
-use crate::raft::{Links, PeerService};
-use crate::state_machine::{Caller, Command, Outcome, Refusal, Reply, verdict};
-use crate::types::{Lease, LeaseId, Position, Revision};
+use crate::NodeError;
+use crate::propose::Writes;
+use crate::read::Reads;
+use crate::replica::Replica;
 use bytes::Bytes;
+use quorate_base::config::request_timeout;
+use quorate_base::types::{Lease, LeaseId, Position, Revision};
+use quorate_raft::{Links, PeerService};
+use quorate_store::lease::Left;
+use quorate_store::mvcc::{ReadView, RequestError};
+use quorate_store::state_machine::{Caller, Command, Outcome, Refusal, Reply, verdict};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-/// Our default election timeout is shorter than etcd's, but the minimum TTL that goes with it stays etcd's.
+/// Our default election timeout. It is shorter than etcd's, but with this timeout we still use etcd's default minimum
+/// TTL.
 const DEFAULT_ELECTION: Duration = Duration::from_millis(300);
 const ETCD_TTL_MIN: i64 = 2;
 
-/// What is known of a lease.
+/// The result of a time-to-live query.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TimeToLive {
-    /// The store's revision, of the same view as the keys.
+    /// The store's revision, from the same view as the keys.
     pub revision: Revision,
-    /// Whole seconds left, and granted; `None`: there is no such lease, or its time is over.
+    /// The remaining and the granted TTL in whole seconds. `None` if the lease does not exist or has expired.
     pub left: Option<(i64, i64)>,
-    /// In order; empty unless asked for.
+    /// The attached keys in order, if they were requested.
     pub keys: Vec<Bytes>,
 }
 
@@ -45,7 +46,7 @@ pub struct Leases {
 
 impl Leases {
     /// Starts the lease tasks on the current runtime.
-    pub(in crate::node) fn start(
+    pub(crate) fn start(
         writes: Arc<Writes>,
         links: Links,
         peers: &PeerService,
@@ -75,20 +76,17 @@ impl Leases {
     }
 
     /// The number of leases on the leader, and 0 on other members.
-    pub(in crate::node) fn kept(&self) -> usize {
+    pub(crate) fn kept(&self) -> usize {
         self.keeper.kept()
     }
 
-    /// Queued questions to the leader, and their limit.
-    pub(in crate::node) fn waiting(&self) -> (usize, usize) {
+    /// The number of queued lease queries for the leader, and the queue's limit.
+    pub(crate) fn waiting(&self) -> (usize, usize) {
         self.questions.waiting()
     }
 
-    /// Grants a lease. An id of 0 is replaced by a random positive one, and a TTL below the minimum is raised. Returns the id
-    /// and the TTL that were used.
-    ///
-    /// # Errors
-    /// See [`Writes::propose`].
+    /// Grants a lease. An id of 0 is replaced by a random positive one, and a TTL below the minimum is raised. Returns
+    /// the id and the TTL that were used. As with `Writes::propose`, some errors leave the outcome unknown.
     pub async fn grant(
         &self,
         caller: &Caller,
@@ -115,9 +113,9 @@ impl Leases {
         }
     }
 
-    /// The shortest TTL in seconds: one and a half election timeouts, rounded up, so that a leader change leaves time for a
-    /// renewal. It uses etcd's arithmetic, whole ticks first. With the default timers it is etcd's default, which programs
-    /// rely on.
+    /// The minimum TTL in seconds: one and a half election timeouts, rounded up, so that a leader change leaves time
+    /// for a renewal. As in etcd, the time is first rounded down to whole heartbeat ticks. With our default timers the
+    /// result is etcd's default minimum, which programs rely on.
     fn ttl_min(&self) -> i64 {
         let timers = self.replica.consensus.timers();
         if timers.election == DEFAULT_ELECTION {
@@ -156,8 +154,8 @@ impl Leases {
         asked.inspect_err(|error| self.replica.meters.count_rejected(*error))
     }
 
-    /// Resets a lease to its full TTL and returns that, or `None` if there is no such lease. If the lease has expired, this
-    /// waits until it is revoked.
+    /// Resets a lease to its full TTL and returns that, or `None` if there is no such lease. If the lease has expired,
+    /// this waits until it is revoked.
     ///
     /// The caller needs write access to each of its keys, because a renewal keeps them alive.
     pub async fn renew(
@@ -166,7 +164,7 @@ impl Leases {
         id: LeaseId,
         deadline: Instant,
     ) -> Result<Option<i64>, NodeError> {
-        if self.replica.is_guarded() {
+        if self.replica.is_auth_enabled() {
             self.may_renew(caller, id, deadline).await?;
         }
         let (left, _) = self.ask_keeper(Question::Renew(id), deadline).await?;
@@ -179,14 +177,14 @@ impl Leases {
         id: LeaseId,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        let rights = self.replica.rights();
-        let grant = rights.of(caller).map_err(Refusal::from)?;
+        let auth = self.replica.auth();
+        let grant = auth.of(caller).map_err(Refusal::from)?;
         if grant.is_everything() {
             return Ok(());
         }
         self.reads
             .read(caller, deadline, move |view, caller| {
-                verdict::may_write_lease(view.rights().of(caller)?, view, id)
+                verdict::may_write_lease(view.auth().of(caller)?, view, id)
             })
             .await
     }
@@ -199,8 +197,8 @@ impl Leases {
         with_keys: bool,
         deadline: Instant,
     ) -> Result<TimeToLive, NodeError> {
-        let (left, at) = self.ask_keeper(Question::Look(id), deadline).await?;
-        // This member must show everything that the leader had applied when it answered.
+        let (left, at) = self.ask_keeper(Question::TimeLeft(id), deadline).await?;
+        // Wait until this member has applied everything that the leader had applied when it answered.
         let mut applied = self.replica.consensus.applied();
         let reached = applied.wait_for(|applied| *applied >= at.index);
         if timeout_at(deadline, reached).await?.is_err() {
@@ -215,7 +213,7 @@ impl Leases {
             });
         }
         let read = self.reads.read(caller, deadline, move |view, caller| {
-            verdict::may_read_lease(view.rights().of(caller)?, view, id)?;
+            verdict::may_read_lease(view.auth().of(caller)?, view, id)?;
             Ok((view.revision(), view.keys_of_lease(id)?))
         });
         let (revision, keys) = read.await?;
@@ -226,15 +224,13 @@ impl Leases {
         })
     }
 
-    /// The leases in the local state. The leader sorts them by expiry.
+    /// The leases in the local state. On the leader, they are sorted by expiry.
     pub async fn list(
         &self,
         caller: &Caller,
         deadline: Instant,
     ) -> Result<(Revision, Vec<LeaseId>), NodeError> {
-        if self.replica.is_on_standby() {
-            return Err(NodeError::DiskFull);
-        }
+        self.reads.availability.check_not_relaying()?;
         self.reads.current_enough(true, deadline).await?;
         let read = self.reads.read(caller, deadline, move |view, caller| {
             Ok((view.revision(), readable_leases(view, caller)?))
@@ -253,7 +249,7 @@ pub(super) fn readable_leases(
     caller: &Caller,
 ) -> Result<Vec<Lease>, RequestError> {
     let leases = view.leases()?;
-    let grant = view.rights().of(caller)?;
+    let grant = view.auth().of(caller)?;
     for lease in &leases {
         verdict::may_read_lease(grant, view, lease.id)?;
     }

@@ -1,29 +1,29 @@
-//! The leader's task: starts the clock of leases when this member begins to lead, revokes those whose
-//! time is over, checkpoints what is left of the long ones, and stops the clock with its term. In between it
-//! asks a quorum for the confirmations that keep the clock running.
+//! The leader's lease task. It starts the lease clock when this member becomes the leader, revokes expired leases,
+//! checkpoints the remaining TTLs of long ones, and stops the clock when the term ends. It also runs the quorum rounds
+//! that keep the clock running.
 
 use super::shared::Shared;
-use crate::canary::{Canary, planted};
-use crate::env::Worker;
-use crate::lease::Ended;
-use crate::raft::{LeaderHint, LeaderWatch};
-use crate::state_machine::command::{Command, Fence};
-use crate::state_machine::{Caller, Outcome, Refusal};
-use crate::types::LeaseMark;
 use futures_util::future::{Either, Fuse, FusedFuture, FutureExt};
 use futures_util::poll;
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use quorate_base::canary::{Canary, planted};
+use quorate_base::env::Worker;
+use quorate_base::types::LeaseMark;
+use quorate_raft::{LeaderHint, LeaderWatch};
+use quorate_store::lease::Ended;
+use quorate_store::state_machine::command::{Command, Fence};
+use quorate_store::state_machine::{Caller, Outcome, Refusal};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 
-/// Revokes under way at a time. They share the queue and the batches of all writes, so a mass expiry
-/// delays a write by the time it takes to apply so many.
+/// Maximum number of revokes in flight. They share the queue and the batches with all writes, so a mass expiry delays a
+/// write by the time it takes to apply this many.
 pub(super) const REVOKES_MAX: usize = 128;
-/// Leases in one checkpoint.
+/// Maximum number of leases in one checkpoint.
 const MARKS_MAX: usize = 1024;
-/// What ends within this time ends together.
+/// Minimum time between quorum rounds. Leases that expire within it are revoked together.
 const TICK: Duration = Duration::from_millis(10);
 /// Pause before another attempt to revoke a lease, or to start the clock.
 const RETRY: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ impl Expiry {
     pub(super) async fn run(self) {
         let mut leaders = self.shared.consensus.leader_watch();
         loop {
-            // Planted, here and below: every member keeps the time of leases, and never stops.
+            // Planted bug, here and below: every member expires leases by its own clock, and never stops.
             if leaders.hint() != LeaderHint::Me && !planted(Canary::LeaseExpiryByLocalClock) {
                 leaders.changed(Duration::MAX).await;
                 continue;
@@ -52,9 +52,9 @@ impl Expiry {
         }
     }
 
-    /// Starts the clock once a quorum has confirmed that this member leads and all that was
-    /// acknowledged before is applied here: leases have their time from then on, not from the
-    /// election on. Answers the term; `None` if this member does not lead after all.
+    /// Starts the clock once a quorum has confirmed this member as the leader, and it has applied everything
+    /// acknowledged before. TTLs count from that point, not from the election. Returns the term, or `None` if the clock
+    /// was not started.
     async fn begin_term(&self) -> Option<u64> {
         let Shared {
             keeper,
@@ -68,9 +68,9 @@ impl Expiry {
             return None;
         }
         let store = consensus.store().load_full();
-        // Weakly: the keeper holds the store during its term.
+        // A weak reference avoids a cycle, because the keeper holds the store during its term.
         let waker = Arc::downgrade(keeper);
-        // First listen, then read: what happens in between is told twice, and that is harmless.
+        // Subscribe before reading, so that no change is missed. A change in between is seen twice, which is harmless.
         store.lease_feed().listen(Box::new(move || {
             if let Some(keeper) = waker.upgrade() {
                 keeper.wake();
@@ -92,12 +92,12 @@ impl Expiry {
         }
     }
 
-    /// Does what is due until this member no longer leads in `term`.
+    /// Runs revokes, checkpoints and quorum rounds until this member no longer leads in `term`.
     async fn serve(&self, term: u64, leaders: &mut LeaderWatch) {
         let Shared {
             keeper, consensus, ..
         } = &*self.shared;
-        let mut at_work = FuturesUnordered::new();
+        let mut pending_work = FuturesUnordered::new();
         let mut revokes = 0;
         let mut round = pin!(Fuse::terminated());
         let mut earliest_round = Instant::now();
@@ -109,18 +109,18 @@ impl Expiry {
             };
             revokes += due.ended.len();
             let ended = due.ended.into_iter();
-            at_work.extend(ended.map(|ended| Either::Left(self.revoke(term, ended))));
+            pending_work.extend(ended.map(|ended| Either::Left(self.revoke(term, ended))));
             if !due.marks.is_empty() {
-                // Begun here, which queues it: a renewal that takes one back must come after it.
+                // Poll once to queue the checkpoint now. A renewal that clears it must be queued after it.
                 let mut checkpoint = Box::pin(self.checkpoint(term, due.marks));
                 if poll!(&mut checkpoint).is_pending() {
-                    at_work.push(Either::Right(checkpoint));
+                    pending_work.push(Either::Right(checkpoint));
                 }
             }
             let next_round = due.next_round.map(|next| next.max(earliest_round));
             let is_confirming = !round.is_terminated();
             tokio::select! {
-                Some(was_revoke) = at_work.next() => revokes -= usize::from(was_revoke),
+                Some(was_revoke) = pending_work.next() => revokes -= usize::from(was_revoke),
                 () = &mut round, if is_confirming => {}
                 () = at(next_round), if !is_confirming => {
                     earliest_round = Instant::now() + TICK;
@@ -132,11 +132,13 @@ impl Expiry {
         }
     }
 
-    /// Takes the same path as a renewal, so that the clock runs only while renewals can succeed.
+    /// Confirms leadership with a quorum. It uses the same code path as a renewal, so that the lease clock runs only
+    /// while renewals can succeed.
     async fn confirm(&self, term: u64) {
         let shared = &*self.shared;
         let pause = shared.consensus.timers().election / 3;
-        // A leader without a quorum must stop asking, so that the others can hold an election (invariant 12).
+        // A leader without a quorum must stop sending these rounds, so that the other members can hold an election
+        // (invariant 12).
         let quorum_is_lost = async {
             while shared.consensus.status().leader.is_some() {
                 sleep(pause).await;
@@ -152,7 +154,7 @@ impl Expiry {
         }
     }
 
-    /// Revokes a lease whose time is over. True, for a revoke.
+    /// Revokes an expired lease. Always returns true, which lets `serve` distinguish it from a checkpoint.
     async fn revoke(&self, term: u64, ended: Ended) -> bool {
         let Ended { id, granted_at } = ended;
         let fence =
@@ -170,14 +172,14 @@ impl Expiry {
                 keeper.not_revoked(term, &ended, Duration::ZERO);
             }
             Ok(Ok(_)) => keeper.revoked(),
-            // A client revoked it, or another leader decides about it now.
+            // A client already revoked the lease, or a newer leader is now responsible for it.
             Ok(Err(Refusal::LeaseNotFound | Refusal::Fenced)) => {}
             Ok(Err(_)) | Err(_) => keeper.not_revoked(term, &ended, RETRY),
         }
         true
     }
 
-    /// Writes down what is left of leases. A checkpoint that is lost is made again in five minutes.
+    /// Records the remaining TTLs in the log. A lost checkpoint is repeated in five minutes. Always returns false.
     async fn checkpoint(&self, term: u64, marks: Vec<LeaseMark>) -> bool {
         if let Err(error) = self.shared.checkpoint(term, marks).await {
             tracing::debug!(%error, "cannot checkpoint remaining lease TTLs");

@@ -1,11 +1,11 @@
-//! What the leader knows of the time of leases, for as long as its term lasts.
+//! The leader's in-memory lease timers, which last for one term.
 
-use crate::canary::{Canary, planted};
-use crate::lease::{Ended, LeaseClock, LeaseTime, Left, Renewal};
-use crate::mvcc::{LeaseChange, Store};
-use crate::node::NodeMeters;
-use crate::types::{Lease, LeaseId, LeaseMark};
+use crate::NodeMeters;
 use parking_lot::Mutex;
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::{Lease, LeaseId, LeaseMark};
+use quorate_store::lease::{Ended, LeaseClock, LeaseTime, Left, Renewal};
+use quorate_store::mvcc::{LeaseChange, Store};
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,23 +14,24 @@ use tokio::time::Instant;
 
 /// How often a quorum confirms the leader while there are leases.
 const CONFIRM_INTERVAL: Duration = Duration::from_millis(250);
-/// A lost quorum that stopped the clock for this long restarts it. This is etcd's election timeout, after which its leader
-/// steps down. A shorter outage only pauses the clock, or a flapping quorum would keep abandoned leases alive forever.
+/// If a loss of quorum stops the lease clock for at least this long, all lease timers restart. This is etcd's election
+/// timeout, after which its leader steps down. A shorter outage only pauses the timers, because otherwise a flapping
+/// quorum would keep abandoned leases alive forever.
 const RESTART_AFTER: Duration = Duration::from_secs(1);
 
 /// What a client asks about a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Question {
     Renew(LeaseId),
-    /// How much is left.
-    Look(LeaseId),
+    /// Asks for the remaining TTL.
+    TimeLeft(LeaseId),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum LeaseStatus {
     /// There is no such lease.
     Gone,
-    /// Its time is over and it is being revoked: ask again.
+    /// The lease has expired and is being revoked. The caller must ask again.
     Ending,
     Alive(Left),
 }
@@ -38,9 +39,9 @@ pub(super) enum Answer {
 pub(super) struct Keeper {
     /// `None` while this member does not lead.
     term: Mutex<Option<Term>>,
-    /// Real time is counted from here.
+    /// The instant from which real time is measured.
     origin: Instant,
-    /// There is a change for the expiry task to look at.
+    /// Wakes the expiry task.
     changed: Notify,
     meters: Arc<NodeMeters>,
 }
@@ -50,13 +51,13 @@ struct Term {
     number: u64,
     clock: LeaseClock,
     time: LeaseTime,
-    /// The lease time at which the latest confirmed round began. Only what was due by then is acted on, because a revoke
-    /// that is proposed without a quorum could commit when the quorum returns.
+    /// The lease time at which the latest confirmed round began. Only leases that expired by then are revoked or
+    /// checkpointed, because a revoke that is proposed without a quorum could commit when the quorum returns.
     confirmed_until: Duration,
-    /// The quorum was seen to be missing since the last confirmation.
+    /// Whether the quorum was lost at some point since the last confirmation.
     has_lost_quorum: bool,
     election: Duration,
-    /// What it listens to.
+    /// The store whose lease feed this term subscribes to.
     store: Arc<Store>,
 }
 
@@ -78,7 +79,8 @@ impl Term {
     /// The real time at which the next round must begin; `None` without leases.
     fn next_round(&self) -> Option<Duration> {
         let routine = self.time.confirmed() + CONFIRM_INTERVAL;
-        // Anything due earlier only waits for revokes or checkpoints that are under way.
+        // Work that was due before the last confirmed round needs no new round. It is only waiting for revokes or
+        // checkpoints in flight.
         let due = self.clock.next().filter(|at| *at > self.confirmed_until);
         let next = due.map_or(routine, |at| self.time.real(at).min(routine));
         (!self.clock.is_empty()).then_some(next)
@@ -91,20 +93,20 @@ impl Drop for Term {
     }
 }
 
-/// This member does not lead, or no longer in the term that was meant.
+/// This member is not the leader, or no longer in the expected term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NotLeading;
 
-/// Questions as they were received: the term in which, and what is known so far.
+/// Questions that the leader has recorded, but that no quorum has confirmed yet.
 pub(super) struct Received {
     pub(super) term: u64,
-    /// In lease time.
+    /// When they were recorded, in lease time.
     at: Duration,
-    /// One a question; `None` for one that only looks.
+    /// One for each question, `None` for those that are not renewals.
     pub(super) renewals: Vec<Option<Renewal>>,
 }
 
-/// What is to be done now.
+/// The work that is due now.
 pub(super) struct Due {
     pub(super) ended: Vec<Ended>,
     pub(super) marks: Vec<LeaseMark>,
@@ -126,7 +128,7 @@ impl Keeper {
         self.origin.elapsed()
     }
 
-    /// Starts the clock for a term. `leases` were read from `store` after its feed was listened to.
+    /// Starts the clock for a term. The caller must subscribe to the lease feed of `store` before it reads `leases`.
     pub(super) fn begin_term(
         &self,
         number: u64,
@@ -155,8 +157,8 @@ impl Keeper {
         *self.term.lock() = None;
     }
 
-    /// Runs `work` on the leases of the term `number` (or of the present one, if none is given),
-    /// after the latest changes of leases have been entered. `work` also gets the lease time.
+    /// Applies pending lease changes, then runs `work` with the term's leases and the lease time. Fails unless the
+    /// current term is `number`, if one is given.
     fn in_term<T>(
         &self,
         number: Option<u64>,
@@ -176,8 +178,8 @@ impl Keeper {
             self.changed.notify_one();
             return Err(NotLeading);
         };
-        // No rounds run without leases, so the first lease must not find the time stopped.
-        // Planted: the time never stops.
+        // Quorum rounds don't run while there are no leases. Advance the lease time here instead, so that it isn't
+        // stopped when the first lease is granted. Planted bug: the lease time never stops.
         if present.clock.is_empty() || planted(Canary::LeaseClockIgnoresOutage) {
             present.time.confirm(real);
         }
@@ -191,8 +193,8 @@ impl Keeper {
         Ok(work(present, now))
     }
 
-    /// Records renewals. They count once a quorum has confirmed the term, and the marks that they
-    /// found were taken back.
+    /// Records renewals. They may be acknowledged only after their checkpoints have been cleared in the log, and a
+    /// quorum has confirmed the term.
     pub(super) fn receive(&self, questions: &[Question]) -> Result<Received, NotLeading> {
         self.in_term(None, |term, now| Received {
             term: term.number,
@@ -201,36 +203,41 @@ impl Keeper {
                 .iter()
                 .map(|question| match question {
                     Question::Renew(id) => Some(term.clock.renew(*id, now)),
-                    Question::Look(_) => None,
+                    Question::TimeLeft(_) => None,
                 })
                 .collect(),
         })
     }
 
-    /// The answers, once a quorum has confirmed a round that began after the questions were received.
+    /// Builds the answers. Call this only after a quorum has confirmed a round that began after `receive`.
     pub(super) fn answers(
         &self,
         questions: &[Question],
         received: &Received,
-    ) -> Result<Vec<Answer>, NotLeading> {
+    ) -> Result<Vec<LeaseStatus>, NotLeading> {
+        debug_assert_eq!(
+            questions.len(),
+            received.renewals.len(),
+            "`received` must belong to these questions"
+        );
         let answers = self.in_term(Some(received.term), |term, _| {
             let real = self.real();
             term.confirm(received.at, real);
             let now = term.time.at(real);
             let answer =
                 |(question, renewal): (&Question, &Option<Renewal>)| match (question, renewal) {
-                    (_, Some(Renewal::Unknown)) => Answer::Gone,
-                    (_, Some(Renewal::Ending)) => Answer::Ending,
+                    (_, Some(Renewal::Unknown)) => LeaseStatus::Gone,
+                    (_, Some(Renewal::Ending)) => LeaseStatus::Ending,
                     (_, Some(Renewal::Renewed { ttl, mark })) => {
                         if let Some(mark) = mark {
                             term.clock.unmarked(mark);
                         }
                         let (seconds, ttl) = (*ttl, *ttl);
-                        Answer::Alive(Left { seconds, ttl })
+                        LeaseStatus::Alive(Left { seconds, ttl })
                     }
-                    (Question::Look(id) | Question::Renew(id), None) => {
+                    (Question::TimeLeft(id) | Question::Renew(id), None) => {
                         let left = term.clock.left(*id, now);
-                        left.map_or(Answer::Gone, Answer::Alive)
+                        left.map_or(LeaseStatus::Gone, LeaseStatus::Alive)
                     }
                 };
             questions
@@ -245,7 +252,8 @@ impl Keeper {
         Ok(answers)
     }
 
-    /// What is to be done in `term`: at most so many revokes and marks.
+    /// Takes the work that is due in `term`: at most `revokes_max` leases to revoke and `marks_max` leases to
+    /// checkpoint.
     pub(super) fn due(
         &self,
         term: u64,
@@ -261,7 +269,7 @@ impl Keeper {
 
     /// Records that no quorum answers the leader of `term`.
     pub(super) fn lost_quorum(&self, term: u64) {
-        // After the term there is no clock to restart.
+        // This fails if the term has ended, in which case there are no timers to restart.
         self.in_term(Some(term), |term, _| term.has_lost_quorum = true)
             .ok();
     }
@@ -270,16 +278,16 @@ impl Keeper {
         self.meters.leases_expired.increment();
     }
 
-    /// A revoke failed: the lease is looked at again after `pause`.
+    /// Schedules another attempt to revoke the lease after `pause`.
     pub(super) fn not_revoked(&self, term: u64, ended: &Ended, pause: Duration) {
-        // After the term there is nothing to try again.
+        // This fails if the term has ended, in which case there is nothing to retry.
         self.in_term(Some(term), |term, now| {
             term.clock.not_revoked(ended, now + pause, now);
         })
         .ok();
     }
 
-    /// When leases end, as far as this member knows.
+    /// The expiry times of `leases`. Empty unless this member is the leader.
     pub(super) fn ends(&self, leases: &[Lease]) -> HashMap<LeaseId, Duration> {
         let ends = self.in_term(None, |term, _| {
             let end = |lease: &Lease| Some((lease.id, term.clock.end(lease.id)?));
@@ -288,17 +296,17 @@ impl Keeper {
         ends.unwrap_or_default()
     }
 
-    /// How many leases there are, as far as this member knows.
+    /// The number of leases on the leader, and 0 on other members.
     pub(super) fn kept(&self) -> usize {
         self.in_term(None, |term, _| term.clock.len()).unwrap_or(0)
     }
 
-    /// Wakes the expiry task. Called on the applying thread too.
+    /// Wakes the expiry task. The apply thread calls this too.
     pub(super) fn wake(&self) {
         self.changed.notify_one();
     }
 
-    /// Returns when the expiry task should look again.
+    /// Waits until the expiry task has new work to check.
     pub(super) async fn woken(&self) {
         self.changed.notified().await;
     }

@@ -1,39 +1,39 @@
-//! Leases at work: who keeps their time, renews them and ends them.
+//! Lease timers, renewals and expiry.
 //!
-//! Which leases exist is part of the replicated state. When they end only the leader knows:
+//! The set of leases is part of the replicated state. Only the leader knows when they expire:
 //!
 //! ```text
 //! api ──> questions ──one message──> the leader's keeper   (on this member, or over the peer port)
-//!                                       │ renews, tells what is left
-//!                            expiry ────┘ revokes what has ended, checkpoints what is left
+//!                                       │ renews, reports remaining TTLs
+//!                            expiry ────┘ revokes expired leases, checkpoints remaining TTLs
 //!                               │
 //!                               └──commands with the leader's term──> propose
 //! ```
 //!
-//! **A change of leaders never shortens a lease.** The leader records a renewal; then a quorum
-//! confirms, in a round that began after the record, that it still leads; only then is the renewal
-//! acknowledged. So a later leader was elected after that, and gives every lease its whole time from
-//! the beginning of its own term. Where it starts from a checkpoint instead, the renewal has taken
-//! that checkpoint back through the log first.
+//! **A leader change never shortens a lease.** The leader first records a renewal. It acknowledges the renewal only
+//! after a quorum has confirmed its term, in a round that began after the record. Any later leader is therefore elected
+//! after the renewal was recorded, and gives every lease its full TTL from the start of its own term. The exception is
+//! a lease with a checkpoint, whose timer starts at the checkpointed TTL. So a renewal clears the lease's checkpoint
+//! through the log before it is acknowledged.
 //!
-//! **A deposed leader cannot end a lease.** One that was paused or cut off finds leases expired that
-//! the present leader has renewed. Its revokes carry its term and are refused in any other, and no
-//! quorum confirms what it would acknowledge.
+//! **A deposed leader cannot revoke a lease.** A leader that was paused or cut off can see a lease as expired although
+//! the current leader has renewed it. Its revokes carry its term, and the state machine rejects them in any other term.
+//! It cannot acknowledge renewals either, because no quorum confirms it.
 //!
 //! **An outage does not use up a lease.** A leader that loses its quorum can keep its term. So its
-//! clock runs only while a quorum keeps confirming it ([`crate::lease::time`]), and it revokes a lease
+//! clock runs only while a quorum keeps confirming it ([`quorate_store::lease::time`]), and it revokes a lease
 //! only after a round that began once the lease had expired. After a short outage the clock resumes.
 //! After a long one it restarts, as for a new term.
 //!
 //! **A mass expiry does not stall writes.** Revokes are ordinary commands in the ordinary queue, at
 //! most [`expiry::REVOKES_MAX`] at a time.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
 //! | [`api`] | [`Leases`], and how its tasks start |
 //! | [`overview`] | all leases at once, for the UI |
 //! | [`questions`] | questions to the leader, from here and from other members |
-//! | [`keeper`] | what the leader knows of the leases' time |
+//! | [`keeper`] | the leader's lease timers |
 //! | [`expiry`] | the leader's task: starts the clock, revokes, checkpoints |
 //! | [`shared`] | what the tasks share |
 
@@ -45,4 +45,4 @@ mod questions;
 mod shared;
 
 pub use api::{Leases, TimeToLive};
-pub use overview::{KeptLease, LeaseOverview};
+pub use overview::{LeaseOverview, LeaseSummary};

@@ -2,39 +2,39 @@
 
 use super::api::{Leases, readable_leases};
 use super::keeper::Question;
-use crate::node::NodeError;
-use crate::state_machine::Caller;
-use crate::types::{KeyRange, KeyValue, Lease, LeaseId, RangeQuery};
+use crate::NodeError;
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorate_base::types::{KeyRange, KeyValue, Lease, LeaseId, RangeQuery};
+use quorate_store::state_machine::Caller;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 
-/// Of more leases only so many are looked at.
+/// Maximum number of leases to scan.
 const LEASES_MAX: usize = 10_000;
-/// The leader is asked for so many at a time: others ask too.
-const QUESTIONS: usize = 1000;
-/// Keys of a lease that are named.
+/// Number of questions to queue at a time, which leaves queue space for other callers.
+const QUESTIONS_PER_CHUNK: usize = 1000;
+/// Maximum number of keys to list for a lease.
 const KEYS_MAX: usize = 20;
 
 pub struct LeaseOverview {
     pub total: usize,
-    /// Those that end first.
-    pub leases: Vec<KeptLease>,
-    /// What waits for one name, the oldest first, which has it.
+    /// The leases that expire first.
+    pub leases: Vec<LeaseSummary>,
+    /// The contenders' keys for each lock or election name, oldest first. The oldest key belongs to the holder.
     pub queues: BTreeMap<Bytes, Vec<KeyValue>>,
 }
 
-pub struct KeptLease {
+pub struct LeaseSummary {
     pub id: LeaseId,
     pub ttl: i64,
     pub remaining: i64,
-    /// The first ones, and how many there are besides.
+    /// The first keys of the lease. `more` counts the rest.
     pub keys: Vec<Bytes>,
     pub more: usize,
 }
 
-/// The name behind which a key queues for a lock or an election: such keys end in `/` and their lease.
+/// The name of the lock or election that a key queues for. Such keys end in `/` and their lease ID in hex.
 fn queue_of(key: &Bytes, lease: LeaseId) -> Option<Bytes> {
     let sign = if lease < 0 { "-" } else { "" };
     let end = format!("/{sign}{:x}", lease.unsigned_abs());
@@ -43,7 +43,7 @@ fn queue_of(key: &Bytes, lease: LeaseId) -> Option<Bytes> {
 }
 
 impl Leases {
-    /// Needs the same rights as [`Self::list`].
+    /// Needs the same permissions as [`Self::list`].
     pub async fn overview(
         &self,
         caller: &Caller,
@@ -75,15 +75,15 @@ impl Leases {
         });
         let (total, kept, queues) = read.await?;
         let mut leases = Vec::with_capacity(kept.len());
-        for some in kept.chunks(QUESTIONS) {
+        for some in kept.chunks(QUESTIONS_PER_CHUNK) {
             let left = some.iter().map(|(lease, _)| {
-                let question = Question::Look(lease.id);
+                let question = Question::TimeLeft(lease.id);
                 self.ask_keeper(question, deadline)
             });
             for ((lease, keys), left) in some.iter().zip(join_all(left).await) {
-                // One that is not there any more has ended meanwhile.
+                // Skip leases that have expired since the read.
                 if let Some(left) = left?.0 {
-                    leases.push(KeptLease {
+                    leases.push(LeaseSummary {
                         id: lease.id,
                         ttl: left.ttl,
                         remaining: left.seconds,
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_queues_if_it_ends_in_its_lease() {
+    fn key_ending_in_its_lease_id_is_recognized_as_a_lock_contender() {
         let queue = |key: &'static str, lease| queue_of(&Bytes::from_static(key.as_bytes()), lease);
         assert_eq!(queue("job/694d", 0x694d), Some("job".into()));
         assert_eq!(queue("a/b/-1", -1), Some("a/b".into()));

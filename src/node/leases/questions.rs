@@ -1,44 +1,44 @@
-//! Questions about leases, which only the leader can answer: this member's own, which go there in
-//! rounds ([`crate::node::rounds`]), and those of other members, which come here.
+//! Lease queries, which only the leader can answer. This member sends its own in rounds ([`crate::rounds`]), and
+//! answers those of other members while it leads.
 
-use super::keeper::{Answer, Question};
+use super::keeper::{LeaseStatus, Question};
 use super::shared::Shared;
-use crate::lease::{Left, Renewal};
-use crate::node::NodeError;
-use crate::node::rounds::{Questions, Round, Rounds};
-use crate::proto::peer;
-use crate::proto::peer::lease_answer::State;
-use crate::raft::{
+use crate::NodeError;
+use crate::rounds::{Questions, Round, Rounds};
+use quorate_base::types::{LeaseMark, NodeId, Position};
+use quorate_proto::peer;
+use quorate_proto::peer::lease_answer::State;
+use quorate_raft::{
     LeaderHint, LeaseCall, Links, MemberNode, PeerService, position_from_proto, position_to_proto,
 };
-use crate::types::{LeaseMark, NodeId, Position};
+use quorate_store::lease::{Left, Renewal};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-/// Questions that may wait, and that go as one message; one more is refused with "too many
-/// requests". With the answers well below what a peer message may hold.
+/// Maximum number of questions that can be queued, and that go into one message. Further ones are rejected with "too
+/// many requests". This many answers stay well below the size limit of a peer message.
 const QUESTIONS_MAX: usize = 16_384;
-/// Batches of other members that may wait for this one, and that are answered at a time.
+/// Maximum number of other members' batches that can be queued, and that are answered concurrently.
 const PEER_BATCHES_MAX: usize = 64;
-/// Pause before asking again after a lease that is being revoked.
+/// Pause before asking again about a lease that is being revoked.
 const ENDING_PAUSE: Duration = Duration::from_millis(20);
 
-/// An answer, and the position in the log up to which it counts.
-type Told = (Answer, Position);
+/// An answer, and the log position that it reflects.
+type StatusAt = (LeaseStatus, Position);
 
 /// The callers' end of the queue.
-pub(super) struct LeaseQuestions(Questions<Question, Told>);
+pub(super) struct LeaseQuestions(Questions<Question, StatusAt>);
 
 impl LeaseQuestions {
-    /// Questions that wait, and how many may.
+    /// The number of queued questions, and the limit.
     pub(super) fn waiting(&self) -> (usize, usize) {
         self.0.waiting()
     }
 
-    /// Asks the leader, until the lease is either there or gone.
+    /// Asks the leader, and retries while the lease is being revoked.
     pub(super) async fn ask(
         &self,
         question: Question,
@@ -46,15 +46,15 @@ impl LeaseQuestions {
     ) -> Result<(Option<Left>, Position), NodeError> {
         loop {
             match self.0.ask(question, deadline).await? {
-                (Answer::Alive(left), at) => return Ok((Some(left), at)),
-                (Answer::Gone, at) => return Ok((None, at)),
-                (Answer::Ending, _) => tokio::time::sleep(ENDING_PAUSE).await,
+                (LeaseStatus::Alive(left), at) => return Ok((Some(left), at)),
+                (LeaseStatus::Gone, at) => return Ok((None, at)),
+                (LeaseStatus::Ending, _) => tokio::time::sleep(ENDING_PAUSE).await,
             }
         }
     }
 }
 
-/// Makes the queue and its worker; the caller runs [`Rounds::run`].
+/// Creates the queue and its worker. The caller must run [`Rounds::run`].
 pub(super) fn ask_leader(
     shared: Arc<Shared>,
     links: Links,
@@ -72,10 +72,10 @@ pub(super) struct LeaseRound {
 
 impl Round for LeaseRound {
     type Question = Question;
-    type Answer = Told;
+    type Answer = StatusAt;
 
-    async fn ask(&self, leader: &LeaderHint, questions: &[Question]) -> Option<Vec<Told>> {
-        let time_limit = self.shared.consensus.timers().election * 2;
+    async fn ask(&self, leader: &LeaderHint, questions: &[Question]) -> Option<Vec<StatusAt>> {
+        let time_limit = self.shared.time_limit;
         let (answers, at) = match leader {
             LeaderHint::Me => self.shared.answer(questions, time_limit).await?,
             LeaderHint::Other(leader, member) => {
@@ -94,8 +94,8 @@ impl LeaseRound {
         leader: NodeId,
         member: &MemberNode,
         questions: &[Question],
-    ) -> Option<(Vec<Answer>, Position)> {
-        let mut client = self.links.to(leader, member).ok()?.entries;
+    ) -> Option<(Vec<LeaseStatus>, Position)> {
+        let mut client = self.links.to(leader, member).ok()?.control;
         let request = peer::LeaseRequest {
             questions: questions.iter().map(to_wire).collect(),
         };
@@ -112,13 +112,13 @@ impl Shared {
         &self,
         questions: &[Question],
         time_limit: Duration,
-    ) -> Option<(Vec<Answer>, Position)> {
+    ) -> Option<(Vec<LeaseStatus>, Position)> {
         let received = self.keeper.receive(questions).ok()?;
-        let marked: Vec<_> = received.renewals.iter().filter_map(taken_back).collect();
+        let marked: Vec<_> = received.renewals.iter().filter_map(clearing_mark).collect();
         if !marked.is_empty() {
             self.checkpoint(received.term, marked).await.ok()?;
         }
-        // A round that begins now, after the renewals were recorded, and of the very term.
+        // The round must begin after the renewals were recorded, and must confirm the term that recorded them.
         let at = self.barrier.wait(Instant::now() + time_limit).await.ok()?;
         if at.term != received.term {
             return None;
@@ -128,8 +128,8 @@ impl Shared {
     }
 }
 
-/// What a renewal must take back before it counts.
-fn taken_back(renewal: &Option<Renewal>) -> Option<LeaseMark> {
+/// The entry that clears a renewed lease's checkpoint. It must be committed before the renewal is acknowledged.
+fn clearing_mark(renewal: &Option<Renewal>) -> Option<LeaseMark> {
     match renewal {
         Some(Renewal::Renewed {
             mark: Some(mark), ..
@@ -142,14 +142,14 @@ fn taken_back(renewal: &Option<Renewal>) -> Option<LeaseMark> {
     }
 }
 
-/// Batches that other members send.
+/// Answers the batches of questions that other members send.
 pub(super) struct PeerQuestions {
     calls: mpsc::Receiver<LeaseCall>,
     shared: Arc<Shared>,
 }
 
 impl PeerQuestions {
-    /// Opens the peer port's call.
+    /// Registers with `peers` to receive lease calls.
     pub(super) fn new(shared: Arc<Shared>, peers: &PeerService) -> Self {
         let (queue, calls) = mpsc::channel(PEER_BATCHES_MAX);
         peers.set_lease_calls(queue);
@@ -166,8 +166,7 @@ impl PeerQuestions {
             let shared = self.shared.clone();
             answering.spawn(async move {
                 let questions: Vec<_> = call.request.questions.iter().map(question).collect();
-                let time_limit = shared.consensus.timers().election * 2;
-                let answered = shared.answer(&questions, time_limit).await;
+                let answered = shared.answer(&questions, shared.time_limit).await;
                 let response =
                     answered.map_or_else(peer::LeaseResponse::default, |(answers, at)| {
                         peer::LeaseResponse {
@@ -185,7 +184,7 @@ impl PeerQuestions {
 fn to_wire(question: &Question) -> peer::LeaseQuestion {
     let (id, renew) = match question {
         Question::Renew(id) => (*id, true),
-        Question::Look(id) => (*id, false),
+        Question::TimeLeft(id) => (*id, false),
     };
     peer::LeaseQuestion { id, renew }
 }
@@ -194,15 +193,15 @@ fn question(question: &peer::LeaseQuestion) -> Question {
     if question.renew {
         Question::Renew(question.id)
     } else {
-        Question::Look(question.id)
+        Question::TimeLeft(question.id)
     }
 }
 
-fn answer_to_wire(answer: &Answer) -> peer::LeaseAnswer {
+fn answer_to_wire(answer: &LeaseStatus) -> peer::LeaseAnswer {
     let (state, left) = match answer {
-        Answer::Gone => (State::Gone, None),
-        Answer::Ending => (State::Ending, None),
-        Answer::Alive(left) => (State::Alive, Some(left)),
+        LeaseStatus::Gone => (State::Gone, None),
+        LeaseStatus::Ending => (State::Ending, None),
+        LeaseStatus::Alive(left) => (State::Alive, Some(left)),
     };
     peer::LeaseAnswer {
         state: state.into(),
@@ -211,11 +210,11 @@ fn answer_to_wire(answer: &Answer) -> peer::LeaseAnswer {
     }
 }
 
-fn from_wire(answer: &peer::LeaseAnswer) -> Answer {
+fn from_wire(answer: &peer::LeaseAnswer) -> LeaseStatus {
     match answer.state() {
-        State::Gone => Answer::Gone,
-        State::Ending => Answer::Ending,
-        State::Alive => Answer::Alive(Left {
+        State::Gone => LeaseStatus::Gone,
+        State::Ending => LeaseStatus::Ending,
+        State::Alive => LeaseStatus::Alive(Left {
             seconds: answer.seconds,
             ttl: answer.ttl,
         }),

@@ -1,12 +1,12 @@
 //! What the lease tasks share.
 
 use super::keeper::Keeper;
-use crate::node::NodeError;
-use crate::node::barrier::Barrier;
-use crate::node::propose::Proposer;
-use crate::raft::Consensus;
-use crate::state_machine::{Caller, Command};
-use crate::types::LeaseMark;
+use crate::NodeError;
+use crate::barrier::Barrier;
+use crate::propose::Proposer;
+use quorate_base::types::LeaseMark;
+use quorate_raft::Consensus;
+use quorate_store::state_machine::{Caller, Command};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -16,12 +16,12 @@ pub(super) struct Shared {
     pub(super) consensus: Consensus,
     pub(super) proposer: Proposer,
     pub(super) barrier: Barrier,
-    /// For the commands that this member proposes on its own.
+    /// The timeout for the commands that this member proposes on its own.
     pub(super) time_limit: Duration,
 }
 
 impl Shared {
-    /// Writes into the log what is left of leases. Refused if this member no longer leads in `term`.
+    /// Writes remaining TTLs to the log. Fails if this member no longer leads in `term`.
     pub(super) async fn checkpoint(
         &self,
         term: u64,

@@ -1,23 +1,25 @@
-//! The first start of a member, without a double vote.
+//! Prevents a double vote at the first start of an initial member.
 //!
-//! A directory that was never bootstrapped may belong to a member that has voted before and lost
-//! its disk. So it asks the other founding members first: one that knows the member with another
-//! data directory refuses, and the start ends. Only a majority of the founding members, *not
-//! counting the asker*, makes the answer safe: a directory that was lost after an election had been
-//! pinned by as many members, and two such sets share one. The price: the very first start of three
-//! members needs all three; afterwards two suffice, as ever. Who is still missing, and why, is said all the while.
+//! A data directory that was never bootstrapped may belong to a member that voted earlier and then lost its disk. So
+//! the member first asks the other initial members. If one knows its id with a different incarnation, the start fails.
 //!
-//! Pods of a StatefulSet need all founders, whatever their number, and give up as soon as one is of another cluster. They have
-//! asked how many they are to be, each for itself, and the answer may have changed in between: of two such lists of founders
-//! both have the first pod, so only one can become a cluster.
+//! The number of responses must be a majority of all initial members, *not counting the asker* (or all the others, in a
+//! cluster of one or two). Any earlier directory of this member had to be pinned by as many members before it could
+//! vote, and two such sets intersect. As a result, the very first start of a three-member cluster needs all three.
+//! Afterward two suffice, as usual. While it waits, the member reports which members are missing and why.
+//!
+//! Pods of a StatefulSet need a response from every initial member, and give up as soon as one belongs to another
+//! cluster. Each pod reads the replica count separately, so two pods can have different lists of initial members. Both
+//! lists contain the first pod, so only one of them can form a cluster. A pod that gives up returns [`ClusterExists`],
+//! and then asks to join instead.
 
 use super::progress::Progress;
-use crate::proto::peer;
-use crate::raft::{Links, MemberNode, Pins, REMOVED, is_of_another_cluster, tells_removal};
-use crate::types::{HexId, NodeId};
 use anyhow::{bail, ensure};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
+use quorate_base::types::{HexId, NodeId};
+use quorate_proto::peer;
+use quorate_raft::{Links, MemberNode, Pins, REMOVED, is_removal_error};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
@@ -25,13 +27,29 @@ use tokio::time::{sleep, timeout};
 
 /// Pause between two attempts to reach a member that does not answer.
 const RETRY: Duration = Duration::from_millis(50);
+/// The upper bound for a timeout that doubles after each attempt.
+const TIME_LIMIT_MAX: Duration = Duration::from_secs(10);
 
-/// Asks until a majority of the founding members has answered, or all of them if they found it `together`.
+/// A pod cannot bootstrap a cluster, because another pod belongs to one or is bootstrapping a different one. Nothing has
+/// been written to the log.
+#[derive(Debug, thiserror::Error)]
+#[error("{pod} is not bootstrapping the same cluster: {response}")]
+pub struct ClusterExists {
+    pod: String,
+    response: String,
+}
+
+/// The timeout for retrying a call that timed out. It doubles because no round trip has been measured yet, so the peer
+/// may just be far away.
+pub(super) fn longer(time_limit: Duration) -> Duration {
+    (time_limit * 2).min(TIME_LIMIT_MAX).max(time_limit)
+}
+
+/// Asks until a majority of the initial members has responded, or all of them if `together` is set.
 ///
-/// # Errors
-/// `member ... has already been bootstrapped` if one of them knows it with another directory; that it was removed, if
-/// one of them knows that. Together: that one is of another cluster.
-pub(super) async fn ask_founders(
+/// Fails with `member ... has already been bootstrapped` if one of them knows this member with another data directory.
+/// Also fails if this member was removed. With `together`, any rejection fails with [`ClusterExists`].
+pub(super) async fn ask_initial_members(
     members: &BTreeMap<NodeId, MemberNode>,
     links: &Links,
     pins: &Pins,
@@ -58,9 +76,9 @@ pub(super) async fn ask_founders(
     Ok(())
 }
 
-/// The founding members that have not answered, and why not.
+/// The initial members that have not responded yet, and why.
 struct Awaited {
-    /// By id: name and place, and the last reason.
+    /// For each id: the member's name and URLs, and the last error.
     silent: Mutex<BTreeMap<NodeId, (String, String)>>,
     count: usize,
     needed: usize,
@@ -93,7 +111,7 @@ impl Awaited {
         if let Some((_, reason)) = self.silent.lock().get_mut(&node) {
             *reason = why;
         }
-        self.progress.is_at(&self.text());
+        self.progress.set_stage(&self.text());
     }
 
     fn answered(&self, node: NodeId) {
@@ -116,7 +134,7 @@ impl Awaited {
     }
 }
 
-/// Why a call failed, in the words of what failed first.
+/// The root cause of a failed call.
 fn reason(status: &tonic::Status) -> String {
     let mut cause = status.source();
     let mut text = status.message().to_owned();
@@ -127,7 +145,7 @@ fn reason(status: &tonic::Status) -> String {
     text
 }
 
-/// All founders start from the same data, or the members would differ from the first.
+/// All initial members must start from the same data, or their states would differ from the beginning.
 fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Result<()> {
     let comes = |origin| match origin {
         0 => "empty".to_owned(),
@@ -144,12 +162,17 @@ fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether the peer responded, but doesn't accept this member's identity.
+fn is_rejection(status: &tonic::Status) -> bool {
+    status.code() == tonic::Code::FailedPrecondition || is_removal_error(status)
+}
+
 async fn ask(
     node: NodeId,
     member: &MemberNode,
     links: &Links,
     pins: &Pins,
-    (time_limit, together): (Duration, bool),
+    (mut time_limit, together): (Duration, bool),
     awaited: &Awaited,
 ) -> anyhow::Result<()> {
     let me = pins.me();
@@ -169,21 +192,25 @@ async fn ask(
                 awaited.answered(node);
                 return Ok(());
             }
+            // This also covers a pod whose member was replaced, and no longer has the ID that its URL implies.
+            Ok(Err(status)) if together && is_rejection(&status) => {
+                return Err(anyhow::Error::new(ClusterExists {
+                    pod: member.name.clone(),
+                    response: status.message().to_owned(),
+                }));
+            }
             Ok(Err(status)) if status.message().contains("already been bootstrapped") => {
                 bail!("member {} has already been bootstrapped", HexId(me.node));
             }
-            Ok(Err(status)) if tells_removal(&status) => bail!(
+            Ok(Err(status)) if is_removal_error(&status) => bail!(
                 "{REMOVED}: the cluster is still running; to bring this machine back, add it as \
                  a new member and start it with --initial-cluster-state existing"
             ),
-            Ok(Err(status)) if together && is_of_another_cluster(&status) => bail!(
-                "{} at {} belongs to another cluster or is bootstrapping one: restart this \
-                 member to try again",
-                member.name,
-                member.peer_urls.join(",")
-            ),
             Ok(Err(status)) => awaited.fails(node, reason(&status)),
-            Err(_) => awaited.fails(node, format!("no response within {time_limit:?}")),
+            Err(_) => {
+                awaited.fails(node, format!("no response within {time_limit:?}"));
+                time_limit = longer(time_limit);
+            }
         }
         sleep(RETRY).await;
     }
@@ -194,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_is_awaited_is_named_with_place_and_reason() {
+    fn progress_names_each_missing_member_with_its_url_and_error() {
         let member = |number: u64| {
             let node = MemberNode {
                 name: format!("n{number}"),

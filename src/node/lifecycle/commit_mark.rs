@@ -1,13 +1,13 @@
 //! `member/committed`: a recent log position that is known to be committed.
 //!
-//! A crash takes the state back to its last flush, and normally a leader says how much of the log to replay. A lone survivor
-//! has no leader, so without this mark operators would read and back up old data. Raft does not depend on it: it is never
-//! synced, and a missing or damaged one is ignored.
+//! A crash rolls the state back to its last flush, and normally the leader says how much of the log to replay. A sole
+//! surviving member has no leader, so without this file operators would read and back up old data. Raft does not depend
+//! on the file: it is never synced, and it is ignored if it is missing or damaged.
 
-use crate::env::disk::read_file;
-use crate::env::{Disk, Worker};
-use crate::raft::Consensus;
-use crate::types::Position;
+use quorate_base::env::disk::read_file;
+use quorate_base::env::{Disk, Worker};
+use quorate_base::types::Position;
+use quorate_raft::Consensus;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub(super) fn read(disk: &dyn Disk, path: &Path) -> Option<Position> {
     decode(&read_file(disk, path).ok()??)
 }
 
-/// Follows the applied position, until it is dropped.
+/// Keeps writing the applied position to the file, until the future is dropped.
 pub(super) async fn keep(consensus: Consensus, disk: Arc<dyn Disk>, path: PathBuf, worker: Worker) {
     let mut applied = consensus.applied();
     while applied.changed().await.is_ok() {
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_torn_or_damaged_mark_is_ignored() {
+    fn torn_or_damaged_commit_position_is_ignored() {
         let position = Position { term: 3, index: 77 };
         let bytes = encode(position);
         assert_eq!(decode(&bytes), Some(position));

@@ -1,4 +1,4 @@
-//! The data directory: whose it is, which format, and that no other process uses it.
+//! The data directory: its owner, its format version, and the lock that keeps other processes out.
 //!
 //! ```text
 //! <data-dir>/member/LOCK            held while the member runs
@@ -7,43 +7,43 @@
 //! <data-dir>/member/log/            the Raft log
 //! <data-dir>/member/state-000001/   RocksDB; `state.current` names the one in use
 //! <data-dir>/member/snapshot/       checkpoints
-//! <data-dir>/member/times           when which revision was the newest (node/times)
+//! <data-dir>/member/times           timestamps of revisions (node/times)
 //! <data-dir>/member/committed       how far the log is known to be committed (commit_mark)
 //! <data-dir>/member/admin.sock      a client port for operators, while the member runs
 //! <data-dir>/member/snap            a file that keeps etcd out
 //! <data-dir>/member.restoring/      a restore that is not finished
-//! <data-dir>/member.removed.<id>/   of a removed member, whose pod has joined anew and does not vote yet
-//! <data-dir>/member.etcd/           of the etcd whose place this member has taken (take_over)
+//! <data-dir>/member.removed.<id>/   a removed member's data, kept until its rejoined pod can vote
+//! <data-dir>/member.etcd/           the data of the etcd that this member replaced (take_over)
 //! ```
 
-use super::founding::{Founding, FoundingFlags};
-use crate::env::disk::{read_file, write_file_durably};
-use crate::env::{Disk, Randomness};
-use crate::raft::{REMOVED, check_formats};
-use crate::types::{ClusterId, HexId, NodeId};
+use super::new_cluster::{NewCluster, NewClusterFlags};
 use anyhow::{Context, bail, ensure};
+use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::env::{Disk, Randomness};
+use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_raft::{REMOVED, check_formats};
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Raised when an older build could no longer make sense of the directory.
+/// Incremented whenever an older build could no longer read the directory.
 pub(super) const DATA_FORMAT_VERSION: u32 = 1;
 
 pub const IDENTITY: &str = "identity.json";
 pub const LOCK: &str = "LOCK";
 
-/// In `member`, where an etcd has its database. It finds a file, and ends before it makes itself an empty cluster beside our
-/// data and serves that.
-const KEEPS_ETCD_OUT: &str = "snap";
-const WHY_IT_IS_OUT: &[u8] =
+/// A file in `member`, where etcd expects the directory of its database. An etcd that is started here exits, instead of
+/// creating an empty cluster next to our data and serving it.
+const ETCD_GUARD_FILE: &str = "snap";
+const ETCD_GUARD_TEXT: &[u8] =
     b"This is a Quorate data directory. If etcd is started here by mistake, this file makes it \
 exit\ninstead of starting with an empty database.\n";
 
-/// Beside `member`: what a restore is making of a backup. Its last step is to give it that name.
+/// The directory next to `member` in which a restore is staged. The last step renames it to `member`.
 pub const RESTORING: &str = "member.restoring";
 
-/// Beside `member` too, with the id behind it.
+/// The prefix of a removed member's directory, next to `member`. The member's id follows it.
 const REMOVED_DIR: &str = "member.removed.";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,33 +51,33 @@ pub struct IdentityFile {
     pub format_version: u32,
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Random, made with the directory; never 0.
+    /// A random number, generated with the directory. Never 0.
     pub incarnation: u64,
-    /// A majority of the founding members did not know this node with another directory: it may
-    /// take part in elections.
+    /// The first start confirmed that no other directory has this member's id, so it can take part in elections.
     pub bootstrapped: bool,
-    /// The member was told that it was removed from the cluster: the directory has served.
+    /// The member has learned that it was removed from the cluster, so the directory cannot be used again.
     #[serde(default)]
     pub removed: bool,
-    /// Why the directory must not serve again: it lacks what its member had acknowledged.
+    /// If set, the directory lacks data that its member had acknowledged, and must not serve again. Holds the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
-    /// Which backup the founding state came from; 0: none, it was empty.
+    /// Identifies the backup that the initial state came from, or 0 if the cluster started empty.
     #[serde(default)]
     pub origin: u64,
-    /// For which cluster a backup was restored. Later flags do not change that.
+    /// The cluster that the backup was restored for. Later flags do not change it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restored_for: Option<FoundingFlags>,
-    /// Term and index at which etcd's log ended when it was taken over.
+    pub restored_for: Option<NewClusterFlags>,
+    /// The term and index of etcd's last log entry, if this member took over an etcd data directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_log_end: Option<(u64, u64)>,
-    /// `--force-new-cluster` was set at the previous start, so it has no effect until a start without it.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub forced: bool,
+    /// Whether `--force-new-cluster` was set at the previous start. If so, the flag is ignored until the member has
+    /// started once without it. `None` if an older release wrote the file, because those only recorded an applied flag.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forced: Option<bool>,
 }
 
 impl IdentityFile {
-    /// Of a new directory, which has taken part in nothing yet.
+    /// The identity of a new, unused directory.
     pub fn new(cluster: ClusterId, node: NodeId, randomness: &dyn Randomness) -> Self {
         Self {
             format_version: DATA_FORMAT_VERSION,
@@ -90,11 +90,11 @@ impl IdentityFile {
             origin: 0,
             etcd_log_end: None,
             restored_for: None,
-            forced: false,
+            forced: Some(false),
         }
     }
 
-    /// Whether nothing was ever done with it in the name of its member.
+    /// Whether the directory has neither been bootstrapped nor holds a restored backup.
     fn is_blank(&self) -> bool {
         !self.bootstrapped && self.origin == 0
     }
@@ -109,11 +109,8 @@ pub(super) struct DataDir {
 }
 
 impl DataDir {
-    /// Opens or makes a directory. Everything that could be wrong is checked before anything is
-    /// written. Blocking.
-    ///
-    /// # Errors
-    /// One sentence: another cluster's or member's directory, a newer format, in use.
+    /// Opens or creates a data directory, and blocks while doing so. Rejects one that is in use, has a newer format, or
+    /// belongs to another cluster or member. All checks run before anything is written.
     pub(super) fn open(
         data_dir: &Path,
         disk: Arc<dyn Disk>,
@@ -128,7 +125,7 @@ impl DataDir {
             .with_context(|| format!("this version cannot read data directory {shown}"))?;
         let open = || format!("cannot create data directory {shown}");
         let lock = lock(disk.as_ref(), data_dir, &member_dir)?;
-        // Again: before the lock another process may have written to it.
+        // Check again, because another process may have written to it before we took the lock.
         let found = check_owner(disk.as_ref(), data_dir, cluster, node)?;
         let is_new = found.is_none();
         let identity = found.unwrap_or_else(|| IdentityFile::new(cluster, node, randomness));
@@ -152,24 +149,22 @@ impl DataDir {
         Ok(opened)
     }
 
-    /// Remembers durably that the member was removed.
+    /// Durably records that the member was removed.
     pub(super) fn mark_removed(&mut self) -> io::Result<()> {
         self.identity.removed = true;
         self.store()
     }
 
-    /// Remembers durably that the directory lacks what its member had acknowledged.
+    /// Durably records that the directory lacks data that its member had acknowledged.
     pub(super) fn mark_lost(&mut self, reason: &str) -> io::Result<()> {
         self.identity.lost = Some(reason.to_owned());
         self.store()
     }
 
-    /// Gives a directory whose first start came to nothing to the member that the flags describe now: one of them was
-    /// mistyped, perhaps. `is_used`: its log has begun.
-    ///
-    /// # Errors
-    /// It has taken part in something as another member.
-    pub(super) fn give_to(
+    /// Reassigns a directory whose first start never completed to the member that the flags now describe, for example
+    /// after a typo was fixed. `is_used` says whether the directory's log has been written to. If it has, a directory
+    /// that belongs to another member is rejected.
+    pub(super) fn reassign(
         &mut self,
         cluster: ClusterId,
         node: NodeId,
@@ -179,20 +174,20 @@ impl DataDir {
             return Ok(());
         }
         if is_used {
-            return Err(of_another(&self.member_dir, &self.identity, cluster, node));
+            return Err(wrong_owner(&self.member_dir, &self.identity, cluster, node));
         }
         (self.identity.cluster, self.identity.node) = (cluster, node);
         self.store()
             .context("cannot write the data directory's identity file")
     }
 
-    /// Remembers durably whether `--force-new-cluster` is used up.
+    /// Durably records whether `--force-new-cluster` was set at this start, so that it takes effect only once.
     pub(super) fn mark_forced(&mut self, forced: bool) -> io::Result<()> {
-        self.identity.forced = forced;
+        self.identity.forced = Some(forced);
         self.store()
     }
 
-    /// Remembers durably that this directory may vote.
+    /// Durably records that this directory can vote.
     pub(super) fn mark_bootstrapped(&mut self) -> io::Result<()> {
         self.identity.bootstrapped = true;
         self.store()
@@ -203,29 +198,27 @@ impl DataDir {
     }
 }
 
-/// What a start finds in a data directory.
+/// The contents of a data directory at startup.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Contents {
     /// A member that has been part of its cluster.
     Member {
         cluster: ClusterId,
         node: NodeId,
-        /// See [`IdentityFile::forced`].
-        forced: bool,
     },
-    /// Data for a cluster that is not founded yet. The first release did not record which.
-    Restored(Option<Founding>),
+    /// A restored backup whose cluster is not bootstrapped yet. `None` if it was restored by the first release, which
+    /// did not record the cluster.
+    Restored(Option<NewCluster>),
     Etcd,
     UnfinishedRestore,
-    /// `incarnation` is that of an unfinished first start, or 0.
+    /// No data. `incarnation` is left over from an unfinished first start, or is 0.
     Nothing {
         incarnation: u64,
     },
 }
 
 impl Contents {
-    /// # Errors
-    /// The directory cannot be read, or must not be used again.
+    /// Fails if the directory belonged to a member that was removed.
     pub fn of(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<Self> {
         let Some(identity) = read_identity(disk, &data_dir.join("member"))? else {
             return Ok(if is_etcds(disk, data_dir) {
@@ -244,16 +237,12 @@ impl Contents {
             HexId(node)
         );
         Ok(if identity.bootstrapped {
-            Self::Member {
-                cluster,
-                node,
-                forced: identity.forced,
-            }
+            Self::Member { cluster, node }
         } else if identity.origin != 0 {
             Self::Restored(
                 identity
                     .restored_for
-                    .map(|flags| Founding::new(flags, node)),
+                    .map(|flags| NewCluster::new(flags, node)),
             )
         } else {
             Self::Nothing {
@@ -265,7 +254,7 @@ impl Contents {
 
 /// Whether this is a data directory of etcd.
 pub fn is_etcds(disk: &dyn Disk, data_dir: &Path) -> bool {
-    // In ours `snap` is a file, so the question fails.
+    // In Quorate's directory `snap` is a file, so the lookup fails.
     disk.exists(&data_dir.join("member/snap/db"))
         .unwrap_or(false)
 }
@@ -289,10 +278,8 @@ pub fn sync_parent(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(parent.unwrap_or(Path::new(".")))
 }
 
-/// Makes room for a new member where one was removed. Its data are kept beside until [`forget_removed`].
-///
-/// # Errors
-/// The disk does not let us.
+/// Moves a removed member's data aside, so that a new member can use the directory. [`delete_removed`] deletes it
+/// later.
 pub fn put_removed_aside(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<()> {
     let member_dir = data_dir.join("member");
     let identity = read_identity(disk, &member_dir)?;
@@ -319,10 +306,7 @@ pub fn put_removed_aside(data_dir: &Path, disk: &dyn Disk) -> anyhow::Result<()>
 }
 
 /// Deletes what [`put_removed_aside`] has kept.
-///
-/// # Errors
-/// The disk does not let us.
-pub fn forget_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
+pub fn delete_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
     let names = disk.list(data_dir)?;
     for name in names.iter().filter(|name| name.starts_with(REMOVED_DIR)) {
         disk.remove_dir_all(&data_dir.join(name))?;
@@ -334,12 +318,12 @@ pub fn forget_removed(data_dir: &Path, disk: &dyn Disk) -> io::Result<()> {
     Ok(())
 }
 
-/// See [`KEEPS_ETCD_OUT`].
+/// See [`ETCD_GUARD_FILE`].
 pub fn keep_etcd_out(disk: &dyn Disk, member_dir: &Path) -> io::Result<()> {
-    let path = member_dir.join(KEEPS_ETCD_OUT);
+    let path = member_dir.join(ETCD_GUARD_FILE);
     match disk.exists(&path)? {
         true => Ok(()),
-        false => write_file_durably(disk, &path, WHY_IT_IS_OUT),
+        false => write_file_durably(disk, &path, ETCD_GUARD_TEXT),
     }
 }
 
@@ -352,7 +336,7 @@ pub fn write_identity(
     write_file_durably(disk, &member_dir.join(IDENTITY), &bytes)
 }
 
-/// The identity in a directory, unless it is not the one that was expected.
+/// Reads a directory's identity, if it has one. Fails if the directory belongs to another member or holds foreign data.
 fn check_owner(
     disk: &dyn Disk,
     data_dir: &Path,
@@ -366,7 +350,7 @@ fn check_owner(
         Some(identity)
             if (identity.cluster, identity.node) != (cluster, node) && !identity.is_blank() =>
         {
-            return Err(of_another(data_dir, identity, cluster, node));
+            return Err(wrong_owner(data_dir, identity, cluster, node));
         }
         Some(_) => {}
         None if holds_something(disk, &member_dir)? => bail!(
@@ -378,7 +362,7 @@ fn check_owner(
     Ok(found)
 }
 
-fn of_another(
+fn wrong_owner(
     dir: &Path,
     identity: &IdentityFile,
     cluster: ClusterId,
@@ -407,7 +391,7 @@ pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Optio
     else {
         return Ok(None);
     };
-    // The version first: a newer format may hold what this build cannot read.
+    // Check the version first, because this build may be unable to parse a newer format.
     let version: VersionOnly =
         serde_json::from_slice(&bytes).with_context(|| format!("{shown} is damaged"))?;
     if version.format_version > DATA_FORMAT_VERSION {
@@ -426,7 +410,7 @@ fn holds_something(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<bool> {
     if !disk.exists(member_dir)? {
         return Ok(false);
     }
-    // A start that was cut off before the identity was written leaves these.
+    // These files remain if a start was interrupted before it wrote the identity.
     let names = disk
         .list(member_dir)
         .with_context(|| format!("cannot read {}", member_dir.display()))?;
@@ -438,15 +422,15 @@ fn holds_something(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<bool> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::clock::SystemRandomness;
-    use crate::env::disk_real::RealDisk;
+    use quorate_base::env::clock::SystemRandomness;
+    use quorate_base::env::disk_real::RealDisk;
 
     fn open(dir: &Path, cluster: u64, node: u64) -> anyhow::Result<DataDir> {
         DataDir::open(dir, Arc::new(RealDisk), &SystemRandomness, cluster, node)
     }
 
     #[test]
-    fn a_directory_keeps_its_incarnation_and_refuses_other_owners() {
+    fn data_directory_can_be_reopened_only_by_the_same_member() {
         let dir = tempfile::tempdir().unwrap();
         let mut first = open(dir.path(), 1, 2).unwrap();
         let incarnation = first.identity.incarnation;
@@ -475,21 +459,21 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_never_began_may_change_its_owner() {
+    fn unused_directory_can_change_its_owner() {
         let dir = tempfile::tempdir().unwrap();
         drop(open(dir.path(), 1, 2).unwrap());
         let mut again = open(dir.path(), 9, 8).unwrap();
-        let refused = again.give_to(9, 8, true).unwrap_err().to_string();
+        let refused = again.reassign(9, 8, true).unwrap_err().to_string();
         assert!(refused.contains("cluster 1, not to 9"), "{refused}");
-        again.give_to(9, 8, false).unwrap();
+        again.reassign(9, 8, false).unwrap();
         drop(again);
         let mut third = open(dir.path(), 9, 8).unwrap();
         assert_eq!((third.identity.cluster, third.identity.node), (9, 8));
-        third.give_to(9, 8, true).unwrap();
+        third.reassign(9, 8, true).unwrap();
     }
 
     #[test]
-    fn only_a_removed_member_makes_room_and_its_data_stay_until_they_are_forgotten() {
+    fn only_a_removed_members_data_is_moved_aside_and_later_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let names = || RealDisk.list(dir.path()).unwrap();
         put_removed_aside(dir.path(), &RealDisk).unwrap();
@@ -507,12 +491,12 @@ mod tests {
         put_removed_aside(dir.path(), &RealDisk).unwrap();
         assert_eq!(names(), ["member.removed.2"]);
         drop(open(dir.path(), 1, 3).unwrap());
-        forget_removed(dir.path(), &RealDisk).unwrap();
+        delete_removed(dir.path(), &RealDisk).unwrap();
         assert_eq!(names(), ["member"]);
     }
 
     #[test]
-    fn a_newer_format_and_foreign_data_are_refused_untouched() {
+    fn directory_with_newer_format_or_foreign_data_is_rejected_without_writes() {
         let dir = tempfile::tempdir().unwrap();
         let member = dir.path().join("member");
         RealDisk.create_dir_all(&member).unwrap();

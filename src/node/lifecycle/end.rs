@@ -3,9 +3,9 @@
 use super::data_dir::DataDir;
 use super::join::claim_own_id;
 use super::removal::{self, Dismissal};
-use crate::config::Config;
-use crate::node::membership::hand_over;
-use crate::raft::{Consensus, FatalError, Links, REMOVED};
+use crate::membership::hand_over;
+use quorate_base::config::Config;
+use quorate_raft::{Consensus, FatalError, Links, REMOVED};
 use tokio::sync::{mpsc, watch};
 
 pub(super) enum End {
@@ -16,6 +16,8 @@ pub(super) enum End {
     /// Another member's message or the disk revealed a problem.
     Halted(FatalError),
     Fatal(String),
+    /// The data directory was deleted, moved or replaced.
+    DirectoryGone(String),
 }
 
 impl End {
@@ -24,16 +26,35 @@ impl End {
         links: &Links,
         mut halted: mpsc::Receiver<FatalError>,
         mut stop: watch::Receiver<bool>,
+        directory_gone: impl Future<Output = String>,
     ) -> Self {
         tokio::select! {
             Some(halt) = halted.recv() => Self::Halted(halt),
+            reason = directory_gone => Self::DirectoryGone(reason),
             reason = consensus.stopped() => Self::Fatal(reason),
             Err(reason) = claim_own_id(consensus, links) => Self::Fatal(reason.to_string()),
-            dismissal = removal::told(consensus, links) => match dismissal {
+            dismissal = removal::wait_for_dismissal(consensus, links) => match dismissal {
                 Dismissal::Removed => Self::Removed,
                 Dismissal::Duplicate(reason) => Self::Duplicate(reason),
             },
             _ = stop.wait_for(|stop| *stop) => Self::Asked,
+        }
+    }
+
+    /// Whether the archive gets this member's last entries. Without a directory, they may have no other copy.
+    pub(super) fn uploads_rest(&self) -> bool {
+        matches!(self, Self::Asked | Self::DirectoryGone(_))
+    }
+
+    /// The result of the member's run. `closed` is the result of closing it.
+    pub(super) fn outcome(self, closed: anyhow::Result<()>) -> anyhow::Result<()> {
+        match self {
+            Self::Halted(halt) => anyhow::bail!("this member had to stop: {halt}"),
+            Self::Duplicate(reason) | Self::DirectoryGone(reason) => {
+                anyhow::bail!("this member had to stop: {reason}")
+            }
+            Self::Fatal(reason) => anyhow::bail!("consensus had to stop: {reason}"),
+            Self::Asked | Self::Removed => closed,
         }
     }
 
@@ -45,7 +66,9 @@ impl End {
         consensus: &Consensus,
     ) {
         match self {
-            Self::Asked | Self::Halted(FatalError::StateDamaged(_)) => hand_over(consensus).await,
+            Self::Asked | Self::DirectoryGone(_) | Self::Halted(FatalError::StateDamaged(_)) => {
+                hand_over(consensus).await;
+            }
             Self::Removed => {
                 match config.stateful_set {
                     // A pod clears its own data directory if it starts again.

@@ -2,29 +2,39 @@
 //!
 //! The flag can stay in a unit file for a long time, and all pods of a StatefulSet share it. Applying it by accident
 //! would split the cluster. So unlike in etcd, only the first start with the flag can apply it, and only if the cluster
-//! is really lost. Any other outcome uses the flag up too. A start without the flag arms it again.
+//! is really lost. Later starts ignore the flag even if that first start didn't apply it. A start without the flag
+//! enables it again.
+//!
+//! Pods often can't reach each other for half a minute, until DNS knows their new addresses. So silence isn't enough
+//! for a pod: its [`PodCheck`] must also account for every other pod.
 
-use super::data_dir::DataDir;
+use super::data_dir::{DataDir, IdentityFile};
 use super::progress::Progress;
-use crate::config::Config;
-use crate::proto::peer;
-use crate::raft::log::SegmentedLog;
-use crate::raft::{
-    Links, MemberNode, Membership, make_single_member, tells_duplicate, tells_removal,
-};
-use crate::state_machine::StateMachine;
-use crate::types::{HexId, NodeId};
+use super::start_mode::PodCheck;
 use anyhow::Context;
 use futures_util::future::join_all;
+use quorate_base::config::Config;
+use quorate_base::types::{HexId, NodeId};
+use quorate_proto::peer;
+use quorate_raft::log::SegmentedLog;
+use quorate_raft::{
+    Links, MemberNode, Membership, Pins, is_duplicate_error, is_of_another_cluster,
+    is_removal_error, make_single_member,
+};
+use quorate_store::state_machine::StateMachine;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 /// How long the other members get to respond. They might be restarting at the same moment.
 const WAIT: Duration = Duration::from_secs(3);
-/// The same for pods, which first have to notice each other.
+/// Pods wait longer for the other members, because they first have to discover each other.
 const POD_WAIT: Duration = Duration::from_secs(10);
+/// The wait of a pod that has a fixed member list, and so has no [`PodCheck`]. It outlasts the usual DNS cache of 30 s.
+const DNS_WAIT: Duration = Duration::from_secs(45);
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY: Duration = Duration::from_millis(100);
+/// Pods retry less often, because each round queries Kubernetes.
+const POD_RETRY: Duration = Duration::from_millis(500);
 const CANNOT_RECORD: &str = "cannot record --force-new-cluster in the data directory";
 
 /// Whether this start must [`apply`] the flag. If not, durably records whether the flag is set.
@@ -34,21 +44,14 @@ pub(super) async fn is_due(
     others: &Others<'_>,
     progress: &Progress,
 ) -> anyhow::Result<bool> {
-    let (is_set, identity) = (config.force_new_cluster, &data_dir.identity);
+    let (is_set, before) = (config.force_new_cluster, data_dir.identity.forced);
     if is_set {
-        let reason = if !identity.bootstrapped {
-            "this is the member's first start"
-        } else if identity.forced {
-            "the flag was already set at the previous start"
-        } else {
-            let wait = match config.stateful_set {
-                Some(_) => POD_WAIT,
-                None => WAIT,
-            };
-            match others.reason_to_ignore(wait, progress).await {
-                Some(reason) => reason,
-                None => return Ok(true),
-            }
+        let reason = match reason_on_disk(&data_dir.identity, others.membership) {
+            Some(reason) => Some(reason),
+            None => others.reason_to_ignore(wait(config), progress).await,
+        };
+        let Some(reason) = reason else {
+            return Ok(true);
         };
         tracing::warn!(
             reason,
@@ -56,14 +59,56 @@ pub(super) async fn is_due(
              all other members, start this one once without the flag, and then again with it"
         );
     }
-    if identity.forced != is_set {
-        data_dir.mark_forced(is_set).context(CANNOT_RECORD)?;
+    if before != Some(is_set) {
+        match data_dir.mark_forced(is_set) {
+            // The first start after an upgrade must also work on a full disk.
+            Err(error) if before.is_none() && !is_set => {
+                tracing::warn!(%error, "cannot update the data directory's identity file");
+            }
+            marked => marked.context(CANNOT_RECORD)?,
+        }
     }
     Ok(false)
 }
 
-/// Removes all other members. After a crash before the mark is written, the next start repeats this, which is harmless
-/// because no member can have joined yet.
+/// A reason to ignore the flag that doesn't depend on the other members.
+fn reason_on_disk(identity: &IdentityFile, membership: &Membership) -> Option<&'static str> {
+    // Only initial members have a name in Raft's membership.
+    let own = membership.get_node(&identity.node);
+    let has_joined = own.is_none_or(|own| own.name.is_empty());
+    let is_alone = own.is_some() && membership.voter_ids().all(|voter| voter == identity.node);
+    if !identity.bootstrapped {
+        Some("this is the member's first start")
+    } else if identity.forced == Some(true) {
+        Some("the flag was already set at the previous start")
+    } else if membership.nodes().next().is_none() {
+        Some("this member has not received any data yet")
+    } else if identity.forced.is_none() && !is_alone && (has_joined || identity.origin != 0) {
+        // Joins and restores are what follows a recovery, so that is when the flag is likely to be left over.
+        Some(
+            "an older release added or restored this member, and did not record whether the flag was already set",
+        )
+    } else {
+        None
+    }
+}
+
+/// How long the other members must be silent.
+fn wait(config: &Config) -> Duration {
+    let is_in_service = |url: &String| url.contains(".svc.") || url.contains(".svc:");
+    if config.stateful_set.is_some() {
+        POD_WAIT
+    } else if config.initial_cluster.len() > 1
+        && config.advertise_peer_urls.iter().any(is_in_service)
+    {
+        DNS_WAIT
+    } else {
+        WAIT
+    }
+}
+
+/// Removes all other members. If the process crashes before it records that the flag was applied, the next start
+/// repeats this. That is harmless, because no member can have joined yet.
 pub(super) async fn apply(
     config: &Config,
     data_dir: &mut DataDir,
@@ -83,7 +128,7 @@ pub(super) async fn apply(
         member = %HexId(node),
         "forced a new cluster: this is its only member, and all others are permanently removed"
     );
-    // No other member depends on the entries that this one might have lost.
+    // Clear the record of lost entries, because no other member depends on them any more.
     data_dir.identity.lost = None;
     data_dir.mark_forced(true).context(CANNOT_RECORD)
 }
@@ -93,10 +138,12 @@ pub(super) struct Others<'a> {
     pub membership: &'a Membership,
     pub machine: &'a StateMachine,
     pub links: &'a Links,
+    pub pins: &'a Pins,
+    pub pods: Option<&'a PodCheck>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Answer {
+enum PeerStatus {
     /// Has not started Raft yet, so it might be about to apply the flag too.
     Starting,
     Leaderless,
@@ -106,42 +153,57 @@ enum Answer {
 }
 
 impl Others<'_> {
-    /// Why the cluster does not need to be recovered from this member. `None` if it is lost.
+    /// Returns the reason to ignore `--force-new-cluster`, or `None` if the cluster is really lost.
     async fn reason_to_ignore(&self, wait: Duration, progress: &Progress) -> Option<&'static str> {
         let me = self.links.me().node;
         let voters = Vec::from_iter(self.membership.voter_ids());
         if voters.iter().all(|voter| *voter == me) {
             return None;
         }
-        progress.is_at("--force-new-cluster: checking that the other members are gone");
-        let until = Instant::now() + wait;
+        progress.set_stage("--force-new-cluster: checking that the other members are gone");
+        let earliest = Instant::now() + wait;
+        let (mut until, mut is_last_round) = (earliest, false);
         loop {
-            let is_last_round = Instant::now() >= until;
+            let is_late = Instant::now() >= earliest;
             let answers = self.ask_all().await;
             let anyone = |wanted| answers.iter().any(|(_, answer)| *answer == wanted);
-            if anyone(Answer::Dismissed) {
+            if anyone(PeerStatus::Dismissed) {
                 return Some("the cluster has continued without this member");
             }
             let present = answers.iter().map(|(node, _)| *node).chain([me]);
             let present = present.filter(|node| voters.contains(node)).count();
-            // A leader reveals a majority that this member doesn't know. But followers still name one just after it died.
-            if present > voters.len() / 2 || (is_last_round && anyone(Answer::HasLeader)) {
+            // A reported leader implies a majority that this member doesn't know about. It counts only after the
+            // wait, because followers still report a leader just after it died.
+            if present > voters.len() / 2 || (is_late && anyone(PeerStatus::HasLeader)) {
                 return Some("a majority of the cluster is running");
             }
-            if anyone(Answer::Starting) {
-                progress.is_at(
+            if anyone(PeerStatus::Starting) {
+                // One missed answer from that member must not end the wait.
+                until = until.max(Instant::now() + WAIT);
+                progress.set_stage(
                     "--force-new-cluster: another member is starting too and might have the same \
                      flag; stop all members except one",
                 );
             } else if is_last_round {
                 return None;
             }
-            sleep(RETRY).await;
+            match self.pods {
+                None => sleep(RETRY).await,
+                Some(check) => {
+                    if let Some(objection) = check().await {
+                        progress.set_stage(&format!("--force-new-cluster: {objection}"));
+                        // A pod that has just become reachable needs time to answer as a member.
+                        until = until.max(Instant::now() + POD_RETRY + WAIT);
+                    }
+                    sleep(POD_RETRY).await;
+                }
+            }
+            is_last_round = Instant::now() >= until;
         }
     }
 
     /// The members that respond.
-    async fn ask_all(&self) -> Vec<(NodeId, Answer)> {
+    async fn ask_all(&self) -> Vec<(NodeId, PeerStatus)> {
         let me = self.links.me().node;
         let others = self.membership.nodes().filter(|(node, _)| **node != me);
         let asked = others.map(async |(node, member)| {
@@ -151,25 +213,99 @@ impl Others<'_> {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    async fn ask(&self, node: NodeId, member: &MemberNode) -> Option<Answer> {
+    async fn ask(&self, node: NodeId, member: &MemberNode) -> Option<PeerStatus> {
         let mut client = self.links.to(node, member).ok()?.control;
-        let hello = match client.hello(peer::HelloRequest {}).await {
-            Ok(hello) => hello.into_inner(),
-            Err(status) if tells_removal(&status) || tells_duplicate(&status) => {
-                return Some(Answer::Dismissed);
+        let greeted = match client.hello(peer::HelloRequest {}).await {
+            Ok(hello) => Some(hello.into_inner().incarnation),
+            Err(status) if is_removal_error(&status) || is_duplicate_error(&status) => {
+                return Some(PeerStatus::Dismissed);
             }
-            Err(_) => return None,
+            Err(status) if is_of_another_cluster(&status) => return None,
+            // Until Raft runs, a member rejects those that it knows only from its log. `Inspect` accepts any caller.
+            Err(_) => None,
         };
-        let claim = self.machine.store().members().claim(node);
-        if claim.is_some_and(|claim| claim != hello.incarnation) {
-            // An empty directory under a lost member's ID can never vote.
+        let seen = client.inspect(peer::InspectRequest::default()).await.ok()?;
+        let seen = seen.into_inner();
+        if seen.cluster_id != self.links.me().cluster {
             return None;
         }
-        let seen = client.inspect(peer::InspectRequest::default()).await.ok()?;
-        Some(match (seen.get_ref().vote, seen.get_ref().leader) {
-            (None, _) => Answer::Starting,
-            (_, 0) => Answer::Leaderless,
-            _ => Answer::HasLeader,
+        // This also counts if the responder has replaced the member that this directory knows.
+        if seen.leader != 0 {
+            return Some(PeerStatus::HasLeader);
+        }
+        let claim = self.machine.store().members().claim(node);
+        let known = claim.or_else(|| self.pins.known(node));
+        let incarnation = greeted.unwrap_or(seen.incarnation);
+        // A new, empty directory under a lost member's ID can never vote, so it counts as absent.
+        if seen.member_id != node || known.is_some_and(|known| known != incarnation) {
+            return None;
+        }
+        Some(match seen.vote {
+            None => PeerStatus::Starting,
+            Some(_) => PeerStatus::Leaderless,
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use quorate_base::env::clock::SystemRandomness;
+    use std::collections::{BTreeMap, BTreeSet};
+
+    /// Member 1 is an initial member, and the others have joined.
+    fn membership(voters: &[NodeId]) -> Membership {
+        let node = |id: &NodeId| {
+            let name = if *id == 1 { "initial" } else { "" };
+            let node = MemberNode {
+                name: name.to_owned(),
+                ..MemberNode::default()
+            };
+            (*id, node)
+        };
+        let nodes: BTreeMap<NodeId, MemberNode> = voters.iter().map(node).collect();
+        Membership::new(vec![BTreeSet::from_iter(voters.iter().copied())], nodes).unwrap()
+    }
+
+    fn identity(node: NodeId, forced: Option<bool>, origin: u64) -> IdentityFile {
+        IdentityFile {
+            bootstrapped: true,
+            forced,
+            origin,
+            ..IdentityFile::new(7, node, &SystemRandomness)
+        }
+    }
+
+    #[test]
+    fn flag_is_ignored_if_an_older_release_may_have_joined_or_restored_with_it() {
+        let is_ignored = |node, forced, origin, voters: &[NodeId]| {
+            reason_on_disk(&identity(node, forced, origin), &membership(voters)).is_some()
+        };
+        assert!(is_ignored(2, None, 0, &[1, 2, 3]));
+        assert!(is_ignored(2, None, 0, &[1]));
+        assert!(is_ignored(1, None, 9, &[1, 2, 3]));
+        assert!(!is_ignored(1, None, 0, &[1, 2, 3]));
+        assert!(!is_ignored(2, None, 9, &[2]));
+        assert!(!is_ignored(2, Some(false), 9, &[1, 2, 3]));
+        assert!(is_ignored(1, Some(true), 0, &[1, 2, 3]));
+    }
+
+    #[test]
+    fn member_that_has_received_no_data_never_forces_an_empty_cluster() {
+        let reason = reason_on_disk(&identity(2, Some(false), 0), &Membership::default());
+        assert!(reason.unwrap().contains("not received any data"));
+    }
+
+    #[test]
+    fn pod_with_a_fixed_member_list_waits_for_dns() {
+        let config = |url: &str, listed| Config {
+            advertise_peer_urls: vec![url.to_owned()],
+            initial_cluster: vec![(String::new(), Vec::new()); listed],
+            ..Config::default()
+        };
+        let pod = "http://e-0.e.default.svc.cluster.local:2380";
+        assert_eq!(wait(&config(pod, 3)), DNS_WAIT);
+        assert_eq!(wait(&config(pod, 1)), WAIT);
+        assert_eq!(wait(&config("http://10.0.0.1:2380", 3)), WAIT);
     }
 }

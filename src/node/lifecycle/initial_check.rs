@@ -1,25 +1,23 @@
-//! `--initial-corrupt-check`: a member compares what is on its disk with what the others hold,
-//! before it takes part in anything. Members that cannot be reached, or are starting too, are left out,
-//! as in etcd.
+//! `--initial-corrupt-check`: a member compares its data with the other members' before it starts consensus. Members
+//! that are unreachable or still starting are skipped, as in etcd.
 //!
-//! The majority of those that could be compared is right. Where there is none, the member does not
-//! start.
+//! The majority of the compared members is taken to be correct. If there is no majority, the member does not start.
 
-use crate::env::Worker;
-use crate::mvcc::hash::deep_hash::{DeepHash, deep_hash};
-use crate::mvcc::hash::hash_kv::Waiting;
-use crate::node::majority::{Agreement, HASH_TIMEOUT, agreement};
-use crate::raft::{HashUnknown, Links, MemberNode};
-use crate::state_machine::Store;
-use crate::types::{HexId, NodeId};
+use crate::majority::{Agreement, HASH_TIMEOUT, agreement};
 use anyhow::{Context, bail};
 use futures_util::future::join_all;
+use quorate_base::env::Worker;
+use quorate_base::types::{HexId, NodeId};
+use quorate_raft::{HashUnknown, Links, MemberNode};
+use quorate_store::mvcc::hash::deep_hash::{DeepHash, deep_hash};
+use quorate_store::mvcc::hash::hash_kv::Waiting;
+use quorate_store::state_machine::Store;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::timeout;
 
-/// # Errors
-/// One sentence, etcd's: this member differs from the others.
+/// Compares this member's hash with its peers'. Fails with etcd's message if they differ, unless the peers are the
+/// outliers.
 pub(super) async fn check(
     store: Arc<Store>,
     members: &[(NodeId, MemberNode)],
@@ -34,12 +32,12 @@ pub(super) async fn check(
         let late = |_| Err(HashUnknown::NotYet("timed out".to_owned()));
         (*id, timeout(HASH_TIMEOUT, asked).await.unwrap_or_else(late))
     });
-    let mut heard = BTreeMap::from([(me, mine.hash)]);
+    let mut reported = BTreeMap::from([(me, mine.hash)]);
     for (id, hash) in join_all(asked).await {
         let peer = HexId(id);
         match hash {
             Ok(theirs) if theirs.compacted == mine.compacted => {
-                heard.insert(id, theirs.hash);
+                reported.insert(id, theirs.hash);
             }
             Ok(theirs) => tracing::warn!(
                 %peer,
@@ -50,16 +48,22 @@ pub(super) async fn check(
             Err(error) => tracing::warn!(%peer, %error, "cannot fetch hash from remote peer"),
         }
     }
-    match agreement(&heard, &heard.keys().copied().collect()) {
-        Agreement::Odd(odd) if !odd.contains(&me) => {
-            let odd: Vec<String> = odd.into_iter().map(|id| HexId(id).to_string()).collect();
-            tracing::error!(members = ?odd, "found different hash values from remote peers");
+    match agreement(&reported, &reported.keys().copied().collect()) {
+        Agreement::Outliers(outliers) if !outliers.contains(&me) => {
+            let outliers: Vec<String> = outliers
+                .into_iter()
+                .map(|id| HexId(id).to_string())
+                .collect();
+            tracing::error!(
+                members = outliers.join(","),
+                "found different hash values from remote peers"
+            );
         }
-        Agreement::Odd(_) | Agreement::Split => {
+        Agreement::Outliers(_) | Agreement::Split => {
             bail!("{} found data inconsistency with peers", HexId(me));
         }
-        Agreement::Whole => {
-            let compared = heard.len() - 1;
+        Agreement::Unanimous => {
+            let compared = reported.len() - 1;
             tracing::info!(
                 compared,
                 "initial corruption checking passed; no corruption"

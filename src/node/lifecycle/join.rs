@@ -1,38 +1,38 @@
 //! Joining a running cluster (`--initial-cluster-state existing`), without a double vote.
 //!
-//! The member has been added already, and knows its id. Before it keeps a log it *claims* the id: an entry
-//! of the cluster's log binds it to this data directory. So of two directories with the same flags,
-//! or of one that was lost and its successor, only the first ever takes part; the other is told so.
-//! What it lacks then comes from the leader, as entries or as a snapshot.
+//! The member has already been added, and knows its id. Before it writes its log, it *claims* the id: an entry in the
+//! cluster's log binds the id to this data directory. So if two directories have the same flags, or one replaces a lost
+//! one, only the first ever takes part and the second is rejected. The member then gets its data from the leader, as
+//! entries or as a snapshot.
 
-use crate::proto::peer;
-use crate::proto::peer::claim_response::Outcome;
-use crate::raft::{
-    Client, Consensus, LeaderHint, Links, Member, MemberNode, REMOVED, tells_removal,
-};
-use crate::types::{ClusterId, HexId, NodeId};
 use anyhow::bail;
+use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_proto::peer;
+use quorate_proto::peer::claim_response::Outcome;
+use quorate_raft::{
+    Client, Consensus, LeaderHint, Links, Member, MemberNode, REMOVED, is_removal_error,
+};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Pause between two attempts.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// A member that joins, and the cluster that it found.
+/// A joining member, and the cluster that it found.
 #[derive(Debug)]
 pub struct Joining {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// As the leader told it.
+    /// The members, as reported by the leader.
     pub members: Vec<Member>,
 }
 
 impl Joining {
-    /// Claims the id for this data directory, with the present leader.
+    /// Asks the current leader to bind the id to this data directory.
     ///
-    /// # Errors
-    /// One sentence: the id belongs to another directory, or was removed.
+    /// Fails if the id belongs to another data directory or was removed.
     pub(super) async fn claim(&self, links: &Links, time_limit: Duration) -> anyhow::Result<()> {
+        let mut time_limit = time_limit * 6;
         loop {
             for member in self.members.iter().filter(|member| member.id != self.node) {
                 let node = MemberNode {
@@ -44,17 +44,18 @@ impl Joining {
                     return Ok(());
                 }
             }
+            time_limit = super::bootstrap::longer(time_limit);
             sleep(RETRY).await;
         }
     }
 }
 
-/// Whether the claim holds now; only a leader can say so.
+/// Sends one claim, and returns whether it succeeded. Only a leader can confirm it.
 async fn ask_claim(mut client: Client, me: NodeId, time_limit: Duration) -> anyhow::Result<bool> {
-    let call = timeout(time_limit * 6, client.claim(peer::ClaimRequest {})).await;
+    let call = timeout(time_limit, client.claim(peer::ClaimRequest {})).await;
     match call {
         Ok(Ok(answer)) => outcome(answer.into_inner().outcome(), me),
-        Ok(Err(status)) if tells_removal(&status) => bail!("{REMOVED}"),
+        Ok(Err(status)) if is_removal_error(&status) => bail!("{REMOVED}"),
         Ok(Err(status)) if status.message().contains("already been bootstrapped") => {
             outcome(Outcome::KnownElsewhere, me)
         }
@@ -71,14 +72,12 @@ fn outcome(outcome: Outcome, me: NodeId) -> anyhow::Result<bool> {
     }
 }
 
-/// A founder's claim, made once it runs: until then its peers have its incarnation pinned, each for
-/// itself. Returns when the claim holds.
-///
-/// # Errors
-/// As [`Joining::claim`].
+/// Claims an initial member's ID once consensus is running. Until the claim is committed, the ID is protected only by
+/// each peer's local record of this member's incarnation. Returns once the claim holds. Fails if the ID belongs to
+/// another data directory or was removed.
 pub(super) async fn claim_own_id(consensus: &Consensus, links: &Links) -> anyhow::Result<()> {
     let me = links.me();
-    let time_limit = consensus.timers().election;
+    let time_limit = consensus.election_duration();
     let mut leaders = consensus.leader_watch();
     loop {
         if consensus.store().load().members().claim(me.node) == Some(me.incarnation) {

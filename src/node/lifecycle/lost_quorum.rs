@@ -1,19 +1,19 @@
-//! A cluster that has lost most of its members for good stands still until somebody decides what it goes on from. That
-//! there is a choice, and which, is said in the survivors' logs: it is where people look at that moment.
+//! A cluster that has permanently lost its majority is unavailable until an operator chooses how to recover. The
+//! surviving members log the options, because the logs are where operators look first.
 
-use crate::proto::peer;
-use crate::raft::{Consensus, Links};
 use futures_util::future::join_all;
+use quorate_proto::peer;
+use quorate_raft::{Consensus, Links};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Election timeouts without a leader until it is said: two machines that reboot are back by then, mostly.
+/// Election timeouts without a leader before the message is logged. Two rebooting machines are usually back by then.
 const ELECTIONS_MAX: u32 = 100;
-/// How often it is said again.
-const SAY_EVERY: Duration = Duration::from_secs(300);
+/// How often the message is repeated.
+const LOG_EVERY: Duration = Duration::from_secs(300);
 
 /// Runs until it is dropped.
-pub(super) async fn tell(consensus: Consensus, links: Links, is_pod: bool) {
+pub(super) async fn log_when_lost(consensus: Consensus, links: Links, is_pod: bool) {
     let election = consensus.timers().election;
     let mut leader_heard = Instant::now();
     loop {
@@ -26,17 +26,17 @@ pub(super) async fn tell(consensus: Consensus, links: Links, is_pod: bool) {
         }
         if let Some(text) = loss(&consensus, &links, is_pod).await {
             tracing::error!("{text}");
-            sleep(SAY_EVERY).await;
+            sleep(LOG_EVERY).await;
         }
     }
 }
 
-/// What is to be said, if fewer voters answer than a majority.
+/// The message to log, if less than a majority of the voters respond.
 async fn loss(consensus: &Consensus, links: &Links, is_pod: bool) -> Option<String> {
     let me = links.me().node;
     let status = consensus.status();
-    let time_limit = consensus.timers().election * 2;
-    // Raft's membership has names only for founding members.
+    let time_limit = consensus.election_timeout() * 2;
+    // Raft's membership has names only for initial members.
     let members = consensus.members();
     let others = status.voters.iter().filter(|node| **node != me);
     let asked = others.map(async |node| {
@@ -48,32 +48,49 @@ async fn loss(consensus: &Consensus, links: &Links, is_pod: bool) -> Option<Stri
         };
         let mut client = links.control;
         let answer = timeout(time_limit, client.hello(peer::HelloRequest {})).await;
-        // A rejection can come from an empty directory, or from another member that has taken over the address.
+        // Count a rejection as no response, because it can come from a member with an empty directory, or from another
+        // member that has taken over the address.
         (!matches!(answer, Ok(Ok(_)))).then_some(place)
     });
     let mut silent: Vec<String> = join_all(asked).await.into_iter().flatten().collect();
-    // By name, as operators list them: the numbers that order the voters are drawn at random.
+    // Sort by name, as operators list them. The order of the ids is arbitrary.
     silent.sort();
     let voters = status.voters.len();
     (voters - silent.len() <= voters / 2).then(|| text(voters, &silent, is_pod))
 }
 
 fn text(voters: usize, silent: &[String], is_pod: bool) -> String {
-    let first_step = match is_pod {
-        true => format!("If the StatefulSet has too few pods, raise replicaCount to {voters}"),
+    let advice = match is_pod {
+        // All pods share their flags, so a recovery takes other steps there.
+        true => format!(
+            "If the StatefulSet has too few pods, raise replicaCount to {voters}. Only if their \
+             volumes are gone for good, follow \"A lost majority\" in the chart's manual"
+        ),
         false => "If their addresses have changed, restart the members with the new peer URLs in \
-                  --initial-advertise-peer-urls and --initial-cluster"
+             --initial-advertise-peer-urls and --initial-cluster. If they are gone for good: back \
+             up this member (`quorate snapshot save`), stop all remaining members, and start the \
+             one with the highest revision with --force-new-cluster (if that flag is still set, \
+             first start it once without the flag). It keeps all its data and becomes the only \
+             member, and you can then add new ones. Alternatively, create a new cluster from the \
+             backup (`quorate snapshot restore`)"
             .to_owned(),
     };
     format!(
         "quorum is lost: {} of {voters} voting members are not responding ({}). The cluster \
-         resumes as soon as a majority is back. {first_step}. If they are gone for good: back up \
-         this member (`quorate snapshot save`), stop all remaining members, and start the one \
-         with the highest revision with --force-new-cluster (if that flag is still set, first \
-         start it once without the flag). It keeps all its data and becomes the only member, and you can \
-         then add new ones. Alternatively, create a new cluster from the backup (`quorate \
-         snapshot restore`)",
+         resumes as soon as a majority is back. {advice}",
         silent.len(),
         silent.join(", ")
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pod_is_not_advised_to_force_a_new_cluster() {
+        let said = text(3, &["a".to_owned(), "b".to_owned()], true);
+        assert!(said.contains("raise replicaCount to 3"), "{said}");
+        assert!(!said.contains("--force-new-cluster"), "{said}");
+    }
 }

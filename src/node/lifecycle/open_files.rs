@@ -1,15 +1,14 @@
-//! Whether the process may open as many files as the state has.
+//! Checks that the limit on open files is high enough for the state's files.
 
 use anyhow::ensure;
 
-/// Besides the tables: the log, connections to members, and a few clients.
+/// File descriptors needed besides the tables: for the log, peer connections and a few clients.
 const OTHERS_MIN: u64 = 150;
 
-/// The engine keeps every table open. Beyond the limit the next flush fails, and with it the member, on all members at
-/// about the same time: they hold the same.
+/// Fails if the limit is already too low, and warns if it soon will be.
 ///
-/// # Errors
-/// One sentence: the limit is too low even now.
+/// The engine keeps every table open. At the limit the next flush fails, which stops the member. All members hold the
+/// same data, so they would all stop at about the same time.
 pub(super) fn check(tables: usize, files_max: Option<u64>) -> anyhow::Result<()> {
     let Some(files_max) = files_max else {
         return Ok(());
@@ -33,7 +32,7 @@ pub(super) fn check(tables: usize, files_max: Option<u64>) -> anyhow::Result<()>
     Ok(())
 }
 
-/// Room for four times the state, and as many clients.
+/// Enough for a state four times as large, and as many client connections.
 fn suggestion(tables: u64) -> u64 {
     (tables * 8).max(1024).next_power_of_two()
 }
@@ -43,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_with_more_files_than_may_be_open_is_refused() {
+    fn start_fails_if_the_state_needs_more_files_than_the_limit() {
         assert!(check(usize::MAX, None).is_ok());
         assert!(check(106, Some(256)).is_ok());
         let refused = check(107, Some(256)).unwrap_err().to_string();

@@ -1,12 +1,6 @@
-//! The peer port's connections. They belong to the member: when it stops they are cut, and the calls
-//! on them given up, whatever the other end does. So nothing of a member that has stopped is held
-//! by a peer that keeps its connection.
+//! Serves connections on the peer port. When the member stops, it closes them and cancels their calls, whatever the
+//! other end does. So a peer that keeps its connection open cannot keep a stopped member's resources alive.
 
-use crate::config::version_json;
-use crate::env::write_buffer::buffered;
-use crate::env::{Listener, Stream};
-use crate::raft::{LinkTimes, PeerConnection, PeerService, RELAYED_FOR};
-use crate::types::HexId;
 use futures_util::FutureExt;
 use futures_util::future::Either;
 use http::header::{ALLOW, CONTENT_TYPE};
@@ -14,6 +8,11 @@ use http::{Method, Request, Response, StatusCode};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quorate_base::config::version_json;
+use quorate_base::env::write_buffer::buffered;
+use quorate_base::env::{Listener, Stream};
+use quorate_base::types::HexId;
+use quorate_raft::{GREETING_TIMEOUT, LinkTimes, PeerConnection, PeerService, RELAYED_FOR};
 use serde::Serialize;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
@@ -25,21 +24,24 @@ use tonic::body::Body;
 use tonic::codegen::Service;
 use tonic::transport::server::Connected;
 
-/// HTTP/2 windows: the appends in flight of one round trip.
+/// The HTTP/2 windows must hold the appends that are in flight during one round trip.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// After a failed accept, most likely for want of file descriptors.
+/// Calling peers ping more often than this, and replace a dead connection themselves. The server's pings only serve to
+/// free dead connections.
+const PING_INTERVAL: Duration = Duration::from_secs(5);
+/// Pause after a failed accept, which most likely means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Serves peers until it is dropped, and its connections with it.
-pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService, times: LinkTimes) {
+/// Serves peers until it is dropped, which also closes its connections.
+pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService) {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok(stream) => {
                     let stream = stream.counted(Arc::default());
-                    connections.spawn(serve_connection(stream, service.clone(), times));
+                    connections.spawn(serve_connection(stream, service.clone()));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot accept peer connection");
@@ -51,11 +53,11 @@ pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService,
     }
 }
 
-async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes) {
+async fn serve_connection(stream: Stream, service: PeerService) {
     let peer = stream.peer().to_owned();
-    let stream = match timeout(times.connect_timeout, PeerConnection::identify(stream)).await {
+    let stream = match timeout(GREETING_TIMEOUT, PeerConnection::identify(stream)).await {
         Ok(Ok(PeerConnection::Calls(stream))) => stream,
-        Ok(Ok(PeerConnection::Http1(stream))) => return serve_http1(stream, service, times).await,
+        Ok(Ok(PeerConnection::Http1(stream))) => return serve_http1(stream, service).await,
         Ok(Ok(PeerConnection::SnapshotFiles(ticket, stream))) => {
             return service.receive_files(ticket, stream);
         }
@@ -67,11 +69,11 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
     let traffic = stream.connect_info();
     let server = service.clone().into_server();
     let service = service_fn(move |mut request: Request<_>| {
-        // Over TLS, curl negotiates HTTP/2.
+        // Serve non-gRPC requests here too, because curl negotiates HTTP/2 over TLS.
         if request.method() != Method::POST {
             return Either::Left(ready(Ok(page(&request, &service))));
         }
-        // Where the service finds whose connection it is.
+        // The service uses this to identify the request's connection.
         request.extensions_mut().insert(traffic.clone());
         Either::Right(match request.headers().contains_key(RELAYED_FOR) {
             true => Box::pin(service.clone().answer_relayed(request).map(Ok)),
@@ -82,11 +84,11 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
     builder
         .timer(TokioTimer::new())
         .max_concurrent_streams(None)
-        // The leaders of the first release let go of questions that enough others have answered. By default 20 would
-        // end the connection.
+        // Leaders of the first release cancel their calls once enough other members have responded. By default, 20 such
+        // resets would close the connection.
         .max_pending_accept_reset_streams(65_536)
-        .keep_alive_interval(times.keep_alive_interval)
-        .keep_alive_timeout(times.keep_alive_timeout)
+        .keep_alive_interval(PING_INTERVAL)
+        .keep_alive_timeout(LinkTimes::PING_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let (stream, buffer) = buffered(stream);
@@ -96,10 +98,10 @@ async fn serve_connection(stream: Stream, service: PeerService, times: LinkTimes
     }
 }
 
-async fn serve_http1(stream: Stream, service: PeerService, times: LinkTimes) {
+async fn serve_http1(stream: Stream, service: PeerService) {
     let pages = service_fn(move |request: Request<_>| {
-        // A member that is taking over from etcd asks for these paths. After a 404 it would find `/version` and report
-        // that etcd still runs here, so we hang up instead.
+        // A member that is taking over from etcd requests these paths. If it got a 404, it would try `/version` next,
+        // get a response and wrongly report that etcd still runs here. So close the connection instead.
         ready(match request.uri().path().starts_with("/quorate/") {
             true => Err("this member is not taking over from etcd"),
             false => Ok(page(&request, &service)),
@@ -107,7 +109,7 @@ async fn serve_http1(stream: Stream, service: PeerService, times: LinkTimes) {
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(times.connect_timeout)
+        .header_read_timeout(GREETING_TIMEOUT)
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), pages);
     if let Err(error) = connection.await {

@@ -1,12 +1,12 @@
-//! How far a start has come, or what it is waiting for: for the log, `/readyz` and systemd.
+//! The current stage of startup, or what it is waiting for. The log, `/readyz` and systemd report it.
 
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Most starts are over by then, and log nothing.
+/// Most starts finish within this time, and log nothing.
 const LOG_AFTER: Duration = Duration::from_secs(2);
-/// With [`TEXT_CHARS_MAX`] this makes about 20 MB of log a day at most.
+/// Together with [`TEXT_CHARS_MAX`], this limits the log output to about 20 MB a day.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 const TEXT_CHARS_MAX: usize = 1000;
 
@@ -25,8 +25,13 @@ impl Progress {
         self.0.subscribe()
     }
 
-    pub fn is_at(&self, stage: &str) {
-        let stage: String = stage.chars().take(TEXT_CHARS_MAX).collect();
+    pub fn set_stage(&self, stage: &str) {
+        self.set_stage_with_advice(stage, "");
+    }
+
+    /// Appends `advice` in full even if the stage is cut short, because half a command is worse than none.
+    pub fn set_stage_with_advice(&self, stage: &str, advice: &str) {
+        let stage = String::from_iter(stage.chars().take(TEXT_CHARS_MAX)) + advice;
         if *self.0.borrow() != stage {
             self.0.send_replace(stage);
         }

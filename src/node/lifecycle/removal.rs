@@ -1,29 +1,33 @@
 //! How a member learns that it must stop, because it was removed or is a copy of a running member.
 //!
-//! A removed member receives no more entries, so it has to ask the others. It asks when a peer prompts it, and whenever
-//! it has no leader. After a start it also asks each member until that one has answered, even if there is a leader: two
-//! members that `--force-new-cluster` left behind could come back and elect one.
+//! A removed member receives no more entries, so it has to ask the other members whether it was removed. It asks when a
+//! peer prompts it, and whenever it has no leader. After a start it also asks every member until each has answered
+//! once, even if there is a leader. That is because two members that `--force-new-cluster` removed could come back and
+//! elect a leader between them.
 
-use crate::proto::peer;
-use crate::raft::{Consensus, Links, tells_duplicate, tells_removal};
-use crate::types::NodeId;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_base::types::NodeId;
+use quorate_proto::peer;
+use quorate_raft::{Consensus, Links, is_duplicate_error, is_removal_error};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
-/// Between two questions to a member that has not answered since the start.
+/// Pause before asking a member again that has not responded since the start.
 const ASK_AGAIN: Duration = Duration::from_secs(2);
+/// The shortest timeout after a prompt. A peer confirms a duplicate only after it has called the other process, which
+/// can take much longer than an election timeout.
+const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) enum Dismissal {
     Removed,
-    /// With the peer's explanation.
+    /// Holds the peer's explanation.
     Duplicate(String),
 }
 
 /// Returns once this process no longer belongs to the cluster.
-pub(super) async fn told(consensus: &Consensus, links: &Links) -> Dismissal {
+pub(super) async fn wait_for_dismissal(consensus: &Consensus, links: &Links) -> Dismissal {
     let me = links.me().node;
     let mut answered = BTreeSet::new();
     let mut asked: Option<Instant> = None;
@@ -32,13 +36,17 @@ pub(super) async fn told(consensus: &Consensus, links: &Links) -> Dismissal {
         if consensus.store().load().members().is_removed(me) {
             return Dismissal::Removed;
         }
-        // No leader to name: none was heard for two election timeouts.
+        // The leader is `None` after two election timeouts without contact.
         let asks_all = is_prompted || consensus.status().leader.is_none();
         if asks_all || asked.is_none_or(|asked| asked.elapsed() >= ASK_AGAIN) {
             asked = Some(Instant::now());
             let is_asked = |node: &NodeId| asks_all || !answered.contains(node);
-            match ask(consensus, links, is_asked).await {
-                Ok(heard) => answered.extend(heard),
+            let time_limit = match is_prompted {
+                true => consensus.election_timeout().max(CONFIRMATION_TIMEOUT),
+                false => consensus.election_timeout(),
+            };
+            match ask(consensus, links, time_limit, is_asked).await {
+                Ok(responded) => answered.extend(responded),
                 Err(dismissal) => return dismissal,
             }
         }
@@ -47,16 +55,17 @@ pub(super) async fn told(consensus: &Consensus, links: &Links) -> Dismissal {
     }
 }
 
-/// The members that answered, unless one of them dismisses this process. One is enough: an applied removal is committed,
-/// and an ID never comes back.
+/// Asks the other members whether this one was removed or is a duplicate. Returns the members that responded, or an
+/// error if any of them says so. One report is enough, because an applied removal is committed and an ID is never
+/// reused.
 async fn ask(
     consensus: &Consensus,
     links: &Links,
+    time_limit: Duration,
     is_asked: impl Fn(&NodeId) -> bool,
 ) -> Result<Vec<NodeId>, Dismissal> {
     let me = links.me().node;
-    let membership = consensus.in_force().membership;
-    let time_limit = consensus.timers().election;
+    let membership = consensus.effective_membership().membership;
     let mut calls: FuturesUnordered<_> = membership
         .nodes()
         .filter(|(node, _)| **node != me && is_asked(node))
@@ -67,16 +76,16 @@ async fn ask(
             (node, answer)
         })
         .collect();
-    let mut heard = Vec::new();
+    let mut responded = Vec::new();
     while let Some((node, answer)) = calls.next().await {
         match answer {
-            Ok(Err(status)) if tells_removal(&status) => return Err(Dismissal::Removed),
-            Ok(Err(status)) if tells_duplicate(&status) => {
+            Ok(Err(status)) if is_removal_error(&status) => return Err(Dismissal::Removed),
+            Ok(Err(status)) if is_duplicate_error(&status) => {
                 return Err(Dismissal::Duplicate(status.message().to_owned()));
             }
-            Ok(Ok(_)) => heard.push(node),
+            Ok(Ok(_)) => responded.push(node),
             Ok(Err(_)) | Err(_) => {}
         }
     }
-    Ok(heard)
+    Ok(responded)
 }

@@ -1,44 +1,51 @@
-//! A member's whole life on Raft's side, in order: open the directory and the state, make sure that it
-//! may vote, start consensus, run until something ends it, close.
+//! A member's lifecycle on Raft's runtime, in order: open the directory and the state, check that it can vote, start
+//! consensus, run until stopped, and close.
 
-use super::beginning::Beginning;
 use super::data_dir::DataDir;
 use super::end::End;
 use super::progress::Progress;
-use super::{commit_mark, force_new_cluster, initial_check, lost_quorum, open_files, peer_port};
-use crate::config::Config;
-use crate::env::{Env, Listener, Worker, process};
-use crate::node::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
-use crate::node::replica::Identity;
-use crate::node::upkeep::{Compactor, Housekeeping, LogLimits, raise_when_known};
-use crate::raft::log::{LogOptions, SegmentedLog};
-use crate::raft::{
-    AddressBook, Applier, Consensus, FatalError, LinkTimes, Links, Locator, Parts, PeerService,
-    Pins, SelfIdentity, SnapshotReceiver, Snapshots, StateDir, Timers, Workers, last_membership,
-    members_of, probe,
+use super::start_mode::StartMode;
+use super::{
+    commit_mark, dir_watch, force_new_cluster, initial_check, lost_quorum, open_files, peer_port,
 };
-use crate::state_machine::{StateMachine, StateOptions};
-use crate::storage::BackgroundWork;
-use crate::types::Position;
-use crate::watch::Hub;
+use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
+use crate::replica::MemberIdentity;
+use crate::upkeep::{Compactor, Housekeeping, LogLimits, raise_when_supported};
 use anyhow::Context;
+use quorate_base::config::Config;
+use quorate_base::env::{Env, Listener, Worker, process};
+use quorate_base::types::Position;
+use quorate_raft::log::{LogOptions, SegmentedLog};
+use quorate_raft::{
+    AddressBook, Applier, Consensus, FatalError, Lane, LinkTimes, Links, Locator, Parts,
+    PeerService, Pins, SelfIdentity, SnapshotReceiver, Snapshots, StateDir, Timers, Workers,
+    last_membership, members_of, probe,
+};
+use quorate_store::state_machine::{StateMachine, StateOptions};
+use quorate_store::storage::BackgroundWork;
+use quorate_store::watch::Hub;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-/// What each of the two steps of closing may take: stopping with a flush, and giving the directory
-/// back. What is not flushed by then the log replays. With what clients are given before (`api`), it is less than the
-/// process has for its end (`server`).
+/// The timeout of each of the two closing steps: stopping with a flush, and releasing the directory. Anything not
+/// flushed by then is replayed from the log. Together with the clients' grace period (`api`), this must be less than
+/// the process's shutdown deadline (`server`). The archive's last uploads have their own limit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Minimum timeout of a new member's first calls. It is generous because no round trip has been measured yet, and the
+/// peers write the member's identity to disk before they respond.
+const FIRST_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+/// The archive limits its last uploads itself. This limit applies if its thread hangs.
+const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(11);
 const DISK_HANGS: &str = "timed out while closing: the disk is not responding";
 const STATE_IN_USE: &str =
     "timed out closing the state: it is still in use, or the disk is not responding";
 
-/// What [`crate::node::Node`] is made of, once consensus runs.
+/// The parts from which [`crate::Node`] is built once consensus is running.
 pub struct Running {
-    pub identity: Identity,
+    pub identity: MemberIdentity,
     pub consensus: Consensus,
     pub links: Links,
     pub hub: Arc<Hub>,
@@ -47,46 +54,46 @@ pub struct Running {
     pub compactor: Compactor,
     pub reconfigurer: Reconfigurer,
     pub snapshots: Snapshots,
-    /// Turns true when consensus is over. The API's side then lets go of everything that it has from
-    /// here: the data directory is given back, and [`run`] returns, once the state is not in use.
+    /// Becomes true when consensus has stopped. The API must then drop everything that it got from this struct. Until
+    /// the state is no longer in use, the data directory stays locked and [`run`] doesn't return.
     pub over: watch::Receiver<bool>,
+    /// Becomes true after the last entry is applied, if the archive should upload the rest. The log and the state stay
+    /// open until all subscribers have dropped their receivers.
+    pub(crate) last_call: watch::Sender<bool>,
 }
 
-/// Runs consensus on the current runtime until `stop` turns true or something fatal happens.
-/// `running` hears when it runs, `progress` of the way there.
-///
-/// # Errors
-/// One sentence why the member cannot start, or had to stop.
+/// Runs consensus on the current runtime until `stop` becomes true or a fatal error occurs. Reports the stages of
+/// startup to `progress`, and sends on `running` once consensus has started.
 pub async fn run(
     config: Config,
     env: Env,
-    beginning: Beginning,
+    start_mode: StartMode,
     listeners: Vec<Box<dyn Listener>>,
     progress: Progress,
     running: oneshot::Sender<Running>,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    let (member, mut data_dir) = Member::open(config, env, beginning, progress, stop)?;
+    let (member, mut data_dir) = OpenMember::open(config, env, start_mode, progress, stop)?;
     let (log, closer) = (member.log.clone(), member.closer.clone());
     let (in_use, over) = (watch::Sender::default(), watch::Sender::new(false));
-    let lived = member
-        .live(&mut data_dir, listeners, running, in_use.clone(), &over)
+    let outcome = member
+        .run_consensus(&mut data_dir, listeners, running, in_use.clone(), &over)
         .await;
-    // However it ended: the directory is given back only when the log's threads write no more, and
-    // when the state is closed, which its last user does: a reader, a hash, a copy or a compaction.
+    // However the member ended, release the directory only after the log's threads have stopped writing and the state
+    // is closed. The state closes when its last user drops it: a reader, a hash, a copy or a compaction.
     over.send_replace(true);
     let close_log = timeout(CLOSE_TIMEOUT, closer.run(move || log.close()));
-    let let_go = timeout(CLOSE_TIMEOUT, in_use.closed());
-    let (closed, let_go) = tokio::join!(close_log, let_go);
+    let released = timeout(CLOSE_TIMEOUT, in_use.closed());
+    let (closed, released) = tokio::join!(close_log, released);
     drop(data_dir);
-    lived?;
+    outcome?;
     closed
         .context(DISK_HANGS)??
         .context("cannot close the Raft log")?;
-    let_go.context(STATE_IN_USE)
+    released.context(STATE_IN_USE)
 }
 
-/// What `work` makes; `None` if the member is asked to stop before.
+/// Runs `work`. Returns `None` if the member is asked to stop first.
 async fn unless_stopped<T>(
     stop: &watch::Receiver<bool>,
     work: impl Future<Output = T>,
@@ -99,10 +106,10 @@ async fn unless_stopped<T>(
 }
 
 /// A member whose data directory and log are open.
-struct Member {
+struct OpenMember {
     config: Config,
     env: Env,
-    beginning: Beginning,
+    start_mode: StartMode,
     me: SelfIdentity,
     pins: Pins,
     links: Links,
@@ -111,6 +118,7 @@ struct Member {
     closer: Worker,
     progress: Progress,
     stop: watch::Receiver<bool>,
+    last_call: watch::Sender<bool>,
 }
 
 /// What a member holds on disk besides its log.
@@ -120,17 +128,17 @@ struct State {
     snapshots: Snapshots,
 }
 
-impl Member {
+impl OpenMember {
     fn open(
         config: Config,
         env: Env,
-        beginning: Beginning,
+        start_mode: StartMode,
         progress: Progress,
         stop: watch::Receiver<bool>,
     ) -> anyhow::Result<(Self, DataDir)> {
-        progress.is_at("opening the data directory");
+        progress.set_stage("opening the data directory");
         let disk = env.disk.clone();
-        let (cluster, node) = beginning.identity();
+        let (cluster, node) = start_mode.identity();
         let mut data_dir = DataDir::open(
             &config.data_dir,
             disk.clone(),
@@ -145,7 +153,7 @@ impl Member {
         };
         let pins = Pins::open(
             me,
-            beginning.founders(),
+            start_mode.initial_members(),
             disk.clone(),
             data_dir.member_dir.join("peers.json"),
             env.threads.worker("files")?,
@@ -163,11 +171,11 @@ impl Member {
         let log_dir = data_dir.member_dir.join("log");
         let log = SegmentedLog::open(&log_dir, &disk, &env.threads, LogOptions::default())
             .context("cannot open the Raft log")?;
-        data_dir.give_to(cluster, node, !log.is_pristine())?;
+        data_dir.reassign(cluster, node, !log.is_pristine())?;
         let member = Self {
             config,
             env,
-            beginning,
+            start_mode,
             me,
             pins,
             links,
@@ -176,12 +184,13 @@ impl Member {
             closer,
             progress,
             stop,
+            last_call: watch::Sender::new(false),
         };
         Ok((member, data_dir))
     }
 
     /// Starts consensus, runs it to its end, and stops it. The log stays open.
-    async fn live(
+    async fn run_consensus(
         self,
         data_dir: &mut DataDir,
         listeners: Vec<Box<dyn Listener>>,
@@ -197,11 +206,10 @@ impl Member {
         let (locator, locating) = Locator::new(self.links.clone(), listed);
         tasks.spawn(locating);
         let peers = self.peer_service(&state.snapshots, &locator, halt.clone())?;
-        let times = LinkTimes::from_election_timeout(self.timers.election);
         for listener in listeners {
-            tasks.spawn(peer_port::serve(listener, peers.clone(), times));
+            tasks.spawn(peer_port::serve(listener, peers.clone()));
         }
-        let checked = Box::pin(self.make_sure_it_may_vote(data_dir, &state, &locator));
+        let checked = Box::pin(self.check_can_vote(data_dir, &state, &locator));
         let Some(must_force) = unless_stopped(&self.stop, checked).await else {
             return Ok(());
         };
@@ -209,7 +217,7 @@ impl Member {
             force_new_cluster::apply(&self.config, data_dir, &self.log, &state.machine).await?;
         }
 
-        self.progress.is_at("replaying the log");
+        self.progress.set_stage("replaying the log");
         let hub = Arc::new(Hub::default());
         let snapshots = state.snapshots.clone();
         let (disk, mark) = (
@@ -230,7 +238,7 @@ impl Member {
             self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots, halt)?;
         tasks.spawn(probe(consensus.clone(), self.links.clone(), locator));
         let member = Running {
-            identity: Identity {
+            identity: MemberIdentity {
                 cluster_id: self.me.cluster,
                 member_id: self.me.node,
                 name: self.config.name.clone(),
@@ -243,20 +251,18 @@ impl Member {
             reconfigurer,
             snapshots,
             over: over.subscribe(),
+            last_call: self.last_call.clone(),
         };
-        // If the start was given up meanwhile, `stop` says so too.
+        // Sending fails if the start was canceled meanwhile. That can be ignored, because `stop` reports it too.
         running.send(member).ok();
 
-        let end = End::wait(&consensus, &self.links, halted, self.stop.clone()).await;
+        let (disk, dir) = (self.env.disk.clone(), data_dir.member_dir.clone());
+        let gone = dir_watch::until_gone(disk, dir, self.closer.clone());
+        let end = End::wait(&consensus, &self.links, halted, self.stop.clone(), gone).await;
         end.prepare(&self.config, data_dir, &consensus).await;
         hub.close();
-        let closed = self.close(tasks, &consensus).await;
-        match end {
-            End::Halted(halt) => anyhow::bail!("this member had to stop: {halt}"),
-            End::Duplicate(reason) => anyhow::bail!("this member had to stop: {reason}"),
-            End::Fatal(reason) => anyhow::bail!("consensus had to stop: {reason}"),
-            End::Asked | End::Removed => closed,
-        }
+        let closed = self.close(tasks, &consensus, end.uploads_rest()).await;
+        end.outcome(closed)
     }
 
     fn open_state(&self, data_dir: &DataDir, in_use: watch::Sender<()>) -> anyhow::Result<State> {
@@ -288,7 +294,7 @@ impl Member {
         })
     }
 
-    /// What answers the calls of other members. `halt` takes a reason why this one must stop.
+    /// Creates the service that handles calls from other members. It sends fatal errors to `halt`.
     fn peer_service(
         &self,
         snapshots: &Snapshots,
@@ -306,9 +312,9 @@ impl Member {
         ))
     }
 
-    /// Checks that the log is complete, that no other directory has this member's ID, and, if the flags ask for it, that
-    /// the data matches the other members'. Returns whether `--force-new-cluster` must be applied.
-    async fn make_sure_it_may_vote(
+    /// Checks that the log is complete, that no other directory has this member's ID, and, if the flags ask for it,
+    /// that the data matches the other members'. Returns whether `--force-new-cluster` must be applied.
+    async fn check_can_vote(
         &self,
         data_dir: &mut DataDir,
         state: &State,
@@ -324,6 +330,8 @@ impl Member {
             membership: &membership,
             machine: &state.machine,
             links: &self.links,
+            pins: &self.pins,
+            pods: self.start_mode.pod_check(),
         };
         let must_force =
             force_new_cluster::is_due(&self.config, data_dir, &others, &self.progress).await?;
@@ -332,8 +340,8 @@ impl Member {
             self.check_log_is_complete(data_dir, &state.machine)?;
         }
         if !data_dir.identity.bootstrapped {
-            let time_limit = self.timers.election;
-            self.beginning
+            let time_limit = self.timers.election.max(FIRST_CALL_TIMEOUT_MIN);
+            self.start_mode
                 .prepare(
                     &self.links,
                     &self.pins,
@@ -363,7 +371,7 @@ impl Member {
             let shown = self.config.data_dir.display();
             anyhow::bail!("data directory {shown} is incomplete: {reason}");
         }
-        // A restored state has the founding entry applied, and nothing else.
+        // A restored state has applied only the bootstrap entry.
         let restored = (identity.origin != 0).then_some(0);
         let is_new = !identity.bootstrapped && machine.applied().map(|last| last.index) == restored;
         anyhow::ensure!(
@@ -387,7 +395,7 @@ impl Member {
             snapshots,
         } = state;
         if let Some(applied) = machine.applied() {
-            let mended = self.log.give_way_to(applied);
+            let mended = self.log.discard_if_conflicting(applied);
             mended.context("cannot repair the Raft log")?;
         }
         let workers = Workers {
@@ -404,6 +412,7 @@ impl Member {
             pins: self.pins.clone(),
             links: self.links.clone(),
             timers: self.timers,
+            randomness: self.env.randomness.clone(),
             snapshot_entries: self.config.snapshot_count,
         };
         Consensus::start(parts)
@@ -411,10 +420,10 @@ impl Member {
             .context("cannot start consensus")
     }
 
-    /// On the first start: writes a founder's first entry, then marks the directory. In this order,
-    /// because a marked directory with an empty log has lost it. After a crash in between the log says
-    /// that the founders have been asked. No other member can ask this one for its vote before it is
-    /// marked.
+    /// On the first start, writes an initial member's first entry and then marks the directory as bootstrapped. The
+    /// order matters, because a bootstrapped directory with an empty log is taken to have lost its log. After a crash
+    /// between the two steps, the entry shows that the other initial members were already asked. No other member can
+    /// request this one's vote before the directory is marked.
     async fn mark_bootstrapped(
         &self,
         data_dir: &mut DataDir,
@@ -423,9 +432,9 @@ impl Member {
         if data_dir.identity.bootstrapped {
             return Ok(());
         }
-        if let Beginning::Found(founding) = &self.beginning {
-            let founded = consensus.found(founding.members.clone()).await;
-            founded.context("cannot bootstrap the cluster")?;
+        if let StartMode::Bootstrap(new_cluster) = &self.start_mode {
+            let bootstrapped = consensus.bootstrap(new_cluster.members.clone()).await;
+            bootstrapped.context("cannot bootstrap the cluster")?;
             // The entry has only been queued. An empty append is done once everything before it is on disk.
             let (done, durable) = oneshot::channel();
             let done = Box::new(move |result| drop(done.send(result)));
@@ -437,7 +446,7 @@ impl Member {
             .context("cannot mark the data directory as bootstrapped")
     }
 
-    /// Makes the leader's side of membership changes, and opens the peer port for consensus.
+    /// Creates the leader's side of membership changes, and enables consensus calls on the peer port.
     fn reconfigurer(&self, consensus: &Consensus, peers: &PeerService) -> Reconfigurer {
         self.pins.set_registry(consensus.downgrade());
         let rules = Rules {
@@ -470,23 +479,39 @@ impl Member {
             Housekeeping::new(consensus.clone(), sends, snapshot_entries, log_limits, halt);
         tasks.spawn(housekeeping.run());
         let (links, is_pod) = (self.links.clone(), self.config.stateful_set.is_some());
-        tasks.spawn(lost_quorum::tell(consensus.clone(), links, is_pod));
-        tasks.spawn(raise_when_known(consensus.clone()));
+        tasks.spawn(lost_quorum::log_when_lost(consensus.clone(), links, is_pod));
+        let lanes = &[Lane::Control, Lane::Entries];
+        tasks.spawn(self.links.clone().keep_open(lanes));
+        tasks.spawn(raise_when_supported(consensus.clone()));
         let worker = self.env.threads.worker("compactor")?;
         let compactor = Compactor::new(consensus.store().clone(), worker);
         tasks.spawn(compactor.clone().run());
         Ok(compactor)
     }
 
-    /// Ends the tasks and consensus, and flushes the state.
-    async fn close(&self, mut tasks: JoinSet<()>, consensus: &Consensus) -> anyhow::Result<()> {
+    /// Ends the tasks and consensus, lets the archive upload the rest, and flushes the state.
+    async fn close(
+        &self,
+        mut tasks: JoinSet<()>,
+        consensus: &Consensus,
+        uploads_rest: bool,
+    ) -> anyhow::Result<()> {
+        let begun = Instant::now();
         let stopped = timeout(CLOSE_TIMEOUT, async {
             tasks.shutdown().await;
             consensus.shutdown().await;
-            let store = consensus.store().load_full();
-            self.closer.run(move || store.finish()).await
         });
-        stopped
+        stopped.await.context(DISK_HANGS)?;
+        let time_left = CLOSE_TIMEOUT.saturating_sub(begun.elapsed());
+        // This comes before the last flush, because the state can't be copied for a base after that.
+        self.last_call.send_replace(uploads_rest);
+        if uploads_rest && (timeout(LAST_CALL_TIMEOUT, self.last_call.closed()).await).is_err() {
+            tracing::error!(
+                "stopping, but the newest writes may be missing from the archive: its thread is not responding"
+            );
+        }
+        let store = consensus.store().load_full();
+        timeout(time_left, self.closer.run(move || store.finish()))
             .await
             .context(DISK_HANGS)??
             .context("cannot flush the state")

@@ -1,20 +1,20 @@
-//! [`Membership`]: takes membership changes to the leader.
+//! [`Membership`]: sends membership changes to the leader.
 
 use super::member_id::new_member_id;
 use super::peer_calls::{attempt_from_wire, change_to_wire};
 use super::reconfigurer::{Attempt, Reconfigurer};
 use super::rules::{Reconfiguration, Refused};
-use crate::node::NodeError;
-use crate::node::availability::AvailabilityWatch;
-use crate::node::replica::Replica;
-use crate::node::rounds::next_leader;
-use crate::proto::peer;
-use crate::raft::{LeaderHint, Links, MemberNode, RelayChannel};
-use crate::types::NodeId;
+use crate::NodeError;
+use crate::availability::AvailabilityWatch;
+use crate::replica::Replica;
+use crate::rounds::next_leader;
+use quorate_base::types::NodeId;
+use quorate_proto::peer;
+use quorate_raft::{LeaderHint, Links, MemberNode, RelayChannel};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
 
-pub use crate::raft::Member;
+pub use quorate_raft::Member;
 
 /// Why the membership was not changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -26,14 +26,14 @@ pub enum ReconfigureError {
 }
 
 pub struct Membership {
-    pub(in crate::node) replica: Arc<Replica>,
-    pub(in crate::node) availability: Arc<AvailabilityWatch>,
-    pub(in crate::node) links: Links,
-    pub(in crate::node) reconfigurer: Reconfigurer,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) availability: Arc<AvailabilityWatch>,
+    pub(crate) links: Links,
+    pub(crate) reconfigurer: Reconfigurer,
 }
 
 impl Membership {
-    /// Waits until this member's id is bound to its data directory; false if consensus stops before.
+    /// Waits until this member's id is bound to its data directory. Returns false if consensus stops first.
     pub async fn claimed(&self) -> bool {
         let me = self.replica.identity.member_id;
         let mut applied = self.replica.consensus.applied();
@@ -49,15 +49,20 @@ impl Membership {
         new_member_id(peer_urls, self.replica.clock.as_ref())
     }
 
-    /// Whether another member has been heard in the last seconds.
-    pub fn hears(&self, member: NodeId) -> bool {
+    /// Whether this member has had contact with `member` in the last few seconds.
+    pub fn is_connected(&self, member: NodeId) -> bool {
         let liveness = self.replica.consensus.peer_liveness();
         liveness.connected_for(member).is_some()
     }
 
-    /// The connection on which the leader takes relayed calls. Waits for an election, or for this member's own handover.
+    /// The connection for relaying calls to the leader. Waits if an election is in progress, or if this member is still
+    /// handing over leadership.
     pub async fn relay_channel(&self) -> Option<RelayChannel> {
-        let election = self.replica.consensus.timers().election;
+        // The link that loses entries would lose calls too, and leave their outcome unknown.
+        if self.availability.is_starved() {
+            return None;
+        }
+        let election = self.replica.consensus.election_duration();
         let mut leaders = self.replica.consensus.leader_watch();
         let channel = async {
             loop {
@@ -72,8 +77,7 @@ impl Membership {
 
     /// Changes the membership through the leader, and returns all members after the change.
     ///
-    /// # Errors
-    /// The rules forbid the change, or it timed out. After a timeout it may still take effect, so it is never retried.
+    /// After a timeout the change may still take effect, so it is never retried.
     pub async fn reconfigure(
         &self,
         change: Reconfiguration,
@@ -87,7 +91,7 @@ impl Membership {
                 LeaderHint::Unknown => Attempt::NotTaken,
                 LeaderHint::Me => {
                     let here = &self.reconfigurer;
-                    here.carry_out(change.clone(), vetted, deadline).await
+                    here.execute(change.clone(), vetted, deadline).await
                 }
                 LeaderHint::Other(leader, member) => {
                     let request = peer::ChangeMembersRequest {
@@ -105,7 +109,8 @@ impl Membership {
                         // A removed member receives no more entries.
                         return Ok(members);
                     }
-                    // The client should see its change in this member's list. It has succeeded even if this times out.
+                    // Wait until the change is applied here, so that the client sees it in this member's member list.
+                    // The change has succeeded even if this wait times out.
                     let mut applied = self.replica.consensus.applied();
                     let here = applied.wait_for(|applied| *applied >= at.index);
                     timeout_at(deadline, here).await.ok();
@@ -136,8 +141,8 @@ impl Membership {
         let mut client = links.control;
         match timeout_at(deadline, client.change_members(request)).await {
             Ok(Ok(answer)) => attempt_from_wire(answer.into_inner().answer),
-            Ok(Err(status)) if crate::raft::was_never_sent(&status) => Attempt::NotTaken,
-            // The peer looked at the introduction only.
+            Ok(Err(status)) if quorate_raft::was_never_sent(&status) => Attempt::NotTaken,
+            // The peer rejected the call before reading the request.
             Ok(Err(status)) if status.code() == tonic::Code::FailedPrecondition => {
                 Attempt::NotTaken
             }

@@ -1,17 +1,17 @@
-//! Giving up leadership in an orderly way.
+//! Graceful leadership transfer.
 
-use crate::raft::{Consensus, LeaderHint, PeerLiveness, Role, Status};
-use crate::types::{HexId, NodeId};
+use quorate_base::types::{HexId, NodeId};
+use quorate_raft::{Consensus, LeaderHint, PeerLiveness, Role, Status};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// The longest wait for a successor, however long an election may take.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// A leader asks the most advanced voter to take over, and waits two election timeouts for it at
-/// most. openraft's transfer may fail without a word, so it asks again and again.
-pub(in crate::node) async fn hand_over(consensus: &Consensus) {
-    let time_limit = (consensus.timers().election * 2).min(WAIT_MAX);
+/// If this member leads, asks the most up-to-date voter to take over, and waits at most two election timeouts. The
+/// request is repeated, because openraft's transfer can fail silently.
+pub(crate) async fn hand_over(consensus: &Consensus) {
+    let time_limit = (consensus.election_duration() * 2).min(WAIT_MAX);
     let until = Instant::now() + time_limit;
     let mut leaders = consensus.leader_watch();
     let mut asked = false;
@@ -19,17 +19,17 @@ pub(in crate::node) async fn hand_over(consensus: &Consensus) {
         let status = consensus.status();
         if status.role != Role::Leader || matches!(leaders.hint(), LeaderHint::Other(..)) {
             if asked && matches!(leaders.hint(), LeaderHint::Unknown) {
-                // An election is going on: wait for its outcome.
+                // An election is in progress, so wait for its outcome.
                 leaders.changed(time_limit / 10).await;
                 continue;
             }
             return;
         }
-        let Some(to) = successor(&status, consensus.peer_liveness()) else {
+        let Some(to) = successor(&status, consensus.peer_liveness(), |_| true) else {
             return;
         };
         if !std::mem::replace(&mut asked, true) {
-            tracing::info!(to = %HexId(to), "handing over leadership");
+            tracing::info!(to = %HexId(to), name = consensus.name_of(to), "handing over leadership");
         }
         if let Err(error) = consensus.transfer_leadership(to).await {
             tracing::warn!(%error, "cannot hand over leadership");
@@ -40,18 +40,23 @@ pub(in crate::node) async fn hand_over(consensus: &Consensus) {
     tracing::warn!("leadership handover timed out");
 }
 
-/// The voter, other than this leader, whose log is the most advanced; of those that answer and have room on their
-/// disks, if there are any.
-pub(in crate::node) fn successor(status: &Status, liveness: &PeerLiveness) -> Option<NodeId> {
+/// The eligible voter, other than this leader, with the most up-to-date log. Voters that respond and have disk space
+/// are preferred.
+pub(crate) fn successor(
+    status: &Status,
+    liveness: &PeerLiveness,
+    is_eligible: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
     status
         .matched
         .iter()
         .filter(|(node, at)| {
             at.is_some() && Some(**node) != leader_itself(status) && status.voters.contains(node)
         })
+        .filter(|(node, _)| is_eligible(**node))
         .max_by_key(|(node, at)| {
-            let answers = liveness.answers(**node);
-            (answers && liveness.has_room(**node), answers, **at)
+            let answers = liveness.is_responding(**node);
+            (answers && liveness.has_disk_space(**node), answers, **at)
         })
         .map(|(node, _)| *node)
 }

@@ -1,7 +1,7 @@
 //! Member ids, derived the way etcd derives them.
 
-use crate::env::Clock;
-use crate::types::NodeId;
+use quorate_base::env::Clock;
+use quorate_base::types::NodeId;
 use sha1::{Digest, Sha1};
 
 /// The id of a member that is added to a running cluster: a hash of its sorted peer URLs and the time.

@@ -1,16 +1,16 @@
-//! Who is in the cluster, and who leads it.
+//! Membership changes and leadership transfer.
 //!
-//! A change may be asked of any member. It goes to the leader, where the [`reconfigurer`] carries out
-//! one at a time, each as one log entry, if the [`rules`] allow it.
+//! Any member accepts a change and sends it to the leader. There the [`reconfigurer`] checks the [`rules`] and executes
+//! one change at a time, each as one log entry.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
 //! | [`member_id`] | the id of a new member |
 //! | [`rules`] | which changes are allowed |
-//! | [`mod@hand_over`] | a leader that stops gives leadership to the most advanced voter |
+//! | [`mod@hand_over`] | a stopping leader transfers leadership to the most up-to-date voter |
 //! | [`reconfigurer`] | the leader's side of a change |
 //! | [`pod_join`] | admits a pod of a StatefulSet |
-//! | [`peer_calls`] | both on the peer port |
+//! | [`peer_calls`] | serves changes and pod admission on the peer port |
 //! | [`api`] [`move_leader`] | [`Membership`]: changes that clients request |
 
 mod api;
@@ -25,7 +25,7 @@ mod rules;
 pub use api::{Member, Membership, ReconfigureError};
 pub use member_id::first_eight;
 pub use move_leader::MoveFailure;
-pub use pod_join::proof;
+pub use pod_join::{has_outdated_urls, proof};
 pub use reconfigurer::Reconfigurer;
 pub use rules::{Reconfiguration, Refused, Rules};
 

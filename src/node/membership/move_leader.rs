@@ -1,9 +1,9 @@
-//! Leadership moved to a member that a client named.
+//! Transfers leadership to a member that a client chose.
 
 use super::api::Membership;
-use crate::proto::peer;
-use crate::raft::{LeaderHint, MemberNode};
-use crate::types::{HexId, NodeId};
+use quorate_base::types::{HexId, NodeId};
+use quorate_proto::peer;
+use quorate_raft::{LeaderHint, MemberNode};
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 pub enum MoveFailure {
     #[error("not leader")]
     NotLeader,
-    /// No voter of this cluster.
+    /// The target is not a voter of this cluster.
     #[error("bad leader transferee")]
     BadTransferee,
     #[error("request timed out, leader transfer took too long")]
@@ -20,10 +20,10 @@ pub enum MoveFailure {
 }
 
 impl Membership {
-    /// Hands leadership to a voter and waits until it leads. To this member itself: nothing to do.
+    /// Transfers leadership to a voter and waits until it leads. Does nothing if `to` is this member.
     ///
-    /// A voter that does not answer is not asked to take over: the cluster would be without a leader
-    /// until the next election.
+    /// A voter that does not respond is not asked to take over, because the cluster would have no leader until the next
+    /// election.
     pub async fn move_leader(&self, to: NodeId, deadline: Instant) -> Result<(), MoveFailure> {
         let consensus = &self.replica.consensus;
         let me = self.replica.identity.member_id;
@@ -37,7 +37,7 @@ impl Membership {
         if to == me {
             return Ok(());
         }
-        let time_limit = consensus.timers().election;
+        let time_limit = consensus.election_duration();
         let mut leaders = consensus.leader_watch();
         let mut asked: Option<Instant> = None;
         loop {
@@ -45,11 +45,11 @@ impl Membership {
                 LeaderHint::Other(leader, _) if leader == to => return Ok(()),
                 // Another member was elected meanwhile.
                 LeaderHint::Other(..) => return Err(MoveFailure::TookTooLong),
-                // openraft may fail to hand over without a word, so it is asked again.
+                // openraft's transfer can fail silently, so repeat the request.
                 LeaderHint::Me if asked.is_none_or(|at| at.elapsed() >= time_limit) => {
                     asked = Some(Instant::now());
                     if self.answers(to, &member, time_limit).await {
-                        tracing::info!(to = %HexId(to), "moving leadership");
+                        tracing::info!(to = %HexId(to), name = consensus.name_of(to), "moving leadership");
                         if let Err(error) = consensus.transfer_leadership(to).await {
                             tracing::warn!(%error, "cannot move leadership");
                             return Err(MoveFailure::TookTooLong);

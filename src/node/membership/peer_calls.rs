@@ -3,19 +3,19 @@
 use super::pod_join::{self, PodAdmission};
 use super::reconfigurer::{Attempt, Reconfigurer};
 use super::rules::{Reconfiguration, Refused};
-use crate::proto::peer;
-use crate::proto::peer::change_members_request::Change as WireChange;
-use crate::proto::peer::change_members_response::Answer;
-use crate::proto::peer::change_refused::Reason;
-use crate::raft::{MembershipHandler, Pins, position_from_proto, position_to_proto};
 use futures_util::future::BoxFuture;
+use quorate_proto::peer;
+use quorate_proto::peer::change_members_request::Change as WireChange;
+use quorate_proto::peer::change_members_response::Answer;
+use quorate_proto::peer::change_refused::Reason;
+use quorate_raft::{MembershipHandler, Pins, position_from_proto, position_to_proto};
 use std::time::Duration;
 use tokio::time::Instant;
 
-pub(in crate::node) struct PeerCalls {
-    pub(in crate::node) reconfigurer: Reconfigurer,
+pub(crate) struct PeerCalls {
+    pub(crate) reconfigurer: Reconfigurer,
     /// `None` unless the cluster follows a StatefulSet.
-    pub(in crate::node) pods: Option<PodAdmission>,
+    pub(crate) pods: Option<PodAdmission>,
 }
 
 impl MembershipHandler for PeerCalls {
@@ -27,7 +27,7 @@ impl MembershipHandler for PeerCalls {
             let deadline = Instant::now() + Duration::from_millis(request.timeout_ms.into());
             let leader = &self.reconfigurer;
             let attempt = match from_wire(request.change) {
-                Some(change) => leader.carry_out(change, request.vetted, deadline).await,
+                Some(change) => leader.execute(change, request.vetted, deadline).await,
                 None => Attempt::NotTaken,
             };
             peer::ChangeMembersResponse {

@@ -1,46 +1,50 @@
 //! Admits a pod that has no data and that its StatefulSet wants in the cluster.
 //!
-//! The pod has already asked Kubernetes whether it is wanted. The leader looks up which member has the pod's peer URLs: none,
-//! the pod itself, or a member with a different data directory. That member has lost its volume. An id must never vote from two
-//! directories, so the member is removed and the pod gets a new id, but only once it is silent and the others can do without it.
+//! The pod has already checked with Kubernetes that it belongs in the cluster. The leader looks up which member has the
+//! pod's peer URLs: none, the pod itself, or a member with a different data directory. In the last case, that member
+//! has lost its volume. An ID must never vote from two directories, so the old member is removed and the pod gets a new
+//! ID. This happens only once the old member has stopped responding and a majority is healthy without it.
 //!
-//! **Authorization.** If the peer port requires certificates, a peer certificate is enough. Otherwise the pod sends an HMAC
-//! to prove that it knows root's password, which all pods are started with. With neither, any process that reaches the peer
-//! port can act as a member anyway.
+//! **Authorization.** If the peer port requires certificates, a peer certificate is enough. Otherwise the pod sends an
+//! HMAC to prove that it knows root's password, which all pods are started with. With neither, any process that reaches
+//! the peer port can act as a member anyway.
 
 use super::member_id::new_member_id;
 use super::reconfigurer::{Attempt, Reconfigurer};
 use super::rules::Reconfiguration;
-use crate::config::{Config, Secret, check_peer_urls};
-use crate::env::Clock;
-use crate::env::network::without_security;
-use crate::proto::peer;
-use crate::raft::Pins;
-use crate::types::{HexId, NodeId};
 use aws_lc_rs::hmac;
 use parking_lot::Mutex;
+use quorate_base::config::{Config, Secret, StatefulSet, check_peer_urls};
+use quorate_base::env::Clock;
+use quorate_base::env::network::without_security;
+use quorate_base::types::{HexId, NodeId};
+use quorate_proto::peer;
+use quorate_raft::Pins;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
-/// How long a member must have been silent to be replaced. A connection may break for a moment.
+/// How long a member must have been silent before it is replaced. A brief disconnection must not count.
 const SILENCE_MIN: Duration = Duration::from_secs(5);
-/// A pod asks every second or two. Nobody has looked whether the member was there during a longer pause.
+/// A pod asks for admission every second or two. After a longer gap between requests, the old member's silence timer
+/// restarts, because it could have been connected in between.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// Election timeouts after which a membership change is abandoned. The pod then asks again.
 const CHANGE_ELECTIONS_MAX: u32 = 4;
 
-pub(in crate::node) struct PodAdmission {
+pub(crate) struct PodAdmission {
     key: Option<hmac::Key>,
     clock: Arc<dyn Clock>,
-    /// Members that pods want to replace: since when they have been silent, and when that was asked last.
+    set: StatefulSet,
+    advertised: Vec<String>,
+    /// For each member that a pod wants to replace: when its silence began, and when that was last checked.
     silent: Mutex<HashMap<NodeId, (Instant, Instant)>>,
 }
 
-/// Says of a pod with these peer URLs that it knows the password.
+/// The HMAC that proves that the pod with these peer URLs knows the password.
 pub fn proof(password: &Secret, peer_urls: &[String]) -> Vec<u8> {
-    hmac::sign(&key(password), &proved(peer_urls))
+    hmac::sign(&key(password), &proof_message(peer_urls))
         .as_ref()
         .to_vec()
 }
@@ -49,14 +53,22 @@ fn key(password: &Secret) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, password.0.as_bytes())
 }
 
-fn proved(peer_urls: &[String]) -> Vec<u8> {
+fn proof_message(peer_urls: &[String]) -> Vec<u8> {
     format!("a pod of this cluster, at {}", peer_urls.join(",")).into_bytes()
 }
 
+/// Whether a pod is registered under its own name, but with another scheme, domain or port than it now advertises. A
+/// URL that an operator has pointed elsewhere, for example at a proxy, doesn't count.
+pub fn has_outdated_urls(set: &StatefulSet, advertised: &[String], registered: &[String]) -> bool {
+    let own_host = format!("://{}-{}.", set.name, set.ordinal);
+    let is_outdated = |url: &String| url.contains(&own_host) && !advertised.contains(url);
+    registered.iter().all(is_outdated)
+}
+
 impl PodAdmission {
-    /// `None`: the cluster follows no StatefulSet.
-    pub(in crate::node) fn of(config: &Config, clock: Arc<dyn Clock>) -> Option<Self> {
-        config.stateful_set.as_ref()?;
+    /// Returns `None` unless the cluster follows a StatefulSet.
+    pub(crate) fn of(config: &Config, clock: Arc<dyn Clock>) -> Option<Self> {
+        let set = config.stateful_set.clone()?;
         let is_secure = |address: &String| without_security(address).is_some();
         let tls = &config.peer_tls;
         let wants_certificates = config.listen_peer.iter().all(is_secure)
@@ -68,17 +80,19 @@ impl PodAdmission {
         Some(Self {
             key: password.map(key),
             clock,
+            set,
+            advertised: config.advertise_peer_urls.clone(),
             silent: Mutex::default(),
         })
     }
 
     fn authorizes(&self, request: &peer::AdmitRequest) -> bool {
-        let proved = proved(&request.peer_urls);
+        let message = proof_message(&request.peer_urls);
         let key = self.key.as_ref();
-        key.is_none_or(|key| hmac::verify(key, &proved, &request.proof).is_ok())
+        key.is_none_or(|key| hmac::verify(key, &message, &request.proof).is_ok())
     }
 
-    /// For how long a member has been silent, as far as that was asked before.
+    /// How long a member has been silent, as observed by successive calls of this method.
     fn silence_of(&self, member: NodeId, is_connected: bool) -> Duration {
         let mut silent = self.silent.lock();
         if is_connected {
@@ -95,26 +109,26 @@ impl PodAdmission {
     }
 }
 
-/// The member at the peer URLs of a pod.
+/// The existing member that has the pod's peer URLs.
 struct Holder {
     id: NodeId,
-    /// The data directory that its id belongs to, if it has ever been there.
+    /// The data directory that its id is bound to, or `None` if it has never connected.
     incarnation: Option<u64>,
     silence: Duration,
 }
 
-/// What is done about a pod that asks.
+/// The response to a pod's request for admission.
 #[derive(Debug, PartialEq, Eq)]
 enum Decision {
     Add,
-    /// It has its place: somebody has added it, or an earlier answer was lost.
+    /// The pod is already a member: it was added by hand, or an earlier response was lost.
     IsMember(NodeId),
-    /// The member that was there goes.
+    /// The existing member must be removed first.
     Replace(NodeId),
     Wait(String),
 }
 
-/// `incarnation`: of the pod's data directory; 0 if it has none.
+/// `incarnation` identifies the pod's data directory, and is 0 if it has none.
 fn decide(incarnation: u64, holder: Option<&Holder>, has_healthy_majority: bool) -> Decision {
     let Some(holder) = holder else {
         return Decision::Add;
@@ -142,8 +156,8 @@ pub(super) async fn admit(
     request: peer::AdmitRequest,
     pins: Pins,
 ) -> Result<NodeId, String> {
-    let deadline = Instant::now() + leader.consensus.timers().election * CHANGE_ELECTIONS_MAX;
-    if timeout_at(deadline, leader.leads_and_knows()).await != Ok(true) {
+    let deadline = Instant::now() + leader.consensus.election_duration() * CHANGE_ELECTIONS_MAX;
+    if timeout_at(deadline, leader.leads_and_is_current()).await != Ok(true) {
         return Err(String::new());
     }
     let pods =
@@ -157,6 +171,12 @@ pub(super) async fn admit(
     }
     let peer_urls = check_peer_urls(&request.peer_urls).ok_or("invalid peer URLs")?;
     let members = leader.consensus.members();
+    // The only member is about to register its new URLs. A pod that joined before that would dial the old ones.
+    if let [only] = members.as_slice()
+        && has_outdated_urls(&pods.set, &pods.advertised, &only.peer_urls)
+    {
+        return Err("the leader has not registered its new peer URL yet".to_owned());
+    }
     let holder = members
         .iter()
         .find(|member| member.peer_urls.iter().any(|url| peer_urls.contains(url)));
@@ -169,7 +189,7 @@ pub(super) async fn admit(
             member.id == leader.me || liveness.connected_for(member.id).is_some(),
         ),
     });
-    let change = async |change| outcome(&leader.carry_out(change, false, deadline).await);
+    let change = async |change| outcome(&leader.execute(change, false, deadline).await);
     let is_healthy = leader.has_healthy_majority();
     match decide(request.incarnation, holder.as_ref(), is_healthy) {
         Decision::IsMember(member) => Ok(member),
@@ -211,11 +231,11 @@ fn outcome(attempt: &Attempt) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::{StatefulSet, TlsSettings};
-    use crate::env::clock::SystemClock;
+    use quorate_base::config::TlsSettings;
+    use quorate_base::env::clock::SystemClock;
 
     #[test]
-    fn a_place_is_new_or_its_own_or_that_of_a_silent_member_that_the_others_can_spare() {
+    fn member_that_lost_its_volume_is_replaced_only_if_silent_and_not_needed() {
         let long = SILENCE_MIN;
         let short = SILENCE_MIN / 2;
         let decide = |incarnation, known, silence, is_healthy| {
@@ -227,9 +247,9 @@ mod tests {
             decide(incarnation, Some(&holder), is_healthy)
         };
         assert_eq!(super::decide(0, None, false), Decision::Add);
-        // Added, and never there yet.
+        // The member was added, but has never connected.
         assert_eq!(decide(0, None, short, false), Decision::IsMember(7));
-        // It was there, and its start was cut off.
+        // The pod connected before, but its startup was interrupted.
         assert_eq!(decide(5, Some(5), short, false), Decision::IsMember(7));
         for incarnation in [0, 5] {
             assert_eq!(
@@ -259,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_opens_the_door_else_the_password_and_where_there_is_neither_it_is_open() {
+    fn pod_admission_needs_a_peer_certificate_or_the_configured_root_password() {
         let peer_urls = vec!["http://e-1.e:2380".to_owned()];
         let request = |proof| peer::AdmitRequest {
             peer_urls: peer_urls.clone(),
@@ -267,7 +287,7 @@ mod tests {
             proof,
         };
         let with = |password: &str| request(proof(&Secret(password.to_owned()), &peer_urls).into());
-        let opens = |config: &Config, request| {
+        let is_authorized = |config: &Config, request| {
             let pods = PodAdmission::of(config, Arc::new(SystemClock)).unwrap();
             pods.authorizes(&request)
         };
@@ -276,21 +296,21 @@ mod tests {
             ..TlsSettings::default()
         };
         let guarded = config(Some("s3cret"), TlsSettings::default(), "0.0.0.0:2380");
-        assert!(opens(&guarded, with("s3cret")));
-        assert!(!opens(&guarded, with("guess")));
-        assert!(!opens(&guarded, request(Vec::new().into())));
+        assert!(is_authorized(&guarded, with("s3cret")));
+        assert!(!is_authorized(&guarded, with("guess")));
+        assert!(!is_authorized(&guarded, request(Vec::new().into())));
         let elsewhere = peer::AdmitRequest {
             peer_urls: vec!["http://e-2.e:2380".to_owned()],
             ..with("s3cret")
         };
-        assert!(!opens(&guarded, elsewhere));
-        // A port that takes both asks nobody for a certificate.
+        assert!(!is_authorized(&guarded, elsewhere));
+        // A port that also accepts plain connections cannot require certificates.
         let half = config(Some("s3cret"), certified(), "0.0.0.0:2380");
-        assert!(!opens(&half, request(Vec::new().into())));
+        assert!(!is_authorized(&half, request(Vec::new().into())));
         let whole = config(Some("s3cret"), certified(), "tls://0.0.0.0:2380");
-        assert!(opens(&whole, request(Vec::new().into())));
+        assert!(is_authorized(&whole, request(Vec::new().into())));
         let open = config(None, TlsSettings::default(), "0.0.0.0:2380");
-        assert!(opens(&open, request(Vec::new().into())));
+        assert!(is_authorized(&open, request(Vec::new().into())));
         assert!(PodAdmission::of(&Config::default(), Arc::new(SystemClock)).is_none());
     }
 }

@@ -1,38 +1,39 @@
-//! The leader's side of a change of the membership: one at a time, by the rules, one log entry each.
-//! And what a leader does by itself: give added voters their vote when they have caught up.
+//! The leader's side of a membership change. Changes are checked against the rules and run one at a time, each as one
+//! log entry. The leader also promotes added voters once they have caught up.
 
 use super::hand_over::hand_over;
 use super::rules::{Reconfiguration, Refused, Rules, Situation};
-use crate::raft::{ChangeFailure, Consensus, Member, MemberNode, MembershipChange, Role, Status};
-use crate::types::{HexId, NodeId, Position};
+use quorate_base::types::{HexId, NodeId, Position};
+use quorate_raft::{ChangeFailure, Consensus, Member, MemberNode, MembershipChange, Role, Status};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout_at};
 
-/// How often a leader looks whether an added voter has caught up.
+/// How often the leader checks whether an added voter has caught up.
 const TICK: Duration = Duration::from_millis(100);
-/// A member that lacks no more entries than this has caught up: a moment's worth, so that the
-/// cluster does not wait for it if it needs its vote at once.
+/// A member counts as caught up if it lacks at most this many entries. They take only a moment to send, so the cluster
+/// doesn't stall if it needs the new vote immediately.
 const CAUGHT_UP_ENTRIES: u64 = 1000;
-/// Longest that a leader waits for the entry that gives a member its vote; it looks again then.
+/// How long the leader waits for a promotion to commit before it checks again.
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What became of a change.
+/// The outcome of a change.
 #[derive(Debug)]
 pub(super) enum Attempt {
-    /// All members after it, and its entry.
+    /// All members after the change, and the position of its log entry.
     Changed(Vec<Member>, Position),
     Refused(Refused),
-    /// Certainly not carried out: this member does not lead.
+    /// Not executed, for example because this member is not the leader. Safe to retry.
     NotTaken,
-    /// The same; and it leads no more because the change, which is in order, removes it.
+    /// Not executed. The change is valid but removes this member, so it handed over leadership for its successor to
+    /// execute it.
     HandedOver,
-    /// It may or may not be carried out.
+    /// The change may or may not take effect.
     Unknown,
 }
 
-/// Every member has one, but it only acts on the leader. Cheap to clone.
+/// Executes membership changes. Every member has one, but only the leader's does anything. Cheap to clone.
 #[derive(Clone)]
 pub struct Reconfigurer {
     pub(super) consensus: Consensus,
@@ -42,7 +43,7 @@ pub struct Reconfigurer {
 }
 
 impl Reconfigurer {
-    pub(in crate::node) fn new(consensus: Consensus, me: NodeId, rules: Rules) -> Self {
+    pub(crate) fn new(consensus: Consensus, me: NodeId, rules: Rules) -> Self {
         Self {
             consensus,
             me,
@@ -51,8 +52,8 @@ impl Reconfigurer {
         }
     }
 
-    /// Carries out a change, if this member leads and the rules allow it.
-    pub(super) async fn carry_out(
+    /// Executes a change, if this member leads and the rules allow it.
+    pub(super) async fn execute(
         &self,
         change: Reconfiguration,
         vetted: bool,
@@ -61,10 +62,10 @@ impl Reconfigurer {
         let Ok(_turn) = timeout_at(deadline, self.one_at_a_time.lock()).await else {
             return Attempt::NotTaken;
         };
-        if timeout_at(deadline, self.leads_and_knows()).await != Ok(true) {
+        if timeout_at(deadline, self.leads_and_is_current()).await != Ok(true) {
             return Attempt::NotTaken;
         }
-        let seen = self.consensus.in_force();
+        let seen = self.consensus.effective_membership();
         if let Err(refused) = self.check(&change, vetted) {
             return Attempt::Refused(refused);
         }
@@ -72,14 +73,17 @@ impl Reconfigurer {
             hand_over(&self.consensus).await;
             return Attempt::HandedOver;
         }
-        let what = in_raft(&change, &seen.membership);
+        let what = to_raft_change(&change, &seen.membership);
+        let (verb, id, peer_urls) = describe(&change);
+        // After a removal, the name is no longer known.
+        let name = Some(self.consensus.name_of(id)).filter(|name| !name.is_empty());
         let changed = self.consensus.change_membership(seen, what);
         match timeout_at(deadline, changed).await {
             Ok(Ok(at)) => {
-                tracing::info!(?change, "membership changed");
+                tracing::info!(change = verb, member = %HexId(id), name, peer_urls, "membership changed");
                 Attempt::Changed(self.consensus.members(), at)
             }
-            Ok(Err(ChangeFailure::NotTaken)) => Attempt::NotTaken,
+            Ok(Err(ChangeFailure::Rejected)) => Attempt::NotTaken,
             Ok(Err(ChangeFailure::Unknown)) | Err(_) => Attempt::Unknown,
         }
     }
@@ -103,8 +107,8 @@ impl Reconfigurer {
         })
     }
 
-    /// Whether this member leads, says a quorum, and has applied everything that was acknowledged.
-    pub(super) async fn leads_and_knows(&self) -> bool {
+    /// Confirms with a quorum that this member leads, then waits until it has applied everything that was acknowledged.
+    pub(super) async fn leads_and_is_current(&self) -> bool {
         let Ok(position) = self.consensus.read_index().await else {
             return false;
         };
@@ -113,8 +117,8 @@ impl Reconfigurer {
         reached.await.is_ok()
     }
 
-    /// Runs until it is dropped: on a leader, gives added voters their vote when they are ready.
-    pub(in crate::node) async fn promote_when_ready(self) {
+    /// Runs until it is dropped. While this member leads, it promotes added voters that are ready.
+    pub(crate) async fn promote_when_ready(self) {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -127,7 +131,7 @@ impl Reconfigurer {
                 continue;
             };
             let _turn = self.one_at_a_time.lock().await;
-            let seen = self.consensus.in_force();
+            let seen = self.consensus.effective_membership();
             // An earlier change may have removed it.
             if seen.membership.get_node(&node).is_none() {
                 continue;
@@ -137,12 +141,13 @@ impl Reconfigurer {
                 .change_membership(seen, MembershipChange::Promote(node));
             let until = Instant::now() + PROMOTION_TIMEOUT;
             if let Ok(Ok(at)) = timeout_at(until, promoted).await {
-                tracing::info!(member = %HexId(node), %at, "new member has caught up and is now a voter");
+                let name = self.consensus.name_of(node);
+                tracing::info!(member = %HexId(node), name, %at, "new member has caught up and is now a voter");
             }
         }
     }
 
-    /// An added voter that is there, is the one that claimed the id, and has caught up.
+    /// Finds an added voter that has claimed its id, responds, and has caught up.
     fn ready_to_vote(&self, status: &Status) -> Option<NodeId> {
         let last = status.last_log_index.unwrap_or(0);
         let roster = self.consensus.store().load().members();
@@ -150,7 +155,7 @@ impl Reconfigurer {
             let matched = status.matched.get(&node).copied().flatten();
             let lacks = matched.map(|at| last.saturating_sub(at.index));
             roster.claim(node).is_some()
-                && self.consensus.peer_liveness().answers(node)
+                && self.consensus.peer_liveness().is_responding(node)
                 && lacks.is_some_and(|entries| entries <= CAUGHT_UP_ENTRIES)
         };
         let mut waiting = status
@@ -161,15 +166,32 @@ impl Reconfigurer {
     }
 }
 
-/// etcd's measure: nine tenths of the leader's log.
+/// etcd's criterion: the member has at least 90% of the leader's log.
 fn is_ready(status: &Status, node: NodeId) -> bool {
     let matched = status.matched.get(&node).copied().flatten();
     let matched = matched.map_or(0, |at| u128::from(at.index));
     matched * 10 >= u128::from(status.last_log_index.unwrap_or(0)) * 9
 }
 
-/// A change in the words of Raft.
-fn in_raft(change: &Reconfiguration, now: &crate::raft::Membership) -> MembershipChange {
+/// A change's fields in the log: its kind, its member, and the new peer URLs, if any.
+fn describe(change: &Reconfiguration) -> (&'static str, NodeId, Option<String>) {
+    match change {
+        Reconfiguration::Add {
+            id,
+            peer_urls,
+            is_learner,
+        } => {
+            let verb = if *is_learner { "add-learner" } else { "add" };
+            (verb, *id, Some(peer_urls.join(",")))
+        }
+        Reconfiguration::Remove { id } => ("remove", *id, None),
+        Reconfiguration::Update { id, peer_urls } => ("update", *id, Some(peer_urls.join(","))),
+        Reconfiguration::Promote { id } => ("promote", *id, None),
+    }
+}
+
+/// Translates a client's change into Raft's.
+fn to_raft_change(change: &Reconfiguration, now: &quorate_raft::Membership) -> MembershipChange {
     match change {
         Reconfiguration::Add {
             id,

@@ -1,21 +1,21 @@
-//! Which changes of the membership are allowed: etcd's rules, in etcd's order.
+//! Validates membership changes by etcd's rules, in etcd's order.
 //!
-//! First what `--strict-reconfig-check` asks (a change must not cost the quorum), then whether the
-//! change makes sense at all. A member counts as *started* once it has published its name, and as
-//! *connected* from its first answer to the leader until its connection is lost ([`crate::raft::PeerLiveness`]); the
-//! time before the leader was elected counts.
+//! The checks of `--strict-reconfig-check` come first: a change must not cost the cluster its quorum. The checks that
+//! the change is valid at all follow. A member counts as *started* once it has published its name. It counts as
+//! *connected* from its first response until its connection is lost ([`quorate_raft::PeerLiveness`]), including the
+//! time before the leader was elected.
 
-use crate::raft::Member;
-use crate::types::NodeId;
+use quorate_base::types::NodeId;
+use quorate_raft::Member;
 use std::time::Duration;
 
-/// A member must have been connected for so long to count as healthy.
+/// A member counts as healthy once it has been connected for this long.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
 /// A change that a client asks for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reconfiguration {
-    /// The id is new; the URLs are checked.
+    /// The caller has generated the id and validated the URLs.
     Add {
         id: NodeId,
         peer_urls: Vec<String>,
@@ -33,7 +33,7 @@ pub enum Reconfiguration {
     },
 }
 
-/// Why a change is refused; nothing was changed.
+/// Why a change was rejected. The membership is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     #[error("member not found")]
@@ -54,7 +54,7 @@ pub enum Refused {
     Unhealthy,
 }
 
-/// What an operator may choose.
+/// The rules that flags can configure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rules {
     /// `--strict-reconfig-check`
@@ -70,12 +70,13 @@ pub(super) struct Situation<'a> {
     pub me: NodeId,
     /// How long a member has been connected; `None` if it is not.
     pub connected_for: &'a dyn Fn(NodeId) -> Option<Duration>,
-    /// Whether a learner's log agrees with nine tenths of the leader's.
+    /// Whether a learner has at least 90% of the leader's log.
     pub is_ready: &'a dyn Fn(NodeId) -> bool,
 }
 
 impl Rules {
-    /// `vetted`: a former leader, which knew who is connected, has checked that already.
+    /// Checks a change against the rules. `vetted` skips the health check for a removal, because the previous leader,
+    /// which knew which members were connected, has already done that check.
     pub(super) fn check(
         self,
         change: &Reconfiguration,
@@ -106,7 +107,7 @@ impl Rules {
                     now.may_remove(*id, vetted)?;
                 }
                 let member = now.member(*id).ok_or(Refused::NotFound)?;
-                // No voter would be left, whatever the flags say.
+                // The last voter can never be removed, regardless of the flags.
                 if !member.is_learner && now.voters().count() == 1 {
                     return Err(Refused::NotEnoughStarted);
                 }
@@ -154,7 +155,7 @@ impl Situation<'_> {
         started.count()
     }
 
-    /// Voters that have been connected long enough, this leader among them.
+    /// The number of voters that have been connected long enough, including this leader.
     fn healthy(&self) -> usize {
         let is_healthy = |member: &&Member| {
             let connected = (self.connected_for)(member.id);
@@ -169,7 +170,7 @@ impl Situation<'_> {
 
     fn may_add(&self, is_learner: bool) -> Result<(), Refused> {
         let voters = self.voters().count();
-        // One member may always grow to two: so a cluster is restored.
+        // A single member can always add a second, because that is how a cluster is restored.
         if voters == 1 && self.started() == 1 {
             return Ok(());
         }
@@ -215,7 +216,7 @@ impl Situation<'_> {
 
 #[cfg(test)]
 mod tests {
-    //! etcd's tables, by the number of members and how many of them are there.
+    //! etcd's test tables, by the number of members and how many of them are started or connected.
 
     use super::*;
 
@@ -249,12 +250,12 @@ mod tests {
         }
     }
 
-    /// Members 1.. of which the first so many have started.
+    /// Members 1 to `count`, of which the first `started` have started.
     fn members(count: u64, started: u64) -> Vec<Member> {
         (1..=count).map(|id| member(id, id <= started)).collect()
     }
 
-    /// Member 1 leads; `connected` others answer, and have for a minute.
+    /// Member 1 leads, and the members in `connected` have been connected for a minute.
     fn check(
         rules: Rules,
         members: &[Member],
@@ -283,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_added_only_where_that_costs_no_quorum() {
+    fn member_add_is_rejected_if_it_would_lose_the_quorum() {
         assert_eq!(check(STRICT, &members(1, 1), &[], &add(8, false)), Ok(()));
         let refused = Err(Refused::NotEnoughStarted);
         assert_eq!(check(STRICT, &members(2, 1), &[2], &add(8, false)), refused);
@@ -312,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn a_contact_counts_after_five_seconds() {
+    fn member_is_healthy_after_five_seconds_of_connection() {
         let three = members(3, 3);
         let after = |seconds| {
             let situation = Situation {
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_removed_only_where_that_costs_no_quorum() {
+    fn member_remove_is_rejected_if_it_would_lose_the_quorum() {
         let refused = Err(Refused::NotEnoughStarted);
         assert_eq!(check(STRICT, &members(1, 1), &[], &remove(1)), refused);
         assert_eq!(check(LOOSE, &members(1, 1), &[], &remove(1)), refused);
@@ -337,7 +338,7 @@ mod tests {
         assert_eq!(
             check(STRICT, &members(3, 3), &[2], &remove(3)),
             Ok(()),
-            "it is down"
+            "a member that is down can be removed"
         );
         let unhealthy = Err(Refused::Unhealthy);
         assert_eq!(check(STRICT, &members(3, 3), &[2], &remove(2)), unhealthy);
@@ -353,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused_with_or_without_the_strict_check() {
+    fn invalid_changes_are_rejected_with_or_without_the_strict_check() {
         let mut four = members(3, 3);
         four.push(learner(4));
         for rules in [STRICT, LOOSE] {

@@ -1,31 +1,33 @@
-//! Alarms and the quota: which commands they refuse, and how an alarm is raised.
+//! Rejects commands because of alarms or the quota, and raises alarms.
 
 use super::proposer::Proposer;
-use crate::mvcc::{Alarm, AlarmKind, RequestError};
-use crate::node::NodeError;
-use crate::node::read::Reads;
-use crate::node::replica::Replica;
-use crate::state_machine::command::{AlarmChange, Command};
-use crate::state_machine::verdict::{self, Unread};
-use crate::state_machine::{Caller, Refusal, admission};
-use crate::types::HexId;
+use crate::NodeError;
+use crate::read::Reads;
+use crate::replica::Replica;
+use quorate_base::types::HexId;
+use quorate_store::mvcc::{Alarm, AlarmKind, RequestError};
+use quorate_store::state_machine::command::{AlarmChange, Command};
+use quorate_store::state_machine::verdict::{self, Unread};
+use quorate_store::state_machine::{Caller, Refusal, admission};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
 enum Objection {
-    /// The caller has no right to it, or an alarm is on.
+    /// The caller lacks permission, or an alarm is active.
     Refusal(Refusal),
-    /// It would not fit into the quota.
+    /// The command would exceed the quota.
     Quota,
 }
 
-pub(in crate::node) struct AlarmGuard {
+pub(crate) struct AlarmGuard {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     proposer: Proposer,
     /// Held while an alarm is being raised.
     raising: Mutex<()>,
+    quota_attempts: AtomicU64,
 }
 
 impl AlarmGuard {
@@ -35,12 +37,14 @@ impl AlarmGuard {
             reads,
             proposer,
             raising: Mutex::default(),
+            quota_attempts: AtomicU64::new(0),
         }
     }
 
-    /// Checks a command against the caller's rights, the alarms and the quota. A new permission, a cleared alarm or freed
-    /// space counts as soon as any member has acknowledged it, so this member catches up before it refuses. A full quota
-    /// raises the alarm. Rights are checked first, so an unauthorized caller cannot trigger that.
+    /// Checks a command against the caller's permissions, the alarms and the quota. A new permission, a cleared alarm
+    /// or freed space counts as soon as any member has acknowledged it, so this member catches up before it rejects the
+    /// command. Exceeding the quota raises the NOSPACE alarm. Permissions are checked first, so an unauthorized caller
+    /// cannot trigger that alarm.
     pub(super) async fn refused(
         &self,
         caller: &Caller,
@@ -50,14 +54,17 @@ impl AlarmGuard {
         if self.objection(caller, command).is_none() {
             return Ok(None);
         }
-        // Boxed, because this is rare and the task of every write would have room for it.
+        // Boxed, because this path is rare and would otherwise enlarge the future of every write.
         Box::pin(self.reads.barrier(deadline)).await?;
         Ok(match self.objection(caller, command) {
             None => None,
             Some(Objection::Refusal(refusal)) => Some(refusal),
             Some(Objection::Quota) => {
-                let raised = self.raise_no_space("storage quota exceeded", deadline);
-                if let Err(error) = Box::pin(raised).await {
+                self.quota_attempts.fetch_add(1, Ordering::Relaxed);
+                let raised = self.raise(self.own_no_space(), "storage quota exceeded", deadline);
+                let raised = Box::pin(raised).await;
+                self.quota_attempts.fetch_add(1, Ordering::Relaxed);
+                if let Err(error) = raised {
                     // The command is still refused. The next one tries again.
                     tracing::warn!(%error, "cannot raise NOSPACE alarm");
                 }
@@ -66,11 +73,12 @@ impl AlarmGuard {
         })
     }
 
-    /// The same check against the local state alone. Queued commands count towards the quota.
+    /// Checks permissions, alarms and the quota against the local state, without catching up. Queued commands count
+    /// towards the quota.
     fn objection(&self, caller: &Caller, command: &Command) -> Option<Objection> {
-        if self.replica.is_guarded()
+        if self.replica.is_auth_enabled()
             && let Err(RequestError::Refused(refusal)) =
-                verdict::judge(&self.replica.rights(), &Unread, caller, command)
+                verdict::judge(&self.replica.auth(), &Unread, caller, command)
         {
             return Some(Objection::Refusal(refusal));
         }
@@ -84,21 +92,37 @@ impl AlarmGuard {
         (cost > 0 && in_use() + waiting + cost >= quota).then_some(Objection::Quota)
     }
 
-    /// Raises NOSPACE for this member.
-    pub(in crate::node) async fn raise_no_space(
+    /// This member's NOSPACE alarm. Both a full quota and a full disk raise it.
+    pub(crate) fn own_no_space(&self) -> Alarm {
+        Alarm {
+            kind: AlarmKind::NoSpace,
+            member: self.replica.identity.member_id,
+        }
+    }
+
+    /// A counter that increases whenever an attempt to raise the quota's NOSPACE alarm starts or ends.
+    pub(crate) fn quota_attempts(&self) -> u64 {
+        self.quota_attempts.load(Ordering::Relaxed)
+    }
+
+    /// Clears this member's NOSPACE alarm, even if its own state is too old to show it.
+    pub(crate) async fn clear_no_space(
         &self,
         why: &'static str,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        let alarm = Alarm {
-            kind: AlarmKind::NoSpace,
-            member: self.replica.identity.member_id,
-        };
-        self.raise(alarm, why, deadline).await
+        let alarm = self.own_no_space();
+        let command = Command::Alarm(AlarmChange { alarm, on: false });
+        let caller = self.replica.internal_caller();
+        let reply = self.proposer.propose(caller, command, deadline).await?;
+        reply.result?;
+        let name = self.replica.consensus.name_of(alarm.member);
+        tracing::info!(member = %HexId(alarm.member), name, why, "alarm NOSPACE cleared");
+        Ok(())
     }
 
-    /// Raises an alarm, once: a second caller waits for the first.
-    pub(in crate::node) async fn raise(
+    /// Raises an alarm unless it is already active. Concurrent callers wait for the first.
+    pub(crate) async fn raise(
         &self,
         alarm: Alarm,
         why: &'static str,
@@ -109,9 +133,10 @@ impl AlarmGuard {
             return Ok(());
         }
         let command = Command::Alarm(AlarmChange { alarm, on: true });
-        let caller = self.replica.itself();
+        let caller = self.replica.internal_caller();
         self.proposer.propose(caller, command, deadline).await?;
-        tracing::warn!(member = %HexId(alarm.member), why, "alarm {} raised", alarm.kind.name());
+        let name = self.replica.consensus.name_of(alarm.member);
+        tracing::warn!(member = %HexId(alarm.member), name, why, "alarm {} raised", alarm.kind.name());
         Ok(())
     }
 }

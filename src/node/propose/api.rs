@@ -1,21 +1,22 @@
 //! [`Writes`]: checks a command and takes it through the log.
 
 use super::alarms::AlarmGuard;
+use super::batch::IfCutOff;
 use super::proposer::Proposer;
-use crate::node::NodeError;
-use crate::node::read::Reads;
-use crate::state_machine::{Caller, Command, Reply};
+use crate::NodeError;
+use crate::read::Reads;
+use quorate_store::state_machine::{Caller, Command, Reply};
 use std::sync::Arc;
 use tokio::time::Instant;
 
 pub struct Writes {
-    pub(in crate::node) reads: Arc<Reads>,
-    pub(in crate::node) proposer: Proposer,
-    pub(in crate::node) alarms: AlarmGuard,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) proposer: Proposer,
+    pub(crate) alarms: AlarmGuard,
 }
 
 impl Writes {
-    pub(in crate::node) fn new(reads: Arc<Reads>, proposer: Proposer) -> Self {
+    pub(crate) fn new(reads: Arc<Reads>, proposer: Proposer) -> Self {
         Self {
             alarms: AlarmGuard::new(reads.clone(), proposer.clone()),
             reads,
@@ -23,33 +24,32 @@ impl Writes {
         }
     }
 
-    /// Bytes of the commands that wait for a batch.
+    /// The total size of the commands that are queued for a batch.
     pub fn queued_bytes(&self) -> usize {
         self.proposer.queued_bytes()
     }
 
-    /// Executes a validated command, unless the caller's rights, an alarm or the quota forbid it.
+    /// Executes a validated command, unless the caller's permissions, an alarm or the quota forbid it.
     ///
-    /// # Errors
-    /// After [`NodeError::is_unknown_outcome`] errors the command may or may not take effect.
+    /// After an error for which [`NodeError::is_unknown_outcome`] is true, the command may or may not take effect.
     pub fn propose(
         &self,
         caller: &Caller,
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(caller, command, deadline, false)
+        self.submit(caller, command, deadline, IfCutOff::Reject)
     }
 
-    /// Like [`Self::propose`], for a command that no client would repeat elsewhere: it waits for a leader until the deadline,
-    /// and is forwarded even if this member's disk is full.
+    /// Like [`Self::propose`], but for a command that no client would retry on another member. The command waits for a
+    /// leader until the deadline, and is forwarded even if this member's disk is full.
     pub async fn propose_and_wait(
         &self,
         caller: &Caller,
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
-        self.submit(caller, command, deadline, true).await
+        self.submit(caller, command, deadline, IfCutOff::Wait).await
     }
 
     async fn submit(
@@ -57,9 +57,9 @@ impl Writes {
         caller: &Caller,
         command: Command,
         deadline: Instant,
-        waits: bool,
+        if_cut_off: IfCutOff,
     ) -> Result<Reply, NodeError> {
-        if !waits {
+        if if_cut_off == IfCutOff::Reject {
             self.reads.availability.can_serve().await?;
         }
         let meters = &self.reads.replica.meters;
@@ -72,7 +72,7 @@ impl Writes {
             Ok(None) => {
                 let proposed = self
                     .proposer
-                    .propose(caller.clone(), command, deadline)
+                    .submit(caller.clone(), command, deadline, if_cut_off)
                     .await;
                 proposed.inspect_err(|error| meters.count_rejected(*error))
             }

@@ -1,10 +1,10 @@
-//! A log entry to be, and the callers that wait for its replies, in order.
+//! A batch of commands that will become one log entry, and the callers that wait for its replies.
 
-use crate::node::NodeError;
-use crate::raft::{AppliedBatch, ForwardCall, Forwarded, ProposeFailure};
-use crate::state_machine::codec::retain_commands;
-use crate::state_machine::{BatchBuilder, Caller, Command, Reply};
+use crate::NodeError;
 use bytes::Bytes;
+use quorate_raft::{AppliedBatch, ForwardCall, Forwarded, ProposeFailure};
+use quorate_store::state_machine::codec::retain_commands;
+use quorate_store::state_machine::{BatchBuilder, Caller, Command, Reply};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -12,51 +12,59 @@ use tokio::time::Instant;
 const COMMANDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 1 << 20;
 
-/// Invariant: once closed, `bytes` holds as many commands as the waiters asked for, in their order.
+/// Invariant: once the batch is closed, `bytes` holds exactly the commands of `waiters`, in the same order.
 pub(super) struct Batch {
     builder: BatchBuilder,
     pub(super) bytes: Bytes,
     waiters: Vec<Waiter>,
-    /// When it was begun: a command whose deadline had passed by then is not let in.
+    /// When the batch was created. Commands whose deadline had passed by then are not admitted.
     begun: Instant,
-    /// The latest of the waiters'.
+    /// The latest deadline of any waiter.
     pub(super) deadline: Instant,
+}
+
+/// What happens to a command that hasn't been proposed yet when this member loses contact with the leader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum IfCutOff {
+    /// Reject the command, so that its client can try another member.
+    Reject,
+    Wait,
 }
 
 struct Waiter {
     deadline: Instant,
-    reply: Answer,
+    reply: ReplyTo,
 }
 
-enum Answer {
-    /// One command of this member's own.
-    Here(oneshot::Sender<Result<Reply, NodeError>>),
-    /// So many of another member's, which asked this one because it leads.
-    There(usize, oneshot::Sender<Forwarded>),
+enum ReplyTo {
+    /// One command from this member.
+    Local(oneshot::Sender<Result<Reply, NodeError>>, IfCutOff),
+    /// The given number of commands, which another member forwarded to this one as its leader.
+    Remote(usize, oneshot::Sender<Forwarded>),
 }
 
 impl Waiter {
     fn commands(&self) -> usize {
         match self.reply {
-            Answer::Here(_) => 1,
-            Answer::There(commands, _) => commands,
+            ReplyTo::Local(..) => 1,
+            ReplyTo::Remote(commands, _) => commands,
         }
     }
 
     /// Whether a caller still waits for the reply.
     fn waits(&self, now: Instant) -> bool {
         let has_left = match &self.reply {
-            Answer::Here(reply) => reply.is_closed(),
-            Answer::There(_, answer) => answer.is_closed(),
+            ReplyTo::Local(reply, _) => reply.is_closed(),
+            ReplyTo::Remote(_, answer) => answer.is_closed(),
         };
         self.deadline > now && !has_left
     }
 
-    /// The caller may have left.
+    /// Sends the error, unless the caller has left.
     fn fail(self, error: NodeError) {
         match self.reply {
-            Answer::Here(reply) => drop(reply.send(Err(error))),
-            Answer::There(_, answer) => drop(answer.send(Err(ProposeFailure::Unknown))),
+            ReplyTo::Local(reply, _) => drop(reply.send(Err(error))),
+            ReplyTo::Remote(_, answer) => drop(answer.send(Err(ProposeFailure::Unknown))),
         }
     }
 }
@@ -76,21 +84,22 @@ impl Batch {
         self.builder.len() >= COMMANDS_MAX || self.builder.bytes() >= BYTES_MAX
     }
 
-    /// Commands in it.
+    /// The number of commands.
     pub(super) fn commands(&self) -> usize {
         self.waiters.iter().map(Waiter::commands).sum()
     }
 
-    /// Adds a command. Work whose deadline has passed, or whose client has left, is dropped here, before
-    /// it costs the cluster anything.
+    /// Adds a command. If its deadline has passed or its client has left, it is dropped here, before it costs the
+    /// cluster anything.
     pub(super) fn push(
         &mut self,
         caller: &Caller,
         command: &Command,
         deadline: Instant,
         reply: oneshot::Sender<Result<Reply, NodeError>>,
+        if_cut_off: IfCutOff,
     ) {
-        let reply = Answer::Here(reply);
+        let reply = ReplyTo::Local(reply, if_cut_off);
         if self.admit(Waiter { deadline, reply }) {
             self.builder.push_for(caller, command);
         }
@@ -98,8 +107,7 @@ impl Batch {
 
     /// Adds all commands of another member's batch.
     ///
-    /// # Errors
-    /// There is no room; a batch that is empty takes any.
+    /// Returns the call if it doesn't fit. An empty batch accepts a call of any size.
     pub(super) fn splice(&mut self, call: ForwardCall) -> Result<(), ForwardCall> {
         let fits = self.builder.len() + call.commands <= COMMANDS_MAX
             && self.builder.bytes() + call.batch.len() <= BYTES_MAX;
@@ -108,7 +116,7 @@ impl Batch {
         }
         let waiter = Waiter {
             deadline: call.deadline,
-            reply: Answer::There(call.commands, call.answer),
+            reply: ReplyTo::Remote(call.commands, call.answer),
         };
         if self.admit(waiter) {
             self.builder.splice(&call.batch, call.commands);
@@ -122,43 +130,57 @@ impl Batch {
             self.deadline = self.deadline.max(waiter.deadline);
             self.waiters.push(waiter);
         } else {
-            // In case the late one looks here before it looks at the clock.
+            // Send an explicit timeout, in case the caller polls the channel before its own timer.
             waiter.fail(NodeError::Timeout);
         }
         waits
     }
 
-    /// No more is added. Whether there is anything in it.
+    /// Finishes encoding the batch, and returns whether it holds any commands. Nothing may be added afterward.
     pub(super) fn close(&mut self) -> bool {
+        debug_assert_eq!(
+            self.builder.len(),
+            self.commands(),
+            "each command must have a waiter"
+        );
         self.bytes = self.builder.finish();
         !self.waiters.is_empty()
     }
 
-    /// Whether a caller still waits for it.
+    /// Whether any caller is still waiting for this batch.
     pub(super) fn is_awaited(&self) -> bool {
         !self.waiters.is_empty()
     }
 
-    /// Takes out, of a batch that is in no log yet, the commands whose callers have left.
-    pub(super) fn leave_out_the_late(&mut self, now: Instant) {
-        for late in self.take_out(|waiter| !waiter.waits(now)) {
+    /// Removes the commands whose callers have left or timed out. The batch must not be in any log yet.
+    pub(super) fn remove_abandoned(&mut self, now: Instant) {
+        for late in self.remove_waiters(|waiter| !waiter.waits(now)) {
             late.fail(NodeError::Timeout);
         }
     }
 
-    /// Takes out, of a batch that is in no log yet, what came from other members: this one does not
-    /// lead, and they will ask the new leader.
+    /// Removes the commands that other members forwarded, because this member is not the leader. Those members resend
+    /// them to the new leader. The batch must not be in any log yet.
     pub(super) fn refuse_other_members(&mut self) {
-        let refused = self.take_out(|waiter| matches!(waiter.reply, Answer::There(..)));
+        let refused = self.remove_waiters(|waiter| matches!(waiter.reply, ReplyTo::Remote(..)));
         for waiter in refused {
-            if let Answer::There(_, answer) = waiter.reply {
-                // It may have given up.
+            if let ReplyTo::Remote(_, answer) = waiter.reply {
+                // The other member may have given up.
                 answer.send(Err(ProposeFailure::NotLeader)).ok();
             }
         }
     }
 
-    fn take_out(&mut self, goes: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
+    /// Rejects the commands that clients can send to another member. The batch must not be in any log.
+    pub(super) fn reject_clients(&mut self) {
+        let is_client =
+            |waiter: &Waiter| matches!(waiter.reply, ReplyTo::Local(_, IfCutOff::Reject));
+        for waiter in self.remove_waiters(is_client) {
+            waiter.fail(NodeError::NoQuorum);
+        }
+    }
+
+    fn remove_waiters(&mut self, goes: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
         if !self.waiters.iter().any(&goes) {
             return Vec::new();
         }
@@ -174,7 +196,7 @@ impl Batch {
         gone
     }
 
-    /// Tells every caller what became of it.
+    /// Sends each caller its replies, or the error.
     pub(super) fn answer(self, outcome: Result<AppliedBatch, NodeError>) {
         let AppliedBatch { at, replies } = match outcome {
             Ok(done) => done,
@@ -185,16 +207,22 @@ impl Batch {
                 return;
             }
         };
-        assert_eq!(replies.len(), self.commands(), "one reply a command");
+        assert_eq!(
+            replies.len(),
+            self.commands(),
+            "each command must have one reply"
+        );
         let mut replies = replies.into_iter();
         for waiter in self.waiters {
-            // It may have left meanwhile.
+            // The caller may have left.
             match waiter.reply {
-                Answer::Here(reply) => {
-                    let its = replies.next().expect("they were counted");
+                ReplyTo::Local(reply, _) => {
+                    let its = replies
+                        .next()
+                        .expect("the number of replies was checked above");
                     reply.send(Ok(its)).ok();
                 }
-                Answer::There(commands, answer) => {
+                ReplyTo::Remote(commands, answer) => {
                     let replies = replies.by_ref().take(commands).collect();
                     answer.send(Ok(AppliedBatch { at, replies })).ok();
                 }
@@ -206,13 +234,13 @@ impl Batch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::codec::{Wanted, decode_batch};
-    use crate::state_machine::{COMMAND_FORMAT_VERSION, Outcome};
-    use crate::types::Position;
+    use quorate_base::types::Position;
+    use quorate_store::state_machine::codec::{Wanted, decode_batch};
+    use quorate_store::state_machine::{COMMAND_FORMAT_VERSION, Outcome};
     use std::time::Duration;
 
     type Client = oneshot::Receiver<Result<Reply, NodeError>>;
-    type Member = oneshot::Receiver<Forwarded>;
+    type ForwardReceiver = oneshot::Receiver<Forwarded>;
 
     fn compact(revision: i64) -> Command {
         Command::Compact { revision }
@@ -221,11 +249,17 @@ mod tests {
     fn push(batch: &mut Batch, revision: i64, time_limit: u64) -> Client {
         let (reply, client) = oneshot::channel();
         let deadline = batch.begun + Duration::from_secs(time_limit);
-        batch.push(&Caller::Nobody, &compact(revision), deadline, reply);
+        batch.push(
+            &Caller::Nobody,
+            &compact(revision),
+            deadline,
+            reply,
+            IfCutOff::Reject,
+        );
         client
     }
 
-    fn call(revisions: &[i64], now: Instant) -> (ForwardCall, Member) {
+    fn call(revisions: &[i64], now: Instant) -> (ForwardCall, ForwardReceiver) {
         let mut builder = BatchBuilder::new();
         for revision in revisions {
             builder.push(&compact(*revision));
@@ -240,13 +274,13 @@ mod tests {
         (call, member)
     }
 
-    fn splice(batch: &mut Batch, revisions: &[i64]) -> Member {
+    fn splice(batch: &mut Batch, revisions: &[i64]) -> ForwardReceiver {
         let (call, member) = call(revisions, batch.begun);
         assert!(batch.splice(call).is_ok());
         member
     }
 
-    /// The revisions that its commands name.
+    /// The revisions of the batch's `Compact` commands.
     fn commands(batch: &Batch) -> Vec<i64> {
         assert_eq!(batch.bytes[0], COMMAND_FORMAT_VERSION);
         let commands = decode_batch(batch.bytes.clone()).unwrap();
@@ -277,16 +311,16 @@ mod tests {
         assert!(batch.close());
         assert_eq!(commands(&batch), [1, 2, 3, 4, 5, 6]);
         drop((gone, there));
-        batch.leave_out_the_late(now + Duration::from_secs(1));
+        batch.remove_abandoned(now + Duration::from_secs(1));
         assert_eq!(commands(&batch), [1, 6]);
         assert_eq!(late.try_recv().unwrap(), Err(NodeError::Timeout));
-        batch.leave_out_the_late(now + Duration::from_secs(6));
+        batch.remove_abandoned(now + Duration::from_secs(6));
         assert!(!batch.is_awaited());
         assert!(commands(&batch).is_empty());
     }
 
     #[test]
-    fn a_command_past_its_deadline_is_not_let_in() {
+    fn command_past_its_deadline_is_not_admitted() {
         let mut batch = Batch::new(Instant::now());
         let mut late = push(&mut batch, 1, 0);
         assert!(!batch.close());
@@ -314,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_that_does_not_lead_gives_back_what_came_from_others() {
+    fn non_leader_rejects_forwarded_commands_and_keeps_its_own() {
         let mut batch = Batch::new(Instant::now());
         let mut there = splice(&mut batch, &[1, 2]);
         let mut here = push(&mut batch, 3, 5);
@@ -323,9 +357,32 @@ mod tests {
         assert_eq!(commands(&batch), [3]);
         let refused = there.try_recv().unwrap();
         assert_eq!(refused, Err(ProposeFailure::NotLeader));
-        assert!(here.try_recv().is_err(), "it goes on");
+        assert!(
+            here.try_recv().is_err(),
+            "the local command must stay pending"
+        );
         batch.answer(Err(NodeError::Timeout));
         assert_eq!(here.try_recv().unwrap(), Err(NodeError::Timeout));
+    }
+
+    #[test]
+    fn partitioned_member_rejects_client_commands_but_keeps_internal_ones() {
+        let mut batch = Batch::new(Instant::now());
+        let mut client = push(&mut batch, 1, 5);
+        let (reply, mut internal) = oneshot::channel();
+        let deadline = batch.deadline;
+        batch.push(
+            &Caller::Nobody,
+            &compact(2),
+            deadline,
+            reply,
+            IfCutOff::Wait,
+        );
+        assert!(batch.close());
+        batch.reject_clients();
+        assert_eq!(commands(&batch), [2]);
+        assert_eq!(client.try_recv().unwrap(), Err(NodeError::NoQuorum));
+        assert!(internal.try_recv().is_err());
     }
 
     #[test]
@@ -338,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_without_room_leaves_the_next_one_to_another() {
+    fn forwarded_call_that_does_not_fit_goes_into_the_next_batch() {
         let now = Instant::now();
         let mut batch = Batch::new(now);
         let many: Vec<i64> = (0..1000).collect();

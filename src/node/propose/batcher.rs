@@ -1,59 +1,96 @@
-//! The other end of the queue: forms batches and sends them to the leader.
+//! The worker's end of the command queue: forms batches and sends them to the leader.
 
+use super::batch::Batch;
 use super::in_flight::InFlight;
 use super::intake::Intake;
 use super::router::Router;
-use crate::raft::{Consensus, LeaderWatch, Links};
+use crate::availability::AvailabilityWatch;
+use quorate_raft::{LeaderWatch, Links};
+use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
-pub(in crate::node) struct Batcher {
+/// How often to poll for a new leader. A member whose disk hangs gets no notification of one.
+const LEADER_CHECK: Duration = Duration::from_millis(250);
+/// Maximum number of held batches. Beyond it, commands stay in the queue.
+const HELD_MAX: usize = 16;
+
+pub(crate) struct Batcher {
     intake: Intake,
     router: Router,
     leaders: LeaderWatch,
     in_flight: InFlight,
+    /// What is left of batches whose clients were rejected. These wait their turn, because lease checkpoints rely on a leader
+    /// proposing its commands in order.
+    held: VecDeque<Batch>,
 }
 
 impl Batcher {
-    pub(super) fn new(intake: Intake, consensus: Consensus, links: Links) -> Self {
+    pub(super) fn new(intake: Intake, availability: Arc<AvailabilityWatch>, links: Links) -> Self {
         Self {
             intake,
-            leaders: consensus.leader_watch(),
-            router: Router::new(consensus, links),
+            leaders: availability.replica.leader_watch(),
+            router: Router::new(availability, links),
             in_flight: InFlight::default(),
+            held: VecDeque::new(),
         }
     }
 
-    /// Runs until every [`super::Proposer`] is gone.
-    pub(in crate::node) async fn run(mut self) {
+    /// Runs until every [`super::Proposer`] is dropped.
+    pub(crate) async fn run(mut self) {
         loop {
             self.in_flight.follow(self.leaders.hint());
-            if !self.in_flight.has_place() {
-                self.news().await;
+            if !self.in_flight.has_free_slot() {
+                self.wait_for_slot().await;
                 continue;
             }
-            let Some(mut batch) = self.intake.next().await else {
+            let next = match self.held.pop_front() {
+                None => self.intake.next().await,
+                held => held,
+            };
+            let Some(mut batch) = next else {
                 break;
             };
-            // It may have waited long, and another member may lead by now.
+            // The wait for a batch can be long, so the leader may have changed.
             self.in_flight.follow(self.leaders.hint());
             let router = self.router.clone();
             self.in_flight.begin(async move {
-                let outcome = router.carry_out(&mut batch).await;
+                let outcome = router.propose(&mut batch).await;
                 batch.answer(outcome);
             });
         }
-        // What other members have sent is answered still.
+        // Finish the batches in flight, which can hold commands from other members.
         while !self.in_flight.is_idle() {
-            self.news().await;
+            self.wait_for_event().await;
             self.in_flight.follow(self.leaders.hint());
         }
     }
 
-    /// Returns when a batch has arrived, or something about leadership has changed.
-    async fn news(&mut self) {
+    /// Like [`Self::wait_for_event`], but a member that is cut off keeps rejecting the commands in its queue. Otherwise they
+    /// would time out behind batches that are stuck on a dead link.
+    async fn wait_for_slot(&mut self) {
+        if !self.router.is_cut_off() || self.held.len() >= HELD_MAX {
+            return self.wait_for_event().await;
+        }
         tokio::select! {
-            () = self.in_flight.arrived() => {}
-            () = self.leaders.changed(Duration::MAX) => {}
+            () = self.in_flight.next_completion() => {}
+            () = self.leaders.changed(LEADER_CHECK) => {}
+            Some(mut batch) = self.intake.next() => {
+                if self.router.is_cut_off() {
+                    batch.reject_clients();
+                }
+                if batch.is_awaited() {
+                    self.held.push_back(batch);
+                }
+            }
+        }
+    }
+
+    /// Waits until a batch completes or leadership may have changed.
+    async fn wait_for_event(&mut self) {
+        tokio::select! {
+            () = self.in_flight.next_completion() => {}
+            () = self.leaders.changed(LEADER_CHECK) => {}
         }
     }
 }

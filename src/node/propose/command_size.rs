@@ -1,21 +1,21 @@
-//! How many bytes of memory a waiting command takes, roughly.
+//! Estimates the memory that a queued command uses.
 
-use crate::state_machine::command::{
+use quorate_base::types::{KeyRange, RangeEnd};
+use quorate_store::state_machine::command::{
     Command, Compare, CompareTarget, DeleteRange, MemberAttributes, Operation, Put, Txn,
 };
-use crate::types::{KeyRange, RangeEnd};
 
-/// A command, an operation or a comparison without its keys and values.
+/// The size of a command, an operation or a comparison without its keys and values.
 const OVERHEAD_BYTES: usize = 128;
 
 pub(super) fn command_bytes(command: &Command) -> usize {
     OVERHEAD_BYTES
         + match command {
-            Command::Put(put) => of_put(put),
-            Command::DeleteRange(delete) => of_delete(delete),
-            Command::Txn(txn) => of_txn(txn),
+            Command::Put(put) => put_bytes(put),
+            Command::DeleteRange(delete) => delete_bytes(delete),
+            Command::Txn(txn) => txn_bytes(txn),
             Command::Compact { .. }
-            | Command::KeepPast { .. }
+            | Command::SetUndoRetention { .. }
             | Command::Archived { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
@@ -27,21 +27,21 @@ pub(super) fn command_bytes(command: &Command) -> usize {
                 let rows = step.rows.iter();
                 rows.map(|(key, value)| key.len() + value.len()).sum()
             }
-            Command::ChangeRights(_) | Command::IssueToken { .. } => OVERHEAD_BYTES,
+            Command::ChangeAuth(_) | Command::IssueToken { .. } => OVERHEAD_BYTES,
             Command::AgeTokens { used, .. } => size_of_val(used.as_slice()),
             Command::LeaseCheckpoint { marks, .. } => size_of_val(marks.as_slice()),
-            Command::PublishMember(member) => of_member(member),
+            Command::PublishMember(member) => member_bytes(member),
         }
 }
 
-/// Whether a command frees something, or says that something is wrong. Such a command finds room in a
-/// queue that is full for others, as revoking a lease does in etcd.
+/// Whether a command frees resources or reports a problem. Such commands are admitted even when the queue is too full
+/// for ordinary commands, as lease revocations are in etcd.
 pub(super) fn is_urgent(command: &Command) -> bool {
     match command {
         Command::Alarm(_)
         | Command::LeaseRevoke { .. }
         | Command::LeaseCheckpoint { .. }
-        | Command::KeepPast { .. }
+        | Command::SetUndoRetention { .. }
         | Command::Archived { .. }
         | Command::AgeTokens { .. } => true,
         Command::Put(_)
@@ -54,20 +54,20 @@ pub(super) fn is_urgent(command: &Command) -> bool {
         | Command::Downgrade { .. }
         | Command::RaiseLevel { .. }
         | Command::Fill(_)
-        | Command::ChangeRights(_)
+        | Command::ChangeAuth(_)
         | Command::IssueToken { .. } => false,
     }
 }
 
-fn of_put(put: &Put) -> usize {
+fn put_bytes(put: &Put) -> usize {
     put.key.len() + put.value.len()
 }
 
-fn of_delete(delete: &DeleteRange) -> usize {
-    of_range(&delete.range)
+fn delete_bytes(delete: &DeleteRange) -> usize {
+    range_bytes(&delete.range)
 }
 
-fn of_range(range: &KeyRange) -> usize {
+fn range_bytes(range: &KeyRange) -> usize {
     let end = match &range.end {
         RangeEnd::Before(end) => end.len(),
         RangeEnd::Single | RangeEnd::Unbounded => 0,
@@ -76,13 +76,13 @@ fn of_range(range: &KeyRange) -> usize {
 }
 
 /// Recursion is bounded: the API refuses deep nesting.
-fn of_txn(txn: &Txn) -> usize {
-    let compares = txn.compare.iter().map(of_compare);
-    let operations = txn.success.iter().chain(&txn.failure).map(of_operation);
+fn txn_bytes(txn: &Txn) -> usize {
+    let compares = txn.compare.iter().map(compare_bytes);
+    let operations = txn.success.iter().chain(&txn.failure).map(operation_bytes);
     compares.chain(operations).sum()
 }
 
-fn of_compare(compare: &Compare) -> usize {
+fn compare_bytes(compare: &Compare) -> usize {
     let value = match &compare.target {
         CompareTarget::Value(value) => value.len(),
         CompareTarget::Version(_)
@@ -90,20 +90,20 @@ fn of_compare(compare: &Compare) -> usize {
         | CompareTarget::Mod(_)
         | CompareTarget::Lease(_) => 0,
     };
-    OVERHEAD_BYTES + of_range(&compare.range) + value
+    OVERHEAD_BYTES + range_bytes(&compare.range) + value
 }
 
-fn of_operation(operation: &Operation) -> usize {
+fn operation_bytes(operation: &Operation) -> usize {
     OVERHEAD_BYTES
         + match operation {
-            Operation::Put(put) => of_put(put),
-            Operation::Txn(txn) => of_txn(txn),
-            Operation::Range(query) => of_range(&query.range),
-            Operation::DeleteRange(delete) => of_delete(delete),
+            Operation::Put(put) => put_bytes(put),
+            Operation::Txn(txn) => txn_bytes(txn),
+            Operation::Range(query) => range_bytes(&query.range),
+            Operation::DeleteRange(delete) => delete_bytes(delete),
         }
 }
 
-fn of_member(member: &MemberAttributes) -> usize {
+fn member_bytes(member: &MemberAttributes) -> usize {
     let urls = member
         .client_urls
         .iter()
@@ -114,11 +114,11 @@ fn of_member(member: &MemberAttributes) -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::command::Relation;
     use bytes::Bytes;
+    use quorate_store::state_machine::command::Relation;
 
     #[test]
-    fn every_key_and_value_counts() {
+    fn size_estimate_includes_every_key_and_value() {
         let long = || Bytes::from(vec![b'k'; 1000]);
         let ranges = [
             KeyRange::from_wire(long(), Bytes::new()),
@@ -155,6 +155,6 @@ mod tests {
             relation: Relation::Equal,
             target: CompareTarget::Value(long()),
         };
-        assert!(of_compare(&compare) >= 1000);
+        assert!(compare_bytes(&compare) >= 1000);
     }
 }

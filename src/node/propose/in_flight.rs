@@ -1,26 +1,29 @@
-//! Batches on their way into the log: how many there may be at a time.
+//! Limits the number of batches in flight.
 
-use crate::raft::LeaderHint;
+use quorate_raft::LeaderHint;
 use std::future::{Future, pending};
 use tokio::task::{JoinError, JoinSet};
 
-/// Batches on their way to another member that leads. What waits behind one that the leader has not answered
-/// misses the leader's next entry: with one at a time 64 callers fill an entry with 21 commands, with four
-/// with 27 (`docs/performance.md`).
+/// Maximum number of batches in flight from a follower to the leader. More than one is allowed because commands that
+/// wait behind an unanswered batch miss the leader's next entry. With 64 callers, an entry holds 21 commands at a limit
+/// of one, and 27 at a limit of four (`docs/performance.md`).
 const FORWARDS_AT_ONCE: usize = 4;
-/// Batches that may wait aside for a former leader's answer.
-const LEFT_BEHIND_MAX: usize = 16;
+/// Maximum number of batches that can wait for former leaders before new batches are held back.
+const FORMER_LEADER_BATCHES_MAX: usize = 16;
 
-/// A leader that was cut off never answers; one that handed over does. In both cases the batches sent to
-/// it wait for it aside, and the next batch goes to the new leader.
+/// Counts batches per leader. A former leader responds if it transferred leadership, but never if it was cut off.
+/// Either way, its batches keep waiting and don't count against the limit for the new leader.
 pub(super) struct InFlight {
-    /// The last one that was known.
+    /// The last known leader.
     leader: LeaderHint,
-    /// How often the leader changed.
+    /// The number of leader changes so far.
     era: u64,
-    /// All batches, by the era that they began in.
+    /// The tasks of all batches. Each returns the era in which it began.
     batches: JoinSet<u64>,
-    of_this_era: usize,
+    in_current_era: usize,
+    /// Whether this member has just lost leadership, and none of its batches has completed since. Its link may be the
+    /// reason. Then every batch behind a lost one would be lost too, whereas queued commands can be rejected safely.
+    is_probing: bool,
 }
 
 impl Default for InFlight {
@@ -29,50 +32,53 @@ impl Default for InFlight {
             leader: LeaderHint::Unknown,
             era: 0,
             batches: JoinSet::new(),
-            of_this_era: 0,
+            in_current_era: 0,
+            is_probing: false,
         }
     }
 }
 
 impl InFlight {
-    /// What begins from now on is meant for this leader; one that is merely lost is not replaced yet.
+    /// Starts a new era if the leader has changed. An unknown leader is not a change, because the same one may return.
     pub(super) fn follow(&mut self, leader: LeaderHint) {
         if leader != self.leader && leader != LeaderHint::Unknown {
+            self.is_probing = self.leader == LeaderHint::Me;
             self.leader = leader;
             self.era += 1;
-            self.of_this_era = 0;
+            self.in_current_era = 0;
         }
     }
 
-    /// Whether one more may begin.
-    pub(super) fn has_place(&mut self) -> bool {
+    /// Whether another batch can be sent.
+    pub(super) fn has_free_slot(&mut self) -> bool {
         while let Some(done) = self.batches.try_join_next() {
             self.count(done);
         }
-        let places = match self.leader {
+        let slots = match self.leader {
             LeaderHint::Me | LeaderHint::Unknown => 1,
+            LeaderHint::Other(..) if self.is_probing => 1,
             LeaderHint::Other(..) => FORWARDS_AT_ONCE,
         };
-        let left_behind = self.batches.len() - self.of_this_era;
-        self.of_this_era < places && left_behind <= LEFT_BEHIND_MAX
+        let for_former_leaders = self.batches.len() - self.in_current_era;
+        self.in_current_era < slots && for_former_leaders <= FORMER_LEADER_BATCHES_MAX
     }
 
-    /// Whether no batch is on its way to the leader of now.
+    /// Whether no batch is in flight to the current leader.
     pub(super) fn is_idle(&self) -> bool {
-        self.of_this_era == 0
+        self.in_current_era == 0
     }
 
     pub(super) fn begin(&mut self, carried: impl Future<Output = ()> + Send + 'static) {
         let era = self.era;
-        self.of_this_era += 1;
+        self.in_current_era += 1;
         self.batches.spawn(async move {
             carried.await;
             era
         });
     }
 
-    /// Returns when one has arrived; never, if there is none.
-    pub(super) async fn arrived(&mut self) {
+    /// Waits until a batch completes. Never returns if none is in flight.
+    pub(super) async fn next_completion(&mut self) {
         match self.batches.join_next().await {
             Some(done) => self.count(done),
             None => pending().await,
@@ -81,9 +87,12 @@ impl InFlight {
 
     fn count(&mut self, done: Result<u64, JoinError>) {
         match done {
-            Ok(era) if era == self.era => self.of_this_era -= 1,
+            Ok(era) if era == self.era => {
+                self.in_current_era -= 1;
+                self.is_probing = false;
+            }
             Ok(_) => {}
-            // Batches are never aborted: it panicked.
+            // Batch tasks are never aborted, so this one panicked.
             Err(panicked) => std::panic::resume_unwind(panicked.into_panic()),
         }
     }
@@ -92,17 +101,17 @@ impl InFlight {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::MemberNode;
-    use crate::types::NodeId;
+    use quorate_base::types::NodeId;
+    use quorate_raft::MemberNode;
     use tokio::sync::oneshot;
 
     fn other(node: NodeId) -> LeaderHint {
         LeaderHint::Other(node, MemberNode::default())
     }
 
-    /// One more batch, which arrives when the answer is dropped or sent.
+    /// Starts a batch that completes when the returned sender is used or dropped.
     fn begin(in_flight: &mut InFlight) -> oneshot::Sender<()> {
-        assert!(in_flight.has_place());
+        assert!(in_flight.has_free_slot());
         let (answer, answered) = oneshot::channel();
         in_flight.begin(async { drop(answered.await) });
         answer
@@ -110,42 +119,55 @@ mod tests {
 
     fn fill(in_flight: &mut InFlight) -> Vec<oneshot::Sender<()>> {
         let mut answers = Vec::new();
-        while in_flight.has_place() {
+        while in_flight.has_free_slot() {
             answers.push(begin(in_flight));
         }
         answers
     }
 
     #[tokio::test]
-    async fn a_leader_has_one_entry_in_flight_and_the_others_a_few_batches() {
+    async fn former_leader_forwards_one_batch_before_it_pipelines() {
+        let mut in_flight = InFlight::default();
+        in_flight.follow(LeaderHint::Me);
+        in_flight.follow(other(2));
+        let first = begin(&mut in_flight);
+        assert!(!in_flight.has_free_slot());
+        drop(first);
+        in_flight.next_completion().await;
+        let _pipelined = [(); FORWARDS_AT_ONCE].map(|()| begin(&mut in_flight));
+    }
+
+    #[tokio::test]
+    async fn leader_has_one_batch_in_flight_and_a_follower_has_several() {
         let mut in_flight = InFlight::default();
         assert_eq!(fill(&mut in_flight).len(), 1, "no leader yet");
         in_flight.follow(LeaderHint::Me);
         let mut own = fill(&mut in_flight);
         assert_eq!(own.len(), 1);
         drop(own.pop());
-        while !in_flight.has_place() {
-            in_flight.arrived().await;
+        while !in_flight.has_free_slot() {
+            in_flight.next_completion().await;
         }
         in_flight.follow(other(2));
+        in_flight.follow(other(3));
         let mut forwarded = fill(&mut in_flight);
         assert_eq!(forwarded.len(), FORWARDS_AT_ONCE);
         drop(forwarded.pop());
-        while !in_flight.has_place() {
-            in_flight.arrived().await;
+        while !in_flight.has_free_slot() {
+            in_flight.next_completion().await;
         }
-        assert_eq!(fill(&mut in_flight).len(), 1, "one place is free again");
+        assert_eq!(fill(&mut in_flight).len(), 1, "one slot is free again");
     }
 
     #[tokio::test]
-    async fn batches_of_a_former_leader_hold_up_no_other_until_they_are_too_many() {
+    async fn batches_for_former_leaders_block_new_ones_only_beyond_the_limit() {
         let mut in_flight = InFlight::default();
         let mut answers = Vec::new();
         let mut eras = 0;
         loop {
             eras += 1;
             in_flight.follow(other(eras));
-            // Lost is not replaced: it may be the same one again.
+            // Losing the leader starts no new era, because the same leader may return.
             in_flight.follow(LeaderHint::Unknown);
             let more = fill(&mut in_flight);
             if more.is_empty() {
@@ -153,12 +175,12 @@ mod tests {
             }
             answers.extend(more);
         }
-        assert!(answers.len() > LEFT_BEHIND_MAX);
-        assert!(answers.len() <= LEFT_BEHIND_MAX + FORWARDS_AT_ONCE);
-        assert!(in_flight.is_idle(), "all were left behind");
-        answers.truncate(LEFT_BEHIND_MAX);
-        while !in_flight.has_place() {
-            in_flight.arrived().await;
+        assert!(answers.len() > FORMER_LEADER_BATCHES_MAX);
+        assert!(answers.len() <= FORMER_LEADER_BATCHES_MAX + FORWARDS_AT_ONCE);
+        assert!(in_flight.is_idle(), "all batches belong to former leaders");
+        answers.truncate(FORMER_LEADER_BATCHES_MAX);
+        while !in_flight.has_free_slot() {
+            in_flight.next_completion().await;
         }
     }
 }

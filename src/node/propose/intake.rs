@@ -1,35 +1,37 @@
-//! What waits to go into the log: this member's own commands, and other members' batches.
+//! Forms batches from two queues: this member's commands, and the batches that other members forward.
 
-use super::batch::Batch;
-use crate::node::NodeError;
-use crate::raft::ForwardCall;
-use crate::state_machine::{Caller, Command, Reply};
+use super::batch::{Batch, IfCutOff};
+use crate::NodeError;
+use quorate_raft::ForwardCall;
+use quorate_store::state_machine::{Caller, Command, Reply};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-/// One command of this member's own.
+/// One command from this member.
 pub(super) struct Proposal {
     pub(super) caller: Caller,
     pub(super) command: Command,
     pub(super) bytes: usize,
     pub(super) deadline: Instant,
+    pub(super) if_cut_off: IfCutOff,
     pub(super) reply: oneshot::Sender<Result<Reply, NodeError>>,
 }
 
-/// Forms batches of both. Each can fill a batch alone, so that they take turns in going first.
+/// Builds batches from the local and the forwarded queue. Either queue could fill every batch by itself, so they take
+/// turns being drained first.
 pub(super) struct Intake {
     own: mpsc::Receiver<Proposal>,
     own_bytes: Arc<AtomicUsize>,
     others: mpsc::Receiver<ForwardCall>,
-    /// Did not fit into the last batch.
+    /// A forwarded call that did not fit into the previous batch.
     held: Option<ForwardCall>,
     others_first: bool,
 }
 
 impl Intake {
-    /// `own_bytes` are the bytes of all commands in `own`: what is taken out is subtracted.
+    /// `own_bytes` is the total size of the commands in `own`. The intake subtracts each command that it takes.
     pub(super) fn new(
         own: mpsc::Receiver<Proposal>,
         own_bytes: Arc<AtomicUsize>,
@@ -44,8 +46,8 @@ impl Intake {
         }
     }
 
-    /// Everything that waits, as soon as something does, up to the limits of a batch, without commands
-    /// whose callers have left. None when nothing of this member's own can come any more.
+    /// Waits for a command, then returns a batch of everything that is queued and fits. Skips commands whose callers
+    /// have left. Returns `None` once this member's own queue is closed.
     pub(super) async fn next(&mut self) -> Option<Batch> {
         loop {
             let mut batch = Batch::new(Instant::now());
@@ -75,7 +77,7 @@ impl Intake {
         }
     }
 
-    /// As long as there is room; what finds none is held for the next batch.
+    /// Adds forwarded calls while they fit. The first that doesn't is held for the next batch.
     fn take_others(&mut self, batch: &mut Batch) {
         while let Some(call) = self.held.take().or_else(|| self.others.try_recv().ok()) {
             if let Err(call) = batch.splice(call) {
@@ -90,21 +92,27 @@ impl Intake {
         let Proposal {
             caller, command, ..
         } = proposal;
-        batch.push(&caller, &command, proposal.deadline, proposal.reply);
+        batch.push(
+            &caller,
+            &command,
+            proposal.deadline,
+            proposal.reply,
+            proposal.if_cut_off,
+        );
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::BatchBuilder;
-    use crate::state_machine::command::Put;
     use bytes::Bytes;
+    use quorate_store::state_machine::BatchBuilder;
+    use quorate_store::state_machine::command::Put;
     use std::time::Duration;
 
     const TIMEOUT: Duration = Duration::from_secs(5);
 
-    /// Two of them fill a batch.
+    /// A put so large that two of them fill a batch.
     fn large() -> Command {
         Command::Put(Put {
             key: Bytes::from_static(b"k"),
@@ -116,8 +124,8 @@ mod tests {
         })
     }
 
-    /// Both queues with so many large commands, one command a batch of the others. The callers' ends
-    /// are returned: a command without its caller is left out.
+    /// Fills both queues with the given numbers of large commands, one per forwarded batch. Also returns the callers'
+    /// channels, because a command is skipped once its caller has left.
     fn full(own: usize, others: usize) -> (Intake, Vec<Box<dyn std::any::Any>>) {
         let (own_queue, own_waiting) = mpsc::channel(own);
         let (others_queue, others_waiting) = mpsc::channel(others);
@@ -129,6 +137,7 @@ mod tests {
                 caller: Caller::Nobody,
                 command: large(),
                 bytes: 0,
+                if_cut_off: IfCutOff::Wait,
                 deadline,
                 reply,
             };
@@ -156,7 +165,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn neither_queue_waits_until_the_other_is_empty() {
+    async fn local_and_forwarded_queues_do_not_starve_each_other() {
         const EACH: usize = 8;
         let (mut intake, _clients) = full(EACH, EACH);
         for _ in 0..4 {
@@ -167,7 +176,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everything_that_waits_becomes_batches() {
+    async fn every_queued_command_ends_up_in_a_batch() {
         let (mut intake, clients) = full(3, 4);
         let mut commands = 0;
         while commands < 7 {

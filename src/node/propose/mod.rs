@@ -1,4 +1,4 @@
-//! Commands into the log: what waits becomes one entry, and a leader has one entry in flight at a time.
+//! The write path. All queued commands become one log entry, and the leader normally has one entry in flight.
 //!
 //! ```text
 //! Writes::propose ───queue──> batcher ──one batch──> consensus (this member leads)
@@ -6,23 +6,22 @@
 //!                                 └──one message of replies──> callers, other members
 //! ```
 //!
-//! No timer and no linger: while a batch is in flight the next one forms by itself. A batch wakes
-//! Raft's thread once and this one once, however many commands it holds. On the leader the batches of
-//! all other members go into the same entry, because an entry costs every member an append, an fsync
-//! and a message. The others send what they have before the last batch is answered ([`in_flight`]), so
-//! that it is there when the entry forms. A client that waits for each answer keeps its order; there is
-//! no other order.
+//! There is no batching timer: the next batch fills while one is in flight. A batch wakes Raft's thread once and the
+//! API's thread once, however many commands it holds. The leader merges the batches of all members into one entry,
+//! because each entry costs every member an append, an fsync and a message. Followers send a batch before the previous
+//! one is answered ([`in_flight`]), so that it has reached the leader when the next entry is formed. Commands are
+//! therefore ordered only if the client waits for each reply before it sends the next.
 //!
-//! A command whose outcome is unknown is not retried. A batch goes out again only if it certainly is in
-//! no log: refused by a member that does not lead, or never sent.
+//! A command with an unknown outcome is never retried, because it could be applied twice. A batch is resent only if it
+//! cannot be in any log: it was never sent, or the receiver rejected it before proposing it.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
 //! | [`api`] | [`Writes`] |
 //! | [`alarms`] | alarms and the quota: what they refuse, and how an alarm is raised |
-//! | [`proposer`] [`command_size`] | the queue: its callers' end, and what a command takes of it |
-//! | [`batcher`] [`intake`] [`batch`] | forms batches of what waits |
-//! | [`in_flight`] [`router`] | how many batches are on their way; brings one to the leader |
+//! | [`proposer`] [`command_size`] | the callers' end of the queue; the size of a queued command |
+//! | [`batcher`] [`intake`] [`batch`] | forming batches from the queues |
+//! | [`in_flight`] [`router`] | the limit on batches in flight; sending a batch to the leader |
 
 mod alarms;
 mod api;

@@ -1,33 +1,36 @@
-//! The callers' end of the queue of commands, and how much may wait in it.
+//! The callers' end of the command queue, and the queue's limits.
 
+use super::batch::IfCutOff;
 use super::batcher::Batcher;
 use super::command_size::{command_bytes, is_urgent};
 use super::intake::{Intake, Proposal};
-use crate::node::NodeError;
-use crate::raft::{Consensus, FORWARDS_MAX, Links, PeerService};
-use crate::state_machine::{Caller, Command, Reply};
+use crate::NodeError;
+use crate::availability::AvailabilityWatch;
+use quorate_raft::{FORWARDS_MAX, Links, PeerService};
+use quorate_store::state_machine::{Caller, Command, Reply};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-/// Commands that may wait; one more is refused with "too many requests".
+/// Maximum number of queued commands. Further ones are rejected with "too many requests".
 const QUEUE_COMMANDS_MAX: usize = 16_384;
-/// Places kept for commands that free something, or say that something is wrong.
+/// Extra slots for urgent commands, which free resources or report a problem.
 const QUEUE_URGENT_MAX: usize = 1024;
-/// Bytes of commands that may wait.
+/// Maximum total size of the queued commands.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Clone)]
-pub(in crate::node) struct Proposer {
+pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
     queued_bytes: Arc<AtomicUsize>,
 }
 
 impl Proposer {
-    /// Also returns the batcher for the caller to run. It takes the batches that other members forward to `peers` as well.
-    pub(in crate::node) fn new(
-        consensus: Consensus,
+    /// Also returns the batcher, which the caller must run. The batcher also receives the batches that other members
+    /// forward to `peers`.
+    pub(crate) fn new(
+        availability: Arc<AvailabilityWatch>,
         links: Links,
         peers: &PeerService,
     ) -> (Self, Batcher) {
@@ -40,22 +43,22 @@ impl Proposer {
             queue,
             queued_bytes,
         };
-        (proposer, Batcher::new(intake, consensus, links))
+        (proposer, Batcher::new(intake, availability, links))
     }
 
-    /// Commands that wait, and how many may: less the places of the urgent.
-    pub(in crate::node) fn waiting(&self) -> (usize, usize) {
+    /// The number of queued commands, and the limit without the slots for urgent ones.
+    pub(crate) fn waiting(&self) -> (usize, usize) {
         let waiting = self.queue.max_capacity() - self.queue.capacity();
         (waiting, QUEUE_COMMANDS_MAX)
     }
 
-    /// Bytes of the commands that wait.
-    pub(in crate::node) fn queued_bytes(&self) -> usize {
+    /// The total size of the queued commands.
+    pub(crate) fn queued_bytes(&self) -> usize {
         self.queued_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether the queue is full for a command of so many bytes, where `queued` wait. Room is kept
-    /// for the urgent: an overloaded cluster must still be able to free something.
+    /// Whether a command of size `bytes` must be rejected while `queued` bytes are waiting. Urgent commands are exempt,
+    /// because an overloaded cluster must still be able to free resources.
     fn is_full_for(&self, command: &Command, bytes: usize, queued: usize) -> bool {
         if is_urgent(command) {
             return false;
@@ -64,12 +67,22 @@ impl Proposer {
         waiting >= QUEUE_COMMANDS_MAX || (queued + bytes > QUEUE_BYTES_MAX && queued > 0)
     }
 
-    /// Carries out one command.
-    pub(in crate::node) async fn propose(
+    /// Queues one command and waits for its reply.
+    pub(crate) fn propose(
         &self,
         caller: Caller,
         command: Command,
         deadline: Instant,
+    ) -> impl Future<Output = Result<Reply, NodeError>> {
+        self.submit(caller, command, deadline, IfCutOff::Wait)
+    }
+
+    pub(super) async fn submit(
+        &self,
+        caller: Caller,
+        command: Command,
+        deadline: Instant,
+        if_cut_off: IfCutOff,
     ) -> Result<Reply, NodeError> {
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
@@ -80,6 +93,7 @@ impl Proposer {
             command,
             bytes,
             deadline,
+            if_cut_off,
             reply,
         };
         let sent = if is_full {

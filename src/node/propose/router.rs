@@ -1,42 +1,51 @@
-//! Brings a batch to the leader: into this member's log, or over the peer port, once.
+//! Delivers a batch to the leader at most once, either locally or over the peer port.
 
 use super::batch::Batch;
-use crate::canary::{Canary, planted};
-use crate::node::NodeError;
-use crate::node::rounds::next_leader;
-use crate::proto::peer;
-use crate::raft::{
-    AppliedBatch, Client, Consensus, LeaderHint, Links, MemberNode, ProposeFailure, Room,
+use crate::NodeError;
+use crate::availability::{Availability, AvailabilityWatch};
+use crate::rounds::next_leader;
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::NodeId;
+use quorate_proto::peer;
+use quorate_raft::{
+    AppliedBatch, Client, Consensus, Lane, LeaderHint, Links, MemberNode, ProposeFailure,
     position_from_proto,
 };
-use crate::state_machine::codec::decode_replies;
-use crate::types::NodeId;
-use std::pin::pin;
+use quorate_store::state_machine::codec::decode_replies;
+use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 #[derive(Clone)]
 pub(super) struct Router {
     consensus: Consensus,
+    availability: Arc<AvailabilityWatch>,
     links: Links,
 }
 
 impl Router {
-    pub(super) fn new(consensus: Consensus, links: Links) -> Self {
-        Self { consensus, links }
+    pub(super) fn new(availability: Arc<AvailabilityWatch>, links: Links) -> Self {
+        Self {
+            consensus: availability.replica.consensus.clone(),
+            availability,
+            links,
+        }
     }
 
-    /// # Errors
-    /// What to tell those who wait; of [`NodeError::is_unknown_outcome`] it may be carried out all the
-    /// same.
-    pub(super) async fn carry_out(&self, batch: &mut Batch) -> Result<AppliedBatch, NodeError> {
+    /// Proposes the batch through the leader. After an error for which [`NodeError::is_unknown_outcome`] is true, the
+    /// batch may still take effect.
+    pub(super) async fn propose(&self, batch: &mut Batch) -> Result<AppliedBatch, NodeError> {
         let mut leaders = self.consensus.leader_watch();
         loop {
-            // However long it takes until a member leads, nothing is proposed too late.
-            batch.leave_out_the_late(Instant::now());
+            // Check on every attempt, so that no command is sent after its deadline, however long an election takes.
+            // The leader knows only the latest deadline of a forwarded batch.
+            batch.remove_abandoned(Instant::now());
             let hint = leaders.hint();
             if hint != LeaderHint::Me {
                 batch.refuse_other_members();
+            }
+            if self.is_cut_off() {
+                batch.reject_clients();
             }
             if !batch.is_awaited() {
                 return Err(NodeError::Timeout);
@@ -44,8 +53,8 @@ impl Router {
             let attempt = match hint {
                 LeaderHint::Unknown => Attempt::NotTaken,
                 LeaderHint::Me => self.propose_here(batch).await,
-                // Boxed: a call has 7 KB, and the batch's task would be copied with them ten times where nothing is
-                // forwarded, too.
+                // Boxed, because the call's future is 7 KB. Inline, it would be copied ten times with the batch's task,
+                // even when nothing is forwarded.
                 LeaderHint::Other(leader, member) => {
                     Box::pin(self.forward(leader, &member, batch)).await
                 }
@@ -55,6 +64,10 @@ impl Router {
                 Attempt::NotTaken => next_leader(&self.consensus, &mut leaders).await?,
             }
         }
+    }
+
+    pub(super) fn is_cut_off(&self) -> bool {
+        self.availability.now() == Availability::CutOff
     }
 
     async fn propose_here(&self, batch: &Batch) -> Attempt {
@@ -68,7 +81,7 @@ impl Router {
         match timeout_at(batch.deadline, outcome).await {
             Ok(Ok(Ok(done))) => Attempt::Done(Ok(done)),
             Ok(Ok(Err(ProposeFailure::NotLeader))) => Attempt::NotTaken,
-            // Planted, here and below: once more, it may not have worked.
+            // Planted bug, here and below: retry a batch whose outcome is unknown.
             Ok(Ok(Err(ProposeFailure::Unknown))) if planted(Canary::UnknownProposalRetried) => {
                 Attempt::NotTaken
             }
@@ -84,21 +97,24 @@ impl Router {
         let Ok(links) = self.links.to(leader, member) else {
             return Attempt::NotTaken;
         };
+        if links.is_silent(Lane::Entries) {
+            return Attempt::NotTaken;
+        }
         match timeout_at(batch.deadline, send(links.entries, batch)).await {
             Ok(Sent::Applied(done)) => {
-                // A client reads its own writes from this member, serializably too (as on etcd, where
-                // a member answers what it has applied). Past the deadline: done is done.
-                let mut here = pin!(self.consensus.applied_here(leader, done.at));
-                let next_look = || {
-                    batch
-                        .deadline
-                        .min(Instant::now() + self.consensus.timers().election)
+                // Wait until the entry is applied here, so that the client can read its own write from this member even
+                // with a serializable read. etcd also replies only after applying. If the deadline passes first, still
+                // report success, because the write is committed.
+                let here = self.consensus.applied_here(leader, done.at);
+                let is_applied = tokio::select! {
+                    biased;
+                    is_applied = timeout_at(batch.deadline, here) => is_applied.unwrap_or(false),
+                    () = self.availability.falls_behind() => false,
                 };
-                // If the disk fills up meanwhile, the entry does not come.
-                while self.consensus.room() != Room::StandsBy
-                    && timeout_at(next_look(), &mut here).await.is_err()
-                    && Instant::now() < batch.deadline
-                {}
+                if !is_applied {
+                    // The entry may never arrive, so from now on serializable reads need a barrier too.
+                    self.availability.note_relayed();
+                }
                 Attempt::Done(Ok(done))
             }
             Ok(Sent::Failed(error)) => Attempt::Done(Err(error)),
@@ -110,11 +126,11 @@ impl Router {
 
 enum Attempt {
     Done(Result<AppliedBatch, NodeError>),
-    /// Certainly in no log.
+    /// The batch cannot be in any log, so it is safe to retry.
     NotTaken,
 }
 
-/// What became of a batch that was sent to the leader.
+/// The outcome of sending a batch to the leader.
 enum Sent {
     Applied(AppliedBatch),
     Failed(NodeError),
@@ -133,8 +149,9 @@ async fn send(mut client: Client, batch: &Batch) -> Sent {
     };
     let answer = match client.forward(request).await {
         Ok(answer) => answer.into_inner(),
-        Err(status) if crate::raft::was_never_sent(&status) => return Sent::NotTaken,
-        // The peer looked at the introduction only: it is starting, or refuses us.
+        Err(status) if quorate_raft::was_never_sent(&status) => return Sent::NotTaken,
+        // The peer rejected the call before reading the batch: it is starting, or does not accept this member's
+        // identity.
         Err(status) if status.code() == tonic::Code::FailedPrecondition => return Sent::NotTaken,
         Err(_) if planted(Canary::UnknownProposalRetried) => return Sent::NotTaken,
         Err(status) => {
@@ -160,22 +177,22 @@ async fn send(mut client: Client, batch: &Batch) -> Sent {
 
 #[cfg(test)]
 mod tests {
-    //! A forwarded batch is sent once: only what certainly reached no member goes out again.
+    //! A forwarded batch is resent only if it cannot have reached the leader.
 
     use super::*;
-    use crate::env::network_memory::MemoryNetwork;
-    use crate::env::{Env, Network, Worker};
-    use crate::raft::{AddressBook, LinkTimes, Pins, SelfIdentity};
-    use crate::state_machine::command::MemberAttributes;
-    use crate::state_machine::{Caller, Command, Reply};
-    use std::sync::Arc;
+    use crate::propose::batch::IfCutOff;
+    use quorate_base::env::network_memory::MemoryNetwork;
+    use quorate_base::env::{Env, Network, Worker};
+    use quorate_raft::{AddressBook, LinkTimes, Pins, SelfIdentity};
+    use quorate_store::state_machine::command::MemberAttributes;
+    use quorate_store::state_machine::{Caller, Command, Reply};
     use std::sync::atomic::{AtomicUsize, Ordering};
     use std::time::Duration;
     use tokio::io::AsyncReadExt;
 
     const LEADER: NodeId = 2;
 
-    /// Of one command; its caller waits as long as the receiver is kept.
+    /// A batch of one command. Its caller counts as waiting until the receiver is dropped.
     fn batch() -> (Batch, oneshot::Receiver<Result<Reply, NodeError>>) {
         let now = Instant::now();
         let (reply, client) = oneshot::channel();
@@ -190,6 +207,7 @@ mod tests {
             &command,
             now + Duration::from_secs(30),
             reply,
+            IfCutOff::Wait,
         );
         assert!(batch.close());
         (batch, client)
@@ -215,19 +233,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_leader_that_cannot_be_dialled_took_nothing() {
+    async fn batch_can_be_retried_if_the_leader_cannot_be_dialed() {
         let (batch, _waits) = batch();
         let sent = send(client(&MemoryNetwork::default()), &batch).await;
         assert!(matches!(sent, Sent::NotTaken));
     }
 
     #[tokio::test]
-    async fn a_connection_that_breaks_after_the_batch_was_sent_leaves_it_unknown() {
+    async fn outcome_is_unknown_if_the_connection_breaks_after_sending() {
         let network = MemoryNetwork::default();
         let mut listener = network.listen("leader:2380").await.unwrap();
         let connections = Arc::new(AtomicUsize::new(0));
         let counter = connections.clone();
-        // Takes in what comes until the batch is there, and breaks off without a word.
+        // Reads until the batch has arrived, then closes the connection without responding.
         let leader = tokio::spawn(async move {
             loop {
                 let mut stream = listener.accept().await.unwrap();
@@ -241,7 +259,11 @@ mod tests {
         let (batch, _waits) = batch();
         let sent = send(client(&network), &batch).await;
         assert!(matches!(sent, Sent::Failed(NodeError::TimeoutLeaderFail)));
-        assert_eq!(connections.load(Ordering::Relaxed), 1, "sent once");
+        assert_eq!(
+            connections.load(Ordering::Relaxed),
+            1,
+            "the batch must be sent only once"
+        );
         leader.abort();
     }
 }

@@ -1,27 +1,27 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
 use super::read_cost::is_short;
-use crate::canary::{Canary, planted};
-use crate::env::Worker;
-use crate::mvcc::{self, ReadView, RequestError, Store};
-use crate::node::NodeError;
-use crate::node::availability::AvailabilityWatch;
-use crate::node::replica::Replica;
-use crate::state_machine::command::Txn;
-use crate::state_machine::{Caller, Reply, read_only_txn, verdict};
-use crate::types::{RangeQuery, RangeResult, Revision};
+use crate::NodeError;
+use crate::availability::AvailabilityWatch;
+use crate::replica::Replica;
+use quorate_base::canary::{Canary, planted};
+use quorate_base::env::Worker;
+use quorate_base::types::{RangeQuery, RangeResult, Revision};
+use quorate_store::mvcc::{self, ReadView, RequestError, Store};
+use quorate_store::state_machine::command::Txn;
+use quorate_store::state_machine::{Caller, Reply, read_only_txn, verdict};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
 pub struct Reads {
-    pub(in crate::node) replica: Arc<Replica>,
-    pub(in crate::node) availability: Arc<AvailabilityWatch>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) availability: Arc<AvailabilityWatch>,
     /// The thread for reads that can take long.
-    pub(in crate::node) readers: Worker,
+    pub(crate) readers: Worker,
 }
 
 impl Reads {
-    pub(in crate::node) fn new(availability: &Arc<AvailabilityWatch>, readers: Worker) -> Self {
+    pub(crate) fn new(availability: &Arc<AvailabilityWatch>, readers: Worker) -> Self {
         Self {
             replica: availability.replica.clone(),
             availability: availability.clone(),
@@ -29,8 +29,8 @@ impl Reads {
         }
     }
 
-    /// Answers a range, after a barrier unless it is `serializable`. The result, the returned revision and the rights that
-    /// are checked all come from the same view.
+    /// Reads a range, after a barrier unless it is `serializable`. The result, the returned revision and the
+    /// permissions that are checked all come from the same view.
     pub async fn range(
         &self,
         caller: &Caller,
@@ -41,14 +41,14 @@ impl Reads {
         self.current_enough(serializable, deadline).await?;
         let store = self.replica.store();
         if is_short(&query, || store.is_counted()) {
-            match ranged(&store, caller, &query, true) {
+            match read_range(&store, caller, &query, true) {
                 // Even a short range is slow if it has to skip many deleted keys.
                 Err(RequestError::Failed(error)) if error.is_tombstone_limit() => {}
-                outcome => return outcome.map_err(not_read),
+                outcome => return outcome.map_err(read_error),
             }
         }
         let caller = caller.clone();
-        let read = move || ranged(&store, &caller, &query, false);
+        let read = move || read_range(&store, &caller, &query, false);
         self.on_readers(read, deadline).await
     }
 
@@ -62,7 +62,7 @@ impl Reads {
     ) -> Result<Reply, NodeError> {
         self.current_enough(serializable, deadline).await?;
         self.read(caller, deadline, move |view, caller| {
-            verdict::judge_txn(view.rights(), view, caller, &txn)?;
+            verdict::judge_txn(view.auth(), view, caller, &txn)?;
             Ok(read_only_txn(view, &txn)?)
         })
         .await
@@ -74,24 +74,25 @@ impl Reads {
         self.availability.while_serving(wait).await.map(drop)
     }
 
-    /// A linearizable read waits for a barrier. A serializable one only waits until this member has replayed what it had
-    /// committed before it started, because the state isn't synced on every write.
-    pub(in crate::node) async fn current_enough(
+    /// Waits until the state is fresh enough for a read. A linearizable read waits for a barrier. A serializable read
+    /// only waits until this member has replayed what it had committed before its last restart, which is needed because
+    /// the state isn't synced on every write.
+    pub(crate) async fn current_enough(
         &self,
         serializable: bool,
         deadline: Instant,
     ) -> Result<(), NodeError> {
-        // Planted: no barrier.
+        // Planted bug: skip the barrier.
         if (!serializable && !planted(Canary::StaleRead))
-            || self.availability.is_behind_its_answers()
+            || self.availability.lags_relayed_responses()
         {
             return self.barrier(deadline).await;
         }
         timeout_at(deadline, self.availability.readable()).await?
     }
 
-    /// Reads one view on the readers' thread. `read` must check the caller's rights.
-    pub(in crate::node) fn read<T: Send + 'static>(
+    /// Reads one view on the readers' thread. `read` must check the caller's permissions.
+    pub(crate) fn read<T: Send + 'static>(
         &self,
         caller: &Caller,
         deadline: Instant,
@@ -106,15 +107,15 @@ impl Reads {
         read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
         deadline: Instant,
     ) -> Result<T, NodeError> {
-        let _place = self.replica.meters.long_read()?;
+        let _slot = self.replica.meters.long_read()?;
         // A read that times out or is cancelled is skipped when its turn comes.
         let outcome = timeout_at(deadline, self.readers.run(read)).await?;
-        outcome.map_err(|_| NodeError::Stopped)?.map_err(not_read)
+        outcome.map_err(|_| NodeError::Stopped)?.map_err(read_error)
     }
 }
 
-/// The answer to a range, and the revision of the view that it is from.
-fn ranged(
+/// Reads a range. Also returns the revision of the view that it was read from.
+fn read_range(
     store: &Store,
     caller: &Caller,
     query: &RangeQuery,
@@ -125,23 +126,24 @@ fn ranged(
         true => view.with_tombstone_limit(),
         false => view,
     };
-    verdict::may_read(view.rights(), caller, &query.range)?;
+    verdict::may_read(view.auth(), caller, &query.range)?;
     let found = view.range(query);
-    // Refused ones count too; a quick one that fails is tried again, and counted then.
+    // Count rejected reads too, but not failed ones. A failed inline read is retried on the readers' thread and counted
+    // there.
     if !matches!(found, Err(RequestError::Failed(_))) {
         store.meters().ranges.increment();
     }
     Ok((view.revision(), found?))
 }
 
-pub(super) fn not_read(error: RequestError) -> NodeError {
+pub(super) fn read_error(error: RequestError) -> NodeError {
     match error.into_refusal() {
         Ok(refusal) => NodeError::Refused(refusal),
         Err(error) => unreadable(&error),
     }
 }
 
-pub(in crate::node) fn unreadable(error: &mvcc::Error) -> NodeError {
+pub(crate) fn unreadable(error: &mvcc::Error) -> NodeError {
     tracing::error!(%error, "cannot read the store");
     NodeError::Corrupt
 }

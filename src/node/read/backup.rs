@@ -1,46 +1,46 @@
-//! A backup of this member's state, streamed: one moment of it, read piece by piece.
+//! Streams a point-in-time backup of this member's state, piece by piece.
 
 use super::hashing::Hashes;
-use crate::backup::etcd::Export;
-use crate::backup::write::{BackupWriter, Piece};
-use crate::backup::{FileEntry, Manifest};
-use crate::env::Worker;
-use crate::mvcc::hash::hash_kv::Waiting;
-use crate::mvcc::{Head, HeldView, feature_level};
-use crate::node::NodeError;
-use crate::node::availability::AvailabilityWatch;
-use crate::node::replica::Replica;
-use crate::raft::{RateLimit, Snapshots, StateCopy};
-use crate::types::Revision;
+use crate::NodeError;
+use crate::availability::AvailabilityWatch;
+use crate::replica::Replica;
+use quorate_base::env::Worker;
+use quorate_base::types::Revision;
+use quorate_raft::{RateLimit, Snapshots, StateCopy};
+use quorate_store::backup::etcd::Export;
+use quorate_store::backup::write::{BackupWriter, Piece};
+use quorate_store::backup::{FileEntry, Manifest};
+use quorate_store::mvcc::hash::hash_kv::Waiting;
+use quorate_store::mvcc::{Head, HeldView, feature_level};
 use std::io;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
-/// Backups under way at most: each keeps the files of its moment on disk.
+/// Maximum number of concurrent backups. Each keeps the files of its state on disk until it ends.
 const BACKUPS_MAX: usize = 4;
-/// What one reads at most: a backup is not urgent, and requests need the disk.
+/// The read rate limit of one backup. Backups are not urgent, and requests need the disk.
 const BYTES_PER_SECOND: u64 = 256 << 20;
 
-/// Why there is no backup.
+/// Why a backup could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupFailure {
-    /// `TooManyRequests` if too many are under way.
+    /// `TooManyRequests` if too many backups are in progress.
     #[error(transparent)]
     Refused(#[from] NodeError),
     #[error("backup: {0}")]
     Disk(#[from] io::Error),
 }
 
-/// What a backup looks like.
+/// The file format of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BackupFormat {
     Own,
-    /// As long as an older member serves beside us it is our own: that one could not restore it.
+    /// Falls back to `Own` while the cluster has an older member, which could not restore etcd's format.
     Etcd,
 }
 
-/// What makes the pieces.
+/// Produces the pieces of a backup.
 enum Source {
     Own(Box<(BackupWriter, StateCopy)>),
     Etcd(Box<Export>),
@@ -64,13 +64,13 @@ impl Source {
     }
 }
 
-/// A backup under way. Dropping it gives up, and gives back the disk space.
+/// A backup in progress. Dropping it cancels the backup and frees its disk space.
 pub struct Backup {
-    /// Elsewhere while a piece is being read.
+    /// `None` while the worker is reading a piece, and after the end.
     source: Option<Source>,
     worker: Worker,
     pace: RateLimit,
-    /// Only a client's backup has one.
+    /// The slot under the limit on concurrent backups. `None` for the archive's backups, which are exempt.
     permit: Option<OwnedSemaphorePermit>,
 }
 
@@ -83,7 +83,7 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub(in crate::node) fn new(hashes: &Hashes, snapshots: Snapshots) -> Self {
+    pub(crate) fn new(hashes: &Hashes, snapshots: Snapshots) -> Self {
         Self {
             replica: hashes.reads.replica.clone(),
             availability: hashes.reads.availability.clone(),
@@ -94,7 +94,7 @@ impl Backups {
     }
 
     /// Backups in progress, and their limit.
-    pub(in crate::node) fn waiting(&self) -> (usize, usize) {
+    pub(crate) fn waiting(&self) -> (usize, usize) {
         (BACKUPS_MAX - self.permits.available_permits(), BACKUPS_MAX)
     }
 
@@ -106,10 +106,10 @@ impl Backups {
             self.replica.meters.rejected.increment();
             NodeError::TooManyRequests
         })?;
-        let is_etcds = format == BackupFormat::Etcd
+        let is_etcd_format = format == BackupFormat::Etcd
             && self.replica.reaches(feature_level::ETCD_SNAPSHOTS).await;
-        let (source, worker) = if is_etcds {
-            (self.etcds().await?, self.hasher.clone())
+        let (source, worker) = if is_etcd_format {
+            (self.etcd_export().await?, self.hasher.clone())
         } else {
             let (writer, copy) = self.own().await?;
             log_start(copy.head.revision, writer.remaining());
@@ -119,8 +119,9 @@ impl Backups {
         Ok(Backup::new(source, worker, Some(under_way)))
     }
 
-    /// A base for the archive, and the state that it has. Clients' backups cannot crowd it out.
-    pub(in crate::node) async fn for_archive(&self) -> Result<(Backup, Head), BackupFailure> {
+    /// Starts a base backup for the archive, and returns the head of its state. It is exempt from the limit on clients'
+    /// backups.
+    pub(crate) async fn for_archive(&self) -> Result<(Backup, Head), BackupFailure> {
         let (writer, copy) = self.own().await?;
         let (worker, head) = (copy.worker().clone(), copy.head.clone());
         let source = Source::Own(Box::new((writer, copy)));
@@ -146,7 +147,7 @@ impl Backups {
     }
 
     /// Runs on the hashing thread, because an export also reads the whole state.
-    async fn etcds(&self) -> Result<Source, BackupFailure> {
+    async fn etcd_export(&self) -> Result<Source, BackupFailure> {
         let waiting = Waiting::default();
         let abandoned = waiting.abandoned();
         let snapshots = &self.snapshots;
@@ -180,7 +181,7 @@ impl Backup {
         }
     }
 
-    /// The next piece; `None` at the end, and after an error or a call that was dropped.
+    /// Returns the next piece, or `None` at the end, after an error, or after a canceled call.
     pub async fn next_piece(&mut self) -> io::Result<Option<Piece>> {
         let Some(mut source) = self.source.take() else {
             return Ok(None);

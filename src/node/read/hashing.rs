@@ -1,30 +1,30 @@
-//! Hashes of the whole state. They may take minutes, so they have a thread of their own, run one after
-//! another, and are given up as soon as their caller leaves.
+//! Hashes of the whole state. They can take minutes, so they run one at a time on their own thread, and are canceled as
+//! soon as their caller leaves.
 
 use super::api::Reads;
-use crate::env::Worker;
-use crate::mvcc::hash::deep_hash::{DeepHash, deep_hash};
-use crate::mvcc::hash::hash_kv::{Abandoned, KvHash, Waiting, hash_kv};
-use crate::mvcc::hash::state_hash::state_hash_unless;
-use crate::mvcc::{ReadView, RequestError};
-use crate::node::NodeError;
-use crate::types::Revision;
+use crate::NodeError;
+use quorate_base::env::Worker;
+use quorate_base::types::Revision;
+use quorate_store::mvcc::hash::deep_hash::{DeepHash, deep_hash};
+use quorate_store::mvcc::hash::hash_kv::{Abandoned, KvHash, Waiting, hash_kv};
+use quorate_store::mvcc::hash::state_hash::state_hash_unless;
+use quorate_store::mvcc::{ReadView, RequestError};
 use std::sync::Arc;
 
 pub struct Hashes {
-    pub(in crate::node) reads: Arc<Reads>,
-    pub(in crate::node) hasher: Worker,
+    pub(crate) reads: Arc<Reads>,
+    pub(crate) hasher: Worker,
 }
 
 impl Hashes {
-    /// etcd's `HashKV` of this member's state, as it is when the hash's turn comes.
+    /// etcd's `HashKV` of this member's state at the time the hash starts.
     pub async fn hash_kv(&self, revision: Revision) -> Result<KvHash, NodeError> {
         self.hash(move |view, abandoned| hash_kv(view, revision, abandoned))
             .await
     }
 
-    /// A hash of the logical state of this member, and its revision. Equal on members that applied
-    /// the same log; unlike any etcd's.
+    /// A hash of this member's logical state, and its revision. It is equal on members that applied the same log, but
+    /// does not match any hash of etcd's.
     pub async fn state_hash(&self) -> Result<(Revision, u32), NodeError> {
         self.hash(|view, abandoned| {
             let hash = state_hash_unless(view, abandoned)?;
@@ -33,8 +33,8 @@ impl Hashes {
         .await
     }
 
-    /// A hash of every row, as it is when the hash's turn comes, to be compared with other members'.
-    pub(in crate::node) async fn deep_hash(&self) -> Result<DeepHash, NodeError> {
+    /// A hash of every row at the time the hash starts, for comparison with other members.
+    pub(crate) async fn deep_hash(&self) -> Result<DeepHash, NodeError> {
         self.hash(|view, abandoned| deep_hash(view, 0, abandoned))
             .await
     }

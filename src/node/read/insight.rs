@@ -1,28 +1,30 @@
-//! Reads for browsing: the key tree, its history and its size. They run on the readers' thread, and never hold it for long.
+//! Reads for browsing: the key tree, its history and its size. They run on the readers' thread, and never hold it for
+//! long.
 
 use super::api::{Reads, unreadable};
-use crate::mvcc::read::changes::Visitor;
-use crate::mvcc::read::deletions::{Deletion, DeletionQuery, DeletionSearch};
-use crate::mvcc::read::diff::DiffPage;
-use crate::mvcc::read::usage::{Usage, UsageScan};
-use crate::mvcc::{self, Change, Child, Event, ReadView};
-use crate::node::NodeError;
-use crate::state_machine::{Caller, verdict};
-use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
+use crate::NodeError;
 use bytes::Bytes;
+use quorate_base::types::{KeyRange, KeyValue, LeaseId, Revision};
+use quorate_store::mvcc::read::changes::Visitor;
+use quorate_store::mvcc::read::deletions::{Deletion, DeletionQuery, DeletionSearch};
+use quorate_store::mvcc::read::diff::DiffPage;
+use quorate_store::mvcc::read::usage::{Usage, UsageScan};
+use quorate_store::mvcc::{self, Change, Child, Event, ReadView};
+use quorate_store::state_machine::{Caller, verdict};
 use std::time::Duration;
 use tokio::time::Instant;
 
 /// A page of history ends after this much time or this many bytes.
 const TIME_MAX: Duration = Duration::from_millis(20);
 const BYTES_MAX: usize = 4 << 20;
-/// A page ends in the middle of a revision only after this many changes. One delete can remove a million keys.
+/// A page of history normally ends at a revision boundary, but it ends within a revision after this many changes. The
+/// limit is needed because one delete can remove a million keys.
 const CHANGES_MAX: usize = 10_000;
 /// Keys compared for one page of a diff.
 const DIFF_KEYS_MAX: usize = 4096;
 /// A long scan lets other reads run after each step: 16,000 small rows or 8 MiB of large ones.
 const STEP_BUDGET: usize = 8 << 20;
-/// It ends after this many steps, or when half of the time to its deadline has passed.
+/// A scan ends after this many steps, or when half of the time to its deadline has passed.
 const STEPS_MAX: usize = 256;
 
 /// One level of the tree.
@@ -34,7 +36,7 @@ pub struct Level {
 
 pub struct ChangesQuery {
     pub range: KeyRange,
-    /// Revision 0 starts at the newest change.
+    /// Only changes before this position are returned. Revision 0 starts at the newest change.
     pub before: Place,
     pub limit: usize,
     pub keys_only: bool,
@@ -54,7 +56,8 @@ pub struct PrefixUsage {
     pub total: Usage,
     pub largest: Vec<Usage>,
     pub is_complete: bool,
-    /// The part of the quota that a compaction can free. It covers all keys, so it is 0 unless the prefix is empty.
+    /// The part of the quota that a compaction can free. It is only known for the whole store, so it is 0 unless the
+    /// prefix is empty.
     pub history_bytes: u64,
 }
 
@@ -65,7 +68,7 @@ pub struct PastChange {
     pub revision: Revision,
     /// None if the key was deleted.
     pub put: Option<PastPut>,
-    /// The revision of what it replaced; 0: nothing.
+    /// The revision of the version that it replaced, or 0 if there was none.
     pub previous: Revision,
     pub user: Option<String>,
 }
@@ -79,11 +82,11 @@ pub struct PastPut {
     pub lease: LeaseId,
 }
 
-/// A revision, and a place within it.
+/// A revision, and the index of a change within it.
 type Place = (Revision, u32);
 
 impl Reads {
-    /// The keys and folders right below `prefix`, behind `after`.
+    /// The keys and directories directly below `prefix` that sort after `after`.
     pub async fn children(
         &self,
         caller: &Caller,
@@ -94,7 +97,7 @@ impl Reads {
     ) -> Result<Level, NodeError> {
         self.current_enough(true, deadline).await?;
         self.read(caller, deadline, move |view, caller| {
-            verdict::may_read(view.rights(), caller, &KeyRange::prefix(prefix.clone()))?;
+            verdict::may_read(view.auth(), caller, &KeyRange::prefix(prefix.clone()))?;
             let (children, more) = view.children(&prefix, &after, limit)?;
             let revision = view.revision();
             Ok(Level {
@@ -113,9 +116,15 @@ impl Reads {
         query: ChangesQuery,
         deadline: Instant,
     ) -> Result<(Vec<PastChange>, Option<Place>), NodeError> {
-        self.current_enough(true, deadline).await?;
+        let is_applied = match query.before {
+            (..=0, _) => false,
+            (revision, 0) => revision - 1 <= self.replica.revision(),
+            (revision, _) => revision <= self.replica.revision(),
+        };
+        // Without a barrier, a member that is behind would silently leave out the newest changes.
+        self.current_enough(is_applied, deadline).await?;
         self.read(caller, deadline, move |view, caller| {
-            verdict::may_read(view.rights(), caller, &query.range)?;
+            verdict::may_read(view.auth(), caller, &query.range)?;
             let before = match query.before {
                 (..=0, _) => (Revision::MAX, u32::MAX),
                 before => before,
@@ -150,7 +159,7 @@ impl Reads {
         let is_applied = applied.contains(&from) && applied.contains(&to);
         self.current_enough(is_applied, deadline).await?;
         self.read(caller, deadline, move |view, caller| {
-            verdict::may_read(view.rights(), caller, &range)?;
+            verdict::may_read(view.auth(), caller, &range)?;
             view.diff(&range, (from, to), DIFF_KEYS_MAX)
         })
         .await
@@ -167,7 +176,7 @@ impl Reads {
     ) -> Result<(Vec<KeyValue>, bool), NodeError> {
         self.current_enough(false, deadline).await?;
         self.read(caller, deadline, move |view, caller| {
-            verdict::may_read(view.rights(), caller, &range)?;
+            verdict::may_read(view.auth(), caller, &range)?;
             view.pairs_at(&range, revision, limit, BYTES_MAX)
         })
         .await
@@ -180,7 +189,8 @@ impl Reads {
         mut query: DeletionQuery,
         deadline: Instant,
     ) -> Result<MassDeletions, NodeError> {
-        self.current_enough(true, deadline).await?;
+        let is_applied = (1..=self.replica.revision()).contains(&query.until);
+        self.current_enough(is_applied, deadline).await?;
         let revision = match query.until {
             ..=0 => self.replica.revision(),
             until => until.min(self.replica.revision()),
@@ -243,7 +253,7 @@ impl Reads {
         loop {
             let range = range.clone();
             let step = self.read(caller, deadline, move |view, caller| {
-                verdict::may_read(view.rights(), caller, &range)?;
+                verdict::may_read(view.auth(), caller, &range)?;
                 let is_done = scan.run_step(view)?;
                 Ok((scan, is_done))
             });
@@ -279,13 +289,14 @@ impl Stepped for DeletionSearch {
         self.step(view, STEP_BUDGET)
     }
 
-    /// A part of a revision would give too narrow a prefix, and with it an undo that misses keys.
+    /// The search must not stop within a revision. It would report too narrow a prefix for that deletion, so an undo
+    /// would miss keys.
     fn can_stop(&self) -> bool {
         !self.is_within_revision()
     }
 }
 
-/// Collects changes with the numbers of their authors.
+/// Collects changes, each with the numeric ID of the user who made it.
 struct Found<'q> {
     changes: Vec<(PastChange, u32)>,
     query: &'q ChangesQuery,

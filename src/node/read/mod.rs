@@ -1,9 +1,9 @@
-//! Reads of this member's state: a range, a hash of all of it, a backup of all of it.
+//! Reads of this member's state: ranges, hashes and backups.
 //!
-//! A linearizable read first passes the [`barrier`](super::barrier). Then it reads one view: revision and data
-//! together. A short read is made where it arrives; every other one goes to the readers' thread.
+//! A linearizable read first passes the [`barrier`](super::barrier). It then reads the revision and the data from one
+//! view. Short reads run on the thread that received them, and all others on the readers' thread.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
 //! | [`api`] | [`Reads`]: ranges and read-only transactions |
 //! | [`read_cost`] | which reads are short |

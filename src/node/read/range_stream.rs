@@ -1,24 +1,24 @@
-//! A range that is sent while it is read: piece by piece from one view, each read when the one before is on its way.
+//! Streams a range piece by piece from one view. Each piece is read while the previous one is being sent.
 
-use super::api::{Reads, not_read};
-use crate::mvcc::{HeldView, Piece, Pieces, RequestError, Store};
-use crate::node::NodeError;
-use crate::state_machine::{Caller, verdict};
-use crate::types::{KeyRange, RangeQuery, Revision};
+use super::api::{Reads, read_error};
+use crate::NodeError;
+use quorate_base::types::{KeyRange, RangeQuery, Revision};
+use quorate_store::mvcc::{HeldView, Piece, Pieces, RequestError, Store};
+use quorate_store::state_machine::{Caller, verdict};
 use std::sync::Arc;
 use tokio::time::Instant;
 
-/// The first piece comes at once, whatever the values are; after that a piece is about as large as what it costs to
-/// go for it is small.
+/// The first piece has few pairs, so that it arrives quickly. Later pieces are limited only by size, and are large
+/// enough that the overhead of each read is small.
 const FIRST_PAIRS_MAX: usize = 10;
 const PIECE_BYTES: usize = 128 << 10;
 
-/// A range under way. Dropping it gives up.
+/// A range that is being streamed. Dropping it cancels the read.
 pub struct RangeStream {
     reads: Arc<Reads>,
     revision: Revision,
     pairs_max: usize,
-    /// Elsewhere while a piece is being read, and gone after the last.
+    /// `None` while a piece is being read, and after the last one.
     rest: Option<Rest>,
 }
 
@@ -26,7 +26,7 @@ struct Rest {
     caller: Caller,
     range: KeyRange,
     pieces: Pieces,
-    /// None after [`RangeStream::let_go`].
+    /// None after [`RangeStream::release_view`].
     view: Option<HeldView>,
 }
 
@@ -36,7 +36,7 @@ impl Rest {
             Some(held) => held,
             None => HeldView::of(store)?,
         };
-        verdict::may_read(held.view().rights(), &self.caller, &self.range)?;
+        verdict::may_read(held.view().auth(), &self.caller, &self.range)?;
         let piece = self.pieces.next(held.view(), pairs_max, PIECE_BYTES);
         self.view = Some(held);
         piece
@@ -55,7 +55,7 @@ impl Reads {
         self.current_enough(serializable, deadline).await?;
         let store = self.replica.store();
         store.meters().ranges.increment();
-        let view = HeldView::of(store).map_err(|error| not_read(error.into()))?;
+        let view = HeldView::of(store).map_err(|error| read_error(error.into()))?;
         let revision = view.view().revision();
         let rest = Rest {
             caller: caller.clone(),
@@ -78,12 +78,12 @@ impl RangeStream {
         self.revision
     }
 
-    /// The next piece; `None` after the last, and after an error or a call that was dropped.
+    /// Returns the next piece, or `None` after the last one, an error or a canceled call.
     pub async fn next_piece(&mut self) -> Result<Option<Piece>, NodeError> {
         let Some(mut rest) = self.rest.take() else {
             return Ok(None);
         };
-        let _place = self.reads.replica.meters.long_read()?;
+        let _slot = self.reads.replica.meters.long_read()?;
         let (store, pairs_max) = (self.reads.replica.store(), self.pairs_max);
         let read = move || {
             let piece = rest.next(store, pairs_max);
@@ -91,15 +91,15 @@ impl RangeStream {
         };
         let read = self.reads.readers.run(read).await;
         let (rest, piece) = read.map_err(|_| NodeError::Stopped)?;
-        let piece = piece.map_err(not_read)?;
+        let piece = piece.map_err(read_error)?;
         self.pairs_max = usize::MAX;
         self.rest = piece.end.is_none().then_some(rest);
         Ok(Some(piece))
     }
 
-    /// Gives the view back, which keeps disk space: for a client that takes its time. The next piece is read at the
-    /// same revision in a new view, if that is not compacted by then.
-    pub fn let_go(&mut self) {
+    /// Releases the view, so that a slow client doesn't pin disk space. The next piece is read from a new view at the
+    /// same revision, unless that has been compacted by then.
+    pub fn release_view(&mut self) {
         if let Some(rest) = &mut self.rest {
             rest.view = None;
         }

@@ -1,26 +1,28 @@
-//! Which reads are short enough to be made where they arrive.
+//! Decides which reads are short enough to run on the thread that received them.
 
-use crate::types::{RangeEnd, RangeQuery, SortOrder, SortTarget};
+use quorate_base::types::{RangeEnd, RangeQuery, SortOrder, SortTarget};
 
-/// Pairs of a list that is read at once. Values may be of megabytes, so few.
+/// The largest `limit` for which a range read counts as short. It is small because a value can be several megabytes.
 const SHORT_LIST_PAIRS_MAX: i64 = 16;
 
-/// Whether a query costs little however large the store and its history are (a key's version at an old
-/// revision is found with some twenty reads at most); counts do once it `is_counted`. Such a read is made
-/// where it arrives. Every other one goes to the readers' thread: it would delay other requests, and
-/// heartbeats where the API shares its thread with Raft.
+/// Whether a query is cheap regardless of the size of the store and its history. Reading a single key is always cheap,
+/// because even an old version takes about twenty lookups at most. Counts are cheap once the store has counted its
+/// keys, which `is_counted` reports.
+///
+/// Short reads run inline. All others go to the readers' thread, because they would delay other requests, and also
+/// heartbeats if the API shares its thread with Raft.
 pub(super) fn is_short(query: &RangeQuery, is_counted: impl FnOnce() -> bool) -> bool {
     if query.range.end == RangeEnd::Single {
         return true;
     }
     if query.revision > 0 || !is_counted() {
-        // The past is read by walking it, counts too; so is a store right after it was opened.
+        // A range or count at an old revision needs a scan. So does any count just after the store was opened.
         return false;
     }
     query.count_only || is_short_list(query)
 }
 
-/// A list that stops at its limit: nothing makes it look at more keys than it returns.
+/// Whether a list has a small limit, and no filter or sort order that makes it scan more keys than it returns.
 fn is_short_list(query: &RangeQuery) -> bool {
     let filters = [
         query.min_mod_revision,
@@ -37,7 +39,7 @@ fn is_short_list(query: &RangeQuery) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::KeyRange;
+    use quorate_base::types::KeyRange;
 
     fn list(change: impl FnOnce(&mut RangeQuery)) -> RangeQuery {
         let mut query = RangeQuery {
@@ -49,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_is_short_if_nothing_makes_it_walk() {
+    fn read_is_short_only_if_it_needs_no_scan() {
         let short = [
             list(|_| {}),
             list(|query| query.limit = SHORT_LIST_PAIRS_MAX),

@@ -1,11 +1,14 @@
-//! Notes the time once a second, and keeps the notes over restarts.
+//! Records the current revision with a timestamp once a second, and persists these notes across restarts.
 
 use super::notes::{Note, Notes};
-use crate::env::disk::{read_file, write_file_durably};
-use crate::env::{Disk, Worker};
-use crate::node::availability::AvailabilityWatch;
-use crate::types::Revision;
+use crate::NodeError;
+use crate::availability::Availability;
+use crate::read::Reads;
 use parking_lot::Mutex;
+use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::env::{Disk, Worker};
+use quorate_base::types::Revision;
+use quorate_raft::Role;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,35 +16,55 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// What a crash may lose.
+/// The timeout for confirming a revision with a quorum. The revision is only known to have been current at some point
+/// during the confirmation, so a slower confirmation would make the timestamp too imprecise.
+const CONFIRMATION_MAX: Duration = Duration::from_secs(1);
+/// How often the notes are saved. A crash loses the notes taken since the last save.
 const SAVED_EVERY: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub struct Times(Mutex<Notes>);
 
 impl Times {
-    pub fn all(&self) -> Vec<Note> {
-        self.0.lock().all().to_vec()
+    /// Returns the revision timestamps and the current time. The last timestamp is for the current time, unless this
+    /// member has no quorum.
+    pub async fn until_now(
+        &self,
+        reads: &Reads,
+        deadline: Instant,
+    ) -> Result<(Vec<Note>, u64), NodeError> {
+        let mut notes = self.0.lock().clone();
+        let unix_ms = reads.replica.unix_ms();
+        match reads.barrier(deadline).await {
+            // Without this note, clients would assume that nothing has been written since the last one.
+            Ok(()) => notes.add(Note {
+                revision: reads.replica.revision(),
+                unix_ms,
+            }),
+            Err(NodeError::NoQuorum) => {}
+            Err(error) => return Err(error),
+        }
+        Ok((notes.all().to_vec(), unix_ms))
     }
 
     /// The revision that was the newest at that time, or 0 if this member has no note of it.
-    pub(in crate::node) fn newest_at(&self, unix_ms: u64) -> Revision {
+    pub(crate) fn newest_at(&self, unix_ms: u64) -> Revision {
         self.0.lock().newest_at(unix_ms)
     }
 }
 
-pub(in crate::node) struct TimeKeeper {
-    pub(in crate::node) disk: Arc<dyn Disk>,
+pub(crate) struct TimeKeeper {
+    pub(crate) disk: Arc<dyn Disk>,
     /// Where the notes are kept.
-    pub(in crate::node) file: PathBuf,
-    pub(in crate::node) worker: Worker,
+    pub(crate) file: PathBuf,
+    pub(crate) worker: Worker,
 }
 
 impl TimeKeeper {
     /// Runs until the node has stopped, or it is dropped.
-    pub(in crate::node) async fn run(self, times: &Times, availability: &AvailabilityWatch) {
-        let replica = &availability.replica;
-        // Until then the state is older than the saved notes.
+    pub(crate) async fn run(self, times: &Times, reads: &Reads) {
+        let (replica, availability) = (&reads.replica, &reads.availability);
+        // Until recovery ends, the state is older than the saved notes.
         if availability.recovered().await.is_err() {
             return;
         }
@@ -55,10 +78,16 @@ impl TimeKeeper {
             }
         }
         let mut saved = (Instant::now(), replica.revision());
+        let mut confirmed: Option<Note> = None;
         loop {
-            let note = Note {
-                revision: replica.revision(),
-                unix_ms: replica.unix_ms(),
+            availability
+                .becomes(|state| state == Availability::Serving)
+                .await;
+            let unconfirmed = confirmed.and_then(|last| leaders_note(reads, last));
+            confirmed = confirmed_note(reads).await;
+            let Some(note) = confirmed.or(unconfirmed) else {
+                sleep(INTERVAL / 4).await;
+                continue;
             };
             times.0.lock().add(note);
             if saved.0.elapsed() >= SAVED_EVERY && saved.1 != note.revision {
@@ -78,7 +107,37 @@ impl TimeKeeper {
     }
 }
 
-/// Gives a restored member the times of its revisions.
+/// Notes the current revision after a read barrier has confirmed it. Heartbeats alone don't prove that a member is up
+/// to date, because a slow disk or link can keep it far behind.
+async fn confirmed_note(reads: &Reads) -> Option<Note> {
+    let asked_ms = reads.replica.unix_ms();
+    reads
+        .barrier(Instant::now() + CONFIRMATION_MAX)
+        .await
+        .ok()?;
+    let note = Note {
+        revision: reads.replica.revision(),
+        unix_ms: reads.replica.unix_ms(),
+    };
+    // Check the wall clock too. The deadline doesn't detect a process pause after the barrier returned, or a pause that
+    // stops the monotonic clock.
+    (Duration::from_millis(note.unix_ms.abs_diff(asked_ms)) <= CONFIRMATION_MAX).then_some(note)
+}
+
+/// Notes the leader's revision without a confirmation. A leader that loses its quorum can't confirm its last writes, so
+/// the archive would give them a timestamp after the outage. If the leader was confirmed a second ago, its own revision
+/// is accurate to within that second.
+fn leaders_note(reads: &Reads, last: Note) -> Option<Note> {
+    let note = Note {
+        revision: reads.replica.revision(),
+        unix_ms: reads.replica.unix_ms(),
+    };
+    let age = Duration::from_millis(note.unix_ms.abs_diff(last.unix_ms));
+    let leads = reads.replica.raft_status().role == Role::Leader;
+    (leads && note.revision > last.revision && age <= INTERVAL + INTERVAL / 4).then_some(note)
+}
+
+/// Writes the revision timestamps for a restored member.
 pub fn write_times(
     disk: &dyn Disk,
     file: &Path,
@@ -97,7 +156,8 @@ fn read(disk: &dyn Disk, file: &Path) -> io::Result<Notes> {
     Notes::decoded(&bytes).ok_or_else(damaged)
 }
 
-/// Without a sync, which would hold up the log's: after a power cut the file may be damaged, and then it begins anew.
+/// Doesn't sync, because that would delay the log's syncs. A power failure can damage the file, and the notes then
+/// start over.
 fn write(disk: &dyn Disk, file: &Path, bytes: &[u8]) -> io::Result<()> {
     let beside = file.with_extension("tmp");
     if disk.exists(&beside)? {
@@ -110,10 +170,10 @@ fn write(disk: &dyn Disk, file: &Path, bytes: &[u8]) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::Env;
+    use quorate_base::env::Env;
 
     #[test]
-    fn notes_outlive_a_restart_and_damage_ends_them() {
+    fn timestamp_file_is_read_back_unless_it_is_damaged() {
         let dir = tempfile::tempdir().unwrap();
         let (disk, file) = (Env::real().disk, dir.path().join("times"));
         assert_eq!(read(&*disk, &file).unwrap(), Notes::default());

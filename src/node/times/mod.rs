@@ -1,10 +1,13 @@
-//! When which revision was the newest: each member's own note, for people.
+//! Maps times to revisions, so that users can ask for the state at a given time. Each member keeps its own notes.
 //!
-//! No clock enters the replicated state, so two members may say different things, and a new one knows nothing of the time
-//! before it came. Nothing but questions of people depends on it.
+//! The replicated state contains no clock readings, so two members can disagree, and a new member has no notes from
+//! before it joined. Only queries by time depend on the notes.
 //!
-//! [`notes`] is what is remembered, [`keeper`] keeps it in `member/times`, a file that may be lost or damaged: then the notes
-//! begin anew.
+//! A member takes a note only when a quorum has just confirmed that its state is current. While it is behind, for
+//! whatever reason, its notes have a gap, and clients refuse to translate a time in that gap.
+//!
+//! [`notes`] defines the data, and [`keeper`] stores it in `member/times`. If that file is lost or damaged, the notes
+//! start over.
 
 mod keeper;
 mod notes;

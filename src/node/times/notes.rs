@@ -1,36 +1,36 @@
-//! Pairs of a revision and a time, the older the further apart.
+//! Pairs of a revision and a time. Older pairs are spaced further apart.
 //!
 //! ```text
 //! 17:00:00 r 100    17:00:01 r 180    17:00:02 r 181    17:45:10 r 181    17:45:11 r 190
 //!                                     nothing was written in between
 //! ```
 
-use crate::storage::varint::{Input, put_u64};
-use crate::types::Revision;
+use quorate_base::types::Revision;
+use quorate_store::storage::varint::{Input, put_u64};
 
-/// Notes may be as far apart as this part of their age. So one of an hour ago is right to 7 seconds, and ten years need
-/// 14,000.
-const SHARE: u64 = 512;
-/// Whatever the clock does.
+/// The gap between two notes can be as large as their age divided by this constant. So a note from an hour ago is
+/// accurate to 7 seconds, and ten years need 14,000 notes.
+const AGE_PER_GAP: u64 = 512;
+/// A hard limit, which holds even if the clock jumps.
 const NOTES_MAX: usize = 16_384;
-/// Notes that are added before the old ones are thinned out again.
+/// Number of notes that are added before the old ones are thinned out again.
 const SLACK: usize = 256;
 
 const HEAD: &[u8] = b"quorate times 1\n";
 const SUM_BYTES: usize = 4;
 
-/// At this time (in milliseconds since 1970) this was the newest revision.
+/// The newest revision at a point in time, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Note {
     pub revision: Revision,
     pub unix_ms: u64,
 }
 
-/// Invariant: neither revisions nor times fall.
+/// Invariant: neither revisions nor times decrease.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Notes {
     list: Vec<Note>,
-    /// How many there were when they were thinned out last.
+    /// The length of `list` after it was last thinned out.
     thinned: usize,
 }
 
@@ -39,7 +39,7 @@ impl Notes {
         &self.list
     }
 
-    /// The newest revision at this time, or before it, if there is a gap; 0 if that is not known.
+    /// The revision of the last note at or before this time, or 0 if there is none.
     pub(super) fn newest_at(&self, unix_ms: u64) -> Revision {
         let after = self.list.partition_point(|note| note.unix_ms <= unix_ms);
         let known = after.checked_sub(1).and_then(|last| self.list.get(last));
@@ -47,7 +47,7 @@ impl Notes {
     }
 
     pub(super) fn add(&mut self, note: Note) {
-        // The clock was set back, or the state is another one: what was noted of what is yet to come is wrong.
+        // Drop notes that lie in the future, because the clock was set back or the state was replaced.
         while self
             .list
             .last()
@@ -55,7 +55,7 @@ impl Notes {
         {
             self.list.pop();
         }
-        // Of a time without writes its two ends say everything.
+        // A period without writes needs only its first and last note.
         if let [.., before, last] = self.list.as_mut_slice()
             && before.revision == note.revision
         {
@@ -64,18 +64,19 @@ impl Notes {
         }
         self.list.push(note);
         if self.list.len() > self.thinned + SLACK {
-            self.thin(note.unix_ms);
+            // Measure ages from the first new note. If the clock has just jumped ahead, all notes would look old.
+            self.thin(self.list[self.thinned].unix_ms);
         }
     }
 
-    /// Leaves out each note between two others that are near enough to each other.
+    /// Drops each note whose neighbors are close enough to each other.
     fn thin(&mut self, now: u64) {
         let mut kept: Vec<Note> = Vec::with_capacity(self.list.len());
         for (at, note) in self.list.iter().enumerate() {
             let around = kept.last().zip(self.list.get(at + 1));
             let is_spare = around.is_some_and(|(before, next)| {
                 let apart = next.unix_ms.saturating_sub(before.unix_ms);
-                apart <= now.saturating_sub(before.unix_ms) / SHARE
+                apart <= now.saturating_sub(before.unix_ms) / AGE_PER_GAP
             });
             if !is_spare {
                 kept.push(*note);
@@ -87,7 +88,7 @@ impl Notes {
         self.list = kept;
     }
 
-    /// For the file: what each note adds to the one before, and a checksum.
+    /// The file format: each note as a delta from the previous one, then a checksum.
     pub(super) fn encoded(&self) -> Vec<u8> {
         let mut bytes = HEAD.to_vec();
         let mut before = Note {
@@ -105,7 +106,7 @@ impl Notes {
         bytes
     }
 
-    /// None if the file is damaged, or of a program to come.
+    /// Returns `None` if the file is damaged or has a newer format.
     pub(super) fn decoded(bytes: &[u8]) -> Option<Self> {
         let (content, sum) = bytes.split_last_chunk::<SUM_BYTES>()?;
         if crc_fast::crc32_iscsi(content) != u32::from_be_bytes(*sum) {
@@ -150,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_without_writes_has_two_ends() {
+    fn idle_period_keeps_only_its_first_and_last_note() {
         let idle = (13..100).map(|second| (7, second * 1000));
         let notes = noted(
             [(5, 10_000), (6, 11_000), (7, 12_000)]
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_wrong_clock_said_is_forgotten() {
+    fn notes_ahead_of_the_current_time_or_revision_are_dropped() {
         let notes = noted([
             (5, 10_000),
             (6, 900_000),
@@ -178,7 +179,16 @@ mod tests {
     }
 
     #[test]
-    fn a_year_is_few_notes_and_each_is_as_right_as_it_is_young() {
+    fn a_short_jump_into_next_year_does_not_thin_out_recent_notes() {
+        let at = |second: i64, ahead: u64| (second, (second.unsigned_abs() + ahead) * 1000);
+        let wrong = (240..280).map(|second| at(second, 365 * 86_400));
+        let all = (0..240).map(|second| at(second, 0)).chain(wrong);
+        let notes = noted(all.chain([at(280, 0)]));
+        assert_eq!(notes.newest_at(200_000), 200);
+    }
+
+    #[test]
+    fn thinning_keeps_a_year_of_notes_small_with_error_proportional_to_age() {
         let (day, begun) = (86_400u64, 1_700_000_000_000);
         // A note a minute for a year, then one a second for an hour.
         let year = (0..365 * day / 60).map(|minute| minute * 60);
@@ -196,7 +206,7 @@ mod tests {
             let found = found.copied().next().unwrap();
             let off = (now - ago * 1000) - found.unix_ms;
             assert!(
-                off <= 61_000.max(ago * 1000 / SHARE + 1000),
+                off <= 61_000.max(ago * 1000 / AGE_PER_GAP + 1000),
                 "{ago} s ago: {off} ms off"
             );
         }
@@ -205,7 +215,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn damage_is_noticed_and_nothing_panics(
+        fn decoding_rejects_damaged_notes_without_panicking(
             notes in prop::collection::vec((0i64..99, 0u64..99_999), 0..40),
             at in any::<prop::sample::Index>(),
             garbage in prop::collection::vec(any::<u8>(), 0..60),
@@ -216,7 +226,7 @@ mod tests {
             prop_assert!(Notes::decoded(&bytes).is_none());
             prop_assert!(Notes::decoded(&bytes[..at]).is_none());
             Notes::decoded(&garbage);
-            // Its sum is right, and it is garbage all the same.
+            // Garbage with a valid checksum.
             let mut signed = [HEAD, &garbage].concat();
             let sum = crc_fast::crc32_iscsi(&signed);
             signed.extend_from_slice(&sum.to_be_bytes());

@@ -1,9 +1,9 @@
-//! Keeps the state's files in order: gives back the space of compacted revisions and joins small files.
-//! Readers see nothing of it, and each member does it in its own time.
+//! Maintains the state's files: frees the space of compacted revisions, and merges small files. This is invisible to
+//! readers, and each member does it independently.
 
-use crate::env::Worker;
-use crate::mvcc::store::compaction::Step;
-use crate::raft::SharedStore;
+use quorate_base::env::Worker;
+use quorate_raft::SharedStore;
+use quorate_store::mvcc::store::compaction::Step;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,7 +19,7 @@ pub struct Compactor {
 }
 
 impl Compactor {
-    pub(in crate::node) fn new(store: SharedStore, worker: Worker) -> Self {
+    pub(crate) fn new(store: SharedStore, worker: Worker) -> Self {
         Self {
             store,
             worker,
@@ -28,7 +28,7 @@ impl Compactor {
     }
 
     /// Runs until it is dropped.
-    pub(in crate::node) async fn run(self) {
+    pub(crate) async fn run(self) {
         loop {
             sleep(PAUSE).await;
             let now = self.store.load_full();

@@ -1,23 +1,23 @@
-//! The leader raises the cluster's feature level once every member knows a higher one
+//! The leader raises the cluster's feature level once every member supports a higher one
 //! (`mvcc/cluster/feature_level.rs`).
 
-use crate::mvcc::{FeatureLevel, feature_level};
-use crate::raft::{Consensus, Role};
-use crate::types::{HexId, NodeId};
+use quorate_base::types::{HexId, NodeId};
+use quorate_raft::{Consensus, Role};
+use quorate_store::mvcc::{FeatureLevel, feature_level};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Between two looks. An upgrade takes minutes, and a new cluster should have all features at once.
+/// Time between checks. An upgrade takes minutes, but a new cluster should get all features immediately.
 const TICK: Duration = Duration::from_millis(500);
 
 type Known = BTreeMap<NodeId, Option<FeatureLevel>>;
 
 /// Runs until it is dropped.
-pub(in crate::node) async fn raise_when_known(consensus: Consensus) {
+pub(crate) async fn raise_when_supported(consensus: Consensus) {
     let mut ticks = interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut told = Known::new();
+    let mut logged = Known::new();
     loop {
         ticks.tick().await;
         let level = || consensus.store().load().level();
@@ -36,19 +36,19 @@ pub(in crate::node) async fn raise_when_known(consensus: Consensus) {
                     "enabled feature level supported by all members"
                 );
             }
-        } else if known != told {
+        } else if known != logged {
             let waits_for = waits_for(&known);
             tracing::info!(
                 feature_level = feature_level::KNOWN,
                 %waits_for,
                 "waiting for all members to support feature level"
             );
-            told = known;
+            logged = known;
         }
     }
 }
 
-/// Who is away may come back as any program.
+/// A member that doesn't respond counts as level 0, because it could return with any version.
 fn known_by_all(known: &Known) -> FeatureLevel {
     let levels = known.values().map(|level| level.unwrap_or(0));
     levels.min().unwrap_or(0)
@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_that_is_away_knows_nothing() {
+    fn unresponsive_member_counts_as_level_zero() {
         let newest = Some(feature_level::KNOWN);
         let known = |third| Known::from([(1, newest), (2, newest), (0xa3, third)]);
         assert_eq!(known_by_all(&known(newest)), feature_level::KNOWN);

@@ -1,23 +1,24 @@
-//! What a member looks after ten times a second, on Raft's side: snapshots that are due, the length of
-//! the log, a leader that stands still, a state that is slow or damaged, keys to be read.
+//! Checks that run ten times a second on Raft's runtime: snapshots, log purging, a stalled leader, a slow or damaged
+//! state, and when to count the keys.
 
 use super::log_purge::{LogLimits, LogPurge};
 use super::stalled_leader::StalledLeader;
-use crate::raft::{Consensus, FatalError, SnapshotTransfers, Status};
+use quorate_raft::{Consensus, FatalError, SnapshotTransfers, Status};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
 const TICK: Duration = Duration::from_millis(100);
-/// Memtables waiting to be flushed at which the store counts as slow.
+/// The store counts as slow once this many memtables are waiting to be flushed.
 const IMMUTABLE_MEMTABLES_SLOW: u64 = 2;
-/// Entries that a member may be behind the cluster and keep pace, and ticks of that after which its keys are read.
+/// A member counts as caught up after it has been at most this many entries behind for `PACE_TICKS` consecutive ticks.
+/// It then counts the keys in its store.
 const PACE_ENTRIES_MAX: u64 = 1_000;
 const PACE_TICKS: u32 = 20;
-/// Ticks after which they are read of a member that never keeps pace: ten minutes.
+/// A member that never catches up counts its keys anyway after this many ticks, which is ten minutes.
 const PACE_TIMEOUT_TICKS: u32 = 6_000;
 
-pub(in crate::node) struct Housekeeping {
+pub(crate) struct Housekeeping {
     consensus: Consensus,
     sends: SnapshotTransfers,
     snapshot_entries: u64,
@@ -29,15 +30,15 @@ pub(in crate::node) struct Housekeeping {
     halt: mpsc::Sender<FatalError>,
 }
 
-/// Where the log stood when the last snapshot was asked for.
+/// The log's position when the last snapshot was requested.
 struct Progress {
     index: u64,
     log_bytes: u64,
 }
 
 impl Housekeeping {
-    /// `halt` takes a reason to stop the process.
-    pub(in crate::node) fn new(
+    /// Fatal errors are sent to `halt`, which stops the process.
+    pub(crate) fn new(
         consensus: Consensus,
         sends: SnapshotTransfers,
         snapshot_entries: u64,
@@ -58,14 +59,14 @@ impl Housekeeping {
             log_limits,
             last_snapshot,
             log_purge: LogPurge::new(snapshot_entries, log_limits),
-            stalled_leader: StalledLeader::default(),
+            stalled_leader: StalledLeader::new(TICK),
             catch_up: CatchUp::default(),
             halt,
         }
     }
 
     /// Runs until it is dropped.
-    pub(in crate::node) async fn run(mut self) {
+    pub(crate) async fn run(mut self) {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -86,15 +87,15 @@ impl Housekeeping {
             .purge(&self.consensus, &self.sends, &status)
             .await?;
         self.watch_store();
-        self.read_keys_in_time(&status);
+        self.count_keys_when_caught_up(&status);
         Ok(())
     }
 
-    /// A state that came as a snapshot, or was opened, has its keys read when this member has caught up and had
-    /// time to say that it serves: all of it needs the disk and the processors.
-    fn read_keys_in_time(&mut self, status: &Status) {
+    /// Counts the keys of a newly opened or installed state, but only after this member has caught up and has had time
+    /// to report that it is serving. Counting earlier would slow both down by competing for the disk and the CPU.
+    fn count_keys_when_caught_up(&mut self, status: &Status) {
         let applied = status.applied.map_or(0, |at| at.index);
-        // None: it has not heard of the cluster since its start.
+        // `None` if this member has had no contact with the cluster since it started.
         let behind = status
             .cluster_committed
             .map(|at| at.index.saturating_sub(applied));
@@ -104,18 +105,20 @@ impl Housekeeping {
         }
     }
 
-    /// RocksDB stops writers at four memtables that wait for their flush; long before that apply
-    /// leaves Raft's thread. Rows that cannot be read end the member, as a damaged page ends etcd: what it
-    /// would answer without them is not known, and an operator has to replace it.
+    /// RocksDB blocks writers when four memtables are waiting to be flushed, so applying moves off Raft's thread well
+    /// before that.
+    ///
+    /// Unreadable rows stop the member, just as a damaged page stops etcd. Without those rows the member could give
+    /// wrong responses, so an operator must replace it.
     fn watch_store(&self) {
         let store = self.consensus.store().load();
         let damage = store.damage().map(str::to_owned);
         if let Some(damage) = damage.or_else(|| self.sends.damage()) {
-            // There is one place: another reason to stop is as good.
+            // The channel has one slot. If it is full, the process is already stopping.
             self.halt.try_send(FatalError::StateDamaged(damage)).ok();
         }
         let sizes = store.sizes();
-        // An unreadable property is no reason to trust the store.
+        // Treat the store as slow if its properties cannot be read.
         let slow = sizes.map_or(true, |sizes| {
             sizes.stalled || sizes.immutable_memtables >= IMMUTABLE_MEMTABLES_SLOW
         });
@@ -139,7 +142,8 @@ impl Housekeeping {
     }
 }
 
-/// For how many ticks this member has heard of the cluster since its state came, and has kept pace with it.
+/// Decides when a member has caught up. It counts the ticks with cluster contact since the state was opened or
+/// installed, and the consecutive ticks with little lag.
 #[derive(Default)]
 struct CatchUp {
     installs: u64,
@@ -167,22 +171,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_has_caught_up_when_it_kept_pace_for_a_while() {
+    fn member_counts_as_caught_up_after_consecutive_ticks_with_little_lag() {
         let mut catch_up = CatchUp::default();
         let mut over_after = |installs, behind| {
             let mut ticks = 1..=2 * PACE_TICKS;
             ticks.find(|_| catch_up.is_over(installs, behind))
         };
-        assert_eq!(over_after(0, None), None, "who knows?");
+        assert_eq!(over_after(0, None), None, "the lag is unknown");
         assert_eq!(over_after(0, Some(PACE_ENTRIES_MAX + 1)), None);
         assert_eq!(over_after(0, Some(PACE_ENTRIES_MAX)), Some(PACE_TICKS));
-        assert_eq!(over_after(0, Some(3)), Some(1), "it stays so");
+        assert_eq!(
+            over_after(0, Some(3)),
+            Some(1),
+            "the member stays caught up"
+        );
         assert_eq!(
             over_after(1, Some(3)),
             Some(PACE_TICKS + 1),
-            "another state"
+            "a new snapshot restarts the count"
         );
         let slow = (0..PACE_TIMEOUT_TICKS).find(|_| catch_up.is_over(1, Some(u64::MAX)));
-        assert!(slow.is_some(), "it never will");
+        assert!(slow.is_some(), "the wait must time out");
     }
 }

@@ -1,56 +1,57 @@
-//! How much of the log is kept, and which followers are not waited for any longer.
+//! Decides how much of the log to keep, and when to stop waiting for a slow follower.
 
-use crate::raft::{Consensus, Role, SnapshotTransfers, Status};
-use crate::types::{NodeId, Position};
+use quorate_base::types::{NodeId, Position};
+use quorate_raft::{Consensus, Role, SnapshotTransfers, Status};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Entries kept behind a snapshot for members that were away for a moment, at most (etcd's
+/// Maximum number of entries kept behind a snapshot for members that were briefly offline (etcd's
 /// `--snapshot-catchup-entries`).
 const CATCH_UP_ENTRIES_MAX: u64 = 5_000;
-/// And bytes of them.
+/// Maximum total size of those entries.
 const CATCH_UP_BYTES_MAX: u64 = 64 << 20;
-/// Log files beyond which no follower is waited for: one that is getting a snapshot gets another, and one
-/// that falls behind gets one.
+/// Beyond this log size, no entries are kept for followers. One that falls behind gets a snapshot, even if it is
+/// already receiving one.
 const LOG_BYTES_MAX: u64 = 1 << 30;
-/// Log bytes that make a snapshot due, whatever the number of entries: bounds replay and disk.
+/// A snapshot is due after this many bytes of log, regardless of the number of entries. This bounds replay time and
+/// disk usage.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
 
-/// What the log may take, in bytes.
+/// Limits on the log's size, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::node) struct LogLimits {
+pub(crate) struct LogLimits {
     /// See [`SNAPSHOT_BYTES`], [`CATCH_UP_BYTES_MAX`] and [`LOG_BYTES_MAX`].
     pub(super) until_snapshot: u64,
     catch_up: u64,
-    in_all: u64,
+    total: u64,
 }
 
 impl LogLimits {
-    /// On a small disk they are parts of it.
-    pub(in crate::node) fn on_disk_of(capacity_bytes: u64) -> Self {
+    /// On a small disk, the limits are fractions of its capacity.
+    pub(crate) fn on_disk_of(capacity_bytes: u64) -> Self {
         Self {
             until_snapshot: SNAPSHOT_BYTES.min(capacity_bytes / 8),
             catch_up: CATCH_UP_BYTES_MAX.min(capacity_bytes / 16),
-            in_all: LOG_BYTES_MAX.min(capacity_bytes / 4),
+            total: LOG_BYTES_MAX.min(capacity_bytes / 4),
         }
     }
 }
-/// A connected follower whose lag pins more entries than this many snapshot intervals gets a
-/// snapshot instead.
+/// A connected follower gets a snapshot if its lag prevents purging more than this many snapshot intervals' worth of
+/// entries.
 const LAG_SNAPSHOTS_MAX: u64 = 4;
-/// A laggard whose lag shrank within this time is catching up.
+/// A lagging follower counts as catching up if its lag shrank within this time.
 const LAG_WATCHED: Duration = Duration::from_secs(1);
-/// Pause between two rounds of kicks.
+/// The minimum time between two rounds of resetting lagging followers' replication streams.
 const KICK_PAUSE: Duration = Duration::from_secs(5);
 
 pub(super) struct LogPurge {
     snapshot_entries: u64,
     limits: LogLimits,
-    /// The log is purged up to here, or will be.
-    asked: u64,
+    /// The highest index that a purge was requested for.
+    requested: u64,
     last_kick: Option<Instant>,
-    /// How far each laggard was behind, and when.
+    /// The smallest lag seen for each lagging follower, and when it was seen.
     lags: BTreeMap<NodeId, (u64, Instant)>,
 }
 
@@ -59,13 +60,14 @@ impl LogPurge {
         Self {
             snapshot_entries,
             limits,
-            asked: 0,
+            requested: 0,
             last_kick: None,
             lags: BTreeMap::new(),
         }
     }
 
-    /// Purges what is not needed any more, and kicks followers that keep too much of the log.
+    /// Purges the entries that are no longer needed, and resets the replication streams of followers that prevent too
+    /// much of the log from being purged.
     pub(super) async fn purge(
         &mut self,
         consensus: &Consensus,
@@ -73,8 +75,8 @@ impl LogPurge {
         status: &Status,
     ) -> std::io::Result<()> {
         let target = self.target(consensus, sends, status);
-        if target > self.asked {
-            self.asked = target;
+        if target > self.requested {
+            self.requested = target;
             consensus.purge(target).await?;
         }
         self.kick_laggards(consensus, status, target);
@@ -84,23 +86,24 @@ impl LogPurge {
     fn target(&self, consensus: &Consensus, sends: &SnapshotTransfers, status: &Status) -> u64 {
         let log = consensus.log();
         let entries_max = CATCH_UP_ENTRIES_MAX.min(self.snapshot_entries / 2);
-        // Any member may have to continue the archive, unless its log no longer reaches back that far.
+        // Keep the entries that aren't archived yet, because any member may become the leader and have to upload them.
+        // That is pointless if some of them are already purged.
         let archived = consensus.store().load().archived().map(|it| it.sent);
-        let archived =
-            archived.filter(|sent| *sent >= self.asked.max(status.purged.map_or(0, |at| at.index)));
+        let archived = archived
+            .filter(|sent| *sent >= self.requested.max(status.purged.map_or(0, |at| at.index)));
         Purge {
             snapshot: status.snapshot.map_or(0, |at| at.index),
             last: status.last_log_index.unwrap_or(0),
             keep: log.tail_entries(entries_max, self.limits.catch_up),
             needed_after: sends.needed_after().into_iter().chain(archived).min(),
-            is_full: log.stats().bytes_kept >= self.limits.in_all,
+            is_full: log.stats().bytes_kept >= self.limits.total,
         }
         .target()
     }
 
-    /// Ends the stream of a follower that cannot keep up, so that the entries on their way to it
-    /// can be purged. What it lacks then comes as a snapshot. One that is catching up is left alone
-    /// while there is room: under load a snapshot would put it back to where it was.
+    /// Resets the stream of a follower that cannot keep up, so that the entries in flight to it can be purged. It then
+    /// gets a snapshot. A follower that is catching up is left alone until the log is full, because under load a
+    /// snapshot would leave it just as far behind.
     fn kick_laggards(&mut self, consensus: &Consensus, status: &Status, target: u64) {
         if status.role != Role::Leader {
             return;
@@ -114,7 +117,7 @@ impl LogPurge {
         }
         let purged = status.purged.map_or(0, |at| at.index);
         let pinned = target.saturating_sub(purged);
-        let is_full = consensus.log().stats().bytes_kept > self.limits.in_all;
+        let is_full = consensus.log().stats().bytes_kept > self.limits.total;
         let kicked = match Kick::of(pinned, is_full, self.snapshot_entries) {
             Kick::None => return,
             Kick::Stuck => stuck,
@@ -128,11 +131,11 @@ impl LogPurge {
             );
             consensus.reset_stream(node);
             self.last_kick = Some(Instant::now());
-            self.asked = 0;
+            self.requested = 0;
         }
     }
 
-    /// The laggards that did not come closer since they were last looked at.
+    /// The laggards whose lag has not shrunk for `LAG_WATCHED`.
     fn stuck(&mut self, status: &Status, target: u64) -> Vec<NodeId> {
         let last = status.last_log_index.unwrap_or(0);
         let behind = laggards(status, target);
@@ -152,21 +155,21 @@ impl LogPurge {
     }
 }
 
-/// What decides how far the log may be purged.
+/// The inputs that determine how far the log can be purged.
 struct Purge {
     snapshot: u64,
     last: u64,
-    /// Entries at the end that a short absence may need.
+    /// Number of entries at the end to keep for members that were briefly offline.
     keep: u64,
-    /// The archive, or a follower that is getting a snapshot, needs what comes after this.
+    /// The archive, or a follower that is receiving a snapshot, still needs the entries after this index.
     needed_after: Option<u64>,
-    /// The log takes as much as it may.
+    /// The log has reached its size limit.
     is_full: bool,
 }
 
 impl Purge {
-    /// Up to the snapshot, less what a short absence may need, and less what a follower needs that is
-    /// getting a snapshot now, unless the log has grown too large to wait for any.
+    /// Purges up to the snapshot, but keeps the last `keep` entries. Also keeps those after `needed_after`, unless the
+    /// log is full.
     fn target(&self) -> u64 {
         let target = self.snapshot.min(self.last.saturating_sub(self.keep));
         match self.needed_after {
@@ -176,13 +179,13 @@ impl Purge {
     }
 }
 
-/// Which laggards lose their stream.
+/// Which lagging followers have their replication stream reset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kick {
     None,
-    /// Those that do not come closer.
+    /// Those that are not catching up.
     Stuck,
-    /// There is no room to wait for any.
+    /// All of them, because the log is full.
     All,
 }
 
@@ -213,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_purge_stops_at_the_snapshot_and_at_what_an_absence_may_need() {
+    fn purge_removes_only_snapshotted_entries_outside_the_catch_up_window() {
         let purge = |snapshot, last, keep| {
             let (needed_after, is_full) = (None, false);
             Purge {
@@ -232,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_that_gets_a_snapshot_is_waited_for_until_the_log_is_full() {
+    fn entries_are_kept_for_a_snapshot_receiver_until_the_log_is_full() {
         let purge = |needed_after, is_full| {
             Purge {
                 snapshot: 100,
@@ -248,12 +251,12 @@ mod tests {
         assert_eq!(
             purge(Some(160), false),
             100,
-            "it needs nothing that would go"
+            "the follower needs none of the purged entries"
         );
     }
 
     #[test]
-    fn a_laggard_is_kicked_if_stuck_or_if_there_is_no_room() {
+    fn lagging_followers_stream_is_reset_if_it_is_stuck_or_the_log_is_full() {
         let limit = LAG_SNAPSHOTS_MAX * 1000;
         assert_eq!(Kick::of(limit, false, 1000), Kick::None);
         assert_eq!(Kick::of(limit + 1, false, 1000), Kick::Stuck);
@@ -261,11 +264,11 @@ mod tests {
         assert_eq!(Kick::of(0, true, 1000), Kick::None);
     }
     #[test]
-    fn on_a_small_disk_the_log_is_small() {
+    fn log_size_limits_shrink_on_a_small_disk() {
         let large = LogLimits::on_disk_of(u64::MAX);
         assert_eq!(large, LogLimits::on_disk_of(4 << 30));
         let small = LogLimits::on_disk_of(200 << 20);
         assert_eq!(small.until_snapshot, 25 << 20);
-        assert!(small.until_snapshot + small.in_all < 100 << 20);
+        assert!(small.until_snapshot + small.total < 100 << 20);
     }
 }

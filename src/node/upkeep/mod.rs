@@ -1,8 +1,8 @@
-//! Routine work on Raft's side of a member.
+//! Maintenance tasks on Raft's runtime.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
-//! | [`housekeeping`] | ten times a second: snapshots, and the next two |
+//! | [`housekeeping`] | ten times a second: snapshots, log purging and the check for a stalled leader |
 //! | [`log_purge`] | how much of the log is kept, and for which followers |
 //! | [`stalled_leader`] | a leader whose disk hangs gives up leadership |
 //! | [`feature_level`] | the leader enables the features that all members support |
@@ -15,6 +15,6 @@ mod log_purge;
 mod stalled_leader;
 
 pub use compactor::Compactor;
-pub(super) use feature_level::raise_when_known;
+pub(super) use feature_level::raise_when_supported;
 pub(super) use housekeeping::Housekeeping;
 pub(super) use log_purge::LogLimits;

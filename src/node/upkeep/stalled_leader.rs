@@ -1,59 +1,195 @@
-//! A leader that can write no more gives up leadership.
+//! A leader with a stalled disk or broken connections transfers leadership to a healthier member.
+//!
+//! Such a leader would otherwise never be replaced, because its heartbeats need neither a disk nor the connections that
+//! followers dial. If no member is healthier, the leader stays, because an election on slow disks or links would only
+//! stop writes altogether.
 
-use crate::node::membership::successor;
-use crate::raft::{Consensus, Role, Status};
-use crate::types::Position;
+use crate::membership::successor;
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::{HexId, NodeId, Position};
+use quorate_proto::peer::MemberReport;
+use quorate_raft::{Consensus, Role, Status, Stopwatch};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Election timeouts that the same entries may take to be applied before a leader gives up.
-const APPLY_ELECTIONS_MAX: u32 = 4;
-/// A large range delete takes seconds on every member, whoever leads: so many bytes of one are worth a second more.
+/// A leader gives up leadership if its commit or apply index is stuck for this many election timeouts.
+const STANDSTILL_TIMEOUTS_MAX: u32 = 4;
+/// A large range delete takes seconds on every member, so the leader's apply timeout grows by one second per 16 MiB
+/// being deleted.
 const DELETED_PER_SECOND: u64 = 16 << 20;
+/// Another member's disk counts as better if it is this many times as fast.
+const DISK_ADVANTAGE: u32 = 4;
+/// Members that run a released version send no health reports. They count as healthier than the leader once it has
+/// stalled for this long.
+const UNREPORTED_STALL: Duration = Duration::from_secs(2);
 
-#[derive(Default)]
 pub(super) struct StalledLeader {
-    last_abdication: Option<Instant>,
-    standstill: Standstill,
+    stopwatch: Stopwatch,
+    last_handover: Option<Instant>,
+    unapplied: Standstill,
+    uncommitted: Standstill,
+    /// How long a majority has been unable to call this leader.
+    unreachable: Duration,
+}
+
+/// The voters' reports, including the leader's own.
+struct Voters<'a> {
+    all: &'a [NodeId],
+    reports: BTreeMap<NodeId, MemberReport>,
 }
 
 impl StalledLeader {
-    /// A leader whose disk hangs would go on leading, because heartbeats need no disk. It asks the most
-    /// advanced voter to take over. The state may hang where the log does not: its engine stops
-    /// writers that its disk cannot follow. Then nothing is answered, and so nothing new is logged either.
+    /// The caller checks once per `interval`.
+    pub(super) fn new(interval: Duration) -> Self {
+        Self {
+            stopwatch: Stopwatch::start(interval),
+            last_handover: None,
+            unapplied: Standstill::default(),
+            uncommitted: Standstill::default(),
+            unreachable: Duration::ZERO,
+        }
+    }
+
     pub(super) async fn check(
         &mut self,
         consensus: &Consensus,
         status: &Status,
     ) -> std::io::Result<()> {
-        let limit = consensus.timers().election;
-        let pending = consensus.log().oldest_pending();
-        let index = |at: Option<Position>| at.map_or(0, |at| at.index);
-        let (applied, committed) = (index(status.applied), index(status.committed));
-        let unapplied = self.standstill.age(applied, committed, Instant::now());
-        let stalls = if pending.is_some_and(|age| age > limit) {
-            "log"
-        } else if unapplied > limit * APPLY_ELECTIONS_MAX + deletion(consensus) {
-            "state"
-        } else {
+        let passed = self.stopwatch.lap();
+        // A deposed leader keeps its role until its disk has saved the new vote.
+        let is_deposed = status.leader.is_some_and(|it| it != status.voted_for);
+        if status.role != Role::Leader || is_deposed {
+            (self.unapplied, self.uncommitted, self.unreachable) = Default::default();
+            return Ok(());
+        }
+        let Some((stalled, better)) = self.diagnose(consensus, status, passed) else {
             return Ok(());
         };
-        let waited = self
-            .last_abdication
-            .is_none_or(|last| last.elapsed() > limit * 4);
-        if status.role == Role::Leader
-            && waited
-            && let Some(successor) = successor(status, consensus.peer_liveness())
+        let pause = consensus.election_duration() * 4;
+        let is_better = |node| better.contains(&node);
+        if self.last_handover.is_none_or(|at| at.elapsed() > pause)
+            && let Some(successor) = successor(status, consensus.peer_liveness(), is_better)
         {
             tracing::warn!(
-                successor = format!("{successor:x}"),
-                stalled = stalls,
+                successor = %HexId(successor),
+                name = consensus.name_of(successor),
+                stalled,
                 "leader is stalled; giving up leadership"
             );
-            self.last_abdication = Some(Instant::now());
+            self.last_handover = Some(Instant::now());
             consensus.transfer_leadership(successor).await?;
         }
         Ok(())
+    }
+
+    /// If this leader is stalled, returns the name of the stalled component and the members that are healthier.
+    fn diagnose(
+        &mut self,
+        consensus: &Consensus,
+        status: &Status,
+        passed: Duration,
+    ) -> Option<(&'static str, Vec<NodeId>)> {
+        let (me, limit) = (status.voted_for, consensus.election_timeout());
+        let voters = Voters::of(consensus, me, &status.voters);
+        let index = |at: Option<Position>| at.map_or(0, |at| at.index);
+        let (applied, committed) = (index(status.applied), index(status.committed));
+        let last = status.last_log_index.unwrap_or(0);
+        let unapplied = self.unapplied.age(applied, committed, passed);
+        let uncommitted = self.uncommitted.age(committed, last, passed);
+        // While commits are stuck, the leader appends nothing, so it wouldn't notice that its own disk hangs. That matters
+        // if the followers are waiting for a snapshot from that disk.
+        if uncommitted > limit * STANDSTILL_TIMEOUTS_MAX {
+            consensus.log().probe_disk();
+        }
+        let pending = consensus.log().oldest_pending().unwrap_or_default();
+        // Planted bug: ignore whether the followers can call the leader.
+        let is_reachable = voters.has_majority(me) || planted(Canary::UnreachableLeaderStays);
+        self.unreachable = match is_reachable {
+            true => Duration::ZERO,
+            false => self.unreachable + passed,
+        };
+        let is_well = |node, stall: Duration, test: &dyn Fn(&MemberReport) -> bool| {
+            let answers = || consensus.peer_liveness().is_responding(node);
+            let unreported = || answers().then_some(stall > UNREPORTED_STALL);
+            voters.reports.get(&node).map(test).or_else(unreported)
+        };
+        // Finds the members that could commit without waiting for a slow disk. Returns `None` if there are none, or if
+        // this leader is one of them.
+        let faster_disks = |stall| {
+            let is_fast = |report: &MemberReport| {
+                Duration::from_millis(report.write_delay_ms.into()) * DISK_ADVANTAGE < stall
+            };
+            let able = voters.able_to_lead(|node| is_well(node, stall, &is_fast));
+            (!able.is_empty() && !able.contains(&me)).then_some(able)
+        };
+        if pending > limit
+            && let Some(better) = faster_disks(pending)
+        {
+            return Some(("log", better));
+        }
+        // A follower whose disk hangs still answers heartbeats, so the leader can keep its majority and yet commit
+        // nothing.
+        if uncommitted > limit * STANDSTILL_TIMEOUTS_MAX
+            && let Some(better) = faster_disks(uncommitted)
+        {
+            return Some(("commits", better));
+        }
+        // RocksDB blocks writes when the disk can't keep up, so applying can stall while the log still works. Only the
+        // successor has to have applied more than this leader, because the other members may be waiting for a snapshot
+        // from it.
+        if unapplied > limit * STANDSTILL_TIMEOUTS_MAX + deletion(consensus) {
+            let is_ahead = |node| is_well(node, unapplied, &|report| report.applied > applied);
+            let better = voters.others(me, |node| {
+                is_ahead(node) == Some(true) && voters.reaches_majority(node, |_| true)
+            });
+            if !better.is_empty() {
+                return Some(("state", better));
+            }
+        }
+        let reachable = || voters.others(me, |node| voters.has_majority(node));
+        (self.unreachable > limit).then(|| ("connections", reachable()))
+    }
+}
+
+impl<'a> Voters<'a> {
+    fn of(consensus: &Consensus, me: NodeId, all: &'a [NodeId]) -> Self {
+        let report = |node: &NodeId| match *node == me {
+            true => Some((me, consensus.report())),
+            false => Some((*node, consensus.current_report(*node)?)),
+        };
+        let reports = all.iter().filter_map(report).collect();
+        Self { all, reports }
+    }
+
+    fn others(&self, me: NodeId, wanted: impl Fn(NodeId) -> bool) -> Vec<NodeId> {
+        let voters = self.all.iter().copied();
+        voters.filter(|node| *node != me && wanted(*node)).collect()
+    }
+
+    /// Whether this member has reported, and is connected to a majority.
+    fn has_majority(&self, node: NodeId) -> bool {
+        self.reports.contains_key(&node) && self.reaches_majority(node, |_| true)
+    }
+
+    /// The healthy members that are connected to a majority of members not known to be unhealthy. `is_well` returns
+    /// `None` for a member that the leader has no contact with.
+    fn able_to_lead(&self, is_well: impl Fn(NodeId) -> Option<bool>) -> Vec<NodeId> {
+        let counts = |node| is_well(node) != Some(false);
+        let is_able =
+            |node: &NodeId| is_well(*node) == Some(true) && self.reaches_majority(*node, counts);
+        self.all.iter().copied().filter(is_able).collect()
+    }
+
+    /// Whether a majority of the voters pass `counts`, and have working connections with `node` in both directions.
+    fn reaches_majority(&self, node: NodeId, counts: impl Fn(NodeId) -> bool) -> bool {
+        let fails = |from, to| {
+            let report = self.reports.get(&from);
+            report.is_some_and(|report| report.unreachable.contains(&to))
+        };
+        let voters = self.all.iter().copied();
+        let connected = voters.filter(|other| !fails(node, *other) && !fails(*other, node));
+        connected.filter(|other| counts(*other)).count() > self.all.len() / 2
     }
 }
 
@@ -62,19 +198,17 @@ fn deletion(consensus: &Consensus) -> Duration {
     Duration::from_secs(consensus.store().load().in_hand() / DELETED_PER_SECOND)
 }
 
-/// Since when nothing is applied, though there is something to apply.
+/// A log index, and how long it has been stuck while there were entries to process.
 #[derive(Default)]
-struct Standstill(Option<(u64, Instant)>);
+struct Standstill(u64, Duration);
 
 impl Standstill {
-    fn age(&mut self, applied: u64, committed: u64, now: Instant) -> Duration {
-        match self.0 {
-            Some((at, since)) if at == applied && committed > applied => now - since,
-            _ => {
-                self.0 = Some((applied, now));
-                Duration::ZERO
-            }
-        }
+    fn age(&mut self, reached: u64, wanted: u64, passed: Duration) -> Duration {
+        *self = match self.0 == reached && wanted > reached {
+            true => Self(reached, self.1 + passed),
+            false => Self(reached, Duration::ZERO),
+        };
+        self.1
     }
 }
 
@@ -83,19 +217,61 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_state_stands_still_only_if_there_is_something_to_apply() {
-        let begun = Instant::now();
+    fn state_is_stalled_only_if_there_are_entries_to_apply() {
         let mut standstill = Standstill::default();
         let mut age = |applied, committed, seconds| {
-            let now = begun + Duration::from_secs(seconds);
-            standstill.age(applied, committed, now).as_secs()
+            let passed = Duration::from_secs(seconds);
+            standstill.age(applied, committed, passed).as_secs()
         };
         assert_eq!(age(7, 7, 0), 0);
         assert_eq!(age(7, 7, 100), 0, "nothing to do");
-        assert_eq!(age(7, 9, 101), 1, "since it had last nothing to do");
-        assert_eq!(age(7, 12, 103), 3);
-        assert_eq!(age(8, 12, 104), 0, "it goes on");
-        assert_eq!(age(8, 12, 106), 2);
-        assert_eq!(age(12, 12, 107), 0);
+        assert_eq!(age(7, 9, 1), 1);
+        assert_eq!(age(7, 12, 2), 3);
+        assert_eq!(age(8, 12, 1), 0, "an entry was applied");
+        assert_eq!(age(8, 12, 2), 2);
+        assert_eq!(age(12, 12, 1), 0);
+    }
+
+    /// Each pair is a member that has reported, and those that it can't call.
+    fn voters<'a>(all: &'a [NodeId], reports: &[(NodeId, &[NodeId])]) -> Voters<'a> {
+        let report = |unreachable: &[NodeId]| MemberReport {
+            unreachable: unreachable.to_vec(),
+            ..MemberReport::default()
+        };
+        let reports = reports.iter().map(|(node, it)| (*node, report(it)));
+        let reports = reports.collect();
+        Voters { all, reports }
+    }
+
+    fn with_majority(reports: &[(NodeId, &[NodeId])]) -> Vec<NodeId> {
+        let voters = voters(&[1, 2, 3], reports);
+        voters.others(0, |node| voters.has_majority(node))
+    }
+
+    #[test]
+    fn successor_can_count_on_members_that_the_leader_cannot_reach() {
+        let able = |voters: Voters<'_>, hung: &[NodeId]| {
+            let is_heard = |node| voters.reports.contains_key(&node);
+            voters.able_to_lead(|node| is_heard(node).then(|| !hung.contains(&node)))
+        };
+        let three = &[1, 2, 3];
+        assert_eq!(able(voters(three, &[(1, &[3]), (2, &[])]), &[1]), [2]);
+        assert!(able(voters(three, &[(1, &[3]), (2, &[3])]), &[1]).is_empty());
+        assert!(able(voters(three, &[(1, &[]), (2, &[]), (3, &[])]), &[1, 3]).is_empty());
+        let five = voters(&[1, 2, 3, 4, 5], &[(1, &[4, 5]), (2, &[]), (3, &[])]);
+        assert_eq!(able(five, &[3]), [2]);
+    }
+
+    #[test]
+    fn leadership_requires_two_way_connections_to_a_majority() {
+        assert_eq!(with_majority(&[(1, &[]), (2, &[1]), (3, &[1])]), [2, 3]);
+        assert_eq!(with_majority(&[(1, &[2, 3]), (2, &[]), (3, &[])]), [2, 3]);
+        assert_eq!(with_majority(&[(1, &[]), (2, &[1]), (3, &[])]), [1, 2, 3]);
+    }
+
+    #[test]
+    fn silent_or_isolated_member_is_not_a_successor() {
+        assert!(with_majority(&[(1, &[2, 3])]).is_empty());
+        assert!(with_majority(&[(1, &[3]), (2, &[1, 3])]).is_empty());
     }
 }

@@ -1,17 +1,17 @@
 //! [`Watches`]: streams of watchers, and waiting for a deletion.
 
 use super::WatchStream;
-use crate::node::NodeError;
-use crate::node::read::Reads;
-use crate::types::{KeyRange, Revision};
-use crate::watch::{Ask, Counts, Hub, Interest, Notice};
+use crate::NodeError;
+use crate::read::Reads;
 use bytes::Bytes;
+use quorate_base::types::{KeyRange, Revision};
+use quorate_store::watch::{Ask, Counts, Hub, Interest, Notice};
 use std::sync::Arc;
 use std::time::Duration;
 
 pub struct Watches {
-    pub(in crate::node) hub: Arc<Hub>,
-    pub(in crate::node) reads: Arc<Reads>,
+    pub(crate) hub: Arc<Hub>,
+    pub(crate) reads: Arc<Reads>,
 }
 
 impl Watches {
@@ -26,11 +26,8 @@ impl Watches {
         WatchStream::new(self.hub.open(), self.reads.clone())
     }
 
-    /// Returns at the revision at which `key` was deleted, the first one at or after `from`; or at
-    /// once with `None` if that can no longer be told, because it is compacted.
-    ///
-    /// # Errors
-    /// As [`WatchStream::next`].
+    /// Waits for the first deletion of `key` at or after revision `from`, and returns its revision. Returns `None`
+    /// immediately if that history is compacted.
     pub async fn deleted(&self, key: Bytes, from: Revision) -> Result<Option<Revision>, NodeError> {
         let mut stream = self.open();
         let ask = Ask {
@@ -43,7 +40,7 @@ impl Watches {
             start: from,
             with_previous: false,
         };
-        // A single key is no empty range, and the first id of a stream is free.
+        // This cannot fail: a single key is not an empty range, and a new stream has no ids in use.
         stream.create(&ask).map_err(|_| NodeError::Stopped)?;
         loop {
             match stream.next().await? {

@@ -1,12 +1,12 @@
-//! Watching: events from the hub and, for watchers that are behind, from the store.
+//! Watches. Events come from the hub, or from the store for watchers that are behind.
 //!
-//! The API's Watch call is built on a [`WatchStream`], and so is everything else in this process that
-//! waits for a key to change: nothing here knows of gRPC.
+//! A [`WatchStream`] backs the API's Watch call, and everything else in this process that waits for a key to change.
+//! This module does not depend on gRPC.
 //!
-//! | file | what |
+//! | file | contents |
 //! |---|---|
 //! | [`api`] | [`Watches`] |
-//! | [`stream`] | the watchers of one client, told in one order |
+//! | [`stream`] | the watchers of one client, as one ordered stream |
 
 mod api;
 mod stream;

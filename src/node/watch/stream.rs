@@ -1,43 +1,41 @@
-//! The watchers of one client: the hub's notices and, for watchers that are behind, what the readers'
-//! thread finds.
+//! The watchers of one client. Notices come from the hub, or from the readers' thread for watchers that are behind.
 
-use crate::mvcc;
-use crate::node::NodeError;
-use crate::node::read::{Reads, unreadable};
-use crate::watch::catch_up::{self, Caught, Plan};
-use crate::watch::{Ask, Created, Hub, Next, Notice, Refused, Stream, WatchId};
+use crate::NodeError;
+use crate::read::{Reads, unreadable};
+use quorate_store::mvcc;
+use quorate_store::watch::catch_up::{self, Caught, Plan};
+use quorate_store::watch::{Ask, Created, Hub, Next, Notice, Refused, Stream, WatchId};
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// Pairs before events that are read where they are wanted; more of them go to the readers' thread.
+/// Maximum number of previous values to read inline. More are read on the readers' thread.
 const INLINE_PREVIOUS_MAX: usize = 8;
 
 /// Distributes events to the streams, on the API's runtime, until the member stops.
-pub(in crate::node) async fn distribute(hub: Arc<Hub>) {
+pub(crate) async fn distribute(hub: Arc<Hub>) {
     while poll_fn(|context| hub.poll_distribute(context)).await {
-        // The streams that this woke have their turn before the next batch.
+        // Let the woken streams run before the next batch.
         tokio::task::yield_now().await;
     }
 }
 
-/// Watchers whose notices come in one order.
+/// A set of watchers whose notices form one ordered stream.
 pub struct WatchStream {
     reads: Arc<Reads>,
     stream: Stream,
     work: Option<Work>,
-    /// What `work` completes.
+    /// The notice whose previous values `work` is reading.
     incomplete: Option<Notice>,
 }
 
-/// Something that the readers' thread does for a stream. Kept here and not in a caller's future, so
-/// that nothing is lost when a caller stops waiting.
+/// A job on the readers' thread. The stream owns it, not the caller's future, so that `next` is cancel-safe.
 type Work = Pin<Box<dyn Future<Output = io::Result<Result<Done, mvcc::Error>>> + Send>>;
 
 enum Done {
     Step(Plan, Caught),
-    /// The previous pairs of a notice are there.
+    /// The previous values of a notice have been read.
     Completed,
 }
 
@@ -51,29 +49,25 @@ impl WatchStream {
         }
     }
 
-    /// Begins to watch.
-    ///
-    /// # Errors
-    /// The id is taken, or the range is empty.
+    /// Creates a watcher. Fails if the id is taken or the range is empty.
     pub fn create(&mut self, ask: &Ask) -> Result<Created, Refused> {
         self.stream.create(ask, || self.reads.replica.revision())
     }
 
-    /// Ends a watcher: nothing more is told to it. Whether there was one.
+    /// Cancels a watcher, which gets no further notices. Returns whether it existed.
     pub fn cancel(&mut self, id: WatchId) -> bool {
         self.incomplete.take_if(|notice| notice.id() == Some(id));
         self.stream.cancel(id)
     }
 
-    /// Asks for a notice of progress: see [`Stream::progress`].
+    /// Requests a progress notice. See [`Stream::progress`].
     pub fn request_progress(&self, id: Option<WatchId>) -> bool {
         self.stream.progress(id)
     }
 
-    /// Waits for what is to be told next. Given up half way, nothing is lost.
+    /// Waits for the next notice. This is cancel-safe.
     ///
-    /// # Errors
-    /// [`NodeError::Stopped`] when the member stops, [`NodeError::Corrupt`] if it cannot read its
+    /// Fails with [`NodeError::Stopped`] when the member stops, and with [`NodeError::Corrupt`] if it cannot read its
     /// store.
     pub async fn next(&mut self) -> Result<Notice, NodeError> {
         loop {
@@ -111,9 +105,9 @@ impl WatchStream {
         }
     }
 
-    /// Reads for the watchers that are behind.
+    /// Reads past events from the store for the watchers that are behind.
     fn step(&mut self, plan: Plan) {
-        // After the plan was made: the store then holds whatever the hub has distributed.
+        // Load the store after the plan was made, so that it holds everything that the hub has distributed.
         let store = self.reads.replica.store();
         self.work = Some(self.on_readers(move || {
             let caught = catch_up::read(&store.view()?, &plan)?;
@@ -121,8 +115,8 @@ impl WatchStream {
         }));
     }
 
-    /// A notice from memory lacks the previous pairs. A few are read here; of many, nothing is
-    /// answered, and they are read elsewhere.
+    /// Fills in the previous values, which a notice from memory lacks. A few are read inline. If there are many, this
+    /// starts a job on the readers' thread and returns `None`.
     fn complete(&mut self, notice: Notice) -> Result<Option<Notice>, NodeError> {
         let Notice::Events {
             events,

@@ -1,33 +1,33 @@
-//! Applies committed entries to the state machine, in order and on one thread.
+//! Applies committed entries to the state machine in log order, one batch (a *step*) at a time.
 //!
-//! RocksDB may stall a writer, so the state machine runs on its own [`Worker`]: a stalled store
-//! delays answers, but never heartbeats or votes. Only a step of a few puts runs inline, on Raft's
-//! thread, and only while the store is known not to stall. On an otherwise idle cluster every step
-//! is like that.
+//! RocksDB can stall a writer, so the state machine runs on its own [`Worker`]. A stalled store
+//! then delays responses, but never heartbeats or votes. The exception is a step of only a few
+//! puts, which runs inline on Raft's thread unless the store is reported as slow. On a lightly
+//! loaded cluster, all puts take that path.
 
 use super::key_counter::KeyCounter;
 use super::slow_apply;
 use super::state_dir::StateDir;
-use crate::canary::{Canary, planted};
-use crate::env::Worker;
-use crate::mvcc::Store;
-use crate::raft::log::{LogEntry, LogState};
-use crate::raft::snapshot::dir::SnapshotDir;
-use crate::raft::snapshot::snapshots::{Snapshot, Snapshots};
-use crate::raft::type_config::{
+use crate::log::{LogEntry, LogState};
+use crate::snapshot::dir::SnapshotDir;
+use crate::snapshot::snapshots::{Snapshot, Snapshots};
+use crate::type_config::{
     Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id_of, position_of,
 };
-use crate::raft::wire::{decode_payload, encode_membership, stored_membership};
-use crate::state_machine::codec::is_puts_only;
-use crate::state_machine::{Entry as StateEntry, EntryBody, StateMachine};
-use crate::telemetry::metrics::Counter;
-use crate::types::NodeId;
-use crate::watch::Hub;
+use crate::wire::{decode_payload, encode_membership, stored_membership};
 use arc_swap::ArcSwap;
 use futures_util::{Stream, StreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
+use quorate_base::canary::{Canary, planted};
+use quorate_base::env::Worker;
+use quorate_base::telemetry::metrics::Counter;
+use quorate_base::types::NodeId;
+use quorate_store::mvcc::Store;
+use quorate_store::state_machine::codec::is_puts_only;
+use quorate_store::state_machine::{Entry as StateEntry, EntryBody, StateMachine};
+use quorate_store::watch::Hub;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -36,19 +36,19 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// Entries and bytes applied in one step; a longer backlog takes several steps.
+/// Maximum entries and bytes per step. A longer backlog takes several steps.
 const STEP_ENTRIES_MAX: usize = 1024;
 const STEP_BYTES_MAX: usize = 8 << 20;
 
-/// A step of at most this many entries, of at most this many bytes each, may be applied inline.
+/// Limits for a step that is applied inline: the number of entries, and the size of each.
 const INLINE_ENTRIES_MAX: usize = 4;
 const INLINE_BYTES_MAX: usize = 8 << 10;
 
-/// A step that takes longer, its wait for the worker included, is slow, unless another time is given
-/// (etcd's `--warning-apply-duration`).
+/// Default threshold for a slow step, including its wait for the worker (etcd's
+/// `--warning-apply-duration`).
 const SLOW_APPLY: Duration = Duration::from_millis(100);
 
-/// The store that readers use. Installing a snapshot replaces it as a whole.
+/// The store that readers use. Installing a snapshot replaces it atomically.
 pub type SharedStore = Arc<ArcSwap<Store>>;
 
 /// The threads that work on the state.
@@ -99,16 +99,16 @@ impl Applier {
         }
     }
 
-    /// Steps that take longer than this are slow.
+    /// Sets the threshold for a slow step.
     pub fn with_slow_apply(self, slow_apply: Duration) -> Self {
         Self { slow_apply, ..self }
     }
 
-    /// Forgets a snapshot that ends before the log begins. To be called before openraft starts.
+    /// Discards a snapshot that ends before the log starts. Must be called before openraft starts.
     pub fn reconcile(&self, log: &LogState) {
         let machine = self.machine.lock();
-        // A state ahead of the log comes from an interrupted install: openraft will purge the log
-        // up to there.
+        // An interrupted snapshot install leaves the state machine ahead of the log. openraft will then purge the log
+        // up to the applied position.
         let beyond_log = machine
             .applied()
             .filter(|applied| log.last.is_none_or(|last| last.index < applied.index));
@@ -118,7 +118,7 @@ impl Applier {
         }
     }
 
-    pub(in crate::raft) fn snapshots(&self) -> Snapshots {
+    pub(crate) fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()
     }
 
@@ -126,12 +126,12 @@ impl Applier {
         self.store.clone()
     }
 
-    pub(in crate::raft) fn key_counter(&self) -> KeyCounter {
+    pub(crate) fn key_counter(&self) -> KeyCounter {
         let (machine, store) = (self.machine.clone(), self.store.clone());
         KeyCounter::new(machine, store, self.workers.clone())
     }
 
-    /// Follows the index of the last applied entry.
+    /// Subscribes to the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
@@ -174,8 +174,7 @@ impl Applier {
             let awaited = |at: usize| responders.get(at).is_some_and(Option::is_some);
             let replies = machine.apply_for(&step, awaited, |events| hub.publish(events));
             let replies = replies.map_err(io::Error::other)?;
-            // Answers from this thread, so that the API wakes up at once and need not wait for
-            // Raft's thread.
+            // Respond from this thread, so that the API wakes up without waiting for Raft's thread.
             for (responder, replies) in responders.into_iter().zip(replies) {
                 if let Some(responder) = responder {
                     responder.send(replies);
@@ -185,7 +184,7 @@ impl Applier {
             Ok(machine.needs_maintenance())
         };
         let begun = Instant::now();
-        // All clients are answered before the state machine does its own upkeep (`maintain`).
+        // Respond to all clients before the state machine runs its maintenance.
         let done = if light && !self.store_is_slow.load(Ordering::Relaxed) {
             match job() {
                 Ok(true) => self.workers.apply.run(maintain).await?,
@@ -198,7 +197,7 @@ impl Applier {
         let took = begun.elapsed();
         if took > self.slow_apply {
             self.slow_applies.increment();
-            slow_apply::tell(took, self.slow_apply, &entries);
+            slow_apply::log_warning(took, self.slow_apply, &entries);
         }
         done
     }
@@ -206,7 +205,7 @@ impl Applier {
 
 impl Workers {
     #[cfg(test)]
-    pub(in crate::raft) fn inline() -> Self {
+    pub(crate) fn inline() -> Self {
         Self {
             apply: Worker::inline(),
             keys: Worker::inline(),
@@ -214,8 +213,8 @@ impl Workers {
     }
 }
 
-/// Whether a step is certainly short: a few puts. It is applied inline, because handing it to the
-/// worker and back costs two wake-ups on every member, more than the work itself.
+/// Whether a step is certain to be quick, such as a few small puts. Such a step is applied inline, because handing it
+/// to the worker costs two thread wake-ups on every member, which is more than the work itself.
 fn is_light(entries: &[StateEntry]) -> bool {
     let few = entries.len() <= INLINE_ENTRIES_MAX;
     few && entries.iter().all(|entry| match &entry.body {
@@ -224,7 +223,7 @@ fn is_light(entries: &[StateEntry]) -> bool {
     })
 }
 
-/// An entry's bytes, as they count for a step.
+/// An entry's size, as counted toward a step's byte limit.
 fn size(entry: &StateEntry) -> usize {
     match &entry.body {
         EntryBody::Blank => 0,
@@ -232,8 +231,8 @@ fn size(entry: &StateEntry) -> usize {
     }
 }
 
-/// Converts an entry for the state machine. `members` caches the members before this entry;
-/// `before` reads them when they are first needed.
+/// Converts an entry for the state machine. `members` caches the member IDs as of the previous
+/// entry, and `before` loads them on first use.
 fn state_entry(
     entry: Entry,
     members: &mut Option<BTreeSet<NodeId>>,
@@ -255,7 +254,8 @@ fn state_entry(
     Ok(StateEntry { position, body })
 }
 
-/// Converts entries of a log, such as an archive's, that follow what `machine` has applied.
+/// Converts log entries, such as those of an archive, that follow the last one that `machine`
+/// applied.
 pub fn state_entries(
     machine: &StateMachine,
     entries: impl Iterator<Item = LogEntry>,
@@ -319,10 +319,12 @@ impl RaftStateMachine<TypeConfig> for Applier {
         }
     }
 
-    /// Replaces the state: a rename makes the received directory the state directory. Any failure
-    /// stops the process (invariant 5). The snapshots' worker then makes the first snapshot of the
-    /// new state and removes the old directory: it may be busy with a checkpoint of the old store,
-    /// and openraft waits for this call.
+    /// Replaces the state by renaming the received directory to a state directory. Any failure
+    /// stops the process (invariant 5).
+    ///
+    /// The snapshot worker then builds the first snapshot of the new state and removes the old
+    /// directory. This call doesn't wait for that, because the worker may be busy with a checkpoint
+    /// of the old store, and openraft is waiting for this call.
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMeta,
@@ -349,18 +351,18 @@ impl RaftStateMachine<TypeConfig> for Applier {
             let old = std::mem::replace(&mut *machine, fresh);
             let revision = store.revision();
             shared.store(store.clone());
-            store.announce_rights();
-            // After the store is replaced, so that watchers read the new one.
-            // Planted: the hub is not told.
+            store.announce_auth();
+            // Notify the hub after replacing the store, so that watchers read the new one.
+            // The planted bug skips the notification.
             if !planted(Canary::WatchOverSnapshotGap) {
                 hub.jump(revision);
             }
             snapshots.installed(last);
             drop(machine);
-            // The old engine closes when its last reader is done. Its files may be removed before
-            // that.
+            // The old engine closes when its last reader finishes. Its files may be removed before
+            // then.
             drop(old);
-            // The data has moved to the state directory; the rest of the received directory can go.
+            // The snapshot's data has moved to the state directory, so remove what is left of the snapshot's directory.
             snapshot.retire();
             Ok(())
         };
@@ -383,16 +385,16 @@ impl RaftStateMachine<TypeConfig> for Applier {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot>, io::Error> {
         if self.snapshots.is_due() {
-            // openraft knows that a snapshot was installed, and would take its absence for a broken
-            // store.
+            // openraft knows that a snapshot was installed, and would treat a missing one as a
+            // storage error.
             return Ok(Some(self.snapshots.build(self.store.clone()).await?));
         }
         Ok(self.snapshots.current())
     }
 }
 
-/// Builds a snapshot while entries are being applied. What it contains is read from the checkpoint
-/// itself.
+/// Builds a snapshot concurrently with apply. Its metadata is read from the checkpoint itself, so
+/// it matches the data.
 pub struct Builder {
     store: SharedStore,
     snapshots: Snapshots,

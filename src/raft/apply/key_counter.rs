@@ -1,17 +1,17 @@
-//! Counts the live keys of a state in the background, while the member already serves.
+//! Counts the state's live keys in the background, while the member is already serving.
 //!
-//! That takes a processor and the disk for seconds per gigabyte, so housekeeping starts it once the
-//! member has caught up with the others.
+//! Counting keeps a CPU and the disk busy for seconds per gigabyte, so housekeeping starts it only
+//! after the member has caught up.
 
 use super::applier::{SharedStore, Workers};
-use crate::mvcc::{KeyCensus, Store};
-use crate::state_machine::StateMachine;
 use parking_lot::Mutex;
+use quorate_store::mvcc::{KeyCensus, Store};
+use quorate_store::state_machine::StateMachine;
 use std::sync::{Arc, Weak};
 
 /// Cheap to clone.
 #[derive(Clone)]
-pub(in crate::raft) struct KeyCounter {
+pub(crate) struct KeyCounter {
     machine: Arc<Mutex<StateMachine>>,
     store: SharedStore,
     workers: Workers,
@@ -33,9 +33,9 @@ impl KeyCounter {
         }
     }
 
-    /// Counts the keys of the current state, unless that was begun before. The state machine takes
-    /// over the result if it still has the same state then.
-    pub(in crate::raft) fn start(&self) {
+    /// Starts counting the keys of the current state, unless a count was already started. The state
+    /// machine adopts the result if its state hasn't been replaced by then.
+    pub(crate) fn start(&self) {
         let store = self.store.load();
         if store.is_counted() {
             return;
@@ -50,7 +50,8 @@ impl KeyCounter {
         let apply = self.workers.apply.clone();
         self.workers.keys.post(move || {
             let Some(store) = store.upgrade() else { return };
-            // Stops when this is the store's last user: it was replaced, or the member stops.
+            // Abort the count once this job holds the last reference to the store, which means that the store was
+            // replaced or the member is stopping.
             match KeyCensus::take(&store, || Arc::strong_count(&store) > 1) {
                 Ok(None) => {}
                 Ok(Some(census)) => apply.post(move || {
@@ -62,8 +63,8 @@ impl KeyCounter {
                         tracing::error!(%error, "cannot count live keys");
                     }
                 }),
-                // If the store is damaged, housekeeping stops the member. Otherwise each count goes
-                // on walking its range.
+                // If the store is corrupt, housekeeping stops the member. Otherwise, requests for a key count continue
+                // to work by scanning their range.
                 Err(error) => tracing::error!(%error, "cannot read live keys"),
             }
         });

@@ -1,13 +1,14 @@
-//! A step of apply that takes long is named in the log, in etcd's words (`txn/util.go`): how much of what, no keys and no
-//! values. Where etcd applies one request, a step is all that was committed meanwhile.
+//! Logs a slow apply step with etcd's message (`txn/util.go`). The line has counts by command type,
+//! but no keys or values. etcd logs a single request, whereas a step covers all entries committed
+//! since the previous step.
 
-use crate::config::duration_text;
-use crate::state_machine::codec::decode_batch;
-use crate::state_machine::{Command, Entry, EntryBody};
+use quorate_base::config::duration_text;
+use quorate_store::state_machine::codec::decode_batch;
+use quorate_store::state_machine::{Command, Entry, EntryBody};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-pub(super) fn tell(took: Duration, expected: Duration, entries: &[Entry]) {
+pub(super) fn log_warning(took: Duration, expected: Duration, entries: &[Entry]) {
     tracing::warn!(
         took = duration_text(took),
         "expected-duration" = duration_text(expected),
@@ -18,7 +19,7 @@ pub(super) fn tell(took: Duration, expected: Duration, entries: &[Entry]) {
     );
 }
 
-/// `put:3 txn:1 entries:2 size:480`
+/// Summarizes a step, for example as `put:3 txn:1 entries:2 size:480`.
 fn request(entries: &[Entry]) -> String {
     let (mut kinds, mut size) = (BTreeMap::<&str, usize>::new(), 0);
     for entry in entries {
@@ -29,7 +30,7 @@ fn request(entries: &[Entry]) -> String {
                 size += bytes.len();
             }
             EntryBody::Commands(batch) => {
-                // They were applied, so they can be read.
+                // The batch was just applied, so it is known to decode.
                 for wanted in decode_batch(batch.clone()).unwrap_or_default() {
                     *kinds.entry(kind(&wanted.command)).or_default() += 1;
                 }
@@ -44,7 +45,7 @@ fn request(entries: &[Entry]) -> String {
     text + &format!("entries:{} size:{size}", entries.len())
 }
 
-/// etcd's names, where it has them.
+/// A command's name in the log line. Uses etcd's name where there is one.
 fn kind(command: &Command) -> &'static str {
     match command {
         Command::Put(_) => "put",
@@ -59,10 +60,10 @@ fn kind(command: &Command) -> &'static str {
         Command::Alarm(_) => "alarm",
         Command::Downgrade { .. } => "downgrade_info_set",
         Command::RaiseLevel { .. } => "cluster_version_set",
-        Command::KeepPast { .. } => "keep_past",
+        Command::SetUndoRetention { .. } => "keep_past",
         Command::Archived { .. } => "archived",
         Command::Fill(_) => "fill",
-        Command::ChangeRights(_) => "auth",
+        Command::ChangeAuth(_) => "auth",
         Command::IssueToken { .. } => "authenticate",
         Command::AgeTokens { .. } => "age_tokens",
     }
@@ -71,11 +72,11 @@ fn kind(command: &Command) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::state_machine::BatchBuilder;
-    use crate::types::Position;
+    use quorate_base::types::Position;
+    use quorate_store::state_machine::BatchBuilder;
 
     #[test]
-    fn a_step_is_told_by_what_was_in_it() {
+    fn summary_counts_commands_by_type() {
         let entry = |index, body| Entry {
             position: Position { term: 1, index },
             body,

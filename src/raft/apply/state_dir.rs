@@ -1,13 +1,14 @@
 //! The directory that holds the current state.
 //!
-//! The file `state.current` names it. Installing a snapshot opens the new directory and then
-//! replaces that file, so a crash leaves either the old state or the new one, whole.
+//! The file `state.current` holds its name. Installing a snapshot opens the new directory first and
+//! then replaces that file atomically, so a crash leaves either the complete old state or the
+//! complete new one.
 
-use crate::canary::{Canary, planted};
-use crate::env::Disk;
-use crate::env::disk::{read_file, write_file_durably};
-use crate::mvcc::Store;
-use crate::state_machine::{StateMachine, StateOptions};
+use quorate_base::canary::{Canary, planted};
+use quorate_base::env::Disk;
+use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_store::mvcc::Store;
+use quorate_store::state_machine::{StateMachine, StateOptions};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -59,7 +60,7 @@ impl StateDir {
         Ok(dir)
     }
 
-    /// How many tables the current state has: the engine opens them all, and keeps them open.
+    /// Counts the SST files of the current state. The engine keeps all of them open.
     pub fn tables(&self) -> io::Result<usize> {
         let Some(dir) = self.current()?.map(|name| self.member_dir.join(name)) else {
             return Ok(0);
@@ -71,7 +72,7 @@ impl StateDir {
         Ok(names.iter().filter(|name| name.ends_with(".sst")).count())
     }
 
-    /// Refuses a state of a newer format, and writes nothing.
+    /// Fails if the state has a newer format. Modifies nothing.
     pub fn check_format(&self) -> io::Result<()> {
         match self.current()? {
             Some(name) => {
@@ -91,7 +92,7 @@ impl StateDir {
         data: &Path,
         open: impl FnOnce(&Path) -> io::Result<StateMachine>,
     ) -> io::Result<StateMachine> {
-        // Larger than any number on disk, for an old directory may have resisted its removal.
+        // Pick a number higher than that of every state directory on disk, because removing an old one may have failed.
         let number = self
             .disk
             .list(&self.member_dir)?
@@ -104,24 +105,24 @@ impl StateDir {
         let dir = self.member_dir.join(&name);
         self.disk.rename(data, &dir)?;
         self.disk.sync_dir(&self.member_dir)?;
-        // Planted: they were never sent.
-        if planted(Canary::SnapshotWithoutRights) {
-            Store::remove_rights(&dir, &self.options).map_err(io::Error::other)?;
+        // Planted bug: the snapshot arrives without the auth data.
+        if planted(Canary::SnapshotWithoutAuth) {
+            Store::remove_auth(&dir, &self.options).map_err(io::Error::other)?;
         }
         let machine = open(&dir)?;
         self.set_current(&name)?;
         Ok(machine)
     }
 
-    /// Removes the states before the current one. If that fails, the next attempt tries again.
+    /// Removes the states that are older than the current one. The next call retries any that fail.
     pub fn remove_old(&self, remove: impl Fn(&Path) -> io::Result<()>) {
-        // A state that is being installed meanwhile has a larger number.
+        // A state that is being installed concurrently has a higher number, so it is kept.
         match self.current() {
             Ok(current) => {
                 let current = current.as_deref().and_then(state_number).unwrap_or(0);
                 self.remove_all_but(|number| number >= current, remove);
             }
-            Err(error) => tracing::warn!(%error, "cannot remove old states"),
+            Err(error) => tracing::warn!(%error, "cannot remove old state directories"),
         }
     }
 

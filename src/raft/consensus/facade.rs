@@ -1,35 +1,36 @@
-//! [`Consensus`]: what the floors above see of Raft, without openraft's types.
+//! [`Consensus`]: the interface to Raft for the crates above, without openraft's types.
 //!
-//! It must be started on the runtime that it is to run on. Its methods may be called from any
-//! runtime.
+//! It runs on the runtime that starts it. Its methods can be called from any runtime.
 
+use super::disk_space::SharedDiskSpace;
+use super::election::ElectionTask;
+use super::election::state::ElectionState;
 use super::leader_watch::LeaderWatch;
 use super::log_store::LogStore;
 use super::membership;
 use super::openraft_config;
 use super::quorum_round::AskingOrder;
-use super::room::SharedRoom;
 use super::status::{Role, Status};
-use crate::raft::apply::applier::{Applier, SharedStore};
-use crate::raft::apply::key_counter::KeyCounter;
-use crate::raft::log::SegmentedLog;
-use crate::raft::peer::identity::Pins;
-use crate::raft::peer::links::Links;
-use crate::raft::peer::liveness::PeerLiveness;
-use crate::raft::peer::network::NetworkTimes;
-use crate::raft::peer::network_factory::{PeerNetworks, StreamResets};
-use crate::raft::snapshot::refresh::Refresher;
-use crate::raft::type_config::{
+use crate::apply::applier::{Applier, SharedStore};
+use crate::apply::key_counter::KeyCounter;
+use crate::log::SegmentedLog;
+use crate::peer::identity::Pins;
+use crate::peer::links::Links;
+use crate::peer::liveness::PeerLiveness;
+use crate::peer::network_factory::{PeerNetworks, StreamResets};
+use crate::snapshot::refresh::Refresher;
+use crate::type_config::{
     Batch, MemberNode, OnComplete, TypeConfig, Vote, log_id_of, position_of, vote_of,
 };
-use crate::state_machine::Reply;
-use crate::telemetry::metrics::Counter;
-use crate::types::{NodeId, Position};
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::raft::{AppendEntriesRequest, ClientWriteResult};
-use openraft::{Instant as _, Raft, ServerState};
+use openraft::{Raft, ServerState};
+use quorate_base::env::Randomness;
+use quorate_base::telemetry::metrics::Counter;
+use quorate_base::types::{NodeId, Position};
+use quorate_store::state_machine::Reply;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -37,9 +38,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
 
-/// The timers of consensus. The election timeout is the longest; the shortest is half of it.
+/// The timer settings from the flags. Most callers need [`Consensus::election_timeout`] instead, which is extended for
+/// slow links.
 #[derive(Clone, Copy, Debug)]
 pub struct Timers {
     pub heartbeat: Duration,
@@ -49,10 +50,9 @@ pub struct Timers {
 /// Why a batch was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeFailure {
-    /// Certainly not in the log.
+    /// The batch is definitely not in the log.
     NotLeader,
-    /// It was in this member's log, which another leader's log has replaced: it may or may not be
-    /// applied.
+    /// The batch was in this member's log, but another leader's entries replaced it. It may or may not be applied.
     Unknown,
 }
 
@@ -67,7 +67,7 @@ pub struct AppliedBatch {
 
 pub type Proposed = Result<AppliedBatch, ProposeFailure>;
 
-/// What a member's consensus is made of. The caller has opened all of it.
+/// The components of a member's consensus. The caller has already opened them.
 pub struct Parts {
     pub log: SegmentedLog,
     pub applier: Applier,
@@ -76,7 +76,8 @@ pub struct Parts {
     pub pins: Pins,
     pub links: Links,
     pub timers: Timers,
-    /// How many entries housekeeping waits between two snapshots.
+    pub randomness: Arc<dyn Randomness>,
+    /// The number of entries between two snapshots that housekeeping takes.
     pub snapshot_entries: u64,
 }
 
@@ -108,13 +109,11 @@ pub(super) struct Inner {
     stream_resets: StreamResets,
     pub(super) links: Links,
     pub(super) asking_order: AskingOrder,
-    pub(super) room: SharedRoom,
+    pub(super) disk_space: SharedDiskSpace,
     pub(super) runtime: Handle,
     pub(super) timers: Timers,
     membership_doubts: Notify,
-    started: Instant,
-    /// When a leader was last heard, in milliseconds after `started`.
-    heard_ms: AtomicU64,
+    election: Arc<ElectionState>,
 }
 
 impl Consensus {
@@ -127,6 +126,7 @@ impl Consensus {
             pins,
             links,
             timers,
+            randomness,
             snapshot_entries,
         } = parts;
         let config = openraft_config::of(timers)
@@ -136,27 +136,26 @@ impl Consensus {
         let (store_is_slow, key_counter) = (applier.store_is_slow(), applier.key_counter());
         let slow_applies = applier.slow_applies();
         let stream_resets = StreamResets::default();
-        let times = NetworkTimes::from_election_timeout(timers.election);
+        let stored_term = log.state().vote.map_or(0, |vote| vote.term);
+        let election = Arc::new(ElectionState::new(stored_term, timers.election));
         let refresher = Refresher::new(
             applier.snapshots(),
             store.clone(),
             log.clone(),
             snapshot_entries,
         );
-        let networks = PeerNetworks::new(links.clone(), times, stream_resets.clone(), refresher);
-        let node = pins.me().node;
-        let stored_term = log.state().vote.map_or(0, |vote| vote.term);
+        let (resets, progress) = (stream_resets.clone(), applied.clone());
+        let networks =
+            PeerNetworks::new(links.clone(), election.clone(), progress, resets, refresher);
+        let log_store = LogStore::new(log.clone(), committed, election.clone());
         let raft = Raft::new(
-            node,
+            pins.me().node,
             Arc::new(config),
             networks,
-            LogStore::new(log.clone(), committed),
+            log_store,
             applier,
-        )
-        .await
-        .map_err(io::Error::other)?;
-        let heard_ms = AtomicU64::new(0);
-        let started = Instant::now();
+        );
+        let raft = raft.await.map_err(io::Error::other)?;
         let inner = Inner {
             raft,
             log,
@@ -169,18 +168,17 @@ impl Consensus {
             stream_resets,
             links,
             asking_order: AskingOrder::default(),
-            room: SharedRoom::default(),
+            disk_space: SharedDiskSpace::default(),
             runtime: Handle::current(),
             timers,
             membership_doubts: Notify::new(),
-            started,
-            heard_ms,
+            election,
         };
         let consensus = Self {
             inner: Arc::new(inner),
         };
         // Until its task has run, openraft's metrics describe a learner in term 0 with an empty log.
-        if !consensus.has_a_turn().await {
+        if !consensus.ping_core().await {
             return Err(io::Error::other(consensus.stopped().await));
         }
         debug_assert!(consensus.term() >= stored_term, "Raft reports an old term");
@@ -188,6 +186,7 @@ impl Consensus {
             consensus.inner.raft.server_metrics(),
             consensus.inner.links.clone(),
         ));
+        tokio::spawn(ElectionTask::run(consensus.downgrade(), randomness));
         Ok(consensus)
     }
 
@@ -197,20 +196,24 @@ impl Consensus {
         }
     }
 
-    pub(in crate::raft) fn raft(&self) -> &Raft<TypeConfig, Applier> {
+    pub(crate) fn raft(&self) -> &Raft<TypeConfig, Applier> {
         &self.inner.raft
     }
 
-    pub(in crate::raft) fn links(&self) -> &Links {
+    pub(crate) fn links(&self) -> &Links {
         &self.inner.links
     }
 
-    /// How long the other members have been answering.
+    pub(crate) fn election(&self) -> &Arc<ElectionState> {
+        &self.inner.election
+    }
+
+    /// How long the other members have been responding.
     pub fn peer_liveness(&self) -> &PeerLiveness {
         self.inner.links.liveness()
     }
 
-    /// Notified when a peer suggests that this process no longer belongs to the cluster.
+    /// Notified when a peer's message indicates that this process may no longer be a member of the cluster.
     pub fn membership_doubts(&self) -> &Notify {
         &self.inner.membership_doubts
     }
@@ -227,23 +230,23 @@ impl Consensus {
         self.inner.timers
     }
 
-    /// Tells apply that the store stalls, or no longer does.
+    /// Notifies the applier that the store is stalling, or has recovered.
     pub fn set_store_is_slow(&self, slow: bool) {
         self.inner.store_is_slow.store(slow, Ordering::Relaxed);
     }
 
-    /// Begins to count the live keys of the current state, unless that was done. Takes a processor
-    /// and the disk for seconds per gigabyte.
+    /// Starts counting the live keys of the current state, unless that was already done. This uses a processor and the
+    /// disk for seconds per gigabyte.
     pub fn count_keys(&self) {
         self.inner.key_counter.start();
     }
 
-    /// Follows the index of the last applied entry.
+    /// Watches the index of the last applied entry.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.inner.applied.clone()
     }
 
-    /// How many steps of apply took longer than 100 ms.
+    /// The number of apply steps that took longer than 100 ms.
     pub fn slow_applies(&self) -> u64 {
         self.inner.slow_applies.value()
     }
@@ -252,18 +255,21 @@ impl Consensus {
         self.inner.installs.load(Ordering::Relaxed)
     }
 
-    /// Starts a new cluster of these voters. Every founding member does so, for the first log entry
-    /// is the same everywhere. Doing it again changes nothing.
-    pub async fn found(&self, members: BTreeMap<NodeId, MemberNode>) -> io::Result<()> {
+    /// Bootstraps a new cluster with these voters. Every initial member calls this, because the first log entry is the
+    /// same on all of them. A second call has no effect.
+    pub async fn bootstrap(&self, members: BTreeMap<NodeId, MemberNode>) -> io::Result<()> {
         match self.inner.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
             Err(error) => Err(io::Error::other(error)),
         }
     }
 
-    /// Proposes a batch as one log entry. Raft's runtime calls `done`, which must therefore only
-    /// pass its value on. If consensus stops, `done` is dropped without a call.
+    /// Proposes a batch as one log entry. `done` runs on Raft's runtime, so it must do nothing but forward the result.
+    /// If consensus stops, `done` is dropped without being called.
     pub async fn propose(&self, batch: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
+        if self.leads_alone() {
+            return done(Err(ProposeFailure::NotLeader));
+        }
         let responder = OnComplete(Box::new(move |result: ClientWriteResult<TypeConfig>| {
             done(match result {
                 Ok(response) => Ok(AppliedBatch {
@@ -285,17 +291,17 @@ impl Consensus {
         }
     }
 
-    /// Waits until an entry is applied here that `leader`, its leader, has reported as committed.
-    /// Tells openraft so at once, with the message that the leader would send next; waiting for
-    /// that one would take longer. Returns false if consensus has stopped.
+    /// Waits until this member has applied the entry `at`, which its `leader` has reported as committed. Instead of
+    /// waiting for the leader's next commit notice, this passes an equivalent notice to openraft right away. Returns
+    /// false if consensus has stopped.
     pub async fn applied_here(&self, leader: NodeId, at: Position) -> bool {
         let mut applied = self.applied();
         if *applied.borrow_and_update() >= at.index {
             return true;
         }
         let mut reached = std::pin::pin!(applied.wait_for(|applied| *applied >= at.index));
-        let mut told = std::pin::pin!(self.inner.raft.append_entries(AppendEntriesRequest {
-            // An entry's term is its leader's (one leader per term).
+        let mut notified = std::pin::pin!(self.inner.raft.append_entries(AppendEntriesRequest {
+            // With one leader per term, the entry's term is the leader's term.
             vote: vote_of(at.term, leader, true),
             prev_log_id: None,
             entries: Vec::new(),
@@ -303,13 +309,13 @@ impl Consensus {
         }));
         tokio::select! {
             reached = &mut reached => return reached.is_ok(),
-            // The answer would be for the leader; here it does not matter.
-            _ = &mut told => {}
+            // The response is meant for the leader, so it is ignored here.
+            _ = &mut notified => {}
         }
         reached.await.is_ok()
     }
 
-    /// Asks a voter to take over. Whether it does shows in [`Self::status`].
+    /// Asks a voter to take over as leader. [`Self::status`] shows whether it did.
     pub async fn transfer_leadership(&self, to: NodeId) -> io::Result<()> {
         self.inner
             .raft
@@ -339,28 +345,21 @@ impl Consensus {
             .map_err(io::Error::other)
     }
 
-    /// Ends the stream of entries to a peer, so that the log can be purged past what was in flight.
-    /// The peer then gets a snapshot.
+    /// Ends the stream of entries to a peer, so that the log can be purged past the entries in flight. The peer then
+    /// gets a snapshot.
     pub fn reset_stream(&self, node: NodeId) {
         self.inner.stream_resets.reset(node);
     }
 
-    /// Takes note of a call from the leader.
-    pub(in crate::raft) fn heard_leader(&self) {
-        let ms = u64::try_from(self.inner.started.elapsed().as_millis()).unwrap_or(u64::MAX);
-        self.inner.heard_ms.store(ms, Ordering::Relaxed);
-    }
-
-    /// Compares this log with what it has acknowledged to a leader: everything up to entry
-    /// `acknowledged`. If entries are missing, returns why this member must never vote again. A
-    /// claim of an older leader does not count, for its entries may have been replaced since.
-    pub(in crate::raft) fn has_lost(&self, leader: &Vote, acknowledged: u64) -> Option<String> {
-        // Vote and log end are read together: a later leader's vote is saved before its entries
-        // replace others.
+    /// Checks that this member still has every entry up to `acknowledged`, the last one that it acknowledged to
+    /// `leader`. If entries are missing, returns the reason why it must never vote again. A leader from an older term
+    /// is ignored, because its entries may have been replaced since.
+    pub(crate) fn has_lost(&self, leader: &Vote, acknowledged: u64) -> Option<String> {
+        // Read the vote and the end of the log together: a newer leader's vote is saved before its entries replace any.
         let log = self.inner.log.state();
         let is_older = log.vote.is_some_and(|own| own.term > leader.leader_id.term);
         let held = log.last.map_or(0, |last| last.index);
-        // Entries that came with a snapshot need not be in the log.
+        // Entries that arrived in a snapshot might not be in the log.
         let held = held.max(*self.inner.applied.borrow());
         if is_older || held >= acknowledged {
             return None;
@@ -372,9 +371,8 @@ impl Consensus {
         ))
     }
 
-    /// Follows which member leads.
     pub fn leader_watch(&self) -> LeaderWatch {
-        LeaderWatch::new(self.inner.raft.server_metrics())
+        LeaderWatch::new(self.inner.raft.server_metrics(), self.election().clone())
     }
 
     pub fn term(&self) -> u64 {
@@ -389,8 +387,8 @@ impl Consensus {
         vote.committed && vote.leader_id.term == term && vote.leader_id.voted_for == metrics.id
     }
 
-    /// Whether clients see this member as a learner. A voter that still catches up is none (see
-    /// [`MemberNode::votes`]).
+    /// Whether clients see this member as a learner. A new voter that is still catching up is a learner in Raft, but
+    /// clients see it as a voter (see [`MemberNode::votes`]).
     pub fn is_learner(&self) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -399,9 +397,8 @@ impl Consensus {
         metrics.state == ServerState::Learner && !waits
     }
 
-    /// Waits until this member's state is as recent as before it started: until every entry that
-    /// its log has now is applied, or was replaced by another leader's. Returns false if consensus
-    /// has stopped.
+    /// Waits until this member's state is as recent as it was before the restart: every entry now in its log has been
+    /// applied, or replaced by another leader's. Returns false if consensus has stopped.
     pub async fn recovered(&self) -> bool {
         let mut metrics = self.inner.raft.metrics();
         let mut target = u64::MAX;
@@ -425,19 +422,16 @@ impl Consensus {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let mut status = Status::from_metrics(&metrics);
-        let silence = self.inner.timers.election * 2;
+        let newer = self.election().leader_after(status.term);
         let may_name = match status.role {
-            // A leader without answers from a quorum for an election timeout may have been deposed.
-            Role::Leader => {
-                status.voters.len() == 1
-                    || metrics.last_quorum_acked.is_some_and(|acked| {
-                        acked.into_inner().elapsed() < self.inner.timers.election
-                    })
+            Role::Stopped => false,
+            _ if let Some((leader, term)) = newer => {
+                status.leader = Some(leader);
+                self.is_leader_active(leader, term)
             }
-            _ => {
-                let heard = Duration::from_millis(self.inner.heard_ms.load(Ordering::Relaxed));
-                self.inner.started.elapsed().saturating_sub(heard) < silence
-            }
+            // A leader that has had no response from a quorum for an election timeout may have been deposed.
+            Role::Leader => self.is_answered(&metrics),
+            _ => self.is_leader_active(status.voted_for, status.term),
         };
         if !may_name {
             status.leader = None;
@@ -445,8 +439,8 @@ impl Consensus {
         status
     }
 
-    /// Waits until consensus stops and returns the reason. Watches the metrics of leadership, which
-    /// do not change with every entry as the others do; all of them end together.
+    /// Waits until consensus stops and returns the reason. It watches openraft's server metrics because, unlike its
+    /// other metrics, they don't change with every entry. All metrics channels close together.
     pub async fn stopped(&self) -> String {
         let mut alive = self.inner.raft.server_metrics();
         while alive.changed().await.is_ok() {}
@@ -458,8 +452,8 @@ impl Consensus {
         }
     }
 
-    /// Returns when Raft's own task had a turn; false if it is gone.
-    pub async fn has_a_turn(&self) -> bool {
+    /// Waits until Raft's core task has processed a message. Returns false if the task has exited.
+    pub async fn ping_core(&self) -> bool {
         self.inner.raft.with_raft_state(|_| ()).await.is_ok()
     }
 

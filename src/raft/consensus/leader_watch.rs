@@ -1,11 +1,12 @@
-//! Follows which member leads, so that requests can be sent there.
+//! Tracks the current leader, so that requests can be sent to it.
 
-use crate::raft::type_config::{MemberNode, TypeConfig};
-use crate::telemetry::metrics::Counter;
-use crate::types::NodeId;
+use super::election::state::ElectionState;
+use crate::type_config::{MemberNode, TypeConfig};
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
+use quorate_base::telemetry::metrics::Counter;
+use quorate_base::types::NodeId;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -18,20 +19,25 @@ pub enum LeaderHint {
     Unknown,
 }
 
-/// Follows which member leads. Cheap, but possibly outdated, so safety must not depend on it.
+/// Tracks the current leader. Cheap but possibly outdated, so safety must not depend on it.
 pub struct LeaderWatch {
     metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    election: Arc<ElectionState>,
 }
 
 impl LeaderWatch {
-    pub(super) fn new(metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>) -> Self {
-        Self { metrics }
+    pub(super) fn new(
+        metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+        election: Arc<ElectionState>,
+    ) -> Self {
+        Self { metrics, election }
     }
 
     /// The current leader. [`Self::changed`] reports changes after this call.
     pub fn hint(&mut self) -> LeaderHint {
         let metrics = self.metrics.borrow_and_update();
-        match metrics.current_leader {
+        let newer = self.election.leader_after(metrics.vote.leader_id.term);
+        match newer.map(|(leader, _)| leader).or(metrics.current_leader) {
             Some(leader) if leader == metrics.id => LeaderHint::Me,
             Some(leader) => {
                 let membership = metrics.membership_config.membership();
@@ -44,17 +50,16 @@ impl LeaderWatch {
         }
     }
 
-    /// Waits until leadership changes after the last [`Self::hint`], but at most for `patience`.
-    pub async fn changed(&mut self, patience: Duration) {
-        // After a change and after a timeout the caller looks again.
-        if let Ok(Err(_)) = timeout(patience, self.metrics.changed()).await {
-            // Consensus has stopped, so no change will come; the caller must not spin.
-            sleep(patience).await;
+    /// Waits until leadership has changed since the last [`Self::hint`], or until the timeout expires.
+    pub async fn changed(&mut self, wait_max: Duration) {
+        // The caller checks again after either a change or a timeout.
+        if let Ok(Err(_)) = timeout(wait_max, self.metrics.changed()).await {
+            // Consensus has stopped, so nothing will change. Sleep to keep the caller from spinning.
+            sleep(wait_max).await;
         }
     }
 
-    /// Counts how often the leader changed, until consensus stops. Of several changes in quick
-    /// succession it may see only the last.
+    /// Counts leader changes until consensus stops. Several changes in quick succession might count as one.
     pub async fn count_changes(mut self, changes: Arc<Counter>) {
         let mut leader = None;
         loop {

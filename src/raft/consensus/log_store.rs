@@ -1,40 +1,51 @@
-//! Adapts our log ([`crate::raft::log`]) to openraft's storage trait. It converts types and does no
+//! Adapts our log ([`crate::log`]) to openraft's storage trait. It converts types and does no
 //! I/O of its own.
 //!
 //! `append` returns at once. The log's writer calls openraft's callback once the entries are
 //! durable, after one fsync for a whole group. Votes go through the same queue, so a completed
 //! callback means that everything before it is durable too; openraft relies on that.
 
+use super::election::state::ElectionState;
 use super::facade::Consensus;
-use crate::canary::{Canary, planted};
-use crate::raft::log::{LogEntry, SegmentedLog, Vote as LogVote};
-use crate::raft::type_config::{Entry, LogId, TypeConfig, Vote, log_id_of, position_of, vote_of};
-use crate::raft::wire::{decode_payload, encode_payload};
-use crate::state_machine::Command;
-use crate::state_machine::codec::decode_batch;
-use crate::types::Position;
+use crate::log::{LogEntry, SegmentedLog, Vote as LogVote};
+use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id_of, position_of, vote_of};
+use crate::wire::{decode_payload, encode_payload};
 use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::Position;
+use quorate_store::state_machine::Command;
+use quorate_store::state_machine::codec::decode_batch;
 use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
+use std::sync::Arc;
 use tokio::sync::oneshot;
 
-/// Limits the entries in one append message by their bytes (but there is always one entry).
-/// openraft itself limits only their number.
-pub(in crate::raft) const READ_BYTES_MAX: usize = 1 << 20;
+/// The byte limit for the entries in one append message, which always holds at least one entry. openraft only limits
+/// their number.
+pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// A handle; clones share the log.
 #[derive(Clone)]
 pub(super) struct LogStore {
     log: SegmentedLog,
     committed: Option<Position>,
+    election: Arc<ElectionState>,
 }
 
 impl LogStore {
-    pub(super) fn new(log: SegmentedLog, committed: Option<Position>) -> Self {
-        Self { log, committed }
+    pub(super) fn new(
+        log: SegmentedLog,
+        committed: Option<Position>,
+        election: Arc<ElectionState>,
+    ) -> Self {
+        Self {
+            log,
+            committed,
+            election,
+        }
     }
 
     fn read(&self, from: u64, to: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
@@ -47,10 +58,10 @@ impl LogStore {
 }
 
 impl Consensus {
-    /// Whether the log has a command that is `wanted` and not applied yet. Blocks, because it reads the disk.
+    /// Whether the log has an unapplied command that matches `wanted`. Blocks, because it reads the disk.
     pub fn has_unapplied(&self, wanted: impl Fn(&Command) -> bool) -> io::Result<bool> {
-        let entries = Pieces {
-            store: LogStore::new(self.log().clone(), None),
+        let entries = ChunkedEntries {
+            store: LogStore::new(self.log().clone(), None, self.election().clone()),
             next: self.store().load().applied().map_or(0, |at| at.index + 1),
             to: u64::MAX,
             piece: Vec::new().into_iter(),
@@ -67,6 +78,30 @@ impl Consensus {
     }
 }
 
+async fn write_vote(log: &SegmentedLog, vote: &Vote) -> io::Result<()> {
+    let vote = LogVote {
+        term: vote.leader_id.term,
+        node: vote.leader_id.voted_for,
+        committed: vote.committed,
+    };
+    // openraft's task is blocked during this call, so waiting for the disk would delay a new leader's first heartbeats
+    // by one more write. That wait is unnecessary if the same vote is already durable, because marking it as committed
+    // promises nothing new to other members.
+    let cast = LogVote {
+        committed: false,
+        ..vote
+    };
+    let only_marks_committed = log.state().vote == Some(cast) && log.oldest_pending().is_none();
+    let (durable, waiting) = oneshot::channel();
+    // The receiver is gone if this function didn't wait, or if openraft has stopped.
+    log.save_vote(vote, Box::new(move |result| drop(durable.send(result))))?;
+    if only_marks_committed {
+        return Ok(());
+    }
+    let stopped = |_| io::Error::other("the log writer has stopped");
+    waiting.await.map_err(stopped)?
+}
+
 fn entry_from_log(entry: LogEntry) -> io::Result<Entry> {
     Ok(Entry {
         log_id: log_id_of(entry.position),
@@ -74,7 +109,7 @@ fn entry_from_log(entry: LogEntry) -> io::Result<Entry> {
     })
 }
 
-/// `[from, to)` of any range over indexes.
+/// Converts any range of indexes to `[from, to)`.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
         Bound::Included(from) => *from,
@@ -98,8 +133,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(from, to, usize::MAX)
     }
 
-    /// The entries to apply, read piece by piece, so that a long backlog is never in memory as a
-    /// whole.
+    /// The entries to apply, read in chunks so that a long backlog is never in memory all at once.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -108,7 +142,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = bounds(&range);
-        let pieces = Pieces {
+        let pieces = ChunkedEntries {
             store: self.clone(),
             next: from,
             to,
@@ -131,15 +165,15 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 }
 
-/// The entries of a range, read a piece at a time.
-struct Pieces {
+/// The entries of a range, read one chunk at a time.
+struct ChunkedEntries {
     store: LogStore,
     next: u64,
     to: u64,
     piece: std::vec::IntoIter<Entry>,
 }
 
-impl Iterator for Pieces {
+impl Iterator for ChunkedEntries {
     type Item = io::Result<Entry>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -161,8 +195,9 @@ impl Iterator for Pieces {
 impl RaftLogStorage<TypeConfig> for LogStore {
     type LogReader = Self;
 
-    /// A member can apply an entry before its own copy is durable, so after a crash the log can end earlier. If it ends in the
-    /// same term, it is a prefix of that leader's log, and committed as well.
+    /// A member can apply an entry before its own copy is durable, so after a crash the log can end before the
+    /// committed position. If the log's last entry has the same term as that position, the log is a prefix of that
+    /// term's leader's log, so all of it is committed.
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
         let Some((committed, last)) = self.committed.zip(self.log.state().last) else {
             return Ok(None);
@@ -191,24 +226,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
-        // Planted: the vote is not saved.
-        if planted(Canary::VoteNotDurable) {
-            return Ok(());
-        }
-        let (durable, waiting) = oneshot::channel();
-        let vote = LogVote {
-            term: vote.leader_id.term,
-            node: vote.leader_id.voted_for,
-            committed: vote.committed,
+        self.election.begin_vote(vote.leader_id.term);
+        // Planted bug: the vote is not saved.
+        let saved = match planted(Canary::VoteNotDurable) {
+            true => Ok(()),
+            false => write_vote(&self.log, vote).await,
         };
-        let done = Box::new(move |result| {
-            // The receiver is gone if openraft has stopped.
-            durable.send(result).ok();
-        });
-        self.log.save_vote(vote, done)?;
-        waiting
-            .await
-            .map_err(|_| io::Error::other("the log writer has stopped"))?
+        self.election.end_vote();
+        saved
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<TypeConfig>) -> io::Result<()>
@@ -233,7 +258,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let keep = last_log_id.as_ref().map(position_of);
         let state = self.log.state();
         if keep >= state.last.or(state.purged) {
-            // Nothing comes after it.
+            // There is nothing to truncate.
             return Ok(());
         }
         self.log.truncate_after(keep)

@@ -1,22 +1,18 @@
-//! The members of the cluster, and the changes that Raft makes to them. Which changes are allowed
-//! is decided in `node`.
+//! The cluster's members, and membership changes in Raft. `node` decides which changes are allowed.
 //!
-//! A change is one log entry (Raft's single-server change). openraft accepts it only if it adds or
-//! removes at most one voter, the previous change is committed, and the leader has committed an
-//! entry of its own term. So there is never a joint configuration that would have to be left again,
-//! and a change succeeds exactly if its entry is committed.
+//! A change is one log entry (Raft's single-server change). openraft accepts it only if it adds or removes at most one
+//! voter, the previous change is committed, and the leader has committed an entry of its own term. So there is never a
+//! joint configuration to leave, and a change succeeds if and only if its entry is committed.
 //!
-//! A new voter is a learner to Raft until it has caught up, but clients see a voter at once
+//! In Raft, a new voter is a learner until it has caught up, but clients see it as a voter immediately
 //! ([`MemberNode::votes`]). So a member that never starts cannot cost the cluster its quorum.
 
 use super::facade::{Consensus, WeakConsensus};
-use crate::raft::peer::identity::MemberRegistry;
-use crate::raft::peer::links::Links;
-use crate::raft::peer::members::notify_removed;
-use crate::raft::type_config::{MemberNode, Membership, TypeConfig, log_id_of, position_of};
-use crate::raft::wire::{encode_membership, stored_membership};
-use crate::state_machine::StateMachine;
-use crate::types::{HexId, NodeId, Position};
+use crate::peer::identity::MemberRegistry;
+use crate::peer::links::Links;
+use crate::peer::members::notify_removed;
+use crate::type_config::{MemberNode, Membership, TypeConfig, log_id_of, position_of};
+use crate::wire::{encode_membership, stored_membership};
 use bytes::Bytes;
 use openraft::alias::WatchReceiverOf;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -24,6 +20,8 @@ use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::{ClientWriteResponse, Precondition};
 use openraft::{ChangeMembers, EntryPayload};
+use quorate_base::types::{HexId, NodeId, Position};
+use quorate_store::state_machine::StateMachine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
@@ -31,7 +29,7 @@ use std::io;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Member {
     pub id: NodeId,
-    /// Empty until the member has started and published itself.
+    /// Empty until the member has started and published its name.
     pub name: String,
     pub peer_urls: Vec<String>,
     pub client_urls: Vec<String>,
@@ -39,7 +37,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// What messages call it: its name, or its ID if it has never started.
+    /// The name to use in messages: the member's name, or its ID if it has never started.
     pub fn label(&self) -> String {
         match self.name.as_str() {
             "" => HexId(self.id).to_string(),
@@ -50,9 +48,9 @@ impl Member {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipChange {
-    /// A new member, which has no vote yet.
+    /// Adds a member, which doesn't vote yet.
     Add(NodeId, MemberNode),
-    /// A learner gets its vote.
+    /// Turns a learner into a voter.
     Promote(NodeId),
     Remove(NodeId),
     /// Changes a member's peer URLs.
@@ -62,76 +60,92 @@ pub enum MembershipChange {
 /// Why a change was not made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ChangeFailure {
-    /// Certainly not in the log: this member does not lead, or another change came in between.
-    NotTaken,
-    /// It may or may not be made.
+    /// The change is definitely not in the log: this member isn't the leader, or another change came first.
+    Rejected,
+    /// The change may or may not take effect.
     Unknown,
 }
 
-/// The membership in force, and the position of its log entry.
+/// The effective membership, and the position of its log entry.
 #[derive(Clone, Debug)]
-pub struct InForce {
+pub struct EffectiveMembership {
     pub at: Option<Position>,
     pub membership: Membership,
 }
 
-/// The first entry of every log, as the state stores it: its position, and the founding members.
-pub fn founding_entry(members: &BTreeMap<NodeId, MemberNode>) -> io::Result<(Position, Bytes)> {
+/// The first entry of every log, as the state stores it: its position and the initial members.
+pub fn bootstrap_entry(members: &BTreeMap<NodeId, MemberNode>) -> io::Result<(Position, Bytes)> {
     let voters = members.keys().copied().collect();
     let membership = Membership::new(vec![voters], members.clone()).map_err(io::Error::other)?;
     let first = Position { term: 0, index: 0 };
     Ok((first, encode_membership(&membership)))
 }
 
-/// The members according to a state.
+/// The members that a state machine has stored.
 pub fn members_of(machine: &StateMachine) -> io::Result<Vec<(NodeId, MemberNode)>> {
     let stored = stored_membership(machine.membership().as_ref())?;
     let members = stored.membership().nodes();
     Ok(members.map(|(id, node)| (*id, node.clone())).collect())
 }
 
+/// The voters that a state machine has stored. In a joint configuration, these are the voters of both halves.
+pub fn voters_of(machine: &StateMachine) -> io::Result<BTreeSet<NodeId>> {
+    let stored = stored_membership(machine.membership().as_ref())?;
+    Ok(stored.membership().voter_ids().collect())
+}
+
 impl Consensus {
-    /// The membership in force on this member. It may not be committed yet.
-    pub fn in_force(&self) -> InForce {
+    /// This member's effective membership. It might not be committed yet.
+    pub fn effective_membership(&self) -> EffectiveMembership {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let stored = &metrics.membership_config;
-        InForce {
+        EffectiveMembership {
             at: stored.log_id().as_ref().map(position_of),
             membership: stored.membership().clone(),
         }
     }
 
-    /// All members, sorted by id, as etcd lists them: the replicated membership, with the name and
-    /// client URLs that each member published when it started.
+    /// All members, sorted by ID, as etcd lists them: the replicated membership, plus the name and client URLs that
+    /// each member published at startup.
     pub fn members(&self) -> Vec<Member> {
-        let membership = self.in_force().membership;
+        let membership = self.effective_membership().membership;
         let roster = self.store().load().members();
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         let member = |(id, node): (&NodeId, &MemberNode)| {
             let published = roster.attributes(*id);
             Member {
                 id: *id,
-                name: published.map_or_else(|| node.name.clone(), |said| said.name.clone()),
+                name: published.map_or_else(|| node.name.clone(), |attrs| attrs.name.clone()),
                 peer_urls: node.peer_urls.clone(),
-                client_urls: published.map_or_else(Vec::new, |said| said.client_urls.clone()),
+                client_urls: published.map_or_else(Vec::new, |attrs| attrs.client_urls.clone()),
                 is_learner: !node.votes && !voters.contains(id),
             }
         };
         membership.nodes().map(member).collect()
     }
 
-    /// Changes the membership if it is still the one that was `seen`. Waits for a quorum, without
-    /// limit, and until the change is applied here. Returns the position of its entry.
+    /// A member's name, for log lines. Empty if the member is unknown or has never started.
+    pub fn name_of(&self, node: NodeId) -> String {
+        let member = self.members().into_iter().find(|member| member.id == node);
+        member.map(|member| member.name).unwrap_or_default()
+    }
+
+    /// Changes the membership, provided that it still equals `seen`. Waits without a timeout until the change is
+    /// committed and applied on this member. Returns the position of its entry.
     pub async fn change_membership(
         &self,
-        seen: InForce,
+        seen: EffectiveMembership,
         change: MembershipChange,
     ) -> Result<Position, ChangeFailure> {
+        if self.leads_alone() {
+            return Err(ChangeFailure::Rejected);
+        }
         let unchanged = [Precondition::LastMembershipLogId {
             last_membership_log_id: seen.at.map(log_id_of),
         }];
-        // Looked up first, because the links forget a member as soon as its removal is in the log.
+        // Look up the member before making the change, because `Links` forgets a member as soon as its removal is in
+        // the log.
         let leaver = match &change {
             MembershipChange::Remove(node) => {
                 let member = seen.membership.get_node(node);
@@ -147,7 +161,7 @@ impl Consensus {
             }
             other => {
                 let Some(next) = next(&seen.membership, other) else {
-                    return Err(ChangeFailure::NotTaken);
+                    return Err(ChangeFailure::Rejected);
                 };
                 raft.append_membership(next, EntryPayload::Blank, unchanged)
                     .await
@@ -155,14 +169,15 @@ impl Consensus {
         };
         let at = outcome(changed)?;
         if let Some(leaver) = leaver {
-            // The client must not wait for a member that is down.
+            // Notify the removed member in the background, so that the client doesn't wait if that member is down.
             self.inner.runtime.spawn(notify_removed(leaver.control));
         }
         Ok(at)
     }
 }
 
-/// For the pins. Consensus holds them through its connections, so they must not keep it alive.
+/// Gives the identity pins access to the membership. The reference is weak because consensus owns the pins through its
+/// connections, so a strong one would form a cycle.
 impl MemberRegistry for WeakConsensus {
     fn is_member(&self, node: NodeId) -> bool {
         let Some(consensus) = self.upgrade() else {
@@ -184,8 +199,8 @@ impl MemberRegistry for WeakConsensus {
     }
 }
 
-/// Gives the connections the addresses of each new membership, until consensus stops. (The other
-/// metrics change with every entry, these do not.)
+/// Passes the addresses of each new membership to the links, until consensus stops. It watches openraft's server
+/// metrics because, unlike its other metrics, they don't change with every entry.
 pub(super) async fn follow_addresses(
     mut metrics: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     links: Links,
@@ -208,7 +223,8 @@ pub(super) async fn follow_addresses(
 
 /// The membership after a change; `None` if it would have no voters.
 fn next(now: &Membership, change: MembershipChange) -> Option<Membership> {
-    let mut voters: BTreeSet<NodeId> = now.voter_ids().collect();
+    let before: BTreeSet<NodeId> = now.voter_ids().collect();
+    let mut voters = before.clone();
     let mut nodes: BTreeMap<NodeId, MemberNode> =
         now.nodes().map(|(id, node)| (*id, node.clone())).collect();
     match change {
@@ -223,6 +239,10 @@ fn next(now: &Membership, change: MembershipChange) -> Option<Membership> {
             nodes.remove(&node);
         }
     }
+    debug_assert!(
+        voters.symmetric_difference(&before).count() <= 1,
+        "a membership change affects at most one voter"
+    );
     Membership::new(vec![voters], nodes).ok()
 }
 
@@ -237,7 +257,7 @@ fn outcome(written: Written) -> Result<Position, ChangeFailure> {
     tracing::debug!(%error, "membership change failed");
     Err(match error {
         RaftError::APIError(ClientWriteError::ForwardToLeader(_))
-        | RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => ChangeFailure::NotTaken,
+        | RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => ChangeFailure::Rejected,
         RaftError::APIError(ClientWriteError::ChangeMembershipError(refused)) => {
             if !matches!(
                 refused,
@@ -246,7 +266,7 @@ fn outcome(written: Written) -> Result<Position, ChangeFailure> {
             ) {
                 tracing::error!(%refused, "openraft rejected a membership change");
             }
-            ChangeFailure::NotTaken
+            ChangeFailure::Rejected
         }
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) | RaftError::Fatal(_) => {
             ChangeFailure::Unknown
@@ -269,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_touches_one_voter_at_most() {
+    fn a_change_affects_at_most_one_voter() {
         let three = membership(&[1, 2, 3], &[1, 2, 3]);
         let four = next(&three, MembershipChange::Add(4, MemberNode::default())).unwrap();
         assert_eq!(ids(&four), (vec![1, 2, 3], vec![1, 2, 3, 4]));

@@ -1,15 +1,18 @@
-//! Runs openraft and hides it: elections, replication, membership and linearizable reads.
+//! Wraps openraft: elections, replication, membership and linearizable reads.
 //!
-//! Start with [`facade`]: [`facade::Consensus`] is what the floors above see of Raft. It hands
-//! openraft a configuration ([`openraft_config`]), the log ([`log_store`]), the network
-//! ([`super::peer`]) and the state machine ([`super::apply`]).
+//! Start with [`facade`]: [`facade::Consensus`] is the interface for the crates above. It gives openraft a
+//! configuration ([`openraft_config`]), the log ([`log_store`]), the network ([`super::peer`]) and the state machine
+//! ([`super::apply`]).
 //!
-//! * What it reports: [`status`] (role, term, positions) and [`leader_watch`] (which member leads).
-//! * What it does besides proposing: [`membership`] changes the members, [`read_index`] confirms
-//!   with a [`quorum_round`] that this member still leads, so that it may serve a linearizable
-//!   read. [`room`]: a member with a full disk steps aside.
-//! * [`single_member`] lets one survivor of a lost quorum go on alone.
+//! * [`status`] reports the role, term and log positions. [`leader_watch`] tracks the leader.
+//! * [`membership`] adds, updates and removes members.
+//! * [`read_index`] confirms leadership with a [`quorum_round`] before a linearizable read.
+//! * [`disk_space`] puts a member with a full disk on standby.
+//! * [`election`] detects a failed leader. [`reports`] describes the health of each member's disk and links.
+//! * [`single_member`] lets one survivor continue alone after the quorum is lost.
 
+pub(super) mod disk_space;
+pub(super) mod election;
 pub(super) mod facade;
 pub(super) mod leader_watch;
 pub(super) mod log_store;
@@ -17,7 +20,7 @@ pub(super) mod membership;
 mod openraft_config;
 mod quorum_round;
 pub(super) mod read_index;
-pub(super) mod room;
+mod reports;
 pub(super) mod single_member;
 pub(super) mod status;
 

@@ -1,64 +1,64 @@
-//! The read index: the log position that a member must have applied before it serves a linearizable
-//! read. Only the leader knows it, and only while a quorum follows it.
+//! The read index: the log position that a member must apply before it serves a linearizable read. Only the leader
+//! knows it, and only while a quorum follows that leader.
 //!
-//! The position is committed, not merely in the leader's log, because a follower that asked for it
-//! reports it to its own openraft as committed and applies everything up to there. openraft's own
-//! answer is at least the leader's first entry, which a quorum may still lack. So a leader answers
-//! only once that entry is committed (Raft dissertation, 6.4).
+//! The position must be committed, not just in the leader's log, because a follower passes it to its own openraft as
+//! committed and applies everything up to it. openraft's read index is at least the leader's first entry, which might
+//! not be on a quorum yet. So a leader responds only once that entry is committed (Raft dissertation, 6.4).
 //!
-//! A follower sends its last vote with the question, and so need not be asked whether it follows
-//! this leader. Its vote is older than the position that it gets, but newer than the beginning of
-//! its read, and that is enough: a leader elected before the read began had a vote from every
-//! quorum, and writes acknowledged later need not be seen.
+//! A follower sends its last vote with the request, so the leader can count it without asking. That vote is older than
+//! the position that the follower gets back, but newer than the start of its read, which is enough. A leader elected
+//! before the read began has a vote from some member of every quorum, and the read doesn't have to see writes that were
+//! acknowledged after it began.
 
 use super::facade::Consensus;
 use super::quorum_round::QuorumRound;
-use crate::canary::{Canary, planted};
-use crate::proto::peer;
-use crate::raft::type_config::{Vote, position_of, vote_of};
-use crate::raft::wire;
-use crate::types::{NodeId, Position};
+use crate::type_config::{Vote, position_of, vote_of};
+use crate::wire;
 use openraft::LinearizerOption;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::{NodeId, Position};
+use quorate_proto::peer;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How much a dead voter delays the one round that finds out: longer than an answer takes between
-/// data centres of one region, shorter than a client would notice.
+/// How long a round waits for the fastest voters before asking the rest, so a dead voter delays one round by this much.
+/// It is longer than a round trip between data centers in one region, but too short for a client to notice.
 const HEAD_START: Duration = Duration::from_millis(10);
 
 /// Why no read index was confirmed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadFailure {
     NotLeader,
-    /// The quorum did not answer in time.
+    /// A quorum did not respond in time.
     NoQuorum,
     Stopped,
 }
 
 impl Consensus {
-    /// Confirms with a quorum that this member leads, and returns the position that a read must
-    /// wait for.
+    /// Confirms leadership with a quorum, and returns the position that a read must wait for.
     pub async fn read_index(&self) -> Result<Position, ReadFailure> {
         self.read_index_for(None).await
     }
 
-    /// The same for another member, `asker`, which sent its last vote after its read began.
-    pub(in crate::raft) async fn read_index_for(
+    /// Like `read_index`, but on behalf of the member `asker`, which sent its last vote after its read began.
+    pub(crate) async fn read_index_for(
         &self,
         asker: Option<(NodeId, Vote)>,
     ) -> Result<Position, ReadFailure> {
-        // On Raft's runtime, where openraft and the connections run: one hop there and one back.
+        // Run on Raft's runtime, with openraft and the connections, so that there is only one thread hop each way.
         let this = self.clone();
         let confirmed = self.inner.runtime.spawn(async move {
-            // The vote first, the position second, the quorum last: a member that follows this vote
-            // after the position was read followed no other leader when it was read.
-            let patience = this.inner.timers.election;
-            let round = timeout(patience, this.quorum_round(asker)).await;
+            // The order matters: read the vote, then the position, then ask the quorum. A member that still follows
+            // this vote afterward cannot have followed a newer leader when the position was read.
+            // This member counts itself, because `read_position` fails unless openraft still leads, and the term is
+            // compared below.
+            let wait_max = this.election_duration();
+            let round = timeout(wait_max, this.quorum_round(asker)).await;
             let round = round.map_err(|_| ReadFailure::NoQuorum)??;
             let inner = &this.inner;
-            // Planted: a member that led once always believes to lead.
+            // Planted bug: a member that was once the leader assumes that it still is.
             if planted(Canary::LeaseReadWithoutBound) {
                 let committed = inner.raft.metrics().borrow_watched().cluster_committed;
                 return committed
@@ -67,7 +67,7 @@ impl Consensus {
                     .ok_or(ReadFailure::NoQuorum);
             }
             let position = this.read_position().await?;
-            // Otherwise this member was elected again meanwhile.
+            // The terms differ if this member was reelected in the meantime.
             let same_term = position.term == round.vote.leader_id.term;
             if same_term && round.confirmed(&inner.links, &inner.asking_order).await {
                 Ok(position)
@@ -78,14 +78,13 @@ impl Consensus {
         confirmed.await.unwrap_or(Err(ReadFailure::Stopped))
     }
 
-    /// This member's last vote, from its log. A new vote is in the log before this member tells any
-    /// other member of it.
-    pub(in crate::raft) fn last_vote(&self) -> Option<Vote> {
+    /// This member's last vote, from its log. A new vote reaches the log before it is sent to any other member.
+    pub(crate) fn last_vote(&self) -> Option<Vote> {
         let vote = self.inner.log.state().vote;
         vote.map(|vote| vote_of(vote.term, vote.node, vote.committed))
     }
 
-    /// This member's question to a leader.
+    /// The request that this member sends to the leader.
     pub fn read_index_request(&self) -> peer::ReadIndexRequest {
         let vote = self.last_vote();
         peer::ReadIndexRequest {
@@ -93,8 +92,7 @@ impl Consensus {
         }
     }
 
-    /// Waits until an entry of this leader's own term is committed, and prepares the question to
-    /// the voters.
+    /// Waits until an entry of this leader's own term is committed, then prepares the quorum round.
     async fn quorum_round(
         &self,
         asker: Option<(NodeId, Vote)>,
@@ -114,7 +112,7 @@ impl Consensus {
                         membership: metrics.membership_config.membership().clone(),
                         asker: asker.filter(|(_, its)| *its == vote).map(|(node, _)| node),
                         head_start: HEAD_START,
-                        deadline: self.inner.timers.election,
+                        deadline: self.election_timeout(),
                     });
                 }
             }
@@ -123,9 +121,15 @@ impl Consensus {
         }
     }
 
-    /// The last committed position, at least this leader's first entry. openraft answers at once if
-    /// it heard a quorum within the last election timeout, and asks for one otherwise.
+    /// The last committed position, at least this leader's first entry.
     async fn read_position(&self) -> Result<Position, ReadFailure> {
+        // Fail early. A quorum round would fail too, but its requests would make the reachable minority believe that it
+        // still has a leader.
+        if self.leads_alone() {
+            return Err(ReadFailure::NoQuorum);
+        }
+        // openraft returns immediately without asking the voters, because its leader lease is longer than our election
+        // timeout.
         let option = LinearizerOption::new(None, true);
         match self.inner.raft.get_read_linearizer(option).await {
             Ok(linearizer) => Ok(position_of(linearizer.read_log_id().log_id())),

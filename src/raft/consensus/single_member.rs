@@ -1,27 +1,27 @@
-//! A way out of a lost quorum: one survivor goes on alone.
+//! Recovers from a lost quorum by letting one survivor continue alone.
 
-use crate::raft::log::{LogEntry, SegmentedLog, Vote};
-use crate::raft::type_config::{MemberNode, Membership};
-use crate::raft::wire::{decode_payload, encode_payload, stored_membership};
-use crate::state_machine::StateMachine;
-use crate::types::{NodeId, Position};
+use crate::log::{LogEntry, SegmentedLog, Vote};
+use crate::type_config::{MemberNode, Membership};
+use crate::wire::{decode_payload, encode_payload, stored_membership};
 use openraft::EntryPayload;
+use quorate_base::types::{NodeId, Position};
+use quorate_store::state_machine::StateMachine;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use tokio::sync::oneshot;
 
-/// Of the log that is searched for memberships, at a time.
+/// How much of the log to read at a time when searching for memberships.
 const READ_BYTES: usize = 8 << 20;
 
-/// Makes `me` the only member of its cluster: by an entry at the end of its log, as its leader would write it in the next
-/// term. Nothing is cut off. Openraft takes the last membership in a log for the one in force, so this member then elects
-/// itself and commits all that the log holds; when the entry is applied, the others count as removed for good.
+/// Makes `me` the only member of its cluster, by appending the membership entry that a leader would write in the next
+/// term. No entries are removed. openraft treats the last membership in the log as the effective one, so this member
+/// then elects itself and commits its whole log. Once the entry is applied, the other members are permanently removed.
 ///
-/// This is `--force-new-cluster`. Entries that aren't known to be committed are kept, because a leader that is gone may
-/// have acknowledged them to clients.
+/// This implements `--force-new-cluster`. Entries that aren't known to be committed are kept, because the previous
+/// leader may have acknowledged them to clients.
 ///
-/// To be called before consensus starts, and only if it is certain that the other members never come back as they were:
-/// a majority of them would still be a cluster. `unlisted` is for a state that has no membership yet.
+/// Call this before consensus starts, and only if the other members will never return with their old data: a majority
+/// of them would still form a cluster. `unlisted` describes this member if the stored membership doesn't list it yet.
 pub async fn make_single_member(
     log: &SegmentedLog,
     machine: &StateMachine,
@@ -30,10 +30,10 @@ pub async fn make_single_member(
 ) -> io::Result<()> {
     let applied = machine.applied();
     if let Some(applied) = applied {
-        log.give_way_to(applied)?;
+        log.discard_if_conflicting(applied)?;
         let last = log.state().last;
         if last.is_none_or(|last| last.index < applied.index) {
-            // The state is ahead: an install was interrupted, or the log is lost.
+            // The state machine is ahead of the log: a snapshot install was interrupted, or the log is lost.
             log.purge(applied)?;
         }
     }
@@ -61,9 +61,9 @@ pub async fn make_single_member(
     };
     let (durable, waiting) = oneshot::channel();
     log.save_vote(vote, Box::new(|_| {}))?;
-    // The last of the two says that both are durable.
+    // The log writes in order, so the append's callback means that the vote is durable too.
     let done = Box::new(move |result| {
-        // The start may have been given up.
+        // The receiver is gone if startup was canceled.
         durable.send(result).ok();
     });
     log.append(vec![entry], done)?;
@@ -74,7 +74,7 @@ fn node_in(membership: &Membership, me: NodeId) -> Option<MemberNode> {
     membership.get_node(&me).cloned()
 }
 
-/// The last membership of the log, or else the state's.
+/// The last membership in the log, or the state machine's if the unapplied entries have none.
 pub fn last_membership(log: &SegmentedLog, machine: &StateMachine) -> io::Result<Membership> {
     let mut found = stored_membership(machine.membership().as_ref())?
         .membership()

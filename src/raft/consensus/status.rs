@@ -1,8 +1,8 @@
 //! The state of a member's consensus: role, term, leader and log positions.
 
-use crate::raft::type_config::{LogId, Membership, TypeConfig, position_of};
-use crate::types::{NodeId, Position};
+use crate::type_config::{LogId, Membership, TypeConfig, position_of};
 use openraft::{RaftMetrics, ServerState};
+use quorate_base::types::{NodeId, Position};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,14 +29,14 @@ impl Role {
 #[derive(Clone, Debug)]
 pub struct Status {
     pub role: Role,
-    /// The leader, unless this member has not heard of it for too long.
+    /// The leader, unless it has been silent for too long.
     pub leader: Option<NodeId>,
     pub term: u64,
     pub voted_for: NodeId,
     pub vote_committed: bool,
     pub last_log_index: Option<u64>,
     pub committed: Option<Position>,
-    /// What a quorum has, as the leader told last; this member's log may end before it.
+    /// The commit position that the leader last reported. This member's log can end before it.
     pub cluster_committed: Option<Position>,
     pub applied: Option<Position>,
     pub purged: Option<Position>,
@@ -44,7 +44,7 @@ pub struct Status {
     pub membership: Membership,
     pub voters: Vec<NodeId>,
     pub learners: Vec<NodeId>,
-    /// On a leader: the last entry that each follower's log has in common with its own.
+    /// On a leader: the last entry that each follower's log shares with the leader's.
     pub matched: BTreeMap<NodeId, Option<Position>>,
 }
 

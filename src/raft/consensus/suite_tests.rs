@@ -1,18 +1,19 @@
 //! openraft's own test suite, run on our log and our state machine.
 
+use super::election::state::ElectionState;
 use super::log_store::{LogStore, READ_BYTES_MAX};
-use crate::env::disk::Disk;
-use crate::env::{Env, Worker};
-use crate::raft::apply::applier::{Applier, Workers};
-use crate::raft::apply::state_dir::StateDir;
-use crate::raft::log::{LogOptions, SegmentedLog};
-use crate::raft::snapshot::snapshots::Snapshots;
-use crate::raft::type_config::{Batch, Entry, TypeConfig, log_id_of};
-use crate::state_machine::{COMMAND_FORMAT_VERSION, StateOptions};
-use crate::types::Position;
+use crate::apply::applier::{Applier, Workers};
+use crate::apply::state_dir::StateDir;
+use crate::log::{LogOptions, SegmentedLog};
+use crate::snapshot::snapshots::Snapshots;
+use crate::type_config::{Batch, Entry, TypeConfig, log_id_of};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader, StorageError};
+use quorate_base::env::disk::Disk;
+use quorate_base::env::{Env, Worker};
+use quorate_base::types::Position;
+use quorate_store::state_machine::{COMMAND_FORMAT_VERSION, StateOptions};
 use std::sync::Arc;
 use tempfile::TempDir;
 
@@ -42,7 +43,8 @@ impl StoreBuilder<TypeConfig, LogStore, Applier, TempDir> for Builder {
             Workers::inline(),
             Arc::default(),
         );
-        Ok((dir, LogStore::new(log, None), applier))
+        let election = Arc::new(ElectionState::new(0, std::time::Duration::ZERO));
+        Ok((dir, LogStore::new(log, None, election), applier))
     }
 }
 
@@ -55,7 +57,7 @@ fn log_and_state_machine_pass_openrafts_suite() {
     runtime.block_on(Suite::test_all(Builder)).unwrap();
 }
 
-/// openraft caps messages in entries only; the byte cap is the log reader's.
+/// openraft only limits the number of entries in a message, so the log reader must limit the bytes.
 #[tokio::test]
 async fn a_read_for_replication_is_capped_in_bytes_and_never_empty() {
     let (_dir, mut store, _) = Builder.build().await.unwrap();
@@ -63,7 +65,7 @@ async fn a_read_for_replication_is_capped_in_bytes_and_never_empty() {
     let payloads = [quarter, quarter, quarter, 4 * READ_BYTES_MAX];
     let entries = payloads.iter().zip(0..).map(|(bytes, index)| Entry {
         log_id: log_id_of(Position { term: 1, index }),
-        // Only the version byte in front is looked at here.
+        // Only the leading version byte matters here.
         payload: EntryPayload::Normal(Batch(vec![COMMAND_FORMAT_VERSION; *bytes].into())),
     });
     let last = payloads.len() as u64;
@@ -74,7 +76,7 @@ async fn a_read_for_replication_is_capped_in_bytes_and_never_empty() {
         let read = store.limited_get_log_entries(next, last).await.unwrap();
         assert!(
             !read.is_empty(),
-            "nothing at {next}: openraft would ask for ever"
+            "empty read at {next}: openraft would retry forever"
         );
         next += read.len() as u64;
         sizes.push(read.len());
@@ -82,6 +84,6 @@ async fn a_read_for_replication_is_capped_in_bytes_and_never_empty() {
     assert_eq!(
         sizes,
         [3, 1],
-        "what fits, then the one that is larger than the cap alone"
+        "the entries that fit, then the oversized entry by itself"
     );
 }

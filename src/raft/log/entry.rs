@@ -1,13 +1,13 @@
 //! The types of the log's interface.
 
-use crate::types::Position;
 use bytes::Bytes;
+use quorate_base::types::Position;
 use std::io;
 
 /// The largest payload of one entry. Offsets inside a segment are 32 bits wide.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 1 << 30;
 
-/// One entry. The payload is opaque here.
+/// A log entry. The log doesn't interpret the payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
     pub position: Position,
@@ -22,26 +22,27 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// The vote and the ends of the log, queued operations included.
+/// The vote and the bounds of the log, including the effects of queued operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct LogState {
     pub vote: Option<Vote>,
     /// The last entry that was purged.
     pub purged: Option<Position>,
-    /// The last entry; if there is none, the last that was purged.
+    /// The last entry, or the last purged entry if the log is empty.
     pub last: Option<Position>,
 }
 
-/// Called once an operation is durable or has failed: exactly once, in queue order, mostly on the
-/// writer's thread, so it must be short. `Ok` is a watermark: everything queued before is durable
-/// too.
+/// Called when an operation is durable or has failed. Each callback is called exactly once, in
+/// queue order. It usually runs on the writer's thread, so it must be quick. `Ok` is a watermark:
+/// everything queued earlier is durable too.
 pub type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 #[derive(Clone, Copy, Debug)]
 pub struct LogOptions {
-    /// Size of a prepared segment. The first of a fresh log is small, so that it starts at once.
+    /// Size of a preallocated segment. A new log's first segment is smaller, so that the log opens
+    /// quickly.
     pub segment_bytes: u64,
-    /// Payload bytes kept in memory, newest first. What is not yet durable always stays.
+    /// Cache size for the newest payloads. Entries that aren't durable yet stay cached regardless.
     pub cache_bytes: usize,
 }
 
@@ -57,11 +58,11 @@ impl Default for LogOptions {
 /// Counters since the log was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStats {
-    /// Syncs on the append path: one a group, and one more whenever a segment is full.
+    /// Syncs on the append path: one per group, plus one whenever a segment fills up.
     pub fsyncs: u64,
     pub bytes_written: u64,
     pub entries_appended: u64,
     pub groups: u64,
-    /// Not a counter: the size of the segments that are still needed.
+    /// Total size of the segments that are still needed. This is a gauge, not a counter.
     pub bytes_kept: u64,
 }

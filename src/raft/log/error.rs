@@ -1,4 +1,4 @@
-//! Why a log does not open.
+//! Errors from opening the log or accessing its files.
 
 use std::io;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ pub enum LogError {
         #[source]
         source: io::Error,
     },
-    /// Written by a later Quorate. Nothing was touched.
+    /// The file was written by a newer version of Quorate. The log was not modified.
     #[error(
         "raft log: {} has format version {found}, but this version only supports up to {known}; \
          nothing was changed, start a newer version",
@@ -23,8 +23,8 @@ pub enum LogError {
         found: u32,
         known: u32,
     },
-    /// Durable bytes are gone or changed. Cutting the log here could lose acknowledged writes, so
-    /// the operator decides. Nothing was touched.
+    /// Durable data is missing or corrupt. Truncating the log here could lose acknowledged writes,
+    /// so the operator has to decide. The log was not modified.
     #[error(
         "raft log: {} is damaged at offset {offset}: {reason}; nothing was changed",
         file.display()

@@ -1,15 +1,15 @@
-//! Knows where every entry of the log is on disk, and caches the payloads of the newest.
+//! Tracks the disk location of every log entry, and caches the payloads of the newest entries.
 //!
-//! Indices are consecutive, so a deque of 24-byte slots is the whole index: 24 MB for a million
-//! entries. The cache covers the newest slots. An entry stays cached at least until it is on disk,
-//! and its slot has its place there.
+//! Log indices are consecutive, so the index is just a deque of 24-byte slots: 24 MB for a million
+//! entries. The cache covers the newest slots. An entry stays cached at least until it is on disk
+//! and its slot records the location.
 
 use super::segment::Sequence;
-use crate::types::Position;
 use bytes::Bytes;
+use quorate_base::types::Position;
 use std::collections::VecDeque;
 
-/// Where an entry's record starts. Sequence numbers start at 1; 0 stands for "not written yet".
+/// The location of an entry's record. Sequence numbers start at 1, and 0 means "not written yet".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Place {
     pub(super) sequence: Sequence,
@@ -34,17 +34,21 @@ const _: () = assert!(
     "the index is kept in memory for every entry"
 );
 
-/// Invariants: `cache` holds the payloads of the last `cache.len()` slots; every slot that is not
-/// written is among them; if there are slots, the first of them is `first`.
+/// Invariants:
+///
+/// * `cache` holds the payloads of the last `cache.len()` slots.
+/// * Every entry that isn't written yet is in the cache.
+/// * If there are slots, `first` is the log index of the first one.
 #[derive(Default)]
 pub(super) struct Index {
-    /// Index of the first slot, or of the next entry to come. `None`: any may come.
+    /// Log index of the first slot, or of the next entry if there are no slots. `None` means that
+    /// the next entry can have any index.
     first: Option<u64>,
     slots: VecDeque<Slot>,
     cache: VecDeque<Bytes>,
     cache_bytes: usize,
     purged: Option<Position>,
-    /// The last entry's position. During recovery that may be all that is known of the entry.
+    /// The last entry's position. During recovery, the entry may have no slot.
     last: Option<Position>,
 }
 
@@ -57,18 +61,18 @@ impl Index {
         self.last
     }
 
-    /// The index that the next entry must have; `None`: any.
+    /// The index that the next entry must have, or `None` if any index is allowed.
     pub(super) fn next(&self) -> Option<u64> {
         self.first.map(|first| first + self.slots.len() as u64)
     }
 
-    /// First and one past the last index that can be read.
+    /// The half-open range of indices that can be read.
     pub(super) fn range(&self) -> (u64, u64) {
         let first = self.first.unwrap_or(0);
         (first, first + self.slots.len() as u64)
     }
 
-    /// Starts after entries whose segments were removed.
+    /// Initializes the index of a log whose earlier segments were removed.
     pub(super) fn start_after(&mut self, purged: Option<Position>, last: Option<Position>) {
         self.purged = purged;
         self.last = last;
@@ -90,7 +94,7 @@ impl Index {
         self.cache.push_back(payload);
     }
 
-    /// Adds the next entry as recovery found it on disk, without caching it.
+    /// Adds the next entry during recovery, without caching it.
     pub(super) fn push_written(&mut self, position: Position, place: Place) {
         debug_assert!(self.cache.is_empty(), "the cache is a suffix of the slots");
         self.push_slot(position, place);
@@ -109,8 +113,8 @@ impl Index {
         self.last = Some(position);
     }
 
-    /// Records where an entry was written, if it is still in the log: meanwhile it may have been
-    /// truncated, and even replaced by an entry of another term.
+    /// Records where an entry was written, if it is still in the log. It may have been truncated
+    /// since it was queued, and even replaced by an entry of another term.
     pub(super) fn written(&mut self, position: Position, place: Place) {
         if let Some(at) = self.slot_of(position.index)
             && self.slots[at].term == position.term
@@ -120,7 +124,8 @@ impl Index {
         }
     }
 
-    /// Drops cached payloads, oldest first, down to `budget` bytes. Those not yet on disk stay.
+    /// Evicts the oldest payloads until the cache fits in `budget` bytes. Never evicts an entry
+    /// that isn't on disk yet.
     pub(super) fn evict(&mut self, budget: usize) {
         while self.cache_bytes > budget {
             let oldest = self.slots.len() - self.cache.len();
@@ -150,7 +155,7 @@ impl Index {
             .find(|position| position.index == index)
     }
 
-    /// A readable entry: its position, its payload if cached, and its place if not.
+    /// Returns an entry's position, with its payload if it is cached and its disk location if not.
     pub(super) fn get(&self, index: u64) -> Option<(Position, Result<&Bytes, Place>)> {
         let at = self.slot_of(index)?;
         let slot = &self.slots[at];
@@ -187,7 +192,8 @@ impl Index {
         }
     }
 
-    /// Drops every entry up to `upto`, which may lie beyond the end: the log then goes on after it.
+    /// Drops every entry up to and including `upto`. If that is beyond the last entry, the log
+    /// continues after `upto`.
     pub(super) fn purge(&mut self, upto: Position) {
         let (first, end) = self.range();
         for _ in first..end.min(upto.index.saturating_add(1)) {

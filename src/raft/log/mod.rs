@@ -1,34 +1,35 @@
 //! Quorate's own Raft log: segments of checksummed records, one writer thread, group commit.
 //!
-//! Entries, the vote, truncations and purges are records of **one stream** that is written in the
-//! order in which they were requested. Raft's safety rests on that order, and openraft takes a
-//! completed write as a watermark: everything requested before it is durable too. One stream and
-//! one durable write at a time give both at no extra cost.
+//! Entries, votes, truncations and purges are all records in **one stream**, written in the order
+//! in which they were requested. Raft's safety depends on that order. openraft also treats a
+//! completed write as a watermark: everything requested before it must be durable too. A single
+//! stream with one durable write at a time provides both at no extra cost.
 //!
 //! The path of an append:
 //!
-//! 1. [`SegmentedLog::append`] puts the entries into the index's cache and into the queue, wakes
-//!    the writer if it sleeps, and returns. From then on they can be read. No I/O, no encoding.
-//! 2. The [`writer`] takes everything queued: a *group*. It encodes the group into one buffer,
-//!    writes it durably, and calls the callbacks in order. Meanwhile the next group gathers, so the
-//!    disk sets the pace and there is no timer.
-//! 3. The [`segment_pool`] prepares segments in the background (zero-filled or recycled, header
-//!    written, name durable), so that a sync never has to commit a file's growth. It does so no
-//!    faster than the log needs them ([`prefill`]).
-//! 4. On start, [`recovery`] replays the segments. Each segment opens with a record that says where
-//!    the one before it ended, so only the last may be torn; a record carries the number of the
-//!    group it was written in. So a damaged record that a *later group* follows is told from one
-//!    that a power cut tore, and the log refuses to open.
+//! 1. [`SegmentedLog::append`] adds the entries to the index's cache and to the queue, wakes the
+//!    writer if it is idle, and returns. It does no I/O and no encoding. The entries are readable
+//!    from then on.
+//! 2. The [`writer`] takes all queued operations as one *group*. It encodes the group into one
+//!    buffer, writes it durably, and calls the callbacks in order. The next group accumulates in
+//!    the meantime, so the disk sets the pace and there is no timer.
+//! 3. The [`segment_pool`] prepares segments in the background, so that a sync never has to commit
+//!    a change in file size. A prepared segment is zero-filled or recycled, and its header and name
+//!    are durable. The pool works no faster than the log requires ([`prefill`]).
+//! 4. At startup, [`recovery`] replays the segments. Each segment starts with a record that says
+//!    where the previous one ended, so only the last segment can be torn. Each record carries its
+//!    group number, and a power failure can tear only the last group. So an invalid record that is
+//!    followed by a *later group* is corruption, and the log refuses to open.
 //!
-//! After a failed write or sync every later call fails; nothing is retried, because the kernel may
-//! have dropped the pages. `node` then stops the process.
+//! After a failed write or sync, every later call fails and `node` stops the process. Nothing is
+//! retried, because the kernel may have dropped the dirty pages.
 //!
 //! The format, with an example of every record, is in `docs/storage-format.md`.
 //!
-//! * [`entry`]: the types of the interface. [`error`]: why a log does not open.
-//! * [`record`], [`segment`]: the bytes. [`index`]: where each entry is, and the recent payloads.
-//! * [`segmented_log`]: the interface. [`shared`]: the queue, and what happens to a group.
-//!   [`reading`]: reads back entries that are no longer in memory.
+//! * [`entry`]: the types of the interface. [`error`]: errors from opening the log.
+//! * [`record`], [`segment`]: the on-disk format. [`index`]: entry locations and the payload cache.
+//! * [`segmented_log`]: the interface. [`shared`]: the queue and the processing of groups.
+//!   [`reading`]: reads entries that are no longer cached. [`write_delay`]: how slow the disk is.
 
 mod entry;
 mod error;
@@ -41,6 +42,7 @@ mod segment;
 mod segment_pool;
 mod segmented_log;
 mod shared;
+mod write_delay;
 mod writer;
 
 pub use entry::{Done, LogEntry, LogOptions, LogState, LogStats, Vote};

@@ -1,19 +1,21 @@
-//! Decides how fast the next segment is filled with zeros: twice as fast as the log fills the
-//! current one.
+//! Paces the zero-filling of the next segment at twice the rate at which the log fills the current
+//! one.
 //!
-//! Why not as fast as the disk can: each durable write of the log would wait behind zeros that are
-//! not needed yet, for as long as 16 MiB take, at every new segment. Three members on one disk then
-//! had writes of 12 to 27 ms for a tenth of a second. Why not at a fixed rate: the log may grow
-//! faster than any rate that leaves the disk free. Then the next segment would not be ready in
-//! time, and the writer would have to fill one itself while clients wait.
+//! Filling at full speed would make the log's durable writes wait behind zeros that aren't needed
+//! yet. That would happen at every new segment and last as long as it takes to write 16 MiB. With
+//! three members on one disk, writes took 12 to 27 ms during that tenth of a second.
+//!
+//! A fixed rate doesn't work either, because the log can grow faster than any rate that keeps the
+//! disk responsive. The next segment wouldn't be ready in time, and the writer would have to fill
+//! one itself while clients wait.
 
 use parking_lot::{Condvar, Mutex};
 
 /// Zeros written per byte of the log.
 const ZEROS_PER_BYTE: u64 = 2;
-/// Zeros per write, so that the log's own writes never wait long. A disk with slow syncs takes more
-/// bytes per second in large pieces, which are used when the log is about to catch up or waits
-/// already.
+/// The number of zero bytes per write, small enough that the log's own writes never wait long. Larger writes give more
+/// throughput on a disk with slow syncs, so they are used when the log is about to need the next segment or is already
+/// waiting for it.
 const PIECE_BYTES: u64 = 256 << 10;
 pub(super) const LARGE_PIECE_BYTES: u64 = 1 << 20;
 
@@ -25,9 +27,9 @@ pub(super) struct Prefill {
 
 #[derive(Default)]
 struct State {
-    /// How much of the next segment may be filled by now. `None`: all of it.
+    /// How many bytes of the next segment should be filled by now. `None` means all of them.
     due: Option<u64>,
-    /// The filling thread sleeps until this much is due, and is not woken before.
+    /// The filling thread sleeps until `due` reaches this value, and isn't woken earlier.
     wanted: Option<u64>,
     /// The filling thread has something else to do first.
     interrupted: bool,
@@ -51,12 +53,13 @@ pub(super) enum Next {
 }
 
 impl Prefill {
-    /// The log has begun a segment, so the next one must be ready at its end.
+    /// Restarts the pacing when the log starts a new segment. The next segment must be ready by the time this one is
+    /// full.
     pub(super) fn begin(&self) {
         self.state.lock().due = Some(0);
     }
 
-    /// The log has written this much of its segment.
+    /// Reports how many bytes of the current segment the log has written.
     pub(super) fn written(&self, bytes: u64) {
         let mut state = self.state.lock();
         if state.due.is_some() {
@@ -67,17 +70,17 @@ impl Prefill {
         }
     }
 
-    /// The next segment is needed as soon as possible.
+    /// Lifts the rate limit, because the next segment is needed as soon as possible.
     pub(super) fn hurry(&self) {
         self.change(|state| state.due = None);
     }
 
-    /// Has the filling thread do other work first.
+    /// Makes the filling thread do its other work first.
     pub(super) fn interrupt(&self) {
         self.change(|state| state.interrupted = true);
     }
 
-    /// For good.
+    /// Stops the filling permanently.
     pub(super) fn stop(&self) {
         self.change(|state| state.stopped = true);
     }
@@ -114,7 +117,7 @@ mod tests {
     use std::sync::mpsc;
 
     #[test]
-    fn zeros_keep_ahead_of_the_log_and_no_further() {
+    fn zero_filling_of_the_next_segment_is_paced_by_log_writes() {
         const PIECE: u64 = PIECE_BYTES;
         let prefill = Prefill::default();
         assert_eq!(prefill.next(1 << 40), Next::Fill(LARGE_PIECE_BYTES));
@@ -122,7 +125,7 @@ mod tests {
         assert_eq!(
             prefill.next(0),
             Next::Fill(PIECE),
-            "the first piece at once"
+            "the first chunk must not wait"
         );
         let (says, said) = mpsc::channel();
         std::thread::scope(|scope| {

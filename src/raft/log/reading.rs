@@ -1,4 +1,4 @@
-//! Reads entries back from their segments when they are no longer cached, and checks them.
+//! Reads entries that are no longer cached from their segments, and verifies them.
 
 use super::entry::LogEntry;
 use super::error::LogError;
@@ -6,14 +6,14 @@ use super::index::Place;
 use super::record::{self, HEADER_BYTES, Record};
 use super::segment::Segment;
 use super::segment_pool::SegmentPool;
-use crate::types::Position;
 use bytes::Bytes;
+use quorate_base::types::Position;
 use std::io;
 
-/// One read of the disk is at most about this long.
+/// Approximate maximum size of one disk read.
 const READ_BYTES: u32 = 1 << 20;
 
-/// Entries of one segment that are fetched by one read.
+/// Entries of one segment that are fetched with a single read.
 pub(super) struct Run {
     segment: Segment,
     entries: Vec<(Position, Place)>,
@@ -36,8 +36,7 @@ impl Run {
         else {
             return false;
         };
-        // After a truncation there may be a gap before the next entry, but it never stands further
-        // back.
+        // A truncation can leave a gap before the next entry, but offsets never go backwards.
         next.sequence == first.sequence
             && next.offset > last.offset
             && next.offset - first.offset <= READ_BYTES

@@ -1,11 +1,11 @@
-//! One record: a 40-byte header, a payload, zeros up to the next multiple of 8.
+//! The record format: a 40-byte header, a payload, and zero padding to a multiple of 8 bytes.
 //!
 //! ```text
 //!  0  u32 header checksum   crc32c of the segment's seed and of bytes 4..40
-//!  4  u32 previous          the header checksum of the record before; of the first: the seed
+//!  4  u32 previous          the previous record's header checksum (first record: the seed)
 //!  8  u32 payload checksum  crc32c of the payload
 //! 12  u32 payload length
-//! 16  u32 group             counts the segment's synced groups from 0
+//! 16  u32 group             number of the synced group within the segment, from 0
 //! 20  u8  kind              1 state, 2 entry, 3 vote, 4 truncate, 5 purge
 //! 21  u8  flags             1 last of its group, 2 position is "none", 4 vote is committed
 //! 22  u16 zero
@@ -14,21 +14,21 @@
 //! 40  payload
 //! ```
 //!
-//! All integers are little-endian. The header checksum is seeded by the segment's incarnation, so
-//! old records in a recycled file are not valid. It covers the payload's checksum, so it identifies
-//! the whole record and links the next one to it.
+//! All integers are little-endian. The header checksum is seeded with the segment's incarnation, so
+//! stale records in a recycled file are invalid. It covers the payload checksum, so it identifies
+//! the whole record. The next record stores it as its *link* to this one.
 //!
-//! The header has a checksum of its own because recovery must trust it before it has read the
-//! payload. Behind a damaged record it searches every multiple of 8 for headers of later groups. A
-//! client cannot forge one inside a value, for it does not know the seed.
+//! The header has its own checksum because recovery must trust the header before it reads the
+//! payload. After a damaged record, recovery checks every 8-byte offset for headers of later
+//! groups. A client can't forge such a header inside a value, because it doesn't know the seed.
 
 use super::entry::Vote;
-use crate::types::Position;
+use quorate_base::types::Position;
 use std::mem::size_of;
 
 pub(super) const HEADER_BYTES: usize = 40;
 pub(super) const ALIGNMENT: usize = 8;
-/// Payload of a state record.
+/// Size of a state record's payload.
 const STATE_BYTES: usize = 64;
 
 const FLAG_LAST_OF_GROUP: u8 = 1;
@@ -61,16 +61,17 @@ impl Kind {
     }
 }
 
-/// What a record says; an entry's payload stays outside.
+/// The content of a record, except for an entry's payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Record {
-    /// First of every segment: all that the segments before it say, and where the last one ended.
+    /// The first record of every segment. It summarizes all earlier segments and says where the
+    /// previous one ended.
     State(SegmentStart),
     Entry(Position),
     Vote(Vote),
-    /// Entries after this position are gone; `None`: all of them.
+    /// Removes the entries after this position, or all entries if `None`.
     Truncate(Option<Position>),
-    /// Entries up to this position are gone.
+    /// Removes the entries up to and including this position.
     Purge(Position),
 }
 
@@ -80,12 +81,12 @@ pub(super) struct SegmentStart {
     pub(super) vote: Option<Vote>,
     pub(super) purged: Option<Position>,
     pub(super) last: Option<Position>,
-    /// End of the segment before: its offset, and the header checksum of its last record.
+    /// Where the previous segment ends, and the header checksum of its last record.
     pub(super) previous_end: u64,
     pub(super) previous_link: u32,
 }
 
-/// A header whose checksum holds.
+/// A record header with a valid checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) link: u32,
@@ -99,12 +100,12 @@ pub(super) struct Header {
     pub(super) index: u64,
 }
 
-/// Bytes of a record with this payload, padding included.
+/// Size of a record with a payload of this length, including padding.
 pub(super) fn record_bytes(payload_bytes: usize) -> usize {
     (HEADER_BYTES + payload_bytes).next_multiple_of(ALIGNMENT)
 }
 
-/// Bytes of the record that says this. An entry's payload is given beside it.
+/// Encoded size of `record`. For an entry, `payload` is its payload.
 pub(super) fn encoded_bytes(record: &Record, payload: &[u8]) -> usize {
     record_bytes(if matches!(record, Record::State(_)) {
         STATE_BYTES
@@ -113,7 +114,7 @@ pub(super) fn encoded_bytes(record: &Record, payload: &[u8]) -> usize {
     })
 }
 
-/// Where in the stream a record stands.
+/// The fields that tie a record to its segment, its predecessor and its group.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Link {
     pub(super) seed: u32,
@@ -121,7 +122,7 @@ pub(super) struct Link {
     pub(super) group: u32,
 }
 
-/// Appends a record to `buffer` and returns its own link.
+/// Appends a record to `buffer` and returns its header checksum, which the next record links to.
 pub(super) fn encode(buffer: &mut Vec<u8>, link: Link, record: &Record, payload: &[u8]) -> u32 {
     let none = Position { term: 0, index: 0 };
     let (kind, flags, position) = match *record {
@@ -167,7 +168,7 @@ pub(super) fn close_group(header: &mut [u8], seed: u32) -> u32 {
     sign(&mut header[..HEADER_BYTES], seed)
 }
 
-/// The checksum is taken with the seed standing in its own place.
+/// Computes the header checksum with the seed in the checksum field, then stores it in that field.
 fn sign(header: &mut [u8], seed: u32) -> u32 {
     header[..4].copy_from_slice(&seed.to_le_bytes());
     let link = crc_fast::crc32_iscsi(header);
@@ -175,10 +176,12 @@ fn sign(header: &mut [u8], seed: u32) -> u32 {
     link
 }
 
-/// Reads a header if there is one here: enough bytes, a known kind, the right checksum.
+/// Parses the header at the start of `bytes`. Returns `None` if it is truncated, has an unknown
+/// kind or flag, or fails its checksum.
 pub(super) fn header_at(bytes: &[u8], seed: u32) -> Option<Header> {
     let bytes: &[u8; HEADER_BYTES] = bytes.first_chunk()?;
-    // Cheap tests first: zeros and text fail here, and a scan looks at every eighth byte.
+    // Do the cheap checks first, because recovery's scan calls this at every 8-byte offset. These checks already reject
+    // zeros and text.
     let kind = Kind::from_byte(bytes[20])?;
     if bytes[FLAGS_AT] & !FLAGS_KNOWN != 0 || bytes[22] != 0 || bytes[23] != 0 {
         return None;
@@ -206,15 +209,15 @@ impl Header {
         self.flags & FLAG_LAST_OF_GROUP != 0
     }
 
-    /// The payload of this header, which stands at the start of `bytes`; `None` if it is cut off or
-    /// its checksum is wrong.
+    /// Returns the payload of the record at the start of `bytes`, or `None` if it is truncated or
+    /// fails its checksum.
     pub(super) fn payload<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let length = usize::try_from(self.payload_bytes).ok()?;
         let payload = bytes.get(HEADER_BYTES..HEADER_BYTES.checked_add(length)?)?;
         (crc_fast::crc32_iscsi(payload) == self.payload_checksum).then_some(payload)
     }
 
-    /// Bytes of the whole record.
+    /// Size of the whole record, including padding.
     pub(super) fn record_bytes(&self) -> Option<usize> {
         let length = usize::try_from(self.payload_bytes).ok()?;
         HEADER_BYTES
@@ -222,7 +225,7 @@ impl Header {
             .checked_next_multiple_of(ALIGNMENT)
     }
 
-    /// What the record says; `None` if a state's payload makes no sense.
+    /// Decodes the record. Returns `None` if a state record's payload is malformed.
     pub(super) fn record(&self, payload: &[u8]) -> Option<Record> {
         let position = Position {
             term: self.term,
@@ -354,7 +357,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_record_reads_back(
+        fn record_round_trips(
             record in record(), body in prop::collection::vec(any::<u8>(), 0..400),
             seed: u32, previous: u32, group: u32, close: bool,
         ) {
@@ -378,7 +381,7 @@ mod tests {
         }
 
         #[test]
-        fn a_flipped_bit_is_noticed(
+        fn flipped_bit_is_detected(
             record in record(), body in prop::collection::vec(any::<u8>(), 1..64),
             seed: u32, at: prop::sample::Index, bit in 0..8_u8,
         ) {
@@ -392,7 +395,7 @@ mod tests {
         }
 
         #[test]
-        fn another_incarnation_is_not_read(record in record(), seed: u32, other: u32) {
+        fn record_from_another_incarnation_is_invalid(record in record(), seed: u32, other: u32) {
             prop_assume!(seed != other);
             let mut bytes = vec![];
             encode(&mut bytes, Link { seed, previous: 7, group: 3 }, &record, b"body");
@@ -400,7 +403,7 @@ mod tests {
         }
 
         #[test]
-        fn noise_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), seed: u32) {
+        fn decoding_random_bytes_never_panics(bytes in prop::collection::vec(any::<u8>(), 0..200), seed: u32) {
             if let Some(header) = header_at(&bytes, seed) {
                 header.payload(&bytes).and_then(|payload| header.record(payload));
             }

@@ -1,68 +1,69 @@
-//! Opens a log: replays its segments, or refuses if durable bytes are damaged.
+//! Recovers the log by replaying its segments. Fails if durable data is damaged.
 //!
-//! The rules, and why they hold:
+//! Recovery relies on these rules:
 //!
-//! * **Every segment that holds records opens with a state record**, which also says where the
-//!   segment before ended. A segment's last group is synced before the next segment gets its first
-//!   byte, so every segment but the last must be whole up to that end. The bytes after it are never
-//!   read.
-//! * **The last one may be torn.** Its records are read up to the first that is not valid. A group
-//!   is written only after the group before it was synced, so a power cut can tear only the last
-//!   group. If the header of a *later* group follows anywhere after the invalid record, durable
-//!   bytes were damaged, and the log does not open.
-//! * **Its file has the full length.** Neither a power cut nor this program shortens a segment
-//!   before the next one is durable. So a last segment that is shorter than it was made has lost
-//!   its end, and the log does not open.
-//! * **Nothing is written after a torn end.** The log goes on in a new segment. So a later recovery
-//!   never finds half of an old group behind new records.
-//! * **A log begins with segment 1.** A segment is removed only when the state record of a later
-//!   one is durable. So if no segment has a state record, there can only ever have been the first
-//!   one. If the oldest file then has a higher number, the log is not empty: it has lost its vote
-//!   and its entries.
+//! * **Every segment that holds records starts with a state record**, which also says where the
+//!   previous segment ends. A segment's last group is synced before any record is written to the
+//!   next segment. So every segment but the last is *sealed*: it must be intact up to its recorded
+//!   end. Bytes after that end are ignored.
+//! * **The last segment may be torn.** It is replayed up to the first invalid record. A group is
+//!   written only after the previous group was synced, so a power failure can tear only the last
+//!   group. If a header of a *later* group appears anywhere after the invalid record, that record
+//!   had been durable. This is corruption, and recovery fails.
+//! * **The last segment has its full length.** Neither a power failure nor this program shortens a
+//!   segment before the next one is durable. So a last segment that is shorter than when it was
+//!   created has lost data, and recovery fails.
+//! * **Nothing is appended to a torn segment.** The log continues in a new segment, so a later
+//!   recovery never finds the remains of an old group after new records.
+//! * **A log starts with segment 1.** A segment is removed only after a later segment's state
+//!   record is durable. So if no segment has a state record, none can have been removed, and the
+//!   oldest file must be segment 1. If it has a higher number, the log isn't empty: it has lost its
+//!   vote and its entries, and recovery fails.
 //!
-//! Damage to the very last synced group looks like a torn write, and no log can tell the two apart.
-//! The leader to which this member acknowledged that group can (`raft/peer/append/acknowledged`).
+//! Corruption of the very last synced group looks like a torn write, and no log can tell the two
+//! apart. Only the leader that received this member's acknowledgement of the group can detect the
+//! loss (`raft/peer/append/acknowledged`).
 
 use super::entry::Vote;
 use super::error::LogError;
 use super::index::{Index, Place};
 use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, SegmentStart, header_at};
 use super::segment::{
-    FORMAT_VERSION, Found, RECORDS_AT, Segment, SegmentHeader, Sequence, parse_segment_name,
+    FORMAT_VERSION, ParsedHeader, RECORDS_AT, Segment, SegmentHeader, Sequence, parse_segment_name,
     parse_spare_name, segment_name, spare_name,
 };
 use super::segment_pool::Spare;
-use crate::env::{Disk, DiskFile};
+use quorate_base::env::{Disk, DiskFile};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// What the log holds, and what the writer needs to go on.
+/// The recovered log, and what the writer needs to continue it.
 pub(super) struct Recovered {
     pub(super) index: Index,
     pub(super) vote: Option<Vote>,
-    /// Segments with records, oldest first, with the greatest index among their entries.
+    /// The segments that hold records, oldest first, each with the highest index among its entries.
     pub(super) segments: Vec<(Segment, Option<u64>)>,
-    /// The records of the last of them, as they were read, from [`RECORDS_AT`] on.
+    /// The raw bytes of the last segment's valid records, starting at [`RECORDS_AT`].
     pub(super) last_records: Vec<u8>,
-    /// The content of the next segment's state record.
+    /// The content of the state record that will start the next segment.
     pub(super) start: SegmentStart,
     pub(super) next_sequence: Sequence,
     pub(super) next_incarnation: u64,
-    /// Files without records that are still needed.
+    /// Files that hold no needed records and can be recycled or removed.
     pub(super) unused: Vec<PathBuf>,
 }
 
 struct OpenSegment {
     path: PathBuf,
     segment: Segment,
-    /// Its state record, if that is valid.
+    /// The segment's state record, if it is valid.
     start: Option<SegmentStart>,
 }
 
-/// Reads everything, changes nothing.
+/// Replays and verifies the whole log without modifying any file.
 pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError> {
     let (files, mut unused, mut incarnation) = open_files(disk, dir)?;
-    // The last segment with a state record; those behind it hold at most a torn first group.
+    // Find the last segment with a state record. Later ones hold at most a torn first group.
     let used = files
         .iter()
         .rposition(|file| file.start.is_some())
@@ -144,15 +145,15 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError
     })
 }
 
-/// Opens every segment and reads its first bytes. Also returns the spares, and the greatest
-/// incarnation in any name or header.
+/// Opens every segment and reads its header and state record. Also returns the spare files, and the
+/// highest incarnation in any spare's name or header.
 fn open_files(
     disk: &dyn Disk,
     dir: &Path,
 ) -> Result<(Vec<OpenSegment>, Vec<PathBuf>, u64), LogError> {
     let mut files: Vec<OpenSegment> = Vec::new();
     let (mut spares, mut incarnation) = (Vec::new(), 0);
-    // Names sort by sequence.
+    // The names are listed in sorted order, which is also the order of their sequence numbers.
     for name in disk.list(dir).map_err(LogError::io("list", dir))? {
         let path = dir.join(&name);
         if let Some(of_name) = parse_spare_name(&name) {
@@ -209,9 +210,9 @@ pub(super) fn check_formats(disk: &dyn Disk, dir: &Path) -> Result<(), LogError>
 
 fn known_header(file: &dyn DiskFile, path: &Path) -> Result<Option<SegmentHeader>, LogError> {
     match SegmentHeader::read(file, path)? {
-        Found::Header(header) => Ok(Some(header)),
-        Found::Nothing => Ok(None),
-        Found::Newer(found) => Err(LogError::NewerFormat {
+        ParsedHeader::Header(header) => Ok(Some(header)),
+        ParsedHeader::Nothing => Ok(None),
+        ParsedHeader::Newer(found) => Err(LogError::NewerFormat {
             file: path.to_owned(),
             found,
             known: FORMAT_VERSION,
@@ -222,7 +223,8 @@ fn known_header(file: &dyn DiskFile, path: &Path) -> Result<Option<SegmentHeader
 fn read_start(segment: &Segment, path: &Path) -> Result<Option<SegmentStart>, LogError> {
     let mut bytes = [0; 256];
     if segment.bytes < RECORDS_AT + bytes.len() as u64 {
-        // It is this short only if it was shortened to its end, and then it is whole.
+        // A segment is this short only if it was sealed and truncated after its last record, so it
+        // is complete.
         let mut all = vec![0; usize::try_from(segment.bytes).unwrap_or(0)];
         segment
             .file
@@ -275,7 +277,8 @@ impl OpenSegment {
         damaged(&self.path, offset, reason)
     }
 
-    /// For the last segment only; the others were shortened to their end.
+    /// Fails if the file is shorter than when it was created. Doesn't apply to sealed segments,
+    /// which may have been truncated after their last record.
     fn refuse_short(&self) -> Result<(), LogError> {
         let (made, found) = (u64::from(self.segment.header.bytes), self.segment.bytes);
         if found >= made {
@@ -288,8 +291,11 @@ impl OpenSegment {
     }
 }
 
-/// Refuses damage: a valid record of a group after `group`, which was being read when the record at
-/// `offset` proved invalid.
+/// The scan for a later record skips zeros in chunks of this size.
+const SCAN_BYTES: usize = 512 * ALIGNMENT;
+
+/// Tells a torn write from corruption. Replay stopped at `offset`, where it expected a record of
+/// `group`. Fails if a valid header of a later group follows.
 fn refuse_later_group(
     file: &OpenSegment,
     bytes: &[u8],
@@ -298,8 +304,11 @@ fn refuse_later_group(
 ) -> Result<(), LogError> {
     let seed = file.segment.header.seed();
     let from = usize::try_from(offset).unwrap_or(usize::MAX);
+    // Most of a new segment is zeros, and a header is never all zeros.
     let later = (from..bytes.len().saturating_sub(HEADER_BYTES - 1))
-        .step_by(ALIGNMENT)
+        .step_by(SCAN_BYTES)
+        .filter(|start| !bytes[*start..].starts_with(&[0; SCAN_BYTES + HEADER_BYTES]))
+        .flat_map(|start| (start..bytes.len().min(start + SCAN_BYTES)).step_by(ALIGNMENT))
         .find(|at| header_at(&bytes[*at..], seed).is_some_and(|header| header.group > group));
     match later {
         None => Ok(()),
@@ -310,12 +319,12 @@ fn refuse_later_group(
     }
 }
 
-/// Walks the valid records of a segment.
+/// Iterates over the valid records of a segment.
 struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
     seed: u32,
-    /// Link of the previous record.
+    /// Header checksum of the previous record.
     link: u32,
     /// Group of the next record.
     group: u32,
@@ -326,13 +335,13 @@ impl Reader<'_> {
         self.at as u64
     }
 
-    /// The bytes of the records so far.
+    /// The raw bytes of the records read so far.
     fn read_so_far(&self) -> &[u8] {
         let from = usize::try_from(RECORDS_AT).unwrap_or(usize::MAX);
         self.bytes.get(from..self.at).unwrap_or_default()
     }
 
-    /// The next record with its offset and header; `None` at the first that is not valid.
+    /// Returns the next record with its offset and header, or `None` at the first invalid record.
     fn next(&mut self) -> Option<(u64, Header, Record)> {
         let bytes = self.bytes.get(self.at..)?;
         let header = header_at(bytes, self.seed)?;
@@ -355,8 +364,8 @@ struct Replay {
 }
 
 impl Replay {
-    /// Applies the records of a segment up to the end that the next segment gives (`sealed`), or to
-    /// the first invalid one. Returns the greatest index among its entries.
+    /// Replays a segment up to the end recorded in the next segment's state record (`sealed`), or
+    /// up to the first invalid record. Returns the highest index among its entries, and the reader.
     fn segment<'a>(
         &mut self,
         file: &OpenSegment,
@@ -421,8 +430,8 @@ impl Replay {
         Ok((greatest, reader))
     }
 
-    /// The oldest segment says which entries came before it. If those were not purged, segments are
-    /// missing.
+    /// Detects missing segments at the start of the log. The oldest segment's state record names
+    /// the last entry before it, and that entry must have been purged.
     fn refuse_missing_front(&self, files: &[OpenSegment]) -> Result<(), LogError> {
         let Some(first) = files.first() else {
             return Ok(());
@@ -446,8 +455,9 @@ impl Replay {
     }
 }
 
-/// Removes the unused files, except one of full size, which is recycled. The newest is removed
-/// first, and durably, so that after a power cut the names that are left are consecutive.
+/// Removes the unused files, but recycles one that has the full size. Files are removed newest
+/// first and each removal is synced, so the sequence numbers that survive a power failure are
+/// consecutive.
 pub(super) fn remove_unused(
     disk: &dyn Disk,
     dir: &Path,

@@ -1,28 +1,28 @@
-//! One segment file: its name, its header, its handle.
+//! One segment file: its name, header and file handle.
 //!
-//! A segment is named by its sequence number (`0000000000000003.log`); sequence numbers are
-//! consecutive. The first 4 KiB hold the header, records follow. A file that waits to become a
-//! segment is named by its incarnation (`00000000000000a2.spare`).
+//! A segment is named after its sequence number (`0000000000000003.log`), and sequence numbers are
+//! consecutive. The first 4 KiB hold the header, and the records follow. A spare file, which will
+//! become a segment later, is named after its incarnation (`00000000000000a2.spare`).
 //!
 //! ```text
 //!  0  8 bytes "QRATELOG"
 //!  8  u32 format version
-//! 12  u32 length of the file as it was made (0: made by a build that did not say)
+//! 12  u32 length of the file at creation (0 if an older build did not store it)
 //! 16  u64 sequence
-//! 24  u64 incarnation   never used twice in a directory: the seed of the records' checksums
+//! 24  u64 incarnation   unique within the directory; seeds the records' checksums
 //! 32  u32 crc32c of bytes 0..32
 //! ```
 
 use super::error::LogError;
 use super::record::{u32_at, u64_at};
-use crate::env::DiskFile;
+use quorate_base::env::DiskFile;
 use std::path::Path;
 use std::sync::Arc;
 
 pub(super) const FORMAT_VERSION: u32 = 1;
-/// Where records begin.
+/// Offset of the first record.
 pub(super) const RECORDS_AT: u64 = 4096;
-/// The smallest segment that makes sense.
+/// Minimum size of a segment.
 pub(super) const SEGMENT_BYTES_MIN: u64 = 2 * RECORDS_AT;
 
 const MAGIC: &[u8; 8] = b"QRATELOG";
@@ -35,21 +35,21 @@ pub(super) type Sequence = u32;
 pub(super) struct SegmentHeader {
     pub(super) sequence: Sequence,
     pub(super) incarnation: u64,
-    /// The length with which the file was made, header included; 0 if an older build did not store
-    /// it.
+    /// The file's length at creation, including the header. 0 if an older build didn't store it.
     pub(super) bytes: u32,
 }
 
-/// What the first bytes of a file say.
+/// The result of parsing a segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum ParsedHeader {
     Header(SegmentHeader),
     Newer(u32),
     Nothing,
 }
 
 impl SegmentHeader {
-    /// Both checksum seed and link of the first record.
+    /// The seed of the records' header checksums. It also serves as the first record's `previous`
+    /// link.
     pub(super) fn seed(&self) -> u32 {
         let mut bytes = [0; 16];
         bytes[..8].copy_from_slice(&self.incarnation.to_le_bytes());
@@ -70,16 +70,16 @@ impl SegmentHeader {
     }
 
     /// Reads the version before it checks the checksum, which a later format may store elsewhere.
-    pub(super) fn decode(bytes: &[u8]) -> Found {
+    pub(super) fn decode(bytes: &[u8]) -> ParsedHeader {
         let Some(bytes) = bytes.first_chunk::<HEADER_BYTES>() else {
-            return Found::Nothing;
+            return ParsedHeader::Nothing;
         };
         if &bytes[..8] != MAGIC {
-            return Found::Nothing;
+            return ParsedHeader::Nothing;
         }
         let version = u32_at(bytes, 8);
         if version > FORMAT_VERSION {
-            return Found::Newer(version);
+            return ParsedHeader::Newer(version);
         }
         let sequence = Sequence::try_from(u64_at(bytes, 16));
         match sequence {
@@ -87,22 +87,22 @@ impl SegmentHeader {
                 if version == FORMAT_VERSION
                     && crc_fast::crc32_iscsi(&bytes[..32]) == u32_at(bytes, 32) =>
             {
-                Found::Header(Self {
+                ParsedHeader::Header(Self {
                     sequence,
                     incarnation: u64_at(bytes, 24),
                     bytes: u32_at(bytes, 12),
                 })
             }
-            _ => Found::Nothing,
+            _ => ParsedHeader::Nothing,
         }
     }
 
-    /// Reads the start of a file. A file too short for a header has none.
-    pub(super) fn read(file: &dyn DiskFile, path: &Path) -> Result<Found, LogError> {
+    /// Reads the header at the start of a file. A file that is too short has no header.
+    pub(super) fn read(file: &dyn DiskFile, path: &Path) -> Result<ParsedHeader, LogError> {
         let mut bytes = [0; HEADER_BYTES];
         let length = file.len().map_err(LogError::io("measure", path))?;
         if length < bytes.len() as u64 {
-            return Ok(Found::Nothing);
+            return Ok(ParsedHeader::Nothing);
         }
         file.read_exact_at(&mut bytes, 0)
             .map_err(LogError::io("read", path))?;
@@ -110,12 +110,13 @@ impl SegmentHeader {
     }
 }
 
-/// A named segment.
+/// An open segment file that has its final name.
 #[derive(Clone)]
 pub(super) struct Segment {
     pub(super) header: SegmentHeader,
     pub(super) file: Arc<dyn DiskFile>,
-    /// The writer goes on to the next segment when a record would pass this.
+    /// The segment's capacity. The writer moves to the next segment when a record would end beyond
+    /// it.
     pub(super) bytes: u64,
 }
 
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_read_back_and_other_files_are_not_ours() {
+    fn file_names_round_trip_and_unrelated_names_are_rejected() {
         assert_eq!(parse_segment_name(&segment_name(0xfe)), Some(0xfe));
         assert_eq!(parse_spare_name(&spare_name(u64::MAX)), Some(u64::MAX));
         for name in [
@@ -160,25 +161,25 @@ mod tests {
     }
 
     #[test]
-    fn a_header_reads_back_and_damage_shows() {
+    fn header_round_trips_and_corruption_is_detected() {
         let header = SegmentHeader {
             sequence: 3,
             incarnation: 0xa2,
             bytes: 1 << 20,
         };
         let bytes = header.encode();
-        assert_eq!(SegmentHeader::decode(&bytes), Found::Header(header));
+        assert_eq!(SegmentHeader::decode(&bytes), ParsedHeader::Header(header));
         for at in 0..bytes.len() {
             let mut damaged = bytes;
             damaged[at] ^= 0x10;
             assert_ne!(
                 SegmentHeader::decode(&damaged),
-                Found::Header(header),
+                ParsedHeader::Header(header),
                 "byte {at}"
             );
         }
         let mut newer = bytes;
         newer[8] = 2;
-        assert_eq!(SegmentHeader::decode(&newer), Found::Newer(2));
+        assert_eq!(SegmentHeader::decode(&newer), ParsedHeader::Newer(2));
     }
 }

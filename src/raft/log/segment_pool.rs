@@ -1,31 +1,31 @@
 //! Prepares segments before the log needs them, and recycles them after a purge.
 //!
-//! The life of a file: *spare* (full of zeros, or of old records) → *ready* (new header and segment
-//! name, both durable; there is exactly one) → active → full → purged → spare again.
+//! A file's life cycle is: *spare* (holds zeros or stale records) → *ready* (its new header and
+//! segment name are durable; only one file is ready at a time) → active → full → purged → spare.
 //!
-//! Real zeros, not `fallocate`, make a later durable write cheap: neither the file's length nor its
-//! extents change, so the file system's journal need not commit. Writing them takes long, so a
-//! background thread does it. If the writer overtakes that thread, it makes a small segment for
-//! itself and goes on.
+//! Files are filled with real zeros instead of `fallocate`. Later durable writes then change
+//! neither the file's length nor its extents, so they need no commit of the file system's journal.
+//! Filling is slow, so a background thread does it. If the writer gets ahead of that thread, it
+//! creates a small segment itself and continues.
 //!
-//! Order on disk: a segment's name becomes durable before its first record is written. Segments are
-//! removed from the oldest on, and each removal is durable before the next. So after a power cut
-//! the names that are left are consecutive.
+//! Two ordering rules hold on disk. A segment's name is durable before its first record is written.
+//! Segments are removed oldest first, and each removal is durable before the next one starts. So
+//! the sequence numbers that survive a power failure are consecutive.
 
 use super::error::LogError;
 use super::prefill::{LARGE_PIECE_BYTES, Next, Prefill};
 use super::segment::{
     RECORDS_AT, SEGMENT_BYTES_MIN, Segment, SegmentHeader, Sequence, segment_name, spare_name,
 };
-use crate::env::{Disk, DiskFile};
 use parking_lot::{Condvar, Mutex};
+use quorate_base::env::{Disk, DiskFile};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// Size of a segment that the writer must fill itself.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
-/// Recycled files kept beside the one that is ready.
+/// Maximum number of recycled files to keep, in addition to the ready segment.
 const SPARES_MAX: usize = 1;
 
 pub(super) struct SegmentPool {
@@ -44,12 +44,13 @@ struct Inner {
     spares: Vec<Spare>,
     /// Purged segments, oldest first.
     retired: VecDeque<Segment>,
-    /// The disk had no room for a spare. Tried again when the next segment is taken.
-    no_room: bool,
+    /// There wasn't enough disk space to create a spare file. Cleared when the next segment is taken, so that the pool
+    /// tries again.
+    disk_full: bool,
     stop: bool,
 }
 
-/// A file of the full size that is not named as a segment.
+/// A preallocated file that doesn't have a segment name yet.
 pub(super) struct Spare {
     pub(super) path: PathBuf,
     pub(super) file: Arc<dyn DiskFile>,
@@ -73,7 +74,7 @@ impl SegmentPool {
                 ready: None,
                 spares: Vec::new(),
                 retired: VecDeque::new(),
-                no_room: false,
+                disk_full: false,
                 stop: false,
             }),
             changed: Condvar::new(),
@@ -89,7 +90,7 @@ impl SegmentPool {
         self.dir.join(segment_name(sequence))
     }
 
-    /// Takes over what recovery found: the next numbers, and the files that can be reused.
+    /// Initializes the pool after recovery, with the next unused numbers and the reusable files.
     pub(super) fn resume(&self, sequence: Sequence, incarnation: u64, spares: Vec<Spare>) {
         let mut inner = self.inner.lock();
         inner.next_sequence = sequence;
@@ -100,10 +101,10 @@ impl SegmentPool {
     /// Returns the next segment. Needs no I/O if it is ready.
     pub(super) fn take(&self) -> Result<Segment, LogError> {
         let mut inner = self.inner.lock();
-        inner.no_room = false;
+        inner.disk_full = false;
         let segment = match inner.ready.take() {
             Some(segment) => segment,
-            // With the lock held, for only one thread at a time may name a segment.
+            // Keep holding the lock, because only one thread at a time may name a segment.
             None => {
                 let spare = match inner.spares.pop() {
                     Some(spare) => spare,
@@ -125,12 +126,12 @@ impl SegmentPool {
         Ok(segment)
     }
 
-    /// Reports how much of the last taken segment is written.
+    /// Reports how many bytes of the active segment have been written.
     pub(super) fn written(&self, bytes: u64) {
         self.prefill.written(bytes);
     }
 
-    /// Takes back segments whose entries are durably purged, oldest first.
+    /// Queues segments for recycling, oldest first. The purge of their entries must be durable.
     pub(super) fn retire(&self, segments: impl Iterator<Item = Segment>) {
         let mut inner = self.inner.lock();
         let before = inner.retired.len();
@@ -141,8 +142,8 @@ impl SegmentPool {
         }
     }
 
-    /// Runs the background thread until [`Self::stop`], or until the first error after which a name
-    /// or a byte may not be durable.
+    /// Runs the background thread until [`Self::stop`] is called, or until an error leaves it
+    /// unknown whether a file's name or content is durable.
     pub(super) fn run(&self) -> Result<(), LogError> {
         loop {
             let mut inner = self.inner.lock();
@@ -160,8 +161,8 @@ impl SegmentPool {
         }
     }
 
-    /// Waits until more of the segment may be filled after the first `filled` bytes, and recycles
-    /// purged segments meanwhile. Returns how many bytes; 0 to give up.
+    /// Waits until the pacing allows more zeros after the first `filled` bytes, and recycles purged
+    /// segments in the meantime. Returns the number of bytes to write, or 0 to stop.
     fn next_piece(&self, filled: u64) -> Result<u64, LogError> {
         loop {
             match self.prefill.next(filled) {
@@ -177,7 +178,7 @@ impl SegmentPool {
         }
     }
 
-    /// Does all waiting work now, where there is no background thread.
+    /// Does all pending work on the caller's thread. Used when there is no background thread.
     pub(super) fn work_inline(&self) -> Result<(), LogError> {
         loop {
             let Some(job) = self.inner.lock().job() else {
@@ -193,7 +194,7 @@ impl SegmentPool {
         self.prefill.stop();
     }
 
-    /// Before each write of zeros `next_piece` says how many; 0 to give up.
+    /// Runs one job. `next_piece` returns the size of each write of zeros, or 0 to stop filling.
     fn work(
         &self,
         job: Job,
@@ -212,31 +213,35 @@ impl SegmentPool {
                         self.disk
                             .remove_file(&self.dir.join(spare_name(incarnation)))
                             .ok();
-                        self.inner.lock().no_room = true;
+                        self.inner.lock().disk_full = true;
                         return Ok(());
                     }
                     Err(error) => return Err(error),
                 };
                 if spare.bytes < self.segment_bytes {
-                    // Filling was given up. The next start removes the file.
+                    // Filling was stopped early. The next start removes the file.
                     return Ok(());
                 }
                 let mut inner = self.inner.lock();
-                debug_assert!(inner.ready.is_none(), "only this function makes one ready");
+                debug_assert!(
+                    inner.ready.is_none(),
+                    "only this function sets the ready segment"
+                );
                 inner.ready = Some(self.name(&mut inner, spare)?);
                 Ok(())
             }
         }
     }
 
-    /// A full disk does not stop a log that still has room in its segment. A disk that cannot
-    /// rename or remove files does.
+    /// Whether the error is tolerable. A full disk doesn't stop a log that still has space in its
+    /// active segment, but a failure to rename or remove a file does.
     fn can_do_without(&self, error: &LogError) -> bool {
         matches!(error, LogError::Io { action: "create" | "fill", source, .. }
             if source.kind() == std::io::ErrorKind::StorageFull)
     }
 
-    /// Makes a new file full of durable zeros. It is shorter if `next_piece` gave up.
+    /// Creates a file and durably fills it with zeros. It is shorter than `bytes` if `next_piece`
+    /// returns 0.
     fn fill(
         &self,
         incarnation: u64,
@@ -272,7 +277,7 @@ impl SegmentPool {
         let header = SegmentHeader {
             sequence: inner.next_sequence,
             incarnation: inner.incarnation(),
-            // Never more than 1 GiB: see `new`.
+            // The size fits in 32 bits, because `new` limits it to 1 GiB.
             bytes: u32::try_from(spare.bytes).unwrap_or(0),
         };
         let path = self.path(header.sequence);
@@ -303,7 +308,7 @@ impl SegmentPool {
     fn reuse_or_remove(&self, segment: Segment) -> Result<(), LogError> {
         let path = self.path(segment.header.sequence);
         let keep = self.inner.lock().spares.len() < SPARES_MAX;
-        // If a reader still has the file open, its bytes must not change.
+        // Don't recycle a file that a reader still has open, because its content must not change.
         let bytes = segment.file.len().map_err(LogError::io("measure", &path))?;
         if keep && bytes == self.segment_bytes && Arc::strong_count(&segment.file) == 1 {
             let spare = self.dir.join(spare_name(segment.header.incarnation));
@@ -340,12 +345,12 @@ impl Inner {
         incarnation
     }
 
-    /// Recycling comes first, so that preparing may use the recycled file.
+    /// Picks the next job. Recycling comes first, so that the next segment can reuse the file.
     fn job(&mut self) -> Option<Job> {
         if let Some(segment) = self.retired.pop_front() {
             return Some(Job::Retire(segment));
         }
-        if self.ready.is_none() && !self.no_room {
+        if self.ready.is_none() && !self.disk_full {
             return Some(Job::Prepare(self.spares.pop(), self.incarnation()));
         }
         None

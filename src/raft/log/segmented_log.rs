@@ -8,20 +8,22 @@ use super::recovery;
 use super::segment::RECORDS_AT;
 use super::segment_pool::SegmentPool;
 use super::shared::{Inner, Live, Shared, copy};
+use super::write_delay::WriteDelay;
 use super::writer::{Op, Writer};
-use crate::env::threads::Joiner;
-use crate::env::{Disk, Threads};
-use crate::telemetry::metrics::{Durations, Latencies};
-use crate::types::Position;
 use parking_lot::{Condvar, Mutex};
+use quorate_base::env::threads::Joiner;
+use quorate_base::env::{Disk, Threads};
+use quorate_base::telemetry::metrics::{Durations, Latencies};
+use quorate_base::types::Position;
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::time::Instant;
 
-/// A Raft log in a directory. Clones are the same log. After the last one is dropped, queued
-/// operations are still written; [`SegmentedLog::close`] waits for that.
+/// A Raft log stored in a directory. Clones share the same log. After the last clone is dropped, queued operations are
+/// still written; [`SegmentedLog::close`] waits for that.
 #[derive(Clone)]
 pub struct SegmentedLog {
     shared: Arc<Shared>,
@@ -33,7 +35,8 @@ struct Owner {
     threads: Mutex<Vec<Joiner>>,
 }
 
-/// Starts the threads that write the log and prepare its segments. Inline, as in the simulation, there are none.
+/// Starts the threads that write the log and prepare its segments. In inline mode, which the simulator uses, no threads
+/// are started.
 fn start_writing(
     shared: &Arc<Shared>,
     writer: Writer,
@@ -88,9 +91,9 @@ impl SegmentedLog {
             .into_iter()
             .map(|(segment, greatest)| Live { segment, greatest })
             .collect();
-        // After a crash of the process alone, the records may be in the page cache only. A sync is
-        // not enough: if one failed before the crash, the kernel may take the pages for clean and
-        // report success without writing. Writing them again makes them dirty again.
+        // If only the process crashed, the records may exist only in the page cache. A sync is not enough: if a sync
+        // failed before the crash, the kernel may consider the pages clean and report success without writing them.
+        // Rewriting the records marks the pages dirty again.
         let last = segments.back().map(|last| last.segment.clone());
         if let Some(last) = &last {
             let path = pool.path(last.header.sequence);
@@ -105,8 +108,8 @@ impl SegmentedLog {
             segment: writer.segment().clone(),
             greatest: None,
         });
-        // The new segment's state record says where the old one ends, so the rest of it is not
-        // needed.
+        // The new segment's state record says where the old segment's records end, so the old file can be truncated
+        // there.
         if let Some(last) = last.filter(|last| end < last.bytes) {
             let path = pool.path(last.header.sequence);
             last.file
@@ -122,6 +125,7 @@ impl SegmentedLog {
                 queue: Vec::new(),
                 queued_since: None,
                 writing_since: None,
+                write_delay: WriteDelay::default(),
                 is_writer_idle: false,
                 is_closing: false,
                 failure: None,
@@ -145,7 +149,7 @@ impl SegmentedLog {
         Ok(Self { shared, owner })
     }
 
-    /// Refuses a log of a newer format, and writes nothing.
+    /// Fails if the log has a newer format. Modifies nothing.
     pub fn check_formats(dir: &Path, disk: &dyn Disk) -> Result<(), LogError> {
         if disk.exists(dir).map_err(LogError::io("access", dir))? {
             recovery::check_formats(disk, dir)?;
@@ -153,7 +157,7 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// The vote and the ends of the log, queued operations included.
+    /// The vote and the bounds of the log, including the effects of queued operations.
     pub fn state(&self) -> LogState {
         let inner = self.shared.inner.lock();
         LogState {
@@ -163,7 +167,7 @@ impl SegmentedLog {
         }
     }
 
-    /// Queues entries, which can be read at once. They must follow the last one without a hole.
+    /// Queues entries, which are readable immediately. They must follow the log's last entry without a gap.
     pub fn append(&self, entries: Vec<LogEntry>, done: Done) -> io::Result<()> {
         let mut inner = self.shared.inner.lock();
         if let Err(error) = inner
@@ -181,7 +185,7 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Queues the vote. It and everything queued before are durable when `done` says so.
+    /// Queues the vote. When `done` reports success, the vote and everything queued before it are durable.
     pub fn save_vote(&self, vote: Vote, done: Done) -> io::Result<()> {
         let mut inner = self.shared.inner.lock();
         if let Err(error) = inner.check() {
@@ -193,7 +197,17 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Drops every entry after `last`; `None` drops all that are not purged.
+    /// Writes the current vote again unless another write is pending, so that [`Self::oldest_pending`] reveals a disk that
+    /// has begun to hang since the last write.
+    pub fn probe_disk(&self) {
+        let inner = self.shared.inner.lock();
+        let is_idle = inner.writing_since.or(inner.queued_since).is_none();
+        if let Some(vote) = inner.vote.filter(|_| is_idle && inner.check().is_ok()) {
+            self.shared.submit(inner, Op::Vote(vote, Box::new(drop)));
+        }
+    }
+
+    /// Drops every entry after `last`, or every remaining entry if `last` is `None`.
     pub fn truncate_after(&self, last: Option<Position>) -> io::Result<()> {
         let mut inner = self.shared.inner.lock();
         inner.check()?;
@@ -213,8 +227,8 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Drops every entry up to `upto`. Beyond the end, the log is empty and goes on after `upto`.
-    /// Segments are recycled or removed later, in the background.
+    /// Drops every entry up to and including `upto`. If that is beyond the last entry, the log becomes empty and
+    /// continues after `upto`. Segments are recycled or removed later, in the background.
     pub fn purge(&self, upto: Position) -> io::Result<()> {
         let mut inner = self.shared.inner.lock();
         inner.check()?;
@@ -235,10 +249,10 @@ impl SegmentedLog {
         Ok(())
     }
 
-    /// Empties a log that contradicts the applied state, and lets it go on after `applied`. After a
-    /// power cut the state may be ahead of the log. What is applied was committed, so the log's
-    /// entries are those of a deposed leader.
-    pub fn give_way_to(&self, applied: Position) -> io::Result<()> {
+    /// Empties the log if it conflicts with the applied state, so that it continues after `applied`. After a power
+    /// failure, the state can be ahead of the log. Applied entries were committed, so the conflicting log entries must
+    /// come from a deposed leader.
+    pub fn discard_if_conflicting(&self, applied: Position) -> io::Result<()> {
         let held = self.shared.inner.lock().index.position_of(applied.index);
         if held.is_none_or(|held| held.term >= applied.term) {
             return Ok(());
@@ -247,9 +261,9 @@ impl SegmentedLog {
         self.purge(applied)
     }
 
-    /// Entries from `from` on, with at most `bytes_max` of payload, but at least one if there is
-    /// any. Purged entries are left out. They mostly come from memory, otherwise with one or a few
-    /// reads of the disk.
+    /// Reads entries starting at `from`, with at most `bytes_max` of payload in total, but always at least one entry if
+    /// any exists. Purged entries are skipped. Entries usually come from the cache, and otherwise take one or a few
+    /// disk reads.
     pub fn read(
         &self,
         from: u64,
@@ -299,8 +313,8 @@ impl SegmentedLog {
         Ok(from_disk)
     }
 
-    /// Whether the log has neither vote nor entries, and never had any. If the member has taken
-    /// part in elections, its log was lost.
+    /// Whether the log has never held a vote or an entry. If so, and the member has taken part in elections, then its
+    /// log was lost.
     pub fn is_pristine(&self) -> bool {
         self.state() == LogState::default()
     }
@@ -319,19 +333,18 @@ impl SegmentedLog {
         &self.shared.syncs.durations
     }
 
-    /// The same, finely.
+    /// How long each sync on the append path took, at a finer resolution.
     pub fn sync_latencies(&self) -> &Latencies {
         &self.shared.syncs.latencies
     }
 
-    /// The last entry of each of the newest terms, newest first. Two logs that have an entry of a term have the same up to
-    /// the shorter one's end of it.
+    /// The last entry of each of the newest terms, newest first. If two logs both have entries of a term, they are
+    /// identical up to the earlier of their last entries in that term.
     pub fn term_ends(&self, terms_max: usize) -> Vec<Position> {
         self.shared.inner.lock().index.term_ends(terms_max)
     }
 
-    /// Counts the newest entries that have together at most `bytes_max` of payload, up to
-    /// `entries_max`.
+    /// Counts how many of the newest entries fit in `bytes_max` of payload, up to `entries_max`.
     pub fn tail_entries(&self, entries_max: u64, bytes_max: u64) -> u64 {
         let inner = self.shared.inner.lock();
         let (first, end) = inner.index.range();
@@ -359,8 +372,15 @@ impl SegmentedLog {
             .map(|since| since.elapsed())
     }
 
-    /// Writes what is queued, then waits for the threads. Later calls on any clone fail. Must not
-    /// be called from a `Done`.
+    /// How long recent operations took to become durable, including the oldest one that is still pending.
+    pub fn write_delay(&self) -> Duration {
+        let pending = self.oldest_pending().unwrap_or_default();
+        let inner = self.shared.inner.lock();
+        inner.write_delay.estimate(Instant::now()).max(pending)
+    }
+
+    /// Writes all queued operations, then waits for the log's threads to exit. Later calls on any clone fail. Must not
+    /// be called from a `Done` callback.
     pub fn close(&self) -> io::Result<()> {
         self.shared.begin_closing();
         if self.shared.turns.is_some() {

@@ -1,14 +1,15 @@
-//! What the log's clones and threads share: the queue, the index, and how a group is written.
+//! The state shared by the log's handles and threads (the queue and the index), and the processing of each group.
 
 use super::entry::{LogStats, Vote};
 use super::index::{Index, Place};
 use super::reading::Run;
 use super::segment::{Segment, Sequence};
 use super::segment_pool::SegmentPool;
+use super::write_delay::WriteDelay;
 use super::writer::{Op, Syncs, Writer, Written};
-use crate::env::Threads;
-use crate::types::Position;
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_base::env::Threads;
+use quorate_base::types::Position;
 use std::collections::VecDeque;
 use std::error::Error;
 use std::io;
@@ -19,10 +20,10 @@ pub(super) struct Shared {
     pub(super) inner: Mutex<Inner>,
     /// Wakes the writer's thread.
     pub(super) work: Condvar,
-    /// The writer, if it has no thread (in the simulator). The caller that takes it out writes for
-    /// all.
+    /// The writer, if it has no thread of its own (in the simulator). The caller that takes it out of the mutex writes
+    /// all queued operations, including other callers'.
     pub(super) inline: Mutex<Option<Writer>>,
-    /// If the writer has no thread: schedules its next turn.
+    /// Schedules the writer's next run, if it has no thread of its own.
     pub(super) turns: Option<Arc<dyn Threads>>,
     pub(super) pool: Arc<SegmentPool>,
     pub(super) cache_bytes: usize,
@@ -33,10 +34,10 @@ pub(super) struct Inner {
     pub(super) index: Index,
     pub(super) vote: Option<Vote>,
     pub(super) queue: Vec<Op>,
-    /// When the oldest queued operation was queued, and the oldest of the group that is being
-    /// written.
+    /// The enqueue times of the oldest operation in the queue and of the oldest one in the group being written.
     pub(super) queued_since: Option<Instant>,
     pub(super) writing_since: Option<Instant>,
+    pub(super) write_delay: WriteDelay,
     pub(super) is_writer_idle: bool,
     pub(super) is_closing: bool,
     pub(super) failure: Option<(io::ErrorKind, String)>,
@@ -48,7 +49,7 @@ pub(super) struct Inner {
 /// A segment that may still be read.
 pub(super) struct Live {
     pub(super) segment: Segment,
-    /// The greatest index among its entries. Once that is purged, the segment is no longer needed.
+    /// The highest index among the segment's entries. Once that entry is purged, the segment is no longer needed.
     pub(super) greatest: Option<u64>,
 }
 
@@ -59,11 +60,11 @@ impl Shared {
             inner.queued_since = Some(Instant::now());
         }
         inner.queue.push(op);
-        // A wake-up is a system call, so only a sleeping writer gets one.
+        // Waking a thread takes a system call, so only wake the writer if it is asleep.
         let wake = std::mem::take(&mut inner.is_writer_idle);
         drop(inner);
         match &self.turns {
-            // Everything queued before the writer's turn is written then.
+            // Schedule the writer only once. It will write everything that has been queued by the time it runs.
             Some(turns) if is_first => {
                 let shared = self.clone();
                 turns.later(Box::new(move || shared.write_inline()));
@@ -94,8 +95,8 @@ impl Shared {
         }
     }
 
-    /// Writes on the caller's thread. If a callback queues more, it finds the writer taken out, and
-    /// this loop writes its operation after the callback has returned.
+    /// Writes the queued operations on the caller's thread. If a callback queues another operation, the nested call
+    /// finds the writer in use and returns. This loop then writes that operation after the callback has returned.
     pub(super) fn write_inline(&self) {
         let Some(mut writer) = self.inline.lock().take() else {
             return;
@@ -115,16 +116,16 @@ impl Shared {
         match result {
             Ok(written) => {
                 self.publish(written);
-                // Before `retire`, for the segment pool may hold its lock for as long as a sync
-                // takes.
+                // Run the callbacks before `retire`, because the segment pool can hold its lock for the duration of a
+                // sync.
                 for done in writer.dones() {
                     done(Ok(()));
                 }
                 self.retire();
             }
             Err(error) => {
-                // Marked as failed before any callback runs. The callbacks of this group come
-                // first.
+                // Mark the log as failed before any callback runs. This group's callbacks run before those of the
+                // operations that are still queued.
                 let queued = self.mark_failed(&error);
                 for done in writer.dones() {
                     done(Err(copy(&error)));
@@ -153,12 +154,14 @@ impl Shared {
         inner.stats.groups += 1;
         inner.stats.fsyncs += written.fsyncs;
         inner.stats.bytes_written += written.bytes;
-        inner.writing_since = None;
+        if let Some(queued) = inner.writing_since.take() {
+            inner.write_delay.record(queued, Instant::now());
+        }
         inner.durably_purged = written.purged;
     }
 
-    /// Returns segments to the pool whose entries are all durably purged: from the oldest on, but
-    /// never the one that is being written.
+    /// Returns a segment to the pool once all its entries are durably purged. Segments are returned oldest first, and
+    /// the active segment is always kept.
     pub(super) fn retire(&self) {
         let mut inner = self.inner.lock();
         let purged = inner.durably_purged.map(|purged| purged.index);
@@ -241,7 +244,7 @@ impl Inner {
             .get_mut(usize::try_from(sequence.checked_sub(first)?).ok()?)
     }
 
-    /// A run of entries to read from disk, with one entry so far.
+    /// Starts a batch of entries to read from disk, beginning with this entry.
     pub(super) fn run(&self, position: Position, place: Place) -> io::Result<Run> {
         let first = self
             .segments

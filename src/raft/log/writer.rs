@@ -11,9 +11,9 @@ use super::index::Place;
 use super::record::{self, Link, Record, SegmentStart};
 use super::segment::{RECORDS_AT, Segment};
 use super::segment_pool::SegmentPool;
-use crate::canary::{Canary, planted};
-use crate::telemetry::metrics::{Buckets, Durations, Latencies};
-use crate::types::Position;
+use quorate_base::canary::{Canary, planted};
+use quorate_base::telemetry::metrics::{Buckets, Durations, Latencies};
+use quorate_base::types::Position;
 use std::io;
 use std::sync::Arc;
 use tokio::time::Instant;
@@ -44,7 +44,7 @@ impl Op {
     }
 }
 
-/// What a group changed, for the log to publish.
+/// The changes that a group made, which the log records in its index once the group is durable.
 #[derive(Default)]
 pub(super) struct Written {
     pub(super) places: Vec<(Position, Place)>,
@@ -64,8 +64,8 @@ impl Written {
     }
 }
 
-/// Invariants: `buffer` will be written at `offset`; its last record starts at `last_record`;
-/// `link` is that record's; `state` sums up all records so far.
+/// Invariants: `buffer` will be written at `offset`. Its last record starts at `last_record`, and `link` is that
+/// record's header checksum. `state` summarizes all records so far.
 pub(super) struct Writer {
     pool: Arc<SegmentPool>,
     segment: Segment,
@@ -83,7 +83,7 @@ pub(super) struct Writer {
     syncs: Arc<Syncs>,
 }
 
-/// How long each durable write took: for dashboards, and finely.
+/// How long each durable write took, both in the dashboards' buckets and at a finer resolution.
 #[derive(Debug)]
 pub(super) struct Syncs {
     pub(super) durations: Durations,
@@ -126,12 +126,12 @@ impl Writer {
         &self.syncs
     }
 
-    /// Writes `ops` as one group. `Ok` means that all of it is durable. In both cases
-    /// [`Self::dones`] has the callbacks.
+    /// Writes `ops` as one group. `Ok` means that the whole group is durable. Whether it succeeds or fails,
+    /// [`Self::dones`] then returns the callbacks.
     pub(super) fn write_group(&mut self, ops: &mut Vec<Op>) -> io::Result<&Written> {
         self.written.clear();
         let mut result = Ok(());
-        // After an error only the callbacks of the rest are needed.
+        // After an error, skip encoding the remaining operations, but still collect their callbacks.
         for op in ops.drain(..) {
             if result.is_ok() {
                 result = self.encode(&op);
@@ -192,7 +192,7 @@ impl Writer {
     /// Adds a record to the group and returns its offset in the segment.
     fn put(&mut self, record: &Record, payload: &[u8]) -> io::Result<u64> {
         let bytes = record::encoded_bytes(record, payload) as u64;
-        // A record larger than a whole segment gets one of its own, which grows.
+        // A record larger than a whole segment goes into a fresh segment, whose file grows to fit it.
         if self.end() + bytes > self.segment.bytes && !self.is_fresh {
             self.begin_segment()?;
         }
@@ -224,8 +224,8 @@ impl Writer {
         self.encode_record(&Record::State(state), &[]);
     }
 
-    /// Goes on in the next segment. The old one must be durable before the first byte of the new
-    /// one is written: recovery takes a state record as proof that the segment before is whole.
+    /// Switches to the next segment. The old segment must be durable before any record is written to the new one,
+    /// because recovery treats a state record as proof that the previous segment is complete.
     fn begin_segment(&mut self) -> io::Result<()> {
         if !self.buffer.is_empty() {
             self.close_group()?;
@@ -243,7 +243,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Marks the end of the group and writes the rest of it.
+    /// Marks the group's last record and writes the part of the group that is still buffered.
     fn close_group(&mut self) -> io::Result<()> {
         self.link = record::close_group(&mut self.buffer[self.last_record..], self.seed);
         self.write_buffer()?;
@@ -253,7 +253,7 @@ impl Writer {
 
     fn write_buffer(&mut self) -> io::Result<()> {
         let file = &self.segment.file;
-        // Planted: acknowledges after the write, without a sync.
+        // Planted bug: the write is acknowledged without a sync.
         if planted(Canary::AcknowledgeBeforeFsync) {
             file.write_all_at(&self.buffer, self.offset)?;
         } else {

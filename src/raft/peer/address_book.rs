@@ -1,8 +1,8 @@
-//! The addresses at which a member is dialled. A local override takes precedence over the
-//! replicated peer URLs: the laboratory routes connections through its proxies with it, and an
-//! operator can work around a wrong advertised URL.
+//! The addresses at which a member is dialed. A local override takes precedence over the replicated peer URLs. The
+//! cluster tests use overrides to route connections through their proxies, and an operator can use one to work around a
+//! wrong advertised URL.
 
-use crate::env::network::{secure_address, without_security};
+use quorate_base::env::network::{secure_address, without_security};
 use std::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default)]
@@ -16,7 +16,7 @@ impl AddressBook {
         Self { overrides }
     }
 
-    /// Every address at which a member with these peer URLs may answer; those with TLS first.
+    /// Every address at which a member with these peer URLs might respond, with TLS addresses first.
     pub fn addresses(&self, peer_urls: &[String]) -> Vec<String> {
         let secured = |url: &str, address: &str| match url.starts_with("https:") {
             true => secure_address(address),
@@ -69,7 +69,7 @@ mod tests {
         );
         assert_eq!(addresses(&["unix:///run/a"]), ["unix:/run/a"]);
         assert!(addresses(&["ftp://a:2380"]).is_empty());
-        // While a cluster goes over to TLS both may be there.
+        // A member can have both HTTP and HTTPS URLs while the cluster is migrating to TLS.
         assert_eq!(
             addresses(&["http://a:2380", "https://a:2380"]),
             ["tls://a:2380", "a:2380"]

@@ -1,37 +1,36 @@
-//! The peer port's call for proposals: followers forward the batches of their clients to the
-//! leader.
+//! The peer call for proposals, with which followers forward their clients' batches to the leader.
 
 use super::links::PEER_MESSAGE_BYTES_MAX;
-use crate::proto::peer;
-use crate::proto::peer::forward_response::Answer;
-use crate::proto::peer::refused::Reason;
-use crate::raft::consensus::facade::{AppliedBatch, Consensus, ProposeFailure};
-use crate::raft::consensus::leader_watch::LeaderHint;
-use crate::raft::wire;
-use crate::state_machine::codec::{decode_batch, encode_replies_within};
+use crate::consensus::facade::{AppliedBatch, Consensus, ProposeFailure};
+use crate::consensus::leader_watch::LeaderHint;
+use crate::wire;
 use bytes::Bytes;
+use quorate_proto::peer;
+use quorate_proto::peer::forward_response::Answer;
+use quorate_proto::peer::refused::Reason;
+use quorate_store::state_machine::codec::{decode_batch, encode_replies_within};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
-/// Forwarded batches in flight; more are refused at once.
+/// The maximum number of forwarded batches in flight. Further batches are rejected immediately.
 pub const FORWARDS_MAX: usize = 256;
 
-/// A batch from another member, for this member's proposer. Only a leader proposes it; it never
-/// forwards it again.
+/// A batch from another member, for this member's proposer. It is proposed only if this member is the leader, and is
+/// never forwarded again.
 pub struct ForwardCall {
-    /// Checked: it can be decoded.
+    /// Already checked to be decodable.
     pub batch: Bytes,
     pub commands: usize,
     pub deadline: Instant,
     pub answer: oneshot::Sender<Forwarded>,
 }
 
-/// The replies to this batch only, although its log entry may hold others too.
+/// The replies for this batch only, even if its log entry holds other batches too.
 pub type Forwarded = Result<AppliedBatch, ProposeFailure>;
 
-/// Hands a batch to the proposer, once. If its outcome stays unknown, the answer says so.
+/// Passes a batch to the proposer, without retries. The response says if the outcome is unknown.
 pub(super) async fn forward(
     consensus: &Consensus,
     calls: &mpsc::Sender<ForwardCall>,
@@ -48,20 +47,20 @@ pub(super) async fn forward(
     let Ok(_permit) = permits.try_acquire() else {
         return Ok(refused(Reason::TooManyRequests));
     };
-    let patience = Duration::from_millis(request.timeout_ms.into());
+    let wait_max = Duration::from_millis(request.timeout_ms.into());
     let (answer, outcome) = oneshot::channel();
     let call = ForwardCall {
         batch: request.batch,
         commands,
-        deadline: Instant::now() + patience,
+        deadline: Instant::now() + wait_max,
         answer,
     };
     if calls.try_send(call).is_err() {
         return Ok(refused(Reason::TooManyRequests));
     }
-    Ok(match timeout(patience, outcome).await {
+    Ok(match timeout(wait_max, outcome).await {
         Ok(Ok(Ok(done))) => {
-            // Leaves room for the message around the replies.
+            // Leave space for the other fields of the response message.
             let bytes_max = PEER_MESSAGE_BYTES_MAX - 1024;
             let replies = encode_replies_within(done.replies, bytes_max);
             peer::ForwardResponse {

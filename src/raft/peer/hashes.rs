@@ -1,16 +1,15 @@
-//! The peer port's calls about hashes, both ends. Members compare them to find out whether their
-//! states differ.
+//! Both ends of the peer calls for hashes. Members compare hashes to detect diverging states.
 
 use super::links::{Client, Links};
-use crate::env::Worker;
-use crate::mvcc::hash::deep_hash::{DEEP_HASH_FORMAT, DeepHash, deep_hash as hash_rows};
-use crate::mvcc::hash::digest::{MARK_FORMAT, Mark};
-use crate::mvcc::hash::hash_kv::Waiting;
-use crate::mvcc::{Refusal, RequestError, Store};
-use crate::proto::peer;
-use crate::raft::type_config::MemberNode;
-use crate::raft::wire::{position_from_proto, position_to_proto};
-use crate::types::{NodeId, Revision};
+use crate::type_config::MemberNode;
+use crate::wire::{position_from_proto, position_to_proto};
+use quorate_base::env::Worker;
+use quorate_base::types::{NodeId, Revision};
+use quorate_proto::peer;
+use quorate_store::mvcc::hash::deep_hash::{DEEP_HASH_FORMAT, DeepHash, deep_hash as hash_rows};
+use quorate_store::mvcc::hash::digest::{MARK_FORMAT, Mark};
+use quorate_store::mvcc::hash::hash_kv::Waiting;
+use quorate_store::mvcc::{Refusal, RequestError, Store};
 use std::sync::Arc;
 use tonic::{Code, Status};
 
@@ -25,7 +24,7 @@ pub(super) fn marks(store: &Store) -> peer::MarksResponse {
     }
 }
 
-/// Hashes on the worker, and stops when the caller gives up.
+/// Computes the hash on the worker, and stops if the caller cancels.
 pub(super) async fn deep_hash(
     store: Arc<Store>,
     worker: &Worker,
@@ -52,10 +51,10 @@ pub(super) async fn deep_hash(
     }
 }
 
-/// Why a peer's hash cannot be had.
+/// Why a peer's hash is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum HashUnknown {
-    /// The peer must apply more entries first, or cannot be reached: ask again.
+    /// The peer is unreachable or must apply more entries first. The caller should retry.
     #[error("{0}")]
     NotYet(String),
     #[error("{0}")]
@@ -77,7 +76,7 @@ fn of_another_format() -> HashUnknown {
 }
 
 impl Links {
-    /// A peer's marks (hashes at log positions), oldest first.
+    /// The state hashes that a peer has recorded at log positions, oldest first.
     pub async fn marks_of(
         &self,
         node: NodeId,
@@ -88,7 +87,7 @@ impl Links {
         if answer.format != MARK_FORMAT {
             return Err(of_another_format());
         }
-        // A mark without a position cannot be compared.
+        // A hash without a log position cannot be compared.
         let marks = answer.marks.into_iter().filter_map(|mark| {
             Some(Mark {
                 at: position_from_proto(mark.at?),

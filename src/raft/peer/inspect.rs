@@ -1,21 +1,38 @@
-//! Answers `Inspect` (`peer.proto`), with which judges and people look into a member.
+//! Handles `Inspect` (`peer.proto`), which shows a member's internal state to test checkers and operators.
 
-use crate::mvcc::Alarm;
-use crate::proto::peer;
-use crate::raft::consensus::facade::Consensus;
-use crate::raft::wire::position_to_proto;
+use crate::consensus::facade::Consensus;
+use crate::wire::position_to_proto;
+use quorate_proto::peer;
+use quorate_store::mvcc::Alarm;
+use std::sync::Weak;
 
-/// Terms whose ends are told. A member that was away for more elections is compared by what it knows to be committed.
+/// The number of terms whose last entry is reported. A member that missed more elections is compared by its committed
+/// position instead.
 const TERMS_MAX: usize = 16;
 
-/// What the floors above add.
-pub trait Figures: Send + Sync {
-    fn tell(&self, answer: &mut peer::InspectResponse);
+/// The statistics that the crates above add to the response.
+pub trait InspectSource: Send + Sync {
+    fn fill_inspection(&self, answer: &mut peer::InspectResponse);
+    /// This member's part of a bug report, as JSON. `None` while it starts or stops.
+    fn bundle_part(&self) -> Option<String>;
+}
+
+/// The peer port outlives the node, and must not keep it alive.
+impl<T: InspectSource> InspectSource for Weak<T> {
+    fn fill_inspection(&self, answer: &mut peer::InspectResponse) {
+        if let Some(inspect_source) = self.upgrade() {
+            inspect_source.fill_inspection(answer);
+        }
+    }
+
+    fn bundle_part(&self) -> Option<String> {
+        self.upgrade()?.bundle_part()
+    }
 }
 
 impl Consensus {
-    /// Everything that this floor knows of its member.
-    pub fn tell(&self, answer: &mut peer::InspectResponse) {
+    /// Fills in everything that this crate knows about the member.
+    pub fn fill_inspection(&self, answer: &mut peer::InspectResponse) {
         fill(answer, self);
     }
 }
@@ -54,6 +71,7 @@ fn fill(answer: &mut peer::InspectResponse, consensus: &Consensus) {
     answer.log_pending_ms = u64::try_from(pending.as_millis()).unwrap_or(u64::MAX);
     answer.keys = store.keys();
     answer.bytes_in_use = store.bytes_in_use();
+    answer.history_bytes = store.history_bytes();
     let alarm = |alarm: Alarm| peer::InspectedAlarm {
         member: alarm.member,
         kind: alarm.kind.name().to_owned(),

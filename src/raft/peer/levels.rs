@@ -1,33 +1,33 @@
-//! The leader's questions about the feature level (`mvcc/cluster/feature_level.rs`).
+//! The leader's calls for querying and raising the feature level (`mvcc/cluster/feature_level.rs`).
 
 use super::links::Links;
-use crate::mvcc::{FeatureLevel, feature_level};
-use crate::proto::peer;
-use crate::raft::consensus::facade::Consensus;
-use crate::raft::type_config::MemberNode;
-use crate::state_machine::{BatchBuilder, Command};
-use crate::types::NodeId;
+use crate::consensus::facade::Consensus;
+use crate::type_config::MemberNode;
 use futures_util::future::join_all;
+use quorate_base::types::NodeId;
+use quorate_proto::peer;
+use quorate_store::mvcc::{FeatureLevel, feature_level};
+use quorate_store::state_machine::{BatchBuilder, Command};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 impl Consensus {
-    /// The level that each member's program knows, voters and learners; none of a member that does not answer. Nobody
-    /// is asked while the membership is not committed: then it is not certain who the members are.
+    /// The highest level that each voter and learner supports, or `None` for a member that doesn't respond. Returns
+    /// `None` without asking while the membership is uncommitted, because the set of members is uncertain then.
     pub async fn levels_known(&self) -> Option<BTreeMap<NodeId, Option<FeatureLevel>>> {
-        let in_force = self.in_force();
-        if in_force.at > self.status().committed {
+        let effective_membership = self.effective_membership();
+        if effective_membership.at > self.status().committed {
             return None;
         }
-        let (links, patience) = (self.links(), self.timers().election);
-        let members = in_force.membership.nodes();
+        let (links, wait_max) = (self.links(), self.election_timeout());
+        let members = effective_membership.membership.nodes();
         let answers = members.map(|(node, member)| async move {
             let is_me = *node == links.me().node;
             let known = match is_me {
                 true => Some(feature_level::KNOWN),
-                false => ask(links, *node, member, patience).await,
+                false => ask(links, *node, member, wait_max).await,
             };
             (*node, known)
         });
@@ -35,7 +35,7 @@ impl Consensus {
         Some(answers.into_iter().collect())
     }
 
-    /// Raises the cluster's level, if this member leads. Whether it did shows in the state.
+    /// Raises the cluster's level if this member is the leader. The state shows whether it succeeded.
     pub async fn raise_level(&self, level: FeatureLevel) {
         let mut batch = BatchBuilder::new();
         batch.push(&Command::RaiseLevel { level });
@@ -45,8 +45,8 @@ impl Consensus {
             done.send(result).ok();
         })
         .await;
-        // A level may be raised twice: it changes nothing, so after an unknown outcome the caller tries again.
-        timeout(self.timers().election * 4, outcome).await.ok();
+        // Raising to the same level twice has no effect, so the caller can retry after an unknown outcome.
+        timeout(self.election_duration() * 4, outcome).await.ok();
     }
 }
 
@@ -54,9 +54,9 @@ async fn ask(
     links: &Links,
     node: NodeId,
     member: &MemberNode,
-    patience: Duration,
+    wait_max: Duration,
 ) -> Option<FeatureLevel> {
     let mut client = links.to(node, member).ok()?.control;
-    let answer = timeout(patience, client.hello(peer::HelloRequest {})).await;
+    let answer = timeout(wait_max, client.hello(peer::HelloRequest {})).await;
     Some(answer.ok()?.ok()?.into_inner().level)
 }

@@ -1,89 +1,117 @@
 //! The connections to each peer, opened through `env` and kept while the member runs.
 //!
-//! Each peer has two, so that nothing small waits behind something big: *entries*, and *control*
-//! for heartbeats, votes and all other calls. Both have HTTP/2 keep-alive, so that a half-open
-//! connection is noticed and replaced (invariant 11). A snapshot's files use [a connection of their
-//! own](crate::raft::snapshot::channel).
+//! Each peer has one connection per [`Lane`], so that small messages never wait behind large ones. A
+//! [watchdog](super::watchdog) detects a half-open connection and replaces it (invariant 11). Snapshot files use [a
+//! separate connection](crate::snapshot::channel).
 
 use super::address_book::AddressBook;
+use super::dialler::{Attempts, Dialler};
 use super::identity::{IdentityHeaders, Pins, SelfIdentity};
-use super::liveness::{PeerLiveness, watched};
+use super::link_health::{LinkHealth, LinkState};
+use super::link_times::LinkTimes;
+use super::liveness::PeerLiveness;
 use super::meters::PeerMeters;
-use crate::env::{ConnectionTraffic, Network, Stream, Traffic};
-use crate::proto::peer::peer_client::PeerClient;
-use crate::raft::consensus::log_store::READ_BYTES_MAX;
-use crate::raft::type_config::{MemberNode, Membership};
-use crate::types::NodeId;
+use super::watchdog::Watchdog;
+use crate::consensus::log_store::READ_BYTES_MAX;
+use crate::type_config::{MemberNode, Membership};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use std::collections::{BTreeSet, HashMap};
+use quorate_base::env::{Network, Stream};
+use quorate_base::types::NodeId;
+use quorate_proto::peer::peer_client::PeerClient;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Channel, Endpoint, Uri};
 
-/// The largest peer message: a read of the log holds at most
-/// [`crate::raft::consensus::log_store::READ_BYTES_MAX`], or one entry, and an entry is at most one
-/// batch plus one request.
-pub(in crate::raft) const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// A batch, the request that ended it, and the entries read before it.
+/// The size limit for a peer message. A read of the log returns at most [`crate::consensus::log_store::READ_BYTES_MAX`]
+/// or a single entry, and an entry is no larger than a full batch plus one request.
+pub(crate) const PEER_MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// A peer message must be large enough for a full batch, the request that overfilled it, and the preceding entries in
+/// the same log read.
 const _: () = assert!(
-    crate::config::REQUEST_BYTES_MAX * 9 / 4 + 4 * READ_BYTES_MAX <= PEER_MESSAGE_BYTES_MAX,
+    quorate_base::config::REQUEST_BYTES_MAX * 9 / 4 + 4 * READ_BYTES_MAX <= PEER_MESSAGE_BYTES_MAX,
     "every client request must fit a peer message"
 );
-/// HTTP/2 flow-control windows of a stream and of the connection, in bytes; a window must hold the appends in flight of one round trip.
+/// The HTTP/2 flow-control windows for a stream and for the connection, in bytes. A window must hold one round trip's
+/// worth of appends.
 const WINDOWS: (u32, u32) = (4 << 20, 16 << 20);
-/// Windows for relayed calls: the largest that HTTP/2 allows for the connection, so that slow clients do not block the rest.
+/// The flow-control windows for relayed calls. The connection window is the largest that HTTP/2 allows, so that slow
+/// clients don't block other clients.
 const RELAY_WINDOWS: (u32, u32) = (256 << 10, (1 << 31) - 1);
 
 pub type Client = PeerClient<InterceptedService<Channel, IdentityHeaders>>;
 pub type RelayChannel = InterceptedService<Channel, IdentityHeaders>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lane {
+    /// Heartbeats, votes and all other small calls.
+    Control,
+    /// Log entries and forwarded batches.
+    Entries,
+    /// Clients' calls that this member passes to the leader.
+    Relay,
+}
 
 /// The connections to one peer.
 #[derive(Clone)]
 pub struct PeerLinks {
     pub entries: Client,
     pub control: Client,
-    /// Opens connections that are not kept.
-    pub(in crate::raft) dialler: Dialler,
-    /// In an `Arc`, because links are cloned for every batch and this one is rarely used.
-    relay: Arc<RelayChannel>,
+    /// Opens temporary connections.
+    pub(crate) dialler: Dialler,
+    /// In an `Arc`, because links are cloned for every batch.
+    shared: Arc<SharedLinks>,
+}
+
+struct SharedLinks {
+    relay: RelayChannel,
+    /// Indexed by [`Lane`].
+    health: [Arc<LinkHealth>; 3],
 }
 
 impl PeerLinks {
-    /// A third connection, for the calls of clients while this member's disk is full.
     pub fn relay(&self) -> RelayChannel {
-        (*self.relay).clone()
+        self.shared.relay.clone()
     }
-}
 
-/// Timeouts of the connections, derived from the election timeout.
-#[derive(Clone, Copy, Debug)]
-pub struct LinkTimes {
-    pub connect_timeout: Duration,
-    pub keep_alive_interval: Duration,
-    pub keep_alive_timeout: Duration,
-}
+    /// False after an overdue response or a failed dial, until data arrives again.
+    pub fn works(&self, lane: Lane) -> bool {
+        self.health(lane).get() == LinkState::Working
+    }
 
-impl LinkTimes {
-    pub fn from_election_timeout(longest: Duration) -> Self {
-        Self {
-            connect_timeout: longest * 2,
-            keep_alive_interval: (longest * 2).max(Duration::from_millis(500)),
-            keep_alive_timeout: (longest * 3).max(Duration::from_millis(1000)),
+    /// Whether a call would go into an open connection that seems dead, which would leave its outcome unknown.
+    pub fn is_silent(&self, lane: Lane) -> bool {
+        self.health(lane).get() == LinkState::Silent
+    }
+
+    pub(super) fn health(&self, lane: Lane) -> &Arc<LinkHealth> {
+        &self.shared.health[lane as usize]
+    }
+
+    pub(super) fn client(&self, lane: Lane) -> Client {
+        match lane {
+            Lane::Control => self.control.clone(),
+            Lane::Entries => self.entries.clone(),
+            Lane::Relay => PeerClient::new(self.relay()),
         }
     }
+
+    /// Whether both handles refer to the same connections.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.shared, &other.shared)
+    }
 }
 
-/// A call failed because there was no connection, so it was certainly not sent.
+/// A call failed because there was no connection, so it was definitely not sent.
 #[derive(Debug, thiserror::Error)]
 #[error("not connected: {0}")]
 pub(super) struct NotConnected(#[source] io::Error);
 
-/// Whether a failed call was certainly not sent.
+/// Whether a failed call was definitely not sent.
 pub fn was_never_sent(status: &tonic::Status) -> bool {
     let mut cause = std::error::Error::source(status);
     while let Some(error) = cause {
@@ -95,7 +123,7 @@ pub fn was_never_sent(status: &tonic::Status) -> bool {
     false
 }
 
-/// The connections to all peers, opened when first used. Cheap to clone.
+/// The connections to all peers, opened when first used or by [`Self::keep_open`]. Cheap to clone.
 #[derive(Clone)]
 pub struct Links {
     inner: Arc<Inner>,
@@ -108,13 +136,14 @@ struct Inner {
     times: LinkTimes,
     meters: PeerMeters,
     liveness: PeerLiveness,
-    /// Whether the ends of these connections count for `liveness`: one of a peer's is enough.
+    /// Whether `liveness` is notified when a peer closes one of these connections. One such connection per peer is
+    /// enough.
     are_watched: bool,
-    /// The members by the membership in force, which may be newer than what a caller knows.
+    /// The effective membership, which can be newer than the member details that a caller passes in.
     members: Arc<Mutex<HashMap<NodeId, MemberNode>>>,
-    /// Where members were found that are not at their registered URLs ([`super::locator`]).
+    /// The actual URLs of members that are not at their registered ones ([`super::locator`]).
     moved: Arc<Mutex<HashMap<NodeId, Vec<String>>>>,
-    /// By node: the addresses that were dialled, and the connections.
+    /// For each node, the addresses that were dialed and the connections.
     open: Mutex<HashMap<NodeId, (Vec<String>, PeerLinks)>>,
 }
 
@@ -146,7 +175,7 @@ impl Links {
         &self.inner.meters
     }
 
-    /// Which peers answer.
+    /// Which peers are responding.
     pub fn liveness(&self) -> &PeerLiveness {
         &self.inner.liveness
     }
@@ -155,12 +184,12 @@ impl Links {
         self.inner.pins.me()
     }
 
-    /// Takes over the addresses of a new membership.
-    pub(in crate::raft) fn update_members(&self, membership: &Membership) {
+    /// Adopts the addresses of a new membership.
+    pub(crate) fn update_members(&self, membership: &Membership) {
         let nodes = membership.nodes().map(|(id, node)| (*id, node.clone()));
         let mut members = self.inner.members.lock();
         let before = std::mem::replace(&mut *members, nodes.collect());
-        // A `member update` takes precedence over what this member has found out.
+        // A `member update` takes precedence over an address that this member has discovered.
         self.inner.moved.lock().retain(|node, _| {
             let (old, new) = (before.get(node), members.get(node));
             old.map(|old| &old.peer_urls) == new.map(|new| &new.peer_urls)
@@ -177,7 +206,22 @@ impl Links {
         self.inner.times
     }
 
-    pub(super) fn member_ids(&self) -> BTreeSet<NodeId> {
+    /// The election timeout, extended for the round trip to this peer.
+    pub(crate) fn election_timeout(&self, node: NodeId) -> Duration {
+        let round_trip = self.meters().of(node).round_trip();
+        self.inner.times.election_timeout(round_trip)
+    }
+
+    /// The connections to all other members that have an address.
+    pub(super) fn to_all(&self) -> BTreeMap<NodeId, PeerLinks> {
+        let members = BTreeMap::from_iter(self.inner.members.lock().clone());
+        let others = members.iter().filter(|(node, _)| **node != self.me().node);
+        others
+            .filter_map(|(node, member)| Some((*node, self.to(*node, member).ok()?)))
+            .collect()
+    }
+
+    pub(crate) fn member_ids(&self) -> BTreeSet<NodeId> {
         self.inner.members.lock().keys().copied().collect()
     }
 
@@ -213,8 +257,8 @@ impl Links {
         addresses.into_iter().map(client).collect()
     }
 
-    /// The same peers with connections of its own, for calls from another runtime: a connection
-    /// lives on the runtime that opened it.
+    /// Links to the same peers with separate connections, for calls from another runtime. A connection runs on the
+    /// runtime that opened it.
     pub fn separate(&self) -> Self {
         let inner = &self.inner;
         Self {
@@ -233,8 +277,8 @@ impl Links {
         }
     }
 
-    /// The connections to a peer: at the address that it has moved to, at the one in the membership in force, or else at
-    /// that of `member`.
+    /// The connections to a peer. They use the address that it has moved to, if any, then the one in the effective
+    /// membership, and finally the one in `member`.
     pub fn to(&self, node: NodeId, member: &MemberNode) -> io::Result<PeerLinks> {
         let addresses = {
             let members = self.inner.members.lock();
@@ -255,132 +299,91 @@ impl Links {
         {
             return Ok(links.clone());
         }
-        let headers = IdentityHeaders::new(self.inner.pins.clone(), node);
-        let (network, times) = (&self.inner.network, self.inner.times);
-        let traffic = &self.inner.meters.of(node).traffic;
-        let dialler = Dialler::new(network.clone(), addresses.clone(), times, traffic);
-        let watched = self.inner.are_watched;
-        let watched = watched.then(|| (self.inner.liveness.clone(), node));
-        let client = |watched| {
-            let channel = channel(dialler.clone(), times, WINDOWS, watched);
-            PeerClient::with_interceptor(channel, headers.clone())
-                .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
-                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
-        };
-        let links = PeerLinks {
-            entries: client(None),
-            control: client(watched),
-            relay: Arc::new(InterceptedService::new(
-                channel(dialler.clone(), times, RELAY_WINDOWS, None),
-                headers,
-            )),
-            dialler,
-        };
+        let links = self.connect(node, addresses.clone());
         open.insert(node, (addresses, links.clone()));
         Ok(links)
     }
+
+    fn connect(&self, node: NodeId, addresses: Vec<String>) -> PeerLinks {
+        let inner = &self.inner;
+        let (times, meter) = (inner.times, inner.meters.of(node));
+        let network = inner.network.clone();
+        let dialler = Dialler::new(network, addresses, times.connect_timeout, &meter.traffic);
+        let health: [Arc<LinkHealth>; 3] = Default::default();
+        let channel = |lane: Lane, windows| {
+            let (meter, health) = (meter.clone(), health[lane as usize].clone());
+            let is_watched = inner.are_watched && lane == Lane::Control;
+            let carries_clients_writes = !inner.are_watched && lane != Lane::Control;
+            let peer = is_watched.then(|| (inner.liveness.clone(), node));
+            let endpoint = endpoint(windows)
+                .http2_keep_alive_interval(times.keep_alive_interval)
+                .keep_alive_timeout(LinkTimes::PING_TIMEOUT);
+            let channel = channel(&endpoint, dialler.clone(), health.clone(), move |stream| {
+                Watchdog::new(
+                    stream,
+                    times,
+                    meter.clone(),
+                    health.clone(),
+                    carries_clients_writes,
+                    peer.clone(),
+                )
+            });
+            InterceptedService::new(channel, IdentityHeaders::new(inner.pins.clone(), node))
+        };
+        let client = |lane| {
+            PeerClient::new(channel(lane, WINDOWS))
+                .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
+                .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
+        };
+        let (entries, control) = (client(Lane::Entries), client(Lane::Control));
+        let relay = channel(Lane::Relay, RELAY_WINDOWS);
+        PeerLinks {
+            entries,
+            control,
+            dialler,
+            shared: Arc::new(SharedLinks { relay, health }),
+        }
+    }
 }
 
-/// A client that does not say who calls, for a member that has no id yet.
+/// A client that sends no identity, for a member that has no ID yet.
 pub fn anonymous_client(
     network: Arc<dyn Network>,
     addresses: Vec<String>,
     times: LinkTimes,
 ) -> PeerClient<Channel> {
-    let dialler = Dialler::new(network, addresses, times, &Arc::default());
-    PeerClient::new(channel(dialler, times, WINDOWS, None))
-}
-
-/// Opens connections to one peer and counts their bytes.
-#[derive(Clone)]
-pub(in crate::raft) struct Dialler {
-    network: Arc<dyn Network>,
-    /// Every `host:port` at which the peer may answer.
-    addresses: Arc<[String]>,
-    /// The address to try first: the one after the last that answered. The connection there has
-    /// ended, or it was a proxy without the peer behind it.
-    next: Arc<AtomicUsize>,
-    /// For each address.
-    connect_timeout: Duration,
-    traffic: Arc<Traffic>,
-}
-
-impl Dialler {
-    fn new(
-        network: Arc<dyn Network>,
-        addresses: Vec<String>,
-        times: LinkTimes,
-        traffic: &Arc<Traffic>,
-    ) -> Self {
-        Self {
-            network,
-            addresses: addresses.into(),
-            next: Arc::default(),
-            connect_timeout: times.connect_timeout,
-            traffic: traffic.clone(),
-        }
-    }
-
-    pub(in crate::raft) async fn dial(&self) -> io::Result<Stream> {
-        let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
-        let addresses = self.addresses.iter().enumerate();
-        let next = self.next.load(Ordering::Relaxed);
-        for (at, address) in addresses.cycle().skip(next).take(self.addresses.len()) {
-            let dialled = timeout(self.connect_timeout, self.network.connect(address)).await;
-            match dialled.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                Ok(stream) => {
-                    self.next.store(at + 1, Ordering::Relaxed);
-                    let traffic = ConnectionTraffic::of(self.traffic.clone());
-                    return Ok(stream.counted(Arc::new(traffic)));
-                }
-                Err(error) => failure = error,
-            }
-        }
-        Err(failure)
-    }
-}
-
-fn channel(
-    dialler: Dialler,
-    times: LinkTimes,
-    windows: (u32, u32),
-    peer: Option<(PeerLiveness, NodeId)>,
-) -> Channel {
-    let connector = tower::service_fn(move |_: Uri| {
-        let (dialler, peer) = (dialler.clone(), peer.clone());
-        async move {
-            let dialled = dialler.dial().await.map_err(NotConnected)?;
-            Ok::<_, NotConnected>(TokioIo::new(watched(dialled, peer)))
-        }
-    });
-    // The URI only fills the `:authority` header; the connector knows where to go.
-    Endpoint::from_static("http://peer.quorate")
+    let dialler = Dialler::new(network, addresses, times.connect_timeout, &Arc::default());
+    // This client's calls are small, so a keep-alive ping never waits behind a large message.
+    let endpoint = endpoint(WINDOWS)
         .http2_keep_alive_interval(times.keep_alive_interval)
-        .keep_alive_timeout(times.keep_alive_timeout)
+        .keep_alive_timeout(times.keep_alive_interval * 2);
+    PeerClient::new(channel(&endpoint, dialler, Arc::default(), |stream| stream))
+}
+
+fn endpoint(windows: (u32, u32)) -> Endpoint {
+    // The URI only fills the `:authority` header. The connector chooses the address.
+    Endpoint::from_static("http://peer.quorate")
         .keep_alive_while_idle(true)
         .initial_stream_window_size(windows.0)
         .initial_connection_window_size(windows.1)
-        .connect_with_connector_lazy(connector)
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::env::network_memory::MemoryNetwork;
-
-    #[tokio::test]
-    async fn a_peer_is_dialled_at_all_its_addresses() {
-        let network = MemoryNetwork::default();
-        let times = LinkTimes::from_election_timeout(Duration::from_secs(1));
-        let addresses = ["here:1", "there:1"].map(ToOwned::to_owned).to_vec();
-        let dialler = Dialler::new(Arc::new(network.clone()), addresses, times, &Arc::default());
-        assert!(dialler.dial().await.is_err());
-        let mut there = network.listen("there:1").await.unwrap();
-        let _first = dialler.dial().await.unwrap();
-        there.accept().await.unwrap();
-        // The next connection tries the other address first.
-        let mut here = network.listen("here:1").await.unwrap();
-        let _second = dialler.dial().await.unwrap();
-        here.accept().await.unwrap();
-    }
+fn channel<S: AsyncRead + AsyncWrite + Send + Unpin + 'static>(
+    endpoint: &Endpoint,
+    dialler: Dialler,
+    health: Arc<LinkHealth>,
+    wrap: impl Fn(Stream) -> S + Send + Sync + 'static,
+) -> Channel {
+    let attempts = tokio::sync::Mutex::new(Attempts::default());
+    let shared = Arc::new((dialler, attempts, health, wrap));
+    let connector = tower::service_fn(move |_: Uri| {
+        let shared = shared.clone();
+        async move {
+            let (dialler, attempts, health, wrap) = &*shared;
+            let dialled = dialler.dial_briefly(&mut *attempts.lock().await).await;
+            let stream = dialled.inspect_err(|_| health.set(LinkState::Down));
+            Ok::<_, NotConnected>(TokioIo::new(wrap(stream.map_err(NotConnected)?)))
+        }
+    });
+    endpoint.connect_with_connector_lazy(connector)
 }

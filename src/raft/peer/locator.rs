@@ -10,22 +10,22 @@
 //! | another process with that directory | is a duplicate: it is rejected, and stops |
 //! | nothing, or another member or cluster | is admitted; if it has moved, we dial its new address from now on |
 //!
-//! A member has moved if, at its start, it advertises other URLs than its registered ones, and those don't lead to it. It
-//! then sends its new URLs with every call. The members that it calls might have moved too, so it looks for them in
-//! `--initial-cluster`, at each other's addresses, and where its peers have found them.
+//! A member has moved if it starts with advertised URLs that differ from its registered ones, and the registered ones
+//! don't lead to it. It then sends its new URLs with every call. The members that it calls might have moved too, so it
+//! looks for them in `--initial-cluster`, at each other's addresses, and where its peers have found them.
 //!
 //! New addresses are kept only in memory, and only until the registered URLs change or work again. The membership is
 //! never changed, so a `member update` or a proxy's URL is never undone.
 
 use super::identity::{Source, duplicate};
 use super::links::Links;
-use crate::proto::peer;
-use crate::raft::type_config::Membership;
-use crate::types::{HexId, NodeId};
+use crate::type_config::Membership;
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
+use quorate_base::types::{HexId, NodeId};
+use quorate_proto::peer;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,14 +34,14 @@ use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-/// Calls that can wait for a check, and checks that can run at once.
+/// The maximum number of calls that can wait for an address check, and of checks that can run at once.
 const CHECKS_MAX: usize = 256;
-/// How long an address must be silent before a member is accepted elsewhere.
+/// How long a member's old address must be unresponsive before the member is accepted at a new one.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(2);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the registered URLs of a moved member are tried again.
 const RETURN_INTERVAL: Duration = Duration::from_secs(10);
-/// Moved members that one peer can report.
+/// The maximum number of moved members that one peer can report.
 const REPORTS_MAX: usize = 32;
 
 /// The peer URLs of one member.
@@ -59,9 +59,9 @@ pub struct Locator {
 struct Peer {
     /// The process whose calls are admitted.
     process: Option<u64>,
-    /// Where it says that it has moved to.
+    /// The new URLs that the peer has announced.
     moved_to: Urls,
-    /// Where it has found other moved members.
+    /// The URLs at which the peer has found other moved members.
     reports: Vec<Urls>,
     /// Held while we decide which process is this member, and where it is.
     turn: Arc<tokio::sync::Mutex<()>>,
@@ -74,13 +74,14 @@ struct Check {
 }
 
 /// A process that responded as the member we were looking for.
-struct Found {
+struct Responder {
     urls: Urls,
     process: u64,
 }
 
 impl Locator {
-    /// Also returns its task, which runs until it is dropped. `listed` has the URLs from `--initial-cluster`.
+    /// Creates the locator and its background task, which runs until it is dropped. `listed` has the URLs from
+    /// `--initial-cluster`.
     pub fn new(links: Links, listed: Vec<Urls>) -> (Self, BoxFuture<'static, ()>) {
         let (checks, waiting) = mpsc::channel(CHECKS_MAX);
         let locator = Self {
@@ -92,7 +93,7 @@ impl Locator {
         let task = async move {
             // Checks run here because they can outlast the deadline of the call that needs them.
             let checks = ReceiverStream::new(waiting)
-                .for_each_concurrent(CHECKS_MAX, |check| this.clone().carry_out(check));
+                .for_each_concurrent(CHECKS_MAX, |check| this.clone().run_check(check));
             tokio::join!(checks, this.search(&listed), this.watch_for_returns());
         };
         (locator, Box::pin(task))
@@ -100,8 +101,7 @@ impl Locator {
 
     /// Takes the membership from disk, and finds out whether this member has moved. The peer port must be open.
     ///
-    /// # Errors
-    /// Another process with this data directory responds at the registered URLs.
+    /// Fails if another process with this data directory responds at the registered URLs.
     pub async fn locate_self(
         &self,
         membership: &Membership,
@@ -136,7 +136,7 @@ impl Locator {
         Ok(())
     }
 
-    /// Checks that a call from a member doesn't come from a copy of it.
+    /// Checks that a call comes from the member itself, not from a process with a copy of its data directory.
     pub(super) async fn admit(&self, node: NodeId, source: Source) -> Result<(), Status> {
         if self.is_admitted(node, source.process) {
             return Ok(());
@@ -151,8 +151,8 @@ impl Locator {
         decided.await.map_err(|_| undecided())?
     }
 
-    /// Takes note of a response from the address at which a member is dialled.
-    pub(super) fn heard(&self, node: NodeId, hello: &peer::HelloResponse) {
+    /// Records a response from the address at which a member is dialed.
+    pub(super) fn record_probe(&self, node: NodeId, hello: &peer::HelloResponse) {
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_default();
         // A duplicate might have been admitted while this address was unreachable.
@@ -178,6 +178,12 @@ impl Locator {
         peers.get(&node).and_then(|peer| peer.process) == Some(process)
     }
 
+    /// Whether a member that has moved is still there. A follower hears from it only once per probe, so this tolerates
+    /// a few late responses.
+    fn is_connected_at_new_address(&self, node: NodeId) -> bool {
+        self.links.moved_urls(node).is_some() && self.links.liveness().connected_for(node).is_some()
+    }
+
     fn move_timeout(&self) -> Duration {
         MOVE_TIMEOUT.max(self.links.times().connect_timeout)
     }
@@ -192,17 +198,17 @@ impl Locator {
         members
     }
 
-    async fn carry_out(self, check: Check) {
+    async fn run_check(self, check: Check) {
         let turn = self.turn(check.node);
         let _turn = turn.lock().await;
         if !check.verdict.is_closed() {
-            let verdict = self.judge(check.node, check.source).await;
-            // If the caller has given up meanwhile, its next call benefits.
+            let verdict = self.verify_caller(check.node, check.source).await;
+            // If the caller has given up, its next call still benefits from the check.
             check.verdict.send(verdict).ok();
         }
     }
 
-    async fn judge(&self, node: NodeId, source: Source) -> Result<(), Status> {
+    async fn verify_caller(&self, node: NodeId, source: Source) -> Result<(), Status> {
         if self.is_admitted(node, source.process) {
             return Ok(());
         }
@@ -213,28 +219,39 @@ impl Locator {
         let has_moved = !source.moved_to.is_empty();
         let limit = match has_moved {
             true => self.move_timeout(),
-            // Every restart waits for this if we cannot reach the member. A later probe corrects a wrong guess.
+            // Use a short timeout, because every restart of a member that we can't reach has to wait this long. A later
+            // probe corrects a wrong decision.
             false => self.links.times().keep_alive_interval,
         };
         let announced = without_downgrade(&registered, &source.moved_to);
         let current = self.links.moved_urls(node);
-        for urls in current.into_iter().chain([registered]) {
+        let current = current.map(|urls| (urls, true));
+        for (urls, is_new_address) in current.into_iter().chain([(registered, false)]) {
+            // Going back to the registered address is a move too, and no probe would correct a wrong one.
+            let limit = match is_new_address {
+                true => self.move_timeout(),
+                false => limit,
+            };
             if let Some(found) = self.find(node, [urls], limit).await {
                 if found.process != source.process {
                     return Err(reject(node, &found));
                 }
                 self.peers.lock().entry(node).or_default().moved_to = announced;
-                self.settle(node, found);
+                self.adopt_location(node, found);
                 return Ok(());
             }
+            if self.is_connected_at_new_address(node) {
+                // The member is only slow. A process at its registered address would have an outdated log and vote.
+                return Err(undecided());
+            }
         }
-        if has_moved && self.links.liveness().answers(node) {
+        if has_moved && self.links.liveness().is_responding(node) {
             // Our existing connection still works, so the old address was only slow.
             return Err(undecided());
         }
         match self.find(node, [announced.clone()], limit).await {
             Some(found) if found.process != source.process => return Err(reject(node, &found)),
-            Some(found) => self.settle(node, found),
+            Some(found) => self.adopt_location(node, found),
             None => {}
         }
         let mut peers = self.peers.lock();
@@ -244,8 +261,8 @@ impl Locator {
     }
 
     /// Dials a member where it was found, and admits only that process.
-    fn settle(&self, node: NodeId, found: Found) {
-        let Found { urls, process } = found;
+    fn adopt_location(&self, node: NodeId, found: Responder) {
+        let Responder { urls, process } = found;
         self.peers.lock().entry(node).or_default().process = Some(process);
         let before = self.links.moved_urls(node);
         self.links.dial_at(node, urls);
@@ -261,14 +278,15 @@ impl Locator {
         }
     }
 
-    /// Keeps looking for silent members, if there is another place to look.
+    /// Keeps looking for unresponsive members, as long as there are other addresses to try.
     async fn search(&self, listed: &[Urls]) {
         loop {
             sleep(SEARCH_INTERVAL).await;
             let (others, liveness) = (self.others(), self.links.liveness());
             self.peers.lock().retain(|node, _| others.contains(node));
-            let (present, silent): (Vec<_>, Vec<_>) =
-                others.into_iter().partition(|node| liveness.answers(*node));
+            let (present, silent): (Vec<_>, Vec<_>) = others
+                .into_iter()
+                .partition(|node| liveness.is_responding(*node));
             if silent.is_empty() {
                 continue;
             }
@@ -284,7 +302,8 @@ impl Locator {
         }
     }
 
-    /// Where any member might be. A member that hasn't moved needs no guesses, because the others call it.
+    /// The URLs at which any member might be found. Empty if this member hasn't moved, because its peers can then still
+    /// call it.
     fn places(&self, listed: &[Urls]) -> BTreeSet<Urls> {
         let moved_to = self.links.pins().moved_to();
         let own = self.links.registered_urls(self.links.me().node);
@@ -318,8 +337,9 @@ impl Locator {
             .find(node, [current], self.move_timeout())
             .await
             .is_none()
-            && !self.links.liveness().answers(node);
-        is_gone.then(|| self.settle(node, found))
+            && !self.links.liveness().is_responding(node)
+            && !self.is_connected_at_new_address(node);
+        is_gone.then(|| self.adopt_location(node, found))
     }
 
     /// Returns to the registered URLs once they lead to the same process again, as after a proxy's outage.
@@ -334,19 +354,19 @@ impl Locator {
                 let turn = self.turn(node);
                 let _turn = turn.lock().await;
                 if self.is_admitted(node, found.process) {
-                    self.settle(node, found);
+                    self.adopt_location(node, found);
                 }
             }
         }
     }
 
-    /// The first of these places that responds with a member's data directory.
+    /// Returns the first of these URL lists at which a process responds with the member's data directory.
     async fn find(
         &self,
         node: NodeId,
         places: impl IntoIterator<Item = Urls>,
         limit: Duration,
-    ) -> Option<Found> {
+    ) -> Option<Responder> {
         let (me, links) = (self.links.me(), &self.links);
         let incarnation = match node == me.node {
             true => Some(me.incarnation),
@@ -356,7 +376,8 @@ impl Locator {
         for urls in places {
             for mut client in links.anonymous_clients(&urls) {
                 let urls = urls.clone();
-                // Unlike the other calls, `Inspect` makes its receiver check nothing, so two checks can't wait for each other.
+                // Use `Inspect` because, unlike the other calls, it doesn't make the receiver check the caller. So two
+                // members that are checking each other can't deadlock.
                 calls.push(async move {
                     let call = client.inspect(peer::InspectRequest::default());
                     (urls, timeout(limit, call).await)
@@ -370,14 +391,14 @@ impl Locator {
                 && incarnation.is_none_or(|known| known == seen.incarnation)
             {
                 let process = seen.process;
-                return Some(Found { urls, process });
+                return Some(Responder { urls, process });
             }
         }
         None
     }
 }
 
-fn reject(node: NodeId, original: &Found) -> Status {
+fn reject(node: NodeId, original: &Responder) -> Status {
     tracing::warn!(
         peer = %HexId(node),
         running_at = original.urls.join(","),
@@ -386,7 +407,8 @@ fn reject(node: NodeId, original: &Found) -> Status {
     duplicate(node, &original.urls)
 }
 
-/// The code tells the caller that its request was not carried out.
+/// The error for a caller whose address is still being checked. Its status code tells the caller that the request was
+/// not executed.
 fn undecided() -> Status {
     Status::failed_precondition("still checking the caller's address")
 }
@@ -408,7 +430,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_move_cannot_turn_tls_off() {
+    fn member_that_moves_to_a_new_address_cannot_turn_tls_off() {
         let new = ["http://new:2380", "https://new:2381"].map(str::to_owned);
         let allowed = |old: &str| without_downgrade(&[old.to_owned()], &new);
         assert_eq!(allowed("https://old:2380"), new[1..]);

@@ -1,39 +1,37 @@
-//! The peer port's calls about members: the member list, claims of an id, and changes of the
-//! membership.
+//! The peer calls for the member list, ID claims and membership changes.
 
-use super::identity::{Caller, Pins};
+use super::identity::{CallingPeer, Pins};
 use super::links::Client;
-use crate::proto::peer;
-use crate::proto::peer::claim_response::Outcome as Claimed;
-use crate::raft::consensus::facade::Consensus;
-use crate::raft::consensus::membership::Member;
-use crate::state_machine::{BatchBuilder, Command, Outcome, Refusal};
-use crate::types::NodeId;
+use crate::consensus::facade::Consensus;
+use crate::consensus::membership::Member;
 use futures_util::future::BoxFuture;
+use quorate_base::types::NodeId;
+use quorate_proto::peer;
+use quorate_proto::peer::claim_response::Outcome as Claimed;
+use quorate_store::state_machine::{BatchBuilder, Command, Outcome, Refusal};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-/// On a `Hello`: the receiver should ask the others whether it is still a member.
+/// A header on a `Hello` call that tells the receiver to ask its peers whether it is still a member.
 pub(super) const CHECK_MEMBERSHIP: &str = "quorate-check-membership";
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Decides on changes of the membership; `node` implements it.
+/// Decides on membership changes. `node` implements it.
 pub trait MembershipHandler: Send + Sync {
     fn change_members(
         &self,
         request: peer::ChangeMembersRequest,
     ) -> BoxFuture<'_, peer::ChangeMembersResponse>;
 
-    /// `pins`: which data directories the ids of members belong to.
+    /// `pins` maps member IDs to their data directories.
     fn admit(&self, request: peer::AdmitRequest, pins: Pins) -> BoxFuture<'_, peer::AdmitResponse>;
 }
 
-/// Binds the caller's id to its data directory, on the leader. Answers `AGAIN` while the outcome is
-/// unknown.
-pub(super) async fn claim(consensus: &Consensus, caller: Caller) -> peer::ClaimResponse {
+/// Runs on the leader and binds the caller's ID to its data directory. Returns `AGAIN` if the outcome is unknown.
+pub(super) async fn claim(consensus: &Consensus, caller: CallingPeer) -> peer::ClaimResponse {
     let outcome = consensus.bind(caller.node, caller.incarnation).await;
     peer::ClaimResponse {
         outcome: outcome.into(),
@@ -41,7 +39,7 @@ pub(super) async fn claim(consensus: &Consensus, caller: Caller) -> peer::ClaimR
 }
 
 impl Consensus {
-    /// Binds an id to the incarnation of a data directory, if this member leads.
+    /// Binds an ID to the incarnation of a data directory, if this member is the leader.
     pub async fn bind(&self, node: NodeId, incarnation: u64) -> Claimed {
         let mut batch = BatchBuilder::new();
         batch.push(&Command::ClaimMember { node, incarnation });
@@ -51,9 +49,8 @@ impl Consensus {
             done.send(result).ok();
         })
         .await;
-        // A second claim of the same incarnation changes nothing, so after an unknown outcome the
-        // caller just tries again.
-        let Ok(Ok(Ok(carried_out))) = timeout(self.timers().election * 4, outcome).await else {
+        // Claiming the same incarnation twice has no effect, so the caller can retry after an unknown outcome.
+        let Ok(Ok(Ok(carried_out))) = timeout(self.election_duration() * 4, outcome).await else {
             return Claimed::Again;
         };
         match carried_out.replies.first().map(|reply| &reply.result) {
@@ -65,8 +62,8 @@ impl Consensus {
     }
 }
 
-/// Prompts a member to find out that it was removed, because it receives no more entries.
-pub(in crate::raft) async fn notify_removed(mut client: Client) {
+/// Prompts a removed member to check its membership. It gets no more entries, so the log won't inform it.
+pub(crate) async fn notify_removed(mut client: Client) {
     let mut request = Request::new(peer::HelloRequest {});
     let metadata = request.metadata_mut();
     metadata.insert(CHECK_MEMBERSHIP, MetadataValue::from(1_u64));
@@ -74,7 +71,7 @@ pub(in crate::raft) async fn notify_removed(mut client: Client) {
     timeout(NOTICE_TIMEOUT, client.hello(request)).await.ok();
 }
 
-/// The members of the cluster; `confirmed` if this member leads, so that the list is current.
+/// The cluster's members. `confirmed` is set if this member is the leader, which means that the list is current.
 pub(super) async fn member_list(cluster: u64, consensus: &Consensus) -> peer::RosterResponse {
     let confirmed = consensus.read_index().await.is_ok();
     peer::RosterResponse {

@@ -1,28 +1,32 @@
-//! Everything between members: connections, who may call, and the calls themselves, both ends.
+//! Communication between members: connections, caller checks, and both ends of each call.
 //!
-//! Start with [`links`], the connections to each peer, and [`service`], which answers the calls of
-//! others. [`identity`] checks every caller before anything else happens.
+//! Start with [`links`], which holds the connections to each peer, and [`service`], which handles incoming calls.
+//! [`identity`] checks every caller before anything else happens.
 //!
-//! | calls | the caller's end | the other end |
+//! | calls | client | server |
 //! |---|---|---|
-//! | entries and heartbeats | [`append::client`] | [`append::server`] |
+//! | entries and heartbeats | [`append::client`] | [`append::server`], [`append::heartbeat`] |
 //! | votes, leadership transfer, snapshots | [`network`], made by [`network_factory`] | [`service`] |
-//! | batches of a follower's clients | `node` | [`forward`] |
-//! | claims of an id, the member list, changes of it | `node` | [`members`] |
-//! | which features the others know | [`levels`] | [`service`] |
+//! | batches that a follower forwards | `node` | [`forward`] |
+//! | ID claims, the member list, membership changes | `node` | [`members`] |
+//! | supported feature levels | [`levels`] | [`service`] |
 //! | hashes that members compare | [`hashes`] | [`hashes`] |
-//! | questions of judges and of people | `cluster-tests`, `http/ui` | [`inspect`] |
+//! | inspection by tests and operators | `cluster-tests`, `node` | [`inspect`] |
 //!
-//! [`address_book`] knows where to dial, and [`locator`] finds members that have moved.
-//! [`meters`], [`liveness`] and [`prober`] measure.
+//! [`address_book`] knows where to dial, [`dialler`] dials, and [`locator`] finds members that have moved.
+//! [`pulse`] keeps the connections open, [`watchdog`] ends dead ones, and [`link_health`] says which work.
+//! [`meters`], [`liveness`], [`prober`], [`probe_history`] and [`round_trip`] measure, and [`link_times`] derives the timeouts.
 
 pub(super) mod address_book;
 pub(super) mod append;
+pub(super) mod dialler;
 pub(super) mod forward;
 pub(super) mod hashes;
 pub(super) mod identity;
 pub(super) mod inspect;
 mod levels;
+mod link_health;
+pub(super) mod link_times;
 pub(super) mod links;
 pub(super) mod liveness;
 pub(super) mod locator;
@@ -30,5 +34,9 @@ pub(super) mod members;
 pub(super) mod meters;
 pub(super) mod network;
 pub(super) mod network_factory;
+mod probe_history;
 pub(super) mod prober;
+mod pulse;
+mod round_trip;
 pub(super) mod service;
+mod watchdog;

@@ -1,21 +1,20 @@
-//! What openraft calls to reach one peer: votes, leadership transfer and snapshots here, entries
-//! and heartbeats in [`append::client`](super::append::client).
+//! openraft's interface to one peer. Votes, leadership transfers and snapshots are here. Entries and heartbeats are in
+//! [`append::client`](super::append::client).
 //!
-//! * Every call has a deadline. The one that openraft proposes (`RPCOption`) is the heartbeat
-//!   interval, which a loaded machine misses while nothing is wrong, so heartbeats and votes get
-//!   half an election timeout. [`crate::raft::runtime`] keeps openraft from giving up sooner.
+//! * The deadline that openraft proposes (`RPCOption`) is the heartbeat interval, which a slow link or disk misses while
+//!   nothing is wrong. Calls get [`CALL_TIMEOUT`] instead, so a late vote still counts in its term. A dead link ends them
+//!   sooner.
 //! * `pre_vote` is a real call. openraft's default implementation grants it without asking.
 
 use super::append::acknowledged::Acknowledged;
 use super::links::{Links, PeerLinks};
 use super::meters::PeerMeter;
-use crate::proto::peer;
-use crate::raft::snapshot::dir::SnapshotDir;
-use crate::raft::snapshot::refresh::Refresher;
-use crate::raft::snapshot::send;
-use crate::raft::type_config::{MemberNode, TypeConfig, Vote};
-use crate::raft::wire;
-use crate::types::NodeId;
+use crate::consensus::election::state::ElectionState;
+use crate::snapshot::dir::SnapshotDir;
+use crate::snapshot::refresh::Refresher;
+use crate::snapshot::send;
+use crate::type_config::{MemberNode, TypeConfig, Vote};
+use crate::wire;
 use openraft::OptionalSend;
 use openraft::alias::SnapshotOf;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -23,59 +22,50 @@ use openraft::network::{Backoff, NetBackoff, NetSnapshot, NetTransferLeader, Net
 use openraft::raft::{
     SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::NodeId;
+use quorate_proto::peer;
 use std::fmt::Display;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
-/// Deadlines of calls to a peer.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::raft) struct NetworkTimes {
-    /// Heartbeats, votes, leadership.
-    pub control: Duration,
-    /// Longest silence of a stream of entries that has unanswered requests.
-    pub stall: Duration,
-    /// Longest silence of a snapshot transfer.
-    pub snapshot_stall: Duration,
-}
+/// The timeout for heartbeats, votes and leadership transfers.
+pub(super) const CALL_TIMEOUT: Duration = crate::runtime::TIMEOUT_MIN;
+/// The longest that a snapshot transfer can go without progress.
+const SNAPSHOT_STALL: Duration = Duration::from_secs(10);
 
-impl NetworkTimes {
-    pub(in crate::raft) fn from_election_timeout(longest: Duration) -> Self {
-        Self {
-            control: longest / 2,
-            stall: (longest * 4).max(Duration::from_secs(2)),
-            snapshot_stall: Duration::from_secs(10),
-        }
-    }
-}
-
-/// The way to one peer. openraft makes one for each purpose: entries, heartbeats, votes, snapshots.
-pub(in crate::raft) struct PeerNetwork {
+/// A client for one peer. openraft creates one for each purpose: entries, heartbeats, votes and snapshots.
+pub(crate) struct PeerNetwork {
     pub(super) node: NodeId,
     /// The peer's address when openraft first called it; [`Links`] may know a newer one.
     pub(super) member: MemberNode,
     pub(super) links: Links,
     pub(super) meter: Arc<PeerMeter>,
-    pub(super) times: NetworkTimes,
+    pub(super) election: Arc<ElectionState>,
+    /// This member's last applied index.
+    pub(super) applied: watch::Receiver<u64>,
     pub(super) heartbeat: bool,
-    /// Ends the stream of entries, when housekeeping must purge the log past what is in flight.
+    /// The last heartbeat's round trip, or `None` if it got no response.
+    pub(super) round_trip: Option<Duration>,
+    /// Ends the stream of entries when housekeeping must purge the log past the entries in flight.
     pub(super) reset: Arc<Notify>,
     pub(super) acknowledged: Acknowledged,
     pub(super) refresher: Refresher,
-    /// The next snapshot to send was just made: it is not old, however much is logged meanwhile.
+    /// The next snapshot to send was just built. It isn't refreshed again, however much the log has grown since.
     pub(super) is_snapshot_fresh: bool,
 }
 
-pub(in crate::raft) type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
+pub(crate) type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 
-pub(in crate::raft) fn unreachable(why: impl Display) -> RPCError<TypeConfig> {
+pub(crate) fn unreachable(why: impl Display) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::from_string(why))
 }
 
 impl PeerNetwork {
-    /// Looked up for every call: a member's address may change, and openraft keeps the first one.
+    /// Looked up for every call, because a member's address can change and openraft keeps the first one.
     pub(super) fn links(&self) -> RpcResult<PeerLinks> {
         self.links.to(self.node, &self.member).map_err(unreachable)
     }
@@ -92,7 +82,15 @@ impl PeerNetwork {
             pre_vote,
             leadership_transfer: request.leadership_transfer,
         };
-        let answer = timeout(self.times.control, client.vote(request)).await;
+        let election = self.links.election_timeout(self.node);
+        let limit = match pre_vote {
+            // Planted bug: a vote that waits for a disk is dropped.
+            _ if planted(Canary::SlowIsDead) => election / 2,
+            // A pre-vote gets its own timeout, because openraft would count a late grant toward a later round.
+            true => election * 4,
+            false => CALL_TIMEOUT,
+        };
+        let answer = timeout(limit, client.vote(request)).await;
         let answer = answer
             .map_err(unreachable)?
             .map_err(unreachable)?
@@ -135,7 +133,7 @@ impl NetTransferLeader<TypeConfig> for PeerNetwork {
             to: *request.to_node_id(),
             last_log: request.last_log_id().map(wire::log_id_to_proto),
         };
-        let answer = timeout(self.times.control, client.transfer_leader(request)).await;
+        let answer = timeout(CALL_TIMEOUT, client.transfer_leader(request)).await;
         let answer = answer
             .map_err(unreachable)?
             .map_err(unreachable)?
@@ -160,11 +158,11 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
         let links = self
             .links()
             .map_err(|error| StreamingError::Unreachable(Unreachable::from_string(error)))?;
-        if self.links.liveness().stands_by(self.node) {
+        if self.links.liveness().is_on_standby(self.node) {
             let full = Unreachable::from_string("the member has no disk space for a snapshot");
             return Err(StreamingError::Unreachable(full));
         }
-        // Once this member is deposed it must not wait for a disk that hangs.
+        // A deposed leader must not keep waiting for a hung disk.
         let mut cancel = std::pin::pin!(cancel);
         if !std::mem::take(&mut self.is_snapshot_fresh) {
             let refreshed = tokio::select! {
@@ -178,12 +176,12 @@ impl NetSnapshot<TypeConfig> for PeerNetwork {
                     self.is_snapshot_fresh = true;
                     return Err(NetworkError::from_string("the snapshot is outdated").into());
                 }
-                // The old one can still be sent.
+                // The old snapshot can still be sent.
                 Err(error) => tracing::warn!(%error, "cannot build a newer snapshot"),
             }
         }
         let last = snapshot.meta.last_log_id;
-        let transfer = send::send(links, vote, snapshot, self.times.snapshot_stall);
+        let transfer = send::send(links, vote, snapshot, SNAPSHOT_STALL);
         let transfer = self.meter.snapshots_sent.counted(transfer);
         tokio::select! {
             closed = &mut cancel => Err(StreamingError::Closed(closed)),

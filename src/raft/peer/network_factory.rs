@@ -1,20 +1,21 @@
-//! Makes the [`PeerNetwork`]s that openraft asks for, one per peer and purpose.
+//! Creates the [`PeerNetwork`]s that openraft asks for, one per peer and purpose.
 
 use super::append::acknowledged::AcknowledgedByPeer;
 use super::links::Links;
-use super::network::{NetworkTimes, PeerNetwork};
-use crate::raft::snapshot::refresh::Refresher;
-use crate::raft::type_config::{MemberNode, TypeConfig};
-use crate::types::NodeId;
+use super::network::PeerNetwork;
+use crate::consensus::election::state::ElectionState;
+use crate::snapshot::refresh::Refresher;
+use crate::type_config::{MemberNode, TypeConfig};
 use openraft::RaftNetworkFactory;
 use parking_lot::Mutex;
+use quorate_base::types::NodeId;
 use std::collections::HashMap;
 use std::sync::Arc;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Ends the stream of entries to a peer on demand.
 #[derive(Clone, Default)]
-pub(in crate::raft) struct StreamResets {
+pub(crate) struct StreamResets {
     signals: Arc<Mutex<HashMap<NodeId, Arc<Notify>>>>,
 }
 
@@ -23,31 +24,33 @@ impl StreamResets {
         self.signals.lock().entry(node).or_default().clone()
     }
 
-    pub(in crate::raft) fn reset(&self, node: NodeId) {
-        // `notify_waiters` and not `notify_one`, which would end the next stream if none is open
-        // now.
+    pub(crate) fn reset(&self, node: NodeId) {
+        // `notify_one` would be wrong here: if no stream is open, it would end the next one.
         self.signal(node).notify_waiters();
     }
 }
 
-pub(in crate::raft) struct PeerNetworks {
+pub(crate) struct PeerNetworks {
     links: Links,
-    times: NetworkTimes,
+    election: Arc<ElectionState>,
+    applied: watch::Receiver<u64>,
     resets: StreamResets,
     acknowledged: AcknowledgedByPeer,
     refresher: Refresher,
 }
 
 impl PeerNetworks {
-    pub(in crate::raft) fn new(
+    pub(crate) fn new(
         links: Links,
-        times: NetworkTimes,
+        election: Arc<ElectionState>,
+        applied: watch::Receiver<u64>,
         resets: StreamResets,
         refresher: Refresher,
     ) -> Self {
         Self {
             links,
-            times,
+            election,
+            applied,
             resets,
             acknowledged: AcknowledgedByPeer::default(),
             refresher,
@@ -60,8 +63,10 @@ impl PeerNetworks {
             member: member.clone(),
             links: self.links.clone(),
             meter: self.links.meters().of(target),
-            times: self.times,
+            election: self.election.clone(),
+            applied: self.applied.clone(),
             heartbeat,
+            round_trip: None,
             reset: self.resets.signal(target),
             acknowledged: self.acknowledged.of(target),
             refresher: self.refresher.clone(),

@@ -1,37 +1,38 @@
-//! Calls every other member at intervals, on leaders and followers alike: measures the round trip, knows who is there
-//! ([`super::liveness`]), and says in the log when a member goes and when it is back.
+//! Periodically calls every other member, on leaders and followers alike. The probes measure the round trip, update
+//! [`super::liveness`], and log when a member stops or resumes responding.
 
-use super::identity::{tells_duplicate, tells_removal};
+use super::identity::{is_duplicate_error, is_removal_error};
 use super::links::Links;
 use super::locator::Locator;
-use crate::proto::peer;
-use crate::raft::consensus::facade::Consensus;
-use crate::raft::consensus::membership::Member;
-use crate::types::{HexId, NodeId};
+use crate::consensus::facade::Consensus;
+use crate::consensus::membership::Member;
+use crate::stopwatch::timed;
+use quorate_base::types::{HexId, NodeId};
+use quorate_proto::peer;
 use std::collections::HashMap;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// Longer than a loaded machine makes others wait.
-const PROBE_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a member that was never there may take to come, before it is missed: founders start one after another.
-const START_PATIENCE: Duration = Duration::from_secs(10);
-/// Between two reminders that a member is away or distant.
-const REMINDER: Duration = Duration::from_secs(600);
-/// This many slow probes in a row indicate distance rather than a busy moment.
+/// The timeout for a probe. It is long enough to tolerate the delays on a heavily loaded machine.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long to wait before reporting a member that has never responded. Initial members start one after another.
+const STARTUP_GRACE: Duration = Duration::from_secs(10);
+/// The interval between repeated warnings that a member is unreachable or has a high round-trip time.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(600);
+/// This many slow probes in a row indicate a high-latency link rather than a brief load spike.
 const SLOW_PROBES: u32 = 5;
 
 /// Runs until it is dropped.
 pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
-    let mut attendance: HashMap<NodeId, Attendance> = HashMap::new();
+    let mut reachability: HashMap<NodeId, Reachability> = HashMap::new();
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let membership = consensus.in_force().membership;
-        attendance.retain(|node, _| membership.get_node(node).is_some());
+        let membership = consensus.effective_membership().membership;
+        reachability.retain(|node, _| membership.get_node(node).is_some());
         let mut probes = JoinSet::new();
         for (node, member) in membership.nodes() {
             let node = *node;
@@ -43,39 +44,39 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
             let liveness = links.liveness().clone();
             let (consensus, locator) = (consensus.clone(), locator.clone());
             probes.spawn(async move {
-                let begun = Instant::now();
                 let answer = async {
                     let mut client = peer.map_err(|error| error.to_string())?.control;
                     let hello = client.hello(peer::HelloRequest {});
-                    let answer = timeout(PROBE_PATIENCE, hello).await;
+                    let answer = timeout(PROBE_TIMEOUT, hello).await;
                     let answer =
-                        answer.map_err(|_| format!("no response for {PROBE_PATIENCE:?}"))?;
+                        answer.map_err(|_| format!("no response for {PROBE_TIMEOUT:?}"))?;
                     if let Err(status) = &answer
-                        && (tells_removal(status) || tells_duplicate(status))
+                        && (is_removal_error(status) || is_duplicate_error(status))
                     {
                         consensus.membership_doubts().notify_one();
                     }
                     answer.map_err(|status| reason(&status))
                 };
-                let answer = answer.await;
+                let (answer, round_trip) = timed(answer).await;
                 match &answer {
                     Ok(answer) => {
                         let answer = answer.get_ref();
-                        meter.answered(begun.elapsed(), answer.last_log);
-                        liveness.said(node, answer);
-                        locator.heard(node, answer);
+                        meter.answered(round_trip, answer.last_log);
+                        meter.record_report(answer.report.clone());
+                        liveness.record_hello(node, answer);
+                        locator.record_probe(node, answer);
                     }
-                    Err(_) => meter.was_silent(),
+                    Err(why) => meter.was_silent(why),
                 }
-                (node, answer.err(), begun.elapsed())
+                (node, answer.err(), round_trip)
             });
         }
         while let Some(probed) = probes.join_next().await {
             let Ok((node, failure, round_trip)) = probed else {
                 continue;
             };
-            let known = attendance.entry(node);
-            let known = known.or_insert_with(|| Attendance::new(Instant::now()));
+            let known = reachability.entry(node);
+            let known = known.or_insert_with(|| Reachability::new(Instant::now()));
             let timers = consensus.timers();
             if known.note_speed(
                 failure.is_none() && round_trip > timers.heartbeat,
@@ -91,17 +92,17 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
                      least ten round trips"
                 );
             }
-            if let Some(news) = known.note(failure.is_none(), Instant::now()) {
+            if let Some(transition) = known.note(failure.is_none(), Instant::now()) {
                 let members = consensus.members();
                 let member = members.iter().find(|member| member.id == node);
                 let name = member.map(Member::label).unwrap_or_default();
-                tell(news, node, &name, &failure.unwrap_or_default());
+                log_transition(transition, node, &name, &failure.unwrap_or_default());
             }
         }
     }
 }
 
-/// The innermost cause: what lies around it says only that a call failed.
+/// The innermost cause. The outer errors only say that a call failed.
 fn reason(status: &tonic::Status) -> String {
     let mut reason = status.message().to_owned();
     let mut cause = std::error::Error::source(status);
@@ -112,51 +113,51 @@ fn reason(status: &tonic::Status) -> String {
     reason
 }
 
-fn tell(news: News, node: NodeId, name: &str, why: &str) {
+fn log_transition(transition: Transition, node: NodeId, name: &str, why: &str) {
     let peer = HexId(node);
-    match news {
-        News::Gone => tracing::warn!(%peer, name, why, "member is not responding"),
-        News::StillGone(since) => {
+    match transition {
+        Transition::Gone => tracing::warn!(%peer, name, why, "member is not responding"),
+        Transition::StillGone(since) => {
             let seconds = since.as_secs();
             tracing::warn!(%peer, name, why, seconds, "member is still not responding");
         }
-        News::Back(after) => {
+        Transition::Back(after) => {
             let after_seconds = after.as_secs();
             tracing::info!(%peer, name, after_seconds, "member is responding again");
         }
     }
 }
 
-/// What is worth a line.
+/// A change in a member's reachability that should be logged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum News {
+enum Transition {
     Gone,
     StillGone(Duration),
     Back(Duration),
 }
 
-/// Whether a member is there, and what was said of it.
-struct Attendance {
-    is_there: bool,
+/// Whether a member is responding, and what has been logged about it.
+struct Reachability {
+    is_responding: bool,
     since: Instant,
-    /// The last line about its absence.
-    told: Option<Instant>,
+    /// When the member's absence was last logged.
+    logged_at: Option<Instant>,
     slow_probes: u32,
     warned_of_distance: Option<Instant>,
 }
 
-impl Attendance {
+impl Reachability {
     fn new(now: Instant) -> Self {
         Self {
-            is_there: false,
+            is_responding: false,
             since: now,
-            told: None,
+            logged_at: None,
             slow_probes: 0,
             warned_of_distance: None,
         }
     }
 
-    /// Counts a probe, and returns whether a warning about the distance is due.
+    /// Counts a probe, and returns whether a warning about high latency is due.
     fn note_speed(&mut self, is_slow: bool, now: Instant) -> bool {
         self.slow_probes = if is_slow {
             self.slow_probes.saturating_add(1)
@@ -166,33 +167,35 @@ impl Attendance {
         let is_due = self.slow_probes >= SLOW_PROBES
             && self
                 .warned_of_distance
-                .is_none_or(|at| now - at >= REMINDER);
+                .is_none_or(|at| now - at >= REMINDER_INTERVAL);
         if is_due {
             self.warned_of_distance = Some(now);
         }
         is_due
     }
 
-    fn note(&mut self, answered: bool, now: Instant) -> Option<News> {
+    fn note(&mut self, answered: bool, now: Instant) -> Option<Transition> {
         let lasted = now - self.since;
-        match (self.is_there, answered) {
+        match (self.is_responding, answered) {
             (true, true) => None,
             (true, false) => {
-                (self.is_there, self.since, self.told) = (false, now, Some(now));
-                Some(News::Gone)
+                (self.is_responding, self.since, self.logged_at) = (false, now, Some(now));
+                Some(Transition::Gone)
             }
             (false, true) => {
-                (self.is_there, self.since) = (true, now);
-                self.told.take().map(|_| News::Back(lasted))
+                (self.is_responding, self.since) = (true, now);
+                self.logged_at.take().map(|_| Transition::Back(lasted))
             }
             (false, false) => {
-                let news = match self.told {
-                    Some(told) if now - told >= REMINDER => News::StillGone(lasted),
-                    None if lasted >= START_PATIENCE => News::Gone,
+                let transition = match self.logged_at {
+                    Some(logged_at) if now - logged_at >= REMINDER_INTERVAL => {
+                        Transition::StillGone(lasted)
+                    }
+                    None if lasted >= STARTUP_GRACE => Transition::Gone,
                     Some(_) | None => return None,
                 };
-                self.told = Some(now);
-                Some(news)
+                self.logged_at = Some(now);
+                Some(transition)
             }
         }
     }
@@ -203,39 +206,43 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_absence_is_told_once_and_called_to_mind() {
+    fn unreachable_member_is_logged_once_and_then_at_intervals() {
         let begun = Instant::now();
-        let mut member = Attendance::new(begun);
-        let mut news = Vec::new();
+        let mut member = Reachability::new(begun);
+        let mut transitions = Vec::new();
         for second in 0..5000 {
             let answered = !(100..1500).contains(&second) && second > 3;
             let now = begun + Duration::from_secs(second);
-            news.extend(member.note(answered, now).map(|news| (second, news)));
+            transitions.extend(
+                member
+                    .note(answered, now)
+                    .map(|transition| (second, transition)),
+            );
         }
         let seconds = Duration::from_secs;
         let expected = [
-            (100, News::Gone),
-            (700, News::StillGone(seconds(600))),
-            (1300, News::StillGone(seconds(1200))),
-            (1500, News::Back(seconds(1400))),
+            (100, Transition::Gone),
+            (700, Transition::StillGone(seconds(600))),
+            (1300, Transition::StillGone(seconds(1200))),
+            (1500, Transition::Back(seconds(1400))),
         ];
-        assert_eq!(news, expected);
+        assert_eq!(transitions, expected);
     }
 
     #[test]
-    fn a_member_that_never_comes_is_missed_after_a_while() {
+    fn member_that_never_responds_is_reported_after_a_grace_period() {
         let begun = Instant::now();
-        let mut member = Attendance::new(begun);
+        let mut member = Reachability::new(begun);
         let mut absent_at = |second| member.note(false, begun + Duration::from_secs(second));
         assert_eq!(absent_at(9), None);
-        assert_eq!(absent_at(10), Some(News::Gone));
+        assert_eq!(absent_at(10), Some(Transition::Gone));
         assert_eq!(absent_at(11), None);
     }
 
     #[test]
-    fn only_lasting_slowness_gets_a_warning() {
+    fn only_consistently_slow_probes_cause_a_latency_warning() {
         let start = Instant::now();
-        let mut member = Attendance::new(start);
+        let mut member = Reachability::new(start);
         let warnings = (0..1000).filter(|&second| {
             let is_slow = second > 100 || second % 5 != 0;
             member.note_speed(is_slow, start + Duration::from_secs(second))

@@ -1,43 +1,44 @@
-//! The peer port: answers the calls of other members.
+//! The peer port, which handles calls from other members.
 //!
-//! The caller's identity is checked before the body of a call is decoded ([`super::identity`]).
-//! Then every value is checked for what openraft takes for granted: members speak for themselves
-//! only, entries are consecutive, formats are known. openraft's answers are returned as values,
-//! never as transport errors.
+//! The caller's identity is checked before the request body is decoded ([`super::identity`]). Then every value is
+//! checked against openraft's assumptions: a member sends only its own vote, entries are consecutive, and formats are
+//! known. openraft's responses are returned as values, never as transport errors.
 
 use super::forward::{self, ForwardCall};
 use super::hashes;
-use super::identity::{Caller, Pins, Source};
-use super::inspect::Figures;
+use super::identity::{CallingPeer, Pins, Source};
+use super::inspect::InspectSource;
 use super::links::PEER_MESSAGE_BYTES_MAX;
 use super::locator::Locator;
 use super::members::{self, MembershipHandler};
 use super::meters::PeerMeters;
-use crate::env::{ConnectionTraffic, Stream, Worker};
-use crate::mvcc::feature_level;
-use crate::proto::peer;
-use crate::proto::peer::hello_response::Disk;
-use crate::proto::peer::peer_server::{Peer, PeerServer};
-use crate::raft::Member;
-use crate::raft::consensus::facade::Consensus;
-use crate::raft::consensus::read_index::ReadFailure;
-use crate::raft::fatal::FatalError;
-use crate::raft::peer::append::server;
-use crate::raft::snapshot::receive::{Refused, SnapshotReceiver, check_position, higher_vote};
-use crate::raft::type_config::{TypeConfig, Vote, position_of};
-use crate::raft::wire::{self, WireError};
-use crate::types::{ClusterId, NodeId};
+use super::pulse;
+use crate::Member;
+use crate::consensus::facade::Consensus;
+use crate::consensus::read_index::ReadFailure;
+use crate::fatal::FatalError;
+use crate::peer::append::heartbeat::{self, Purpose};
+use crate::peer::append::server;
+use crate::snapshot::receive::{Refused, SnapshotReceiver, check_position, higher_vote};
+use crate::type_config::{TypeConfig, Vote, position_of};
+use crate::wire::{self, WireError};
 use futures_util::stream::BoxStream;
 use hyper::body::Incoming;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use quorate_base::env::{ConnectionTraffic, Stream, Worker};
+use quorate_base::types::{ClusterId, NodeId};
+use quorate_proto::peer;
+use quorate_proto::peer::hello_response::Disk;
+use quorate_proto::peer::peer_server::{Peer, PeerServer};
+use quorate_store::mvcc::feature_level;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
-/// A question about leases from another member. The API's runtime answers it, where the leases'
-/// clock is.
+/// A lease request from another member. It is handled on the API's runtime, which keeps the lease timers.
 pub struct LeaseCall {
     pub request: peer::LeaseRequest,
     pub answer: oneshot::Sender<peer::LeaseResponse>,
@@ -45,7 +46,7 @@ pub struct LeaseCall {
 
 /// Marks a client's call that another member relays, and holds the client's address.
 pub const RELAYED_FOR: &str = "quorate-relayed-for-bin";
-/// Relayed calls that wait for the API's runtime to pick them up.
+/// The number of relayed calls that can wait for the API's runtime.
 const RELAYED_QUEUE_MAX: usize = 1024;
 
 pub struct RelayedCall {
@@ -53,8 +54,8 @@ pub struct RelayedCall {
     pub answer: oneshot::Sender<http::Response<Body>>,
 }
 
-/// The gRPC service of the peer port. It opens before consensus runs, because a starting member
-/// must answer `Hello` before it may vote. Cheap to clone.
+/// The gRPC service of the peer port. It opens before consensus runs, because a starting member must respond to `Hello`
+/// before it is allowed to vote. Cheap to clone.
 #[derive(Clone)]
 pub struct PeerService {
     shared: Arc<Shared>,
@@ -69,13 +70,13 @@ struct Shared {
     receiver: SnapshotReceiver,
     meters: PeerMeters,
     forwards: Semaphore,
-    /// To the task that proposes batches.
+    /// The queue to the task that proposes batches.
     forward_calls: OnceLock<mpsc::Sender<ForwardCall>>,
     inspector: Worker,
-    /// To the task that keeps the leases.
+    /// The queue to the task that manages leases.
     lease_calls: OnceLock<mpsc::Sender<LeaseCall>>,
     relayed_calls: OnceLock<mpsc::Sender<RelayedCall>>,
-    figures: OnceLock<Arc<dyn Figures>>,
+    inspect_source: OnceLock<Arc<dyn InspectSource>>,
     /// Reports reasons to stop the process.
     fatal: mpsc::Sender<FatalError>,
 }
@@ -102,38 +103,39 @@ impl PeerService {
             forward_calls: OnceLock::new(),
             inspector,
             lease_calls: OnceLock::new(),
-            figures: OnceLock::new(),
+            inspect_source: OnceLock::new(),
             relayed_calls: OnceLock::new(),
             fatal,
         });
         Self { shared }
     }
 
-    /// Opens the calls that need consensus.
+    /// Enables the calls that need consensus.
     pub fn set_consensus(&self, consensus: Consensus, membership: Arc<dyn MembershipHandler>) {
-        // Called once; a second call would change nothing. So are the setters below.
+        // This and the setters below are called once. A second call would have no effect.
         self.shared.membership_handler.set(membership).ok();
         self.shared.consensus.set(consensus).ok();
     }
 
-    /// Opens the call that forwards commands. When the queue is full it refuses at once.
+    /// Enables forwarded batches. They are rejected immediately if the queue is full.
     pub fn set_forward_calls(&self, queue: mpsc::Sender<ForwardCall>) {
         self.shared.forward_calls.set(queue).ok();
     }
 
-    /// Opens the call about leases. When the queue is full it refuses at once.
+    /// Enables lease calls. They are rejected immediately if the queue is full.
     pub fn set_lease_calls(&self, queue: mpsc::Sender<LeaseCall>) {
         self.shared.lease_calls.set(queue).ok();
     }
 
-    /// Opens the port for relayed calls.
+    /// Enables relayed calls.
     pub fn relayed_calls(&self) -> mpsc::Receiver<RelayedCall> {
         let (queue, calls) = mpsc::channel(RELAYED_QUEUE_MAX);
         self.shared.relayed_calls.set(queue).ok();
         calls
     }
 
-    /// Answers a call that has [`RELAYED_FOR`]. One that is not taken gets the same answer as from a release without relaying.
+    /// Handles a call that has the [`RELAYED_FOR`] header. If the call is rejected, the response is the same as from a
+    /// release that doesn't support relaying.
     pub async fn answer_relayed(self, request: http::Request<Incoming>) -> http::Response<Body> {
         let (answer, answered) = oneshot::channel();
         let taken = async {
@@ -154,17 +156,17 @@ impl PeerService {
             .unwrap_or_else(|_| Status::unavailable("etcdserver: server stopped").into_http())
     }
 
-    /// Who adds to what this member says of itself.
-    pub fn set_figures(&self, figures: Arc<dyn Figures>) {
-        self.shared.figures.set(figures).ok();
+    /// Sets the source of additional statistics for `Inspect`.
+    pub fn set_inspect_source(&self, inspect_source: Arc<dyn InspectSource>) {
+        self.shared.inspect_source.set(inspect_source).ok();
     }
 
-    /// Hands over a peer's connection that carries the files of the offer with this ticket.
+    /// Passes on a peer's connection that carries the files for the snapshot offer with this ticket.
     pub fn receive_files(&self, ticket: u64, stream: Stream) {
         self.shared.receiver.connected(ticket, stream);
     }
 
-    /// The cluster's id and members as this member knows them, once consensus runs.
+    /// The cluster's ID and members as this member knows them, or `None` until consensus runs.
     pub fn cluster(&self) -> Option<(ClusterId, Vec<Member>)> {
         let members = self.shared.consensus.get()?.members();
         Some((self.shared.pins.me().cluster, members))
@@ -176,18 +178,17 @@ impl PeerService {
             .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX)
     }
 
-    async fn check(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
+    async fn check(&self, metadata: &MetadataMap) -> Result<CallingPeer, Status> {
         let caller = self.shared.pins.check(metadata).await?;
         let source = Source::of(metadata);
         self.shared.locator.admit(caller.node, source).await?;
         Ok(caller)
     }
 
-    async fn caller<T>(&self, request: &Request<T>) -> Result<Caller, Status> {
+    async fn caller<T>(&self, request: &Request<T>) -> Result<CallingPeer, Status> {
         let caller = self.check(request.metadata()).await?;
-        // From now on the bytes of this connection count for the caller.
-        let traffic = request.extensions().get::<Option<Arc<ConnectionTraffic>>>();
-        if let Some(Some(traffic)) = traffic {
+        // Attribute this connection's traffic to the caller from now on.
+        if let Some(traffic) = connection_of(request) {
             traffic.belongs_to(|| self.shared.meters.of(caller.node).traffic.clone());
         }
         Ok(caller)
@@ -211,12 +212,12 @@ impl PeerService {
     /// member has lost entries that it had acknowledged.
     fn read_append(
         &self,
-        caller: Caller,
+        caller: CallingPeer,
         request: peer::AppendRequest,
     ) -> Result<AppendEntriesRequest<TypeConfig>, Status> {
         let acknowledged = request.acknowledged;
         let request = wire::append_from_proto(request).map_err(|error| self.refuse(&error))?;
-        speaks_for_itself(caller, request.vote.leader_id.voted_for)?;
+        check_sender(caller, request.vote.leader_id.voted_for)?;
         if !request.vote.committed {
             return Err(Status::invalid_argument(
                 "received entries from a member that is not an elected leader",
@@ -250,10 +251,10 @@ impl PeerService {
         reason.into_status(&self.shared.fatal)
     }
 
-    /// The vote of a snapshot's sender, which must have been elected.
-    fn sender_of(&self, caller: Caller, vote: Option<peer::Vote>) -> Result<Vote, Status> {
+    /// Decodes the vote of a snapshot's sender, which must be an elected leader.
+    fn sender_of(&self, caller: CallingPeer, vote: Option<peer::Vote>) -> Result<Vote, Status> {
         let vote = wire::vote_from_proto(vote).map_err(|error| self.refuse(&error))?;
-        speaks_for_itself(caller, vote.leader_id.voted_for)?;
+        check_sender(caller, vote.leader_id.voted_for)?;
         if !vote.committed {
             return Err(Status::invalid_argument(
                 "received a snapshot from a member that is not an elected leader",
@@ -263,7 +264,12 @@ impl PeerService {
     }
 }
 
-fn speaks_for_itself(caller: Caller, node: NodeId) -> Result<(), Status> {
+fn connection_of<T>(request: &Request<T>) -> Option<&Arc<ConnectionTraffic>> {
+    let traffic = request.extensions().get::<Option<Arc<ConnectionTraffic>>>();
+    traffic?.as_ref()
+}
+
+fn check_sender(caller: CallingPeer, node: NodeId) -> Result<(), Status> {
     if caller.node == node {
         return Ok(());
     }
@@ -272,13 +278,14 @@ fn speaks_for_itself(caller: Caller, node: NodeId) -> Result<(), Status> {
     ))
 }
 
-pub(in crate::raft) fn stopped(error: impl std::fmt::Display) -> Status {
+pub(crate) fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("consensus has stopped: {error}"))
 }
 
 #[tonic::async_trait]
 impl Peer for PeerService {
     type AppendStream = BoxStream<'static, Result<peer::AppendResponse, Status>>;
+    type PulseStream = BoxStream<'static, Result<peer::PulseResponse, Status>>;
 
     async fn append(
         &self,
@@ -286,11 +293,17 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::AppendStream>, Status> {
         let caller = self.caller(&request).await?;
         let consensus = self.consensus()?;
+        if let Some(connection) = connection_of(&request) {
+            let election = consensus.election();
+            election.note_stream(caller.node, connection.clone());
+        }
+        let may_merge = request.metadata().contains_key(server::MERGE_ANSWERS);
         let service = self.clone();
         let read = move |request| service.read_append(caller, request);
         Ok(Response::new(server::append_stream(
             consensus,
             request.into_inner(),
+            may_merge,
             read,
         )))
     }
@@ -302,14 +315,34 @@ impl Peer for PeerService {
         let caller = self.caller(&request).await?;
         let consensus = self.consensus()?;
         let request = request.into_inner();
-        let only_asks = request.only_asks;
-        let request = self.read_append(caller, request)?;
-        let answer = if only_asks {
-            server::confirm_leader(consensus, request).await?
-        } else {
-            server::append(consensus, request).await?
+        let report = request.report;
+        let purpose = match report {
+            Some(report) if report.lacks_quorum => Purpose::Search,
+            _ if request.only_asks => Purpose::Read,
+            _ => Purpose::Heartbeat,
         };
-        Ok(Response::new(wire::answer_to_proto(&answer)))
+        let request = self.read_append(caller, request)?;
+        if let Some(report) = report {
+            consensus.election().note_leader_applied(report.applied);
+            if let Some(millis) = report.round_trip_ms {
+                let meter = self.shared.meters.of(caller.node);
+                meter.record_round_trip(Duration::from_millis(millis.into()));
+            }
+        }
+        let answer = heartbeat::answer(consensus, request, purpose).await?;
+        Ok(Response::new(peer::AppendResponse {
+            report: report.map(|_| consensus.report()),
+            ..wire::answer_to_proto(&answer)
+        }))
+    }
+
+    async fn pulse(
+        &self,
+        request: Request<peer::PulseRequest>,
+    ) -> Result<Response<Self::PulseStream>, Status> {
+        self.caller(&request).await?;
+        let connection = connection_of(&request).cloned().unwrap_or_default();
+        Ok(Response::new(pulse::pulses(connection)))
     }
 
     async fn vote(
@@ -320,7 +353,7 @@ impl Peer for PeerService {
         let consensus = self.consensus()?;
         let request = request.into_inner();
         let vote = wire::vote_from_proto(request.vote).map_err(|error| self.refuse(&error))?;
-        speaks_for_itself(caller, vote.leader_id.voted_for)?;
+        check_sender(caller, vote.leader_id.voted_for)?;
         if vote.committed {
             return Err(Status::invalid_argument(
                 "a vote request cannot carry a committed vote",
@@ -329,11 +362,11 @@ impl Peer for PeerService {
         let mut ask = VoteRequest::new(vote, request.last_log.map(wire::log_id_from_proto));
         ask.leadership_transfer = request.leadership_transfer;
         let answer = if request.pre_vote {
-            consensus.raft().pre_vote(ask).await
+            let answer = consensus.pre_vote(&ask);
+            answer.ok_or_else(|| Status::unavailable("this member is saving a vote"))?
         } else {
-            consensus.raft().vote(ask).await
+            consensus.vote(ask).await.map_err(stopped)?
         };
-        let answer = answer.map_err(stopped)?;
         Ok(Response::new(peer::VoteResponse {
             vote: Some(wire::vote_to_proto(&answer.vote)),
             granted: answer.vote_granted,
@@ -349,8 +382,9 @@ impl Peer for PeerService {
         let request = request.into_inner();
         let from =
             wire::vote_from_proto(request.from_leader).map_err(|error| self.refuse(&error))?;
-        speaks_for_itself(caller, from.leader_id.voted_for)?;
+        check_sender(caller, from.leader_id.voted_for)?;
         let last = request.last_log.map(wire::log_id_from_proto);
+        self.consensus()?.election().release(&from);
         let request = TransferLeaderRequest::new(from, request.to, last);
         let answer = self
             .consensus()?
@@ -410,7 +444,7 @@ impl Peer for PeerService {
         let snapshot = received.map_err(|reason| self.refuse_snapshot(reason))?;
         let last = snapshot.meta.last_log_id.as_ref().map(position_of);
         check_position(last, &vote, consensus.status().committed)?;
-        consensus.heard_leader();
+        consensus.election().renew(&vote);
         let answer = consensus
             .raft()
             .install_full_snapshot(vote, snapshot)
@@ -446,7 +480,7 @@ impl Peer for PeerService {
         self.caller(&request).await?;
         let consensus = self.consensus()?;
         let calls = self.shared.forward_calls.get();
-        // The batch was certainly not accepted, so the caller tries again.
+        // The batch was definitely not accepted, so the caller retries.
         let calls = calls.ok_or_else(|| Status::failed_precondition("this member is starting"))?;
         let _counted = self.shared.meters.forwarded.raised();
         let (permits, batch) = (&self.shared.forwards, request.into_inner());
@@ -466,7 +500,7 @@ impl Peer for PeerService {
         let call = LeaseCall { request, answer };
         let queued = queue.try_send(call);
         queued.map_err(|_| Status::resource_exhausted("too many lease requests"))?;
-        // The caller has a deadline of its own.
+        // The caller has its own deadline.
         let response = answered.await.map_err(stopped)?;
         Ok(Response::new(response))
     }
@@ -482,17 +516,18 @@ impl Peer for PeerService {
         {
             consensus.membership_doubts().notify_one();
         }
-        let room = consensus.map(Consensus::room);
+        let disk_space = consensus.map(Consensus::disk_space);
         let last_log = consensus.and_then(|consensus| consensus.log().state().last);
         Ok(Response::new(peer::HelloResponse {
             known_incarnation: caller.known.unwrap_or(0),
             incarnation: self.shared.pins.me().incarnation,
             origin: self.shared.pins.origin(),
             level: feature_level::KNOWN,
-            disk: room.map_or(Disk::HasRoom, Disk::from).into(),
+            disk: disk_space.map_or(Disk::HasRoom, Disk::from).into(),
             last_log: last_log.map(wire::position_to_proto),
             process: self.shared.pins.process(),
             moved: self.shared.locator.moved(),
+            report: consensus.map(Consensus::report),
         }))
     }
 
@@ -554,6 +589,20 @@ impl Peer for PeerService {
         Ok(Response::new(answer))
     }
 
+    async fn bundle_part(
+        &self,
+        request: Request<peer::BundlePartRequest>,
+    ) -> Result<Response<peer::BundlePartResponse>, Status> {
+        self.caller(&request).await?;
+        let json = self
+            .shared
+            .inspect_source
+            .get()
+            .and_then(|it| it.bundle_part());
+        let json = json.ok_or_else(|| Status::unavailable("this member is starting"))?;
+        Ok(Response::new(peer::BundlePartResponse { json }))
+    }
+
     async fn inspect(
         &self,
         request: Request<peer::InspectRequest>,
@@ -571,9 +620,9 @@ impl Peer for PeerService {
         let Some(consensus) = self.shared.consensus.get() else {
             return Ok(Response::new(answer));
         };
-        consensus.tell(&mut answer);
-        if let Some(figures) = self.shared.figures.get() {
-            figures.tell(&mut answer);
+        consensus.fill_inspection(&mut answer);
+        if let Some(inspect_source) = self.shared.inspect_source.get() {
+            inspect_source.fill_inspection(&mut answer);
         }
         if request.into_inner().with_hash {
             let store = consensus.store().load_full();

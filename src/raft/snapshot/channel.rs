@@ -1,19 +1,19 @@
 //! The connection that carries a snapshot's files: their bytes and nothing else.
 //!
-//! Sender and receiver agree on the files in calls before: the sender offers them, the receiver
-//! answers with a ticket and how much of each file it already has. So the connection needs no
-//! frames, which HTTP/2 would copy twice more on each side, and shares no bandwidth with
-//! heartbeats. etcd sends its snapshots over a connection of their own too.
+//! The sender and receiver agree on the files beforehand, in gRPC calls: the sender offers them, and the receiver
+//! responds with a ticket and how much of each file it already has. So this connection needs no framing, which in
+//! HTTP/2 would cost two more copies on each side, and heartbeats don't have to share a connection with the files. etcd
+//! also sends its snapshots over a separate connection.
 
 use super::dir::SnapshotFile;
-use crate::env::Stream;
-use crate::raft::peer::links::Dialler;
+use crate::peer::dialler::Dialler;
+use quorate_base::env::Stream;
 use std::ops::Range;
 use std::{io, iter};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 
-/// Its first bytes. A connection for calls begins with HTTP/2's `PRI * HT`.
+/// The first bytes on a snapshot file connection. A gRPC connection begins with HTTP/2's `PRI * HT` instead.
 const GREETING: [u8; 8] = *b"\0FILES 1";
 
 /// A new connection from a peer.
@@ -27,9 +27,6 @@ pub enum PeerConnection {
 
 impl PeerConnection {
     /// Finds out from the first bytes what a connection is for.
-    ///
-    /// # Errors
-    /// The peer closed the connection before it sent them.
     pub async fn identify(mut stream: Stream) -> io::Result<Self> {
         let mut first = GREETING;
         stream.read_exact(&mut first).await?;
@@ -44,7 +41,7 @@ impl PeerConnection {
     }
 }
 
-/// Connects to the receiver that gave the ticket.
+/// Connects to the receiver that issued the ticket.
 pub(super) async fn open(peer: &Dialler, ticket: u64) -> io::Result<Stream> {
     let mut stream = peer.dial().await?;
     let greeting = [GREETING, ticket.to_le_bytes()].concat();
@@ -61,13 +58,13 @@ pub(super) struct ExpectedConnection {
 /// A part of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Piece {
-    /// Its number in the offer.
+    /// The file's index in the snapshot offer.
     pub(super) file: usize,
     pub(super) range: Range<u64>,
 }
 
-/// All that is sent: of each file, in the order of the offer, everything after the first `held`
-/// bytes. Pieces end at multiples of `bytes_max`, which sender and receiver choose for themselves.
+/// Splits the data to send into pieces. For each file, in the order of the offer, that is everything after its first
+/// `held` bytes. Pieces end at multiples of `bytes_max`, which the sender and receiver choose independently.
 pub(super) fn pieces(
     files: &[SnapshotFile],
     held: &[u64],

@@ -1,11 +1,11 @@
-//! One snapshot on disk. All its readers share it, and the last one removes it once it is retired.
+//! One snapshot on disk, shared by all its readers. Once it is retired, the last reader removes it.
 
 use super::gradual_delete::delete;
 use super::transfers::SnapshotTransfers;
-use crate::env::disk::read_file;
-use crate::env::{Disk, DiskFile, Worker};
-use crate::storage::table_sums;
 use crc_fast::{CrcAlgorithm, Digest};
+use quorate_base::env::disk::read_file;
+use quorate_base::env::{Disk, DiskFile, Worker};
+use quorate_store::storage::table_sums;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -27,7 +27,7 @@ pub struct SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// The files of a checkpoint.
+    /// Lists the files of a checkpoint.
     pub(super) fn list(disk: &dyn Disk, data: &Path) -> io::Result<Vec<Self>> {
         let mut files = Vec::new();
         for name in disk.list(data)? {
@@ -58,7 +58,7 @@ impl Drop for Inner {
         if !self.remove_on_drop.load(Ordering::Relaxed) {
             return;
         }
-        // On the worker, for the last user may be Raft's thread.
+        // Delete on the worker, because the last reference may be dropped on Raft's thread.
         let (resources, dir) = (self.resources.clone(), std::mem::take(&mut self.dir));
         let files = std::mem::take(&mut self.files);
         self.resources.worker.post(move || {
@@ -113,7 +113,7 @@ impl SnapshotDir {
         self.inner.dir.join(DATA)
     }
 
-    /// The thread that reads its files, for they may be on a slow disk.
+    /// The worker that reads the snapshot's files, because the disk may be slow.
     pub fn worker(&self) -> &Worker {
         &self.inner.resources.worker
     }
@@ -127,23 +127,20 @@ impl SnapshotDir {
         self.inner.resources.disk.open(&self.data_dir().join(name))
     }
 
-    /// Opens the file with this number.
+    /// Opens the file at this index in the snapshot's file list.
     pub(super) fn open_listed(&self, number: usize) -> io::Result<Box<dyn DiskFile>> {
         let listed = self.files().get(number).ok_or(io::ErrorKind::NotFound)?;
         self.open_file(&listed.name)
     }
 
-    /// Has the directory removed when its last user drops it.
+    /// Marks the directory for removal when the last reference is dropped.
     pub fn retire(&self) {
         self.inner.remove_on_drop.store(true, Ordering::Relaxed);
     }
 
-    /// CRC-32C of each file, in order. Those of tables are as RocksDB computed them when it wrote
-    /// the tables, so a receiver notices what the disk changed since. Blocking; reads next to
-    /// nothing.
-    ///
-    /// # Errors
-    /// A file cannot be read, or RocksDB's manifest has no checksums.
+    /// CRC-32C of each file, in order. For SST files, these are the checksums that RocksDB computed
+    /// when it wrote them, so a receiver also detects later corruption on this member's disk.
+    /// Blocks, but reads very little.
     pub fn checksums(&self) -> io::Result<&[u32]> {
         if let Some(known) = self.inner.checksums.get() {
             return Ok(known);
@@ -171,9 +168,9 @@ impl SnapshotDir {
         checksum(self.open_file(&file.name)?.as_ref(), file.bytes)
     }
 
-    /// Reads all files, after a receiver got other bytes than were written. The files are links to
-    /// the member's own, so damage found here ([`SnapshotTransfers::damage`]) is damage of its
-    /// state. Blocking.
+    /// Verifies all files after a receiver reported a checksum mismatch. They are hard links to the
+    /// member's own files, so corruption found here ([`SnapshotTransfers::damage`]) is corruption
+    /// of its state. Blocks.
     pub fn look_for_damage(&self) -> io::Result<()> {
         for (file, written) in self.inner.files.iter().zip(self.checksums()?) {
             if self.checksum(file)? != *written {
@@ -186,7 +183,7 @@ impl SnapshotDir {
     }
 }
 
-/// A CRC-32C to be fed.
+/// Starts an incremental CRC-32C.
 pub(super) fn digest() -> Digest {
     Digest::new(CrcAlgorithm::Crc32Iscsi)
 }

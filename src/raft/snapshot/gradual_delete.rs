@@ -1,14 +1,14 @@
 //! Deletes a large snapshot gradually, a file at a time.
 //!
-//! Some file systems tell the disk about every freed block (ext4 with `discard`), which may keep a
-//! cloud disk busy for 0.6 s a GB. Writes to the log wait behind that: deleting a snapshot of 2 GB
-//! at once held up every member on the disk for a second. So files are deleted at a limited rate,
-//! and after the transfers that are under way. Each directory has a rate of its own, so several are
-//! deleted faster.
+//! Some file systems report every freed block to the disk (ext4 with `discard`), which can keep a
+//! cloud disk busy for 0.6 s per GB. Log writes wait behind that: deleting a 2 GB snapshot at once
+//! stalled every member on the disk for a second. So files are deleted at a limited rate, and only
+//! after running transfers have finished. The limit is per directory, so a backlog of several
+//! directories is deleted faster.
 
 use super::dir::{DATA, Resources, SnapshotFile};
-use crate::env::Disk;
-use crate::env::disk::free_bytes_min;
+use quorate_base::env::Disk;
+use quorate_base::env::disk::free_bytes_min;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,19 +16,17 @@ use tokio::time::{Instant, sleep};
 
 /// Directories up to this size are deleted at once.
 const AT_ONCE_BYTES: u64 = 64 << 20;
-/// Bytes freed per second and directory. Most files of a snapshot free nothing, for the state links
-/// them too.
+/// Bytes freed per second, per directory. Deleting most of a snapshot's files frees nothing,
+/// because the state has hard links to them too.
 const FREED_PER_SECOND: u32 = 128 << 20;
-/// Longest wait for the end of transfers: a follower may refuse one snapshot after another.
+/// Maximum time to wait for transfers to finish, because a follower may reject one snapshot after
+/// another.
 const TRANSFER_WAIT_MAX: Duration = Duration::from_secs(60);
-/// How often it checks whether a transfer is still under way.
+/// How often to check whether a transfer is still running.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Deletes the directory of a snapshot: a small one now, a large one in the background. Blocking,
-/// on the snapshots' worker.
-///
-/// # Errors
-/// All or a part of it stays on disk until the next start.
+/// Deletes a snapshot's directory: a small one immediately, a large one in the background. Blocks,
+/// and runs on the snapshot worker. After an error, the remaining files stay until the next start.
 pub(super) fn delete(
     resources: &Resources,
     dir: &Path,
@@ -44,7 +42,7 @@ pub(super) fn delete(
     let deletion = Deletion {
         dir: set_aside(resources.disk.as_ref(), dir)?,
         resources: resources.clone(),
-        room: bytes.saturating_add(4 * reserve),
+        free_bytes_needed: bytes.saturating_add(4 * reserve),
     };
     resources.runtime.spawn(async move {
         if let Err(error) = deletion.run(files).await {
@@ -55,7 +53,7 @@ pub(super) fn delete(
     Ok(())
 }
 
-/// Renames the directory, so that a start after a crash does not take the rest for a snapshot.
+/// Renames the directory, so that a partly deleted one isn't mistaken for a snapshot after a crash.
 fn set_aside(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
     let name = dir.file_name().ok_or(io::ErrorKind::InvalidInput)?;
     let name = name.to_string_lossy();
@@ -70,9 +68,9 @@ fn set_aside(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
 struct Deletion {
     resources: Resources,
     dir: PathBuf,
-    /// With fewer bytes free it does not pause: the next snapshot may need as much as this one
-    /// took.
-    room: u64,
+    /// If the disk has less free space than this, deletion doesn't pause, because the next snapshot may need as much
+    /// space as the one being deleted.
+    free_bytes_needed: u64,
 }
 
 impl Deletion {
@@ -81,13 +79,13 @@ impl Deletion {
         for file in files {
             while self.resources.transfers.needed_after().is_some()
                 && begun.elapsed() < TRANSFER_WAIT_MAX
-                && self.has_room().await?
+                && self.has_disk_space().await?
             {
                 sleep(CHECK_INTERVAL).await;
             }
             let path = self.dir.join(DATA).join(&file.name);
             let freed = self.on_disk(move |disk| remove_file(disk, &path)).await?;
-            if freed > 0 && self.has_room().await? {
+            if freed > 0 && self.has_disk_space().await? {
                 sleep(Duration::from_secs(freed) / FREED_PER_SECOND).await;
             }
         }
@@ -95,10 +93,10 @@ impl Deletion {
         self.on_disk(move |disk| disk.remove_dir_all(&dir)).await
     }
 
-    async fn has_room(&self) -> io::Result<bool> {
+    async fn has_disk_space(&self) -> io::Result<bool> {
         let dir = self.dir.clone();
         let free = self.on_disk(move |disk| disk.free_bytes(&dir)).await?;
-        Ok(free >= self.room)
+        Ok(free >= self.free_bytes_needed)
     }
 
     async fn on_disk<T: Send + 'static>(
@@ -127,14 +125,14 @@ fn remove_file(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
 mod tests {
     use super::super::transfers::SnapshotTransfers;
     use super::*;
-    use crate::env::Worker;
-    use crate::env::disk_memory::MemoryDisk;
+    use quorate_base::env::Worker;
+    use quorate_base::env::disk_memory::MemoryDisk;
     use std::sync::Arc;
     use tokio::runtime::Handle;
 
     const FILES: [&str; 3] = ["1.sst", "2.sst", "MANIFEST-1"];
 
-    /// A disk with a snapshot, each of whose files is listed with this size.
+    /// A disk with a snapshot whose files are each listed with a size of `bytes`.
     fn with_snapshot(bytes: u64) -> (MemoryDisk, Resources, Vec<SnapshotFile>) {
         let disk = MemoryDisk::default();
         disk.create_dir_all(Path::new("old/data")).unwrap();
@@ -160,7 +158,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_an_install_left_is_deleted_at_once() {
+    async fn leftovers_of_an_install_are_deleted_at_once() {
         let (disk, resources, files) = with_snapshot(AT_ONCE_BYTES);
         let (data, state) = (Path::new("old/data"), Path::new("state-000002"));
         disk.rename(data, state).unwrap();
@@ -170,14 +168,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_large_snapshot_waits_for_the_end_of_a_transfer() {
+    async fn deletion_of_a_large_snapshot_waits_for_running_transfers() {
         let (disk, resources, files) = with_snapshot(AT_ONCE_BYTES);
         let sending = resources.transfers.begin(1);
-        // An interrupted deletion.
+        // Simulate an interrupted deletion.
         disk.remove_file(Path::new("old/data/1.sst")).unwrap();
         delete(&resources, Path::new("old"), files).unwrap();
         sleep(TRANSFER_WAIT_MAX / 2).await;
-        assert!(!disk.exists(Path::new("old")).unwrap(), "no start finds it");
+        assert!(
+            !disk.exists(Path::new("old")).unwrap(),
+            "a restart must not find the snapshot"
+        );
         assert_eq!(disk.list(Path::new("tmp-old/data")).unwrap(), FILES[1..]);
         drop(sending);
         sleep(TRANSFER_WAIT_MAX / 3).await;
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_does_not_wait_for_a_transfer_for_ever() {
+    async fn deletion_does_not_wait_forever_for_a_transfer() {
         let (disk, resources, files) = with_snapshot(AT_ONCE_BYTES);
         let _sending = resources.transfers.begin(1);
         delete(&resources, Path::new("old"), files).unwrap();
@@ -194,10 +195,10 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn it_does_not_wait_when_the_disk_is_nearly_full() {
+    async fn deletion_does_not_wait_when_the_disk_is_nearly_full() {
         let (disk, resources, files) = with_snapshot(AT_ONCE_BYTES);
         let _sending = resources.transfers.begin(1);
-        disk.set_room(Some(disk.used() + 3 * AT_ONCE_BYTES));
+        disk.set_capacity(Some(disk.used() + 3 * AT_ONCE_BYTES));
         delete(&resources, Path::new("old"), files).unwrap();
         sleep(Duration::from_millis(1)).await;
         assert!(!disk.exists(Path::new("tmp-old")).unwrap());

@@ -1,15 +1,15 @@
-//! What a snapshot is a snapshot of: the last applied log position and the membership.
+//! A snapshot's metadata: the last applied log position and the membership.
 
-use crate::raft::type_config::{SnapshotMeta, log_id_of, position_of};
-use crate::raft::wire::{encode_membership, stored_membership};
-use crate::types::Position;
+use crate::type_config::{SnapshotMeta, log_id_of, position_of};
+use crate::wire::{encode_membership, stored_membership};
 use bytes::Bytes;
+use quorate_base::types::Position;
 use std::io;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Label {
     pub(super) last: Option<Position>,
-    /// The membership in force and its log position; `None` before the first membership entry.
+    /// The last applied membership and its log position. `None` before the first membership entry.
     pub(super) membership: Option<(Position, Bytes)>,
 }
 

@@ -1,16 +1,17 @@
-//! `manifest.json`, which makes a directory a snapshot: format version, label, list of files.
+//! `manifest.json`, which marks a directory as a snapshot. It holds the format version, the label
+//! and the list of files.
 
 use super::dir::SnapshotFile;
 use super::label::Label;
-use crate::env::Disk;
-use crate::env::disk::{read_file, write_file_durably};
-use crate::types::Position;
+use quorate_base::env::Disk;
+use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::types::Position;
 use serde::{Deserialize, Serialize};
 use std::io;
 use std::path::Path;
 
-/// Raised when the files of a snapshot change their meaning. Version 1 held a state of format 1
-/// (`storage::format`), which this build still reads.
+/// Incremented when the meaning of a snapshot's files changes. Version 1 held a state in format 1
+/// (`storage::format`), which this build can still read.
 pub(super) const SNAPSHOT_FORMAT_VERSION: u32 = 2;
 pub(super) const OLDEST_SNAPSHOT_FORMAT: u32 = 1;
 
@@ -54,10 +55,9 @@ impl Manifest {
         write_file_durably(disk, &dir.join(NAME), &bytes)
     }
 
-    /// `None` if the directory holds no manifest, or a damaged one: then the snapshot is worthless.
+    /// Returns `None` if the manifest is missing or corrupt, which makes the snapshot unusable.
     ///
-    /// # Errors
-    /// The disk's, or a newer build wrote it.
+    /// A manifest written by a newer build is an error.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(NAME);
         let Some(bytes) = read_file(disk, &path)? else {
@@ -74,9 +74,9 @@ impl Manifest {
     }
 }
 
-/// Refuses the snapshots of a newer build, and writes nothing. A damaged manifest is no reason to
-/// refuse: another snapshot can be made of the state.
-pub(in crate::raft) fn check_formats(disk: &dyn Disk, snapshots: &Path) -> io::Result<()> {
+/// Fails if a snapshot was written by a newer build. Modifies nothing. A corrupt manifest isn't an
+/// error, because the snapshot can be rebuilt from the state.
+pub(crate) fn check_formats(disk: &dyn Disk, snapshots: &Path) -> io::Result<()> {
     if !disk.exists(snapshots)? {
         return Ok(());
     }

@@ -1,25 +1,26 @@
-//! Snapshots: RocksDB checkpoints with a manifest, made, sent, received and deleted as directories.
+//! Snapshots: RocksDB checkpoints with a manifest. Each is built, sent, received and deleted as a
+//! directory.
 //!
 //! ```text
 //! snapshot/<id>/manifest.json     format, label (last log position, membership), files
 //! snapshot/<id>/data/...          the checkpoint: hard links to the store's files
 //! snapshot/recv-<id>/...          being received
-//! snapshot/inst-<id>-.../...      received and verified, waits to be installed
+//! snapshot/inst-<id>-.../...      received and verified, waiting to be installed
 //! snapshot/tmp-...                being built, or being deleted
 //! ```
 //!
-//! A directory named by its id is complete, because the last step of building it is the rename. The
-//! label is read from inside the checkpoint, so it cannot disagree with the data.
+//! A directory that is named after its snapshot ID is complete, because the rename is the last step
+//! of the build. The label is read from the checkpoint itself, so it always matches the data.
 //!
-//! Start with [`snapshots`], which builds them and knows the current one; [`dir`] is one of them on
-//! disk, with its [`label`] and [`manifest`].
+//! Start with [`snapshots`], which builds snapshots and tracks the current one. [`dir`] is one
+//! snapshot on disk, with its [`label`] and [`manifest`].
 //!
-//! * From leader to follower: [`refresh`] makes a new one if the last is old, [`send`] offers it,
-//!   [`receive`] answers what is here already, and the files come over a [`channel`] of their own
-//!   to the [`writer`]. [`transfers`] keeps the log entries that follow until the follower has
-//!   them.
-//! * A backup copies the state without making a snapshot ([`state_copy`]). [`rate_limit`] slows
-//!   both down.
+//! * From leader to follower: [`refresh`] rebuilds an outdated snapshot, [`send`] offers it, and
+//!   [`receive`] replies with the bytes that it already has. The files then travel over a separate
+//!   [`channel`] to the [`writer`]. [`transfers`] keeps the subsequent log entries until the
+//!   follower has them.
+//! * A backup copies the state without creating a snapshot ([`state_copy`]). [`rate_limit`]
+//!   throttles both backups and snapshots.
 //! * Large old snapshots are deleted gradually ([`gradual_delete`]).
 
 pub(super) mod channel;

@@ -1,15 +1,15 @@
-//! Limits the bytes per second of a transfer, so that a snapshot or a backup leaves disk, network
-//! and processor to the clients.
+//! Limits a transfer's throughput, so that a snapshot or a backup leaves enough disk, network and
+//! CPU capacity for clients.
 
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// What may be sent at once after a pause, however long the pause was.
+/// Maximum burst after a pause, however long the pause was.
 const BURST_BYTES: u64 = 4 << 20;
 
 pub struct RateLimit {
     bytes_per_second: u64,
-    /// When the next bytes may go.
+    /// When the next bytes may be sent.
     due: Instant,
 }
 
@@ -21,9 +21,9 @@ impl RateLimit {
         }
     }
 
-    /// Takes note of bytes that were sent and returns when to send more.
+    /// Records that `bytes` were sent, and returns when more may be sent.
     pub fn sent(&mut self, bytes: u64, now: Instant) -> Instant {
-        // After a stall the transfer catches up by a short burst only.
+        // After a stall, the transfer may catch up by only one burst.
         let earliest = now.checked_sub(self.cost(BURST_BYTES)).unwrap_or(now);
         self.due = self.due.max(earliest) + self.cost(bytes);
         self.due
@@ -39,13 +39,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn after_a_stall_a_burst_is_sent_and_no_more() {
+    fn burst_after_a_stall_is_limited() {
         let start = Instant::now();
         let second = Duration::from_secs(1);
         let mut limit = RateLimit::new(1 << 20, start);
         assert_eq!(limit.sent(1 << 20, start), start + second);
         assert_eq!(limit.sent(1 << 20, start + second), start + 2 * second);
-        // After a minute of silence the burst's four seconds are allowed, not sixty.
+        // A pause of one minute earns only the burst, which is worth four seconds.
         let late = start + 60 * second;
         for _ in 0..4 {
             assert!(limit.sent(1 << 20, late) <= late);

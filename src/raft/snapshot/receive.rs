@@ -1,8 +1,7 @@
-//! Receives a snapshot: answers what is here already, takes in the rest, and checks the whole.
+//! Receives a snapshot: tells the sender which bytes are already on disk, receives the rest, and verifies the result.
 //!
-//! Every file must have the checksum of the offer before anything is installed, resumed files too.
-//! A file that is received from its first byte is checksummed and synced on the way; the others are
-//! read again.
+//! Before anything is installed, every file must match its checksum in the offer, including resumed files. A file that
+//! is received from its first byte is checksummed and synced as it arrives. Other files are read back from disk.
 
 use super::channel::ExpectedConnection;
 use super::dir::{DATA, SnapshotDir, SnapshotFile, checksum};
@@ -10,16 +9,16 @@ use super::label::Label;
 use super::manifest::{OLDEST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT_VERSION};
 use super::snapshots::{Snapshot, Snapshots};
 use super::writer::{Checksums, receive_files};
-use crate::env::disk::free_bytes_min;
-use crate::env::{Disk, Stream, Traffic};
-use crate::mvcc::Store;
-use crate::proto::peer;
-use crate::raft::consensus::status::Status as MemberStatus;
-use crate::raft::fatal::FatalError;
-use crate::raft::type_config::{Vote, vote_of};
-use crate::raft::wire::{self, WireError};
-use crate::types::Position;
+use crate::consensus::status::Status as MemberStatus;
+use crate::fatal::FatalError;
+use crate::type_config::{Vote, vote_of};
+use crate::wire::{self, WireError};
 use parking_lot::Mutex as SyncMutex;
+use quorate_base::env::disk::free_bytes_min;
+use quorate_base::env::{Disk, Stream, Traffic};
+use quorate_base::types::Position;
+use quorate_proto::peer;
+use quorate_store::mvcc::Store;
 use std::cmp::Ordering;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -30,9 +29,10 @@ use tokio::time::timeout;
 use tonic::Status;
 use tonic::transport::server::Connected;
 
-/// A checkpoint has tens of files a gigabyte; far more is nonsense.
+/// The maximum number of files in an offer. A checkpoint has only tens of files per gigabyte, so a valid offer has far
+/// fewer.
 const FILES_MAX: usize = 100_000;
-/// Longest time from the call that announces files to the connection that carries them.
+/// The maximum time between the call that offers the files and the arrival of the connection that carries them.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Rejects an offer that this version cannot install, or whose names are not plain file names.
@@ -81,8 +81,8 @@ fn internal(error: impl std::fmt::Display) -> Status {
     Status::internal(format!("snapshot: {error}"))
 }
 
-/// Receives one snapshot at a time, that of the newest offer. A new offer ends an older transfer,
-/// whose sender may have been deposed because its disk hangs.
+/// Receives one snapshot at a time, the most recently offered one. A new offer aborts the running transfer, because its
+/// sender may have been deposed after its disk hung.
 #[derive(Clone)]
 pub struct SnapshotReceiver {
     snapshots: Snapshots,
@@ -91,18 +91,18 @@ pub struct SnapshotReceiver {
     newest: Arc<watch::Sender<OfferNumber>>,
 }
 
-/// Of the newest offer.
+/// Identifies the newest snapshot offer.
 #[derive(Clone, Copy, Default)]
 struct OfferNumber {
-    /// The term of the leader that made it.
+    /// The term of the leader that made the offer.
     term: u64,
     number: u64,
 }
 
 /// Why a snapshot is refused.
 #[derive(Debug)]
-pub(in crate::raft) enum Refused {
-    /// A newer build made it. This build can never read it, so the member has to stop.
+pub(crate) enum Refused {
+    /// A newer build created the snapshot. This build can never read it, so the member has to stop.
     Newer(String),
     Status(Status),
 }
@@ -114,13 +114,13 @@ impl From<Status> for Refused {
 }
 
 impl Refused {
-    /// The answer to the sender. A reason to stop this member is reported through `fatal`.
-    pub(in crate::raft) fn into_status(self, fatal: &mpsc::Sender<FatalError>) -> Status {
+    /// Converts this into the error for the sender. If the member has to stop, also reports that through `fatal`.
+    pub(crate) fn into_status(self, fatal: &mpsc::Sender<FatalError>) -> Status {
         match self {
             Self::Status(status) => status,
             Self::Newer(reason) => {
                 let status = Status::failed_precondition(reason.as_str());
-                // Full: an earlier reason is on its way already.
+                // If the channel is full, an earlier fatal error is already stopping the member.
                 fatal.try_send(FatalError::NewerFormat(reason)).ok();
                 status
             }
@@ -128,7 +128,7 @@ impl Refused {
     }
 }
 
-/// The transfer under way.
+/// The transfer in progress.
 pub(super) struct Receiving {
     /// The number of its offer.
     pub(super) number: u64,
@@ -136,10 +136,10 @@ pub(super) struct Receiving {
     pub(super) dir: PathBuf,
     pub(super) label: Label,
     pub(super) files: Vec<(SnapshotFile, u32)>,
-    /// Bytes of each file that are here already.
+    /// How many bytes of each file are already on disk.
     pub(super) held: Vec<u64>,
     pub(super) ticket: u64,
-    /// Delivers the connection that carries the rest.
+    /// Delivers the connection that carries the missing bytes.
     pub(super) connection: oneshot::Receiver<Stream>,
 }
 
@@ -153,8 +153,8 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Numbers a new offer, which ends the transfers of earlier ones. A deposed leader's offer is
-    /// refused.
+    /// Assigns a number to a new offer, which aborts the transfers of earlier offers. Rejects an offer from a deposed
+    /// leader.
     fn supersede(&self, term: u64) -> Result<u64, Status> {
         let mut taken = None;
         self.newest.send_if_modified(|newest| {
@@ -169,9 +169,9 @@ impl SnapshotReceiver {
         taken.ok_or_else(|| Status::aborted(SUPERSEDED))
     }
 
-    /// Accepts an offer from the leader of `term`. Returns how much of each file is here already,
-    /// and the ticket for the connection with the rest.
-    pub(in crate::raft) async fn offered(
+    /// Accepts an offer from the leader of `term`. Returns how much of each file is already on disk, and the ticket for
+    /// the connection that will carry the missing bytes.
+    pub(crate) async fn offered(
         &self,
         term: u64,
         offer: peer::SnapshotOffer,
@@ -231,13 +231,13 @@ impl SnapshotReceiver {
         Ok((held, ticket))
     }
 
-    /// Hands a connection with files to the transfer that waits for it, by the ticket of its offer.
-    pub(in crate::raft) fn connected(&self, ticket: u64, stream: Stream) {
+    /// Hands an incoming file connection to the transfer whose offer has this ticket.
+    pub(crate) fn connected(&self, ticket: u64, stream: Stream) {
         let mut expected = self.expected.lock();
         let waiting = expected.take_if(|expected| expected.ticket == ticket);
         drop(expected);
         match waiting {
-            // The transfer may be gone: another offer has taken its place.
+            // The send can fail, because a newer offer may have aborted the transfer.
             Some(expected) => drop(expected.waiting.send(stream)),
             None => tracing::debug!(
                 peer = stream.peer(),
@@ -248,7 +248,7 @@ impl SnapshotReceiver {
 
     /// Receives the files of the offer with this ticket and returns the verified snapshot, ready to
     /// be installed. Counts their bytes as `traffic`.
-    pub(in crate::raft) async fn receive(
+    pub(crate) async fn receive(
         &self,
         ticket: u64,
         traffic: &Arc<Traffic>,
@@ -302,16 +302,16 @@ impl SnapshotReceiver {
     }
 }
 
-/// This member's vote, if it is higher than the sender's: a deposed leader must not disturb the
-/// transfer of the new one.
-pub(in crate::raft) fn higher_vote(status: &MemberStatus, vote: &Vote) -> Option<Vote> {
+/// Returns this member's vote if it is higher than the sender's, so that a deposed leader can't disrupt the new
+/// leader's transfer.
+pub(crate) fn higher_vote(status: &MemberStatus, vote: &Vote) -> Option<Vote> {
     let own = vote_of(status.term, status.voted_for, status.vote_committed);
     let is_lower = vote.partial_cmp(&own).is_none_or(Ordering::is_lt);
     is_lower.then_some(own)
 }
 
 /// Validates a snapshot's position, because it comes from the network.
-pub(in crate::raft) fn check_position(
+pub(crate) fn check_position(
     last: Option<Position>,
     vote: &Vote,
     committed: Option<Position>,
@@ -336,9 +336,9 @@ fn busy() -> Status {
     Status::resource_exhausted("another snapshot is already being received")
 }
 
-/// Creates the directory and the files, and reuses equal files of other half-received snapshots.
-/// Returns how much of each file is here. A snapshot that does not fit is refused and its parts are
-/// removed, for a full disk would stop the writes of all members.
+/// Creates the directory and the files, reusing identical files from other partly received snapshots. Returns how much
+/// of each file is already on disk. If the snapshot doesn't fit on the disk, it is rejected and its partial files are
+/// removed, because a full disk would stop writes on all members.
 pub(super) fn prepare(
     snapshots: &Snapshots,
     name: &str,
@@ -380,8 +380,8 @@ pub(super) fn prepare(
     Ok(held)
 }
 
-/// Reuses whole files of an interrupted transfer. RocksDB never changes a table file, so the next
-/// snapshot of the same store has most of them again; under load there is always a next one.
+/// Reuses complete files from an interrupted transfer. Under load, the sender keeps building newer snapshots, but
+/// RocksDB never modifies an SST file, so the next snapshot of the same store contains most of the same files.
 fn carry_over(
     disk: &dyn Disk,
     from: &Path,
@@ -402,9 +402,8 @@ fn carry_over(
     Ok(())
 }
 
-/// Checks sizes, checksums and the label, makes everything durable, and renames the directory so
-/// that no later offer touches it. A snapshot that does not match is removed, so that the next
-/// offer starts anew.
+/// Checks the sizes, checksums and label, makes everything durable, and renames the directory so that no later offer
+/// touches it. A snapshot that fails a check is removed, so that the next transfer starts from scratch.
 pub(super) fn verify(
     snapshots: &Snapshots,
     receiving: Receiving,
@@ -428,7 +427,8 @@ pub(super) fn verify(
     disk.sync_dir(snapshots.dir()).map_err(internal)?;
     let files = receiving.files.into_iter().map(|(file, _)| file).collect();
     let snapshot = SnapshotDir::new(receiving.id, dir, files, snapshots.resources().clone());
-    // openraft drops a snapshot that it does not need without a word; then the directory goes too.
+    // openraft silently drops a snapshot that it doesn't need. Retire it now, so that its directory is removed in that
+    // case too.
     snapshot.retire();
     Ok(Snapshot {
         meta: receiving.label.to_meta().map_err(internal)?,
@@ -462,7 +462,7 @@ fn check(
         }
     }
     disk.sync_dir(&data).map_err(internal)?;
-    // openraft believes the label, so the data must agree with it.
+    // openraft trusts the label, so the data must match it.
     let held = Store::read_checkpoint(&data).map_err(|error| {
         if error.is_newer_format() {
             return Refused::Newer(error.to_string());

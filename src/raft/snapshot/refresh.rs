@@ -1,21 +1,22 @@
-//! Replaces an old snapshot by a new one before it is sent.
+//! Replaces an outdated snapshot with a new one before it is sent.
 //!
-//! A follower that gets an old snapshot must apply everything logged since, entry by entry, while
-//! its store compacts what the snapshot brought: with large values that took a third of the time
-//! until a new member served. A new snapshot costs a flush and hard links, and an interrupted
-//! transfer can still reuse whole files of the old one.
+//! A follower that receives an old snapshot must apply every entry logged since, while its store is
+//! still compacting the snapshot's files. With large values, that took a third of the time that a
+//! new member needed to start serving. A new snapshot costs only a flush and hard links, and an
+//! interrupted transfer can still reuse complete files of the old one.
 
 use super::snapshots::{Snapshot, Snapshots};
-use crate::raft::apply::applier::SharedStore;
-use crate::raft::log::SegmentedLog;
-use crate::types::Position;
+use crate::apply::applier::SharedStore;
+use crate::log::SegmentedLog;
+use quorate_base::types::Position;
 use std::io;
 
-/// With fewer bytes logged since, applying them is quicker than making another snapshot.
+/// A snapshot is outdated once more bytes than this have been logged since it was built. Below that, applying the
+/// entries is faster than building a new snapshot.
 const BYTES_MAX: u64 = 32 << 20;
 
 #[derive(Clone)]
-pub(in crate::raft) struct Refresher {
+pub(crate) struct Refresher {
     snapshots: Snapshots,
     store: SharedStore,
     log: SegmentedLog,
@@ -23,8 +24,8 @@ pub(in crate::raft) struct Refresher {
 }
 
 impl Refresher {
-    /// `snapshot_entries`: how often housekeeping makes a snapshot anyway.
-    pub(in crate::raft) fn new(
+    /// `snapshot_entries` is the number of entries between regular snapshots.
+    pub(crate) fn new(
         snapshots: Snapshots,
         store: SharedStore,
         log: SegmentedLog,
@@ -38,8 +39,8 @@ impl Refresher {
         }
     }
 
-    /// Makes another snapshot if this one is old. Returns whether there is a newer one now.
-    pub(in crate::raft) async fn refresh(&self, snapshot: &Snapshot) -> io::Result<bool> {
+    /// Builds a new snapshot if this one is outdated. Returns whether there is a newer one now.
+    pub(crate) async fn refresh(&self, snapshot: &Snapshot) -> io::Result<bool> {
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         let covered = snapshot.meta.last_log_id.map_or(0, |last| last.index);
         let since = index(self.log.state().last).saturating_sub(covered);
@@ -61,15 +62,15 @@ impl Refresher {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{Member, at, last_of};
+    use super::super::tests::{Fixture, at, last_of};
     use super::*;
-    use crate::env::disk_memory::MemoryDisk;
-    use crate::env::{Disk, Env};
-    use crate::raft::log::{LogEntry, LogOptions};
+    use crate::log::{LogEntry, LogOptions};
+    use quorate_base::env::disk_memory::MemoryDisk;
+    use quorate_base::env::{Disk, Env};
     use std::path::Path;
     use std::sync::Arc;
 
-    /// A log of entries of this size, up to an index.
+    /// A log with entries 1 to `last`, each with a payload of `bytes` bytes.
     fn log(last: u64, bytes: u64) -> SegmentedLog {
         let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
         let (dir, threads) = (Path::new("log"), Env::real().threads);
@@ -83,10 +84,10 @@ mod tests {
         log
     }
 
-    /// A member has applied nine entries and is to send its snapshot of three. Returns whether it
-    /// makes another, and where its newest snapshot ends then.
+    /// Refreshes a snapshot at index 3 on a member that has applied 9 entries. Returns whether a
+    /// new snapshot was built, and the last index of the current one.
     async fn refreshed(log: SegmentedLog, snapshot_entries: u64) -> (bool, Option<u64>) {
-        let member = Member::new();
+        let member = Fixture::new();
         let old = member.built(3).await;
         let store = member.applier(9).store();
         let refresher = Refresher::new(member.snapshots.clone(), store, log, snapshot_entries);
@@ -94,21 +95,21 @@ mod tests {
         if let Some(newer) = member.snapshots.current().filter(|_| refreshed) {
             assert!(
                 !refresher.refresh(&newer).await.unwrap(),
-                "nothing is newer"
+                "a fresh snapshot must not be rebuilt"
             );
         }
         (refreshed, last_of(&member.snapshots))
     }
 
     #[tokio::test]
-    async fn another_snapshot_is_made_if_much_was_logged_since() {
+    async fn snapshot_is_rebuilt_after_many_entries_or_bytes() {
         assert_eq!(refreshed(log(9, 100), 12).await, (false, Some(3)));
         assert_eq!(refreshed(log(9, 100), 11).await, (true, Some(9)), "entries");
         let sixth = BYTES_MAX / 6;
         assert_eq!(refreshed(log(9, sixth), 1000).await, (false, Some(3)));
         let more = refreshed(log(9, sixth + 1), 1000).await;
         assert_eq!(more, (true, Some(9)), "bytes");
-        // Entries that are logged but not applied are in no snapshot.
+        // A snapshot doesn't include entries that are logged but not yet applied.
         assert_eq!(refreshed(log(99, 100), 11).await, (true, Some(9)));
     }
 }

@@ -1,8 +1,8 @@
-//! Sends a snapshot to another member: offer it, send the files that are missing there, install.
+//! Sends a snapshot to another member: offers it, sends the files that the receiver lacks, and has it installed.
 //!
-//! The receiver ([`super::receive`]) keeps half-received files, so an interrupted transfer resumes
-//! where it stopped. The offer has the checksums that the files had when they were written: if
-//! other bytes arrive, the receiver refuses them, and the sender looks for damage in its own files.
+//! The receiver ([`super::receive`]) keeps partly received files, so an interrupted transfer resumes where it stopped.
+//! The offer includes the checksums that the files had when they were written. If the received bytes don't match, the
+//! receiver rejects them, and the sender checks its own files for corruption.
 
 use super::channel::{self, Piece, pieces};
 use super::dir::SnapshotDir;
@@ -10,11 +10,11 @@ use super::label::Label;
 use super::manifest::SNAPSHOT_FORMAT_VERSION;
 use super::rate_limit::RateLimit;
 use super::snapshots::Snapshot;
-use crate::env::{DiskFile, Stream};
-use crate::proto::peer;
-use crate::raft::peer::links::PeerLinks;
-use crate::raft::type_config::Vote;
-use crate::raft::wire;
+use crate::peer::links::PeerLinks;
+use crate::type_config::Vote;
+use crate::wire;
+use quorate_base::env::{DiskFile, Stream};
+use quorate_proto::peer;
 use std::io::{
     self,
     ErrorKind::{BrokenPipe, ConnectionReset},
@@ -25,16 +25,18 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::{Code, Status};
 
-/// Four times the rate of a backup: until the snapshot arrives the cluster has one member less.
+/// The rate limit for sending a snapshot. It is four times that of a backup, because the cluster is one member short
+/// until the snapshot arrives.
 const BYTES_PER_SECOND: u64 = 1 << 30;
-/// Bytes sent at a time. Each next piece waits for a turn of Raft's thread, which may take long.
+/// Bytes sent at a time. Pieces are large because each one has to wait to be scheduled on Raft's thread, which can be
+/// slow.
 const PIECE_BYTES: u64 = 4 << 20;
-/// For calls during which the receiver reads its disk: the offer (it checks what an earlier
-/// transfer left) and, after the last byte, the install.
+/// The timeout for calls during which the receiver reads its disk: the offer, which checks what an earlier transfer
+/// left behind, and the install after the last byte has been sent.
 const READING_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Sends a snapshot. Returns the receiver's vote, which may be a higher one.
-pub(in crate::raft) async fn send(
+/// Sends a snapshot. Returns the receiver's vote, which may be higher than the sender's.
+pub(crate) async fn send(
     links: PeerLinks,
     vote: Vote,
     snapshot: Snapshot,
@@ -43,7 +45,8 @@ pub(in crate::raft) async fn send(
     let mut client = links.control;
     let label = Label::of(&snapshot.meta);
     let dir = snapshot.snapshot;
-    // The receiver will need the entries that follow: housekeeping keeps them in the log.
+    // The receiver will need the entries after the snapshot. Registering the transfer makes housekeeping keep them in
+    // the log.
     let _transfer = dir
         .transfers()
         .begin(label.last.map_or(0, |last| last.index));
@@ -64,11 +67,11 @@ pub(in crate::raft) async fn send(
     });
     tokio::pin!(call);
     let receipt = tokio::select! {
-        // Before the last byte only a refusal can come.
+        // If the response arrives before the last byte is sent, it can only be a rejection.
         receipt = &mut call => receipt,
         sent = files => match sent {
             Ok(()) => within(READING_TIMEOUT, call).await,
-            // The receiver hung up; its answer to the call says why.
+            // The receiver closed the connection. Its response to the call gives the reason.
             Err(error) if matches!(error.kind(), BrokenPipe | ConnectionReset) => {
                 within(stall, call).await.and(Err(internal(error)))
             }
@@ -119,8 +122,7 @@ pub(super) async fn offer(
 
 /// Sends everything that the receiver does not have yet.
 ///
-/// # Errors
-/// A file cannot be read, or the receiver hung up, or accepts nothing for as long as `stall`.
+/// Fails with `TimedOut` if the receiver accepts nothing for as long as `stall`.
 pub(super) async fn send_files(
     dir: &SnapshotDir,
     held: &[u64],

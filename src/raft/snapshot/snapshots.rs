@@ -1,27 +1,29 @@
-//! All snapshots of a member: finds them at the start, builds new ones, and knows which is current.
+//! Manages a member's snapshots: finds them at startup, builds new ones, and tracks the current
+//! one.
 //!
-//! One worker thread makes the checkpoints and removes old state directories, because a checkpoint
-//! links the files of the store that it copies. An install runs beside it, on the apply thread. So
-//! a build of the replaced store may end after the install, and must not become current ([`Kept`]).
+//! A single worker thread both creates checkpoints and removes old state directories, so a store's
+//! files are never removed while a checkpoint links them. An install runs concurrently, on the
+//! apply thread. A build of the replaced store can therefore finish after the install, and its
+//! result must not become the current snapshot ([`Kept`]).
 
 use super::dir::{DATA, Resources, SnapshotDir, SnapshotFile};
 use super::label::Label;
 use super::manifest::Manifest;
 use super::transfers::SnapshotTransfers;
-use crate::env::{Disk, Randomness, Worker};
-use crate::mvcc::Store;
-use crate::raft::apply::applier::SharedStore;
-use crate::raft::type_config::{LogId, TypeConfig};
-use crate::types::Position;
+use crate::apply::applier::SharedStore;
+use crate::type_config::{LogId, TypeConfig};
 use openraft::alias::SnapshotOf;
 use parking_lot::Mutex;
+use quorate_base::env::{Disk, Randomness, Worker};
+use quorate_base::types::Position;
+use quorate_store::mvcc::Store;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use tokio::runtime::Handle;
 
-/// A snapshot as openraft has it: what it holds, and its directory.
-pub(in crate::raft) type Snapshot = SnapshotOf<TypeConfig, SnapshotDir>;
+/// openraft's snapshot type: the metadata and the directory.
+pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotDir>;
 
 /// The snapshots of one member. Cheap to clone.
 #[derive(Clone)]
@@ -36,18 +38,19 @@ struct Shared {
     kept: Mutex<Kept>,
 }
 
-/// Invariant: `current` is none, or not older than `floor`.
+/// Invariant: `current`, if set, is not older than `floor`.
 #[derive(Default)]
 struct Kept {
     current: Option<Snapshot>,
-    /// The end of the last installed snapshot. A build that ends earlier copied the store before
-    /// it.
+    /// The last log ID of the most recently installed snapshot. A build with a lower log ID copied
+    /// the store that the install replaced.
     floor: Option<LogId>,
 }
 
 impl Snapshots {
-    /// Finds the newest complete snapshot and removes everything else, except half-received ones,
-    /// which a sender may resume. `worker` makes and moves files. Blocking; needs a tokio runtime.
+    /// Finds the newest complete snapshot and removes all others, except partly received ones,
+    /// which a sender may resume. `worker` creates and moves files. Blocks, and needs a tokio
+    /// runtime.
     pub fn open(
         dir: PathBuf,
         disk: Arc<dyn Disk>,
@@ -107,16 +110,15 @@ impl Snapshots {
         self.shared.kept.lock().current.clone()
     }
 
-    /// Whether the snapshot after an install is not built yet: there is none, although there should
-    /// be one.
+    /// Whether a snapshot was installed, but no snapshot of the new state has been built yet.
     pub fn is_due(&self) -> bool {
         let kept = self.shared.kept.lock();
         kept.current.is_none() && kept.floor.is_some()
     }
 
-    /// Takes note that the state was replaced by one that holds everything up to `last`. Older
-    /// snapshots no longer count, nor do builds of the old state that are still under way.
-    pub(in crate::raft) fn installed(&self, last: Option<LogId>) {
+    /// Records that the state was replaced by one that covers the log up to `last`. This
+    /// invalidates older snapshots, and builds of the old state that are still running.
+    pub(crate) fn installed(&self, last: Option<LogId>) {
         let mut kept = self.shared.kept.lock();
         kept.floor = last;
         if kept
@@ -129,9 +131,9 @@ impl Snapshots {
         }
     }
 
-    /// Forgets a snapshot that ends before the log begins. A crash during an install leaves the old
-    /// snapshot in place; openraft would send it to followers again and again, in vain, because it
-    /// builds a new one only if there is none at all.
+    /// Discards the current snapshot if it ends before the log starts. A crash during an install
+    /// leaves such a snapshot behind. Followers can't catch up from it, but openraft would keep
+    /// sending it, because it builds a new one only if there is none at all.
     pub fn forget_older_than(&self, needed: Position) {
         let mut kept = self.shared.kept.lock();
         let old = kept.current.take_if(|current| {
@@ -168,8 +170,8 @@ impl Snapshots {
         snapshot
     }
 
-    /// Removes the directory of a replaced state, gradually, as an old snapshot.
-    pub(in crate::raft) fn remove_state(&self, state: &Path) -> io::Result<()> {
+    /// Removes the directory of a replaced state gradually, like an old snapshot.
+    pub(crate) fn remove_state(&self, state: &Path) -> io::Result<()> {
         let name = self.fresh_name("tmp-");
         let dir = self.shared.dir.join(&name);
         self.disk().create_dir_all(&dir)?;
@@ -198,8 +200,8 @@ impl Snapshots {
         &self.shared.resources.transfers
     }
 
-    /// A name that no other directory has.
-    /// A free place for a file that is gone with its process, whatever happens.
+    /// Returns an unused path for a temporary file. The next start removes the file, even after a
+    /// crash.
     pub fn temporary(&self) -> PathBuf {
         self.dir().join(self.fresh_name("tmp-"))
     }
@@ -212,7 +214,7 @@ impl Snapshots {
         self.shared.randomness.next_u64()
     }
 
-    /// Makes a snapshot of the store that is in use when the worker gets to it.
+    /// Builds a snapshot of whichever store is current when the worker runs the job.
     pub async fn build(&self, store: SharedStore) -> io::Result<Snapshot> {
         let this = self.clone();
         self.worker()
@@ -221,13 +223,13 @@ impl Snapshots {
     }
 
     /// [`Self::build`] on the caller's thread, which must be the worker's.
-    pub(in crate::raft) fn build_blocking(&self, store: &Store) -> io::Result<Snapshot> {
+    pub(crate) fn build_blocking(&self, store: &Store) -> io::Result<Snapshot> {
         let tmp = self.shared.dir.join(self.fresh_name("tmp-"));
         let built = self.build_in(store, &tmp);
         if built.is_err()
             && let Err(error) = self.disk().remove_dir_all(&tmp)
         {
-            // The next start removes it.
+            // The next startup removes the partial snapshot.
             tracing::debug!(%error, "cannot remove partial snapshot");
         }
         Ok(self.adopt(built?))
@@ -245,8 +247,8 @@ impl Snapshots {
             membership: label.membership,
         };
         let files = SnapshotFile::list(disk, &data)?;
-        // RocksDB synced the tables when it wrote them. Syncing them again would flush the disk's
-        // own cache once per table.
+        // RocksDB synced the SST files when it wrote them. Syncing them again would flush the
+        // disk's write cache once per file.
         let copied = files.iter().filter(|file| !file.name.ends_with(".sst"));
         for file in copied {
             disk.open(&data.join(&file.name))?.sync()?;
@@ -271,7 +273,7 @@ impl Snapshots {
     }
 }
 
-/// The snapshot in a directory, if there is a whole one.
+/// Returns the snapshot in `dir`, if it is complete.
 fn find(dir: &Path, resources: &Resources) -> io::Result<Option<Snapshot>> {
     let Some(manifest) = Manifest::read(resources.disk.as_ref(), dir)? else {
         return Ok(None);
@@ -282,9 +284,9 @@ fn find(dir: &Path, resources: &Resources) -> io::Result<Option<Snapshot>> {
     Ok(Some(Snapshot { meta, snapshot }))
 }
 
-/// Removes a directory that holds no snapshot, or no longer one.
+/// Removes a directory that doesn't hold a complete snapshot.
 fn remove(name: String, dir: PathBuf, resources: &Resources) {
-    // A snapshot that was half built may have no files yet.
+    // A partly built snapshot may have no files yet.
     let files = SnapshotFile::list(resources.disk.as_ref(), &dir.join(DATA)).unwrap_or_default();
     SnapshotDir::new(name, dir, files, resources.clone()).retire();
 }

@@ -4,19 +4,18 @@
 
 use super::dir::{DATA, SnapshotDir, SnapshotFile};
 use super::snapshots::Snapshots;
-use crate::env::{Disk, Worker};
-use crate::mvcc::{Head, Store};
-use crate::raft::apply::applier::SharedStore;
+use crate::apply::applier::SharedStore;
+use quorate_base::env::{Disk, Worker};
+use quorate_store::mvcc::{Head, Store};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Hard links to the state's files as they were at one moment. They hold disk space until this is
-/// dropped.
+/// Hard links to the state's files at one point in time. They use disk space until this is dropped.
 pub struct StateCopy {
     dir: SnapshotDir,
     disk: Arc<dyn Disk>,
-    /// Revision and other facts of the copied state, read from the copy itself.
+    /// The revision and other metadata of the copied state, read from the copy itself.
     pub head: Head,
     /// CRC-32C of each file as it was written, in order.
     pub sums: Vec<u32>,
@@ -35,8 +34,7 @@ impl StateCopy {
         &self.disk
     }
 
-    /// Has the member check its own files, after a reader of the copy found other bytes than were
-    /// written.
+    /// Makes the member verify its own files, after a reader of the copy found a checksum mismatch.
     pub fn look_for_damage(&self) {
         let dir = self.dir.clone();
         self.worker().post(move || {
@@ -46,14 +44,14 @@ impl StateCopy {
         });
     }
 
-    /// The thread that reads its files, for they may be on a slow disk.
+    /// The worker that reads the copy's files, because the disk may be slow.
     pub fn worker(&self) -> &Worker {
         self.dir.worker()
     }
 }
 
 impl Snapshots {
-    /// Copies the state as it is when the worker gets to it.
+    /// Copies whichever state is current when the worker runs the job.
     pub async fn copy(&self, store: SharedStore) -> io::Result<StateCopy> {
         let this = self.clone();
         self.worker()
@@ -69,7 +67,7 @@ impl Snapshots {
         if copied.is_err()
             && let Err(error) = disk.remove_dir_all(&dir)
         {
-            // The next start removes it.
+            // The next startup removes the partial copy.
             tracing::debug!(%error, "cannot remove partial state copy");
         }
         let (head, files) = copied?;

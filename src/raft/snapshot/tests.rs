@@ -1,22 +1,22 @@
-//! Building, receiving and installing snapshots without a cluster, in the orders in which they may
-//! meet.
+//! Tests of building, receiving and installing snapshots without a cluster, in the orders in which
+//! these can interleave.
 
 use super::dir::{SnapshotFile, checksum};
 use super::label::Label;
 use super::manifest::SNAPSHOT_FORMAT_VERSION;
 use super::receive::{Receiving, Refused, SnapshotReceiver, check_position, prepare, verify};
 use super::snapshots::{Snapshot, Snapshots};
-use crate::env::{Disk, Env, Stream, Worker};
-use crate::proto::peer;
-use crate::raft::apply::applier::{Applier, Workers};
-use crate::raft::apply::state_dir::StateDir;
-use crate::raft::log::LogState;
-use crate::raft::type_config::{log_id_of, vote_of};
-use crate::state_machine::{Entry, EntryBody, StateMachine, StateOptions};
-use crate::types::Position;
+use crate::apply::applier::{Applier, Workers};
+use crate::apply::state_dir::StateDir;
+use crate::log::LogState;
+use crate::type_config::{log_id_of, vote_of};
 use futures_util::poll;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
+use quorate_base::env::{Disk, Env, Stream, Worker};
+use quorate_base::types::Position;
+use quorate_proto::peer;
+use quorate_store::state_machine::{Entry, EntryBody, StateMachine, StateOptions};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 use tonic::Code;
 
-pub(super) struct Member {
+pub(super) struct Fixture {
     dir: TempDir,
     pub(super) disk: Arc<dyn Disk>,
     pub(super) snapshots: Snapshots,
@@ -34,7 +34,7 @@ pub(super) fn at(index: u64) -> Position {
     Position { term: 1, index }
 }
 
-impl Member {
+impl Fixture {
     pub(super) fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let env = Env::real();
@@ -54,7 +54,7 @@ impl Member {
         )
     }
 
-    /// A state that has applied everything up to an index.
+    /// A state machine that has applied every entry up to `last`.
     fn machine(&self, last: u64) -> StateMachine {
         let mut machine = self.state_dir().open().unwrap();
         let first = machine.applied().map_or(1, |applied| applied.index + 1);
@@ -112,7 +112,7 @@ pub(super) fn listed(snapshot: &Snapshot) -> Vec<(SnapshotFile, u32)> {
     files.zip(sums).collect()
 }
 
-/// Copies a snapshot's files, or some of them, into a directory that was prepared for them.
+/// Copies the given files of a snapshot into a prepared receive directory.
 fn arrive(snapshot: &Snapshot, to: &Snapshots, name: &str, files: &[(SnapshotFile, u32)]) {
     for (file, _) in files {
         let from = snapshot.snapshot.open_file(&file.name).unwrap();
@@ -142,8 +142,8 @@ fn receiving(
     }
 }
 
-/// A snapshot of one member, received whole and verified by another.
-async fn received(from: &Member, last: u64, to: &Member) -> Snapshot {
+/// Builds a snapshot on `from`, copies it to `to`, and verifies it there.
+async fn received(from: &Fixture, last: u64, to: &Fixture) -> Snapshot {
     let sent = from.built(last).await;
     let files = listed(&sent);
     let name = format!("recv-{}", sent.snapshot.id());
@@ -160,11 +160,11 @@ async fn received(from: &Member, last: u64, to: &Member) -> Snapshot {
 
 #[tokio::test]
 async fn an_older_build_does_not_replace_a_newer_snapshot() {
-    let member = Member::new();
+    let member = Fixture::new();
     let store = member.applier(3).store();
     let old = member.snapshots.build(store.clone()).await.unwrap();
     assert_eq!(last_of(&member.snapshots), Some(3));
-    // The store is replaced by one that holds all up to 50 while it is being copied once more.
+    // Simulate an install up to index 50 that overtakes another build of the old store.
     member.snapshots.installed(Some(log_id_of(at(50))));
     assert_eq!(last_of(&member.snapshots), None);
     assert!(member.snapshots.is_due());
@@ -172,15 +172,15 @@ async fn an_older_build_does_not_replace_a_newer_snapshot() {
     assert_eq!(late.meta.last_log_id, old.meta.last_log_id);
     assert_eq!(last_of(&member.snapshots), None);
     let dirs = member.disk.list(member.snapshots.dir()).unwrap();
-    assert_eq!(dirs.len(), 2, "both are still held: {dirs:?}");
+    assert_eq!(dirs.len(), 2, "both snapshots are still in use: {dirs:?}");
     drop((old, late));
     let dirs = member.disk.list(member.snapshots.dir()).unwrap();
     assert_eq!(dirs, Vec::<String>::new());
 }
 
 #[tokio::test]
-async fn an_install_replaces_state_and_snapshot_and_leaves_nothing_behind() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn install_replaces_the_state_and_snapshot_without_leaving_old_files() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let mut applier = follower.applier(2);
     let before = follower.snapshots.build(applier.store()).await.unwrap();
     let mut builder = applier.get_snapshot_builder().await;
@@ -191,7 +191,7 @@ async fn an_install_replaces_state_and_snapshot_and_leaves_nothing_behind() {
         .await
         .unwrap();
     assert_eq!(applier.store().load().applied(), Some(at(9)));
-    // A builder that was made before copies the new store.
+    // A builder that was created before the install must copy the new store.
     let built = builder.build_snapshot().await.unwrap();
     assert_eq!(built.meta.last_log_id, meta.last_log_id);
     drop((before, built));
@@ -205,7 +205,7 @@ async fn an_install_replaces_state_and_snapshot_and_leaves_nothing_behind() {
 
 #[tokio::test]
 async fn a_verified_snapshot_survives_the_next_offer() {
-    let (leader, follower) = (Member::new(), Member::new());
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let arrived = received(&leader, 4, &follower).await;
     let next = leader.built(8).await;
     prepare(&follower.snapshots, "recv-next", &listed(&next)).unwrap();
@@ -214,13 +214,13 @@ async fn a_verified_snapshot_survives_the_next_offer() {
     drop(arrived);
     assert!(
         !follower.disk.exists(&data).unwrap(),
-        "openraft did not need it"
+        "a snapshot that openraft drops must be removed"
     );
 }
 
 #[tokio::test]
-async fn a_cut_transfer_gives_its_whole_files_to_the_next() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn next_transfer_reuses_complete_files_of_an_interrupted_one() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
     let files = listed(&sent);
     prepare(&follower.snapshots, "recv-cut", &files).unwrap();
@@ -232,7 +232,7 @@ async fn a_cut_transfer_gives_its_whole_files_to_the_next() {
     assert_eq!(held, expected);
     let dirs = follower.disk.list(follower.snapshots.dir()).unwrap();
     assert_eq!(dirs, ["recv-next"]);
-    // The same id again: what has arrived counts, by the byte.
+    // An offer with the same ID resumes from the bytes that have already arrived.
     assert_eq!(
         prepare(&follower.snapshots, "recv-next", &files).unwrap(),
         expected
@@ -244,8 +244,8 @@ async fn a_cut_transfer_gives_its_whole_files_to_the_next() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_does_not_fit_is_refused_and_takes_no_room() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn snapshot_too_large_for_the_disk_is_rejected_and_leaves_no_files() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
     let mut files = listed(&sent);
     prepare(&follower.snapshots, "recv-cut", &files).unwrap();
@@ -258,19 +258,19 @@ async fn a_snapshot_that_does_not_fit_is_refused_and_takes_no_room() {
 }
 
 #[tokio::test]
-async fn a_file_of_another_store_is_not_taken_for_the_same() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn file_with_a_different_checksum_is_not_reused() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
     let mut files = listed(&sent);
     prepare(&follower.snapshots, "recv-cut", &files).unwrap();
     arrive(&sent, &follower.snapshots, "recv-cut", &files);
     files[0].1 ^= 1;
     let held = prepare(&follower.snapshots, "recv-next", &files).unwrap();
-    assert_eq!(held[0], 0, "equal name and size, other bytes");
+    assert_eq!(held[0], 0, "same name and size, but different content");
     assert_eq!(held[1], files[1].0.bytes);
 }
 
-/// An offer of a file that will not come.
+/// An offer of a file that is never sent.
 fn offer(id: &str) -> peer::SnapshotOffer {
     let file = peer::SnapshotFile {
         name: "file".to_owned(),
@@ -285,15 +285,15 @@ fn offer(id: &str) -> peer::SnapshotOffer {
     }
 }
 
-/// Found by the simulation (seed 434): a leader's disk hung while it sent snapshots to both healthy
-/// followers, another member was elected, and could not send its own before the old ones were given
-/// up.
+/// Found by the simulation (seed 434). A leader's disk hung while it was sending snapshots to both
+/// healthy followers. The newly elected leader couldn't send its own snapshot until the old
+/// transfers timed out.
 #[tokio::test]
-async fn a_transfer_gives_way_to_the_offer_of_a_newer_leader() {
-    let member = Member::new();
+async fn offer_from_a_newer_leader_aborts_the_running_transfer() {
+    let member = Fixture::new();
     let receiver = SnapshotReceiver::new(member.snapshots.clone());
     let (_, ticket) = receiver.offered(4, offer("old")).await.unwrap();
-    // It has a connection and no more: the sender's disk hangs.
+    // The sender connects but sends nothing, because its disk hangs.
     let (_sender, connection) = tokio::io::duplex(100);
     receiver.connected(ticket, Stream::new(connection, "test".to_owned()));
     let traffic = Arc::default();
@@ -302,7 +302,10 @@ async fn a_transfer_gives_way_to_the_offer_of_a_newer_leader() {
 
     let refused = receiver.offered(3, offer("older")).await.err().unwrap();
     assert!(matches!(refused, Refused::Status(status) if status.code() == Code::Aborted));
-    assert!(poll!(transfer.as_mut()).is_pending(), "it goes on");
+    assert!(
+        poll!(transfer.as_mut()).is_pending(),
+        "the transfer must continue"
+    );
 
     let (newer, ended) = tokio::join!(receiver.offered(5, offer("new")), transfer);
     assert!(newer.is_ok());
@@ -317,8 +320,8 @@ fn refused(refused: Result<Snapshot, Refused>) -> String {
     }
 }
 
-/// Lets a whole snapshot arrive and answers what to verify.
-async fn arrived(leader: &Member, follower: &Member) -> (Receiving, PathBuf) {
+/// Copies a whole snapshot to the follower. Returns the transfer to verify, and its data directory.
+async fn arrived(leader: &Fixture, follower: &Fixture) -> (Receiving, PathBuf) {
     let sent = leader.built(4).await;
     let files = listed(&sent);
     prepare(&follower.snapshots, "recv-x", &files).unwrap();
@@ -330,8 +333,8 @@ async fn arrived(leader: &Member, follower: &Member) -> (Receiving, PathBuf) {
 }
 
 #[tokio::test]
-async fn a_damaged_file_is_refused_and_the_transfer_starts_anew() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn corrupt_file_is_rejected_and_the_received_data_is_discarded() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let (receiving, data) = arrived(&leader, &follower).await;
     let large = receiving.files.iter().max_by_key(|(file, _)| file.bytes);
     let name = large.unwrap().0.name.clone();
@@ -343,8 +346,8 @@ async fn a_damaged_file_is_refused_and_the_transfer_starts_anew() {
 }
 
 #[tokio::test]
-async fn a_label_that_the_data_does_not_bear_out_is_refused() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn label_that_does_not_match_the_data_is_rejected() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let (mut receiving, _) = arrived(&leader, &follower).await;
     receiving.label.last = Some(at(5000));
     let reason = refused(verify(&follower.snapshots, receiving, &BTreeMap::new()));
@@ -352,8 +355,8 @@ async fn a_label_that_the_data_does_not_bear_out_is_refused() {
 }
 
 #[tokio::test]
-async fn data_of_a_newer_format_stops_the_member() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn snapshot_data_in_a_newer_format_stops_the_member() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let (mut receiving, data) = arrived(&leader, &follower).await;
     let file = follower.disk.open(&data.join("FORMAT")).unwrap();
     file.write_all_at(b"9", 0).unwrap();
@@ -367,8 +370,8 @@ async fn data_of_a_newer_format_stops_the_member() {
 }
 
 #[tokio::test]
-async fn a_snapshot_that_the_log_does_not_go_on_from_is_forgotten() {
-    let member = Member::new();
+async fn snapshot_that_ends_before_the_log_starts_is_discarded() {
+    let member = Fixture::new();
     member.built(3).await;
     let applier = member.applier(9);
     let log = |purged: Option<u64>, last: Option<u64>| LogState {
@@ -381,21 +384,21 @@ async fn a_snapshot_that_the_log_does_not_go_on_from_is_forgotten() {
     assert_eq!(
         last_of(&member.snapshots),
         Some(3),
-        "the log goes on from 3"
+        "the log continues after index 3"
     );
-    // A crash after the new state took its place: the log knows nothing of what it holds.
+    // Simulate a crash in the middle of an install, which leaves the state ahead of the log.
     applier.reconcile(&log(None, Some(4)));
     assert_eq!(last_of(&member.snapshots), None);
     member.snapshots.build(applier.store()).await.unwrap();
     assert_eq!(last_of(&member.snapshots), Some(9));
-    // And it is the one that is found after a restart.
+    // A restart finds the new snapshot too.
     assert_eq!(last_of(&snapshots(member.dir.path())), Some(9));
     applier.reconcile(&log(Some(10), Some(12)));
     assert_eq!(last_of(&member.snapshots), None, "purged past the snapshot");
 }
 
 #[test]
-fn the_position_of_a_snapshot_is_checked_first() {
+fn snapshot_with_an_impossible_log_position_is_rejected() {
     let vote = vote_of(3, 1, true);
     let position = |term, index| Some(Position { term, index });
     assert!(check_position(None, &vote, position(3, 9)).is_ok());

@@ -1,6 +1,6 @@
 //! Counts and times the snapshots sent to or received from one peer.
 
-use crate::telemetry::metrics::{Buckets, Counter, Durations, Gauge};
+use quorate_base::telemetry::metrics::{Buckets, Counter, Durations, Gauge};
 use tokio::time::Instant;
 
 /// etcd's buckets: 0.1 s to 51 s.
@@ -14,7 +14,7 @@ pub struct TransferMeter {
     pub in_flight: Gauge,
     pub succeeded: Counter,
     pub failed: Counter,
-    /// Durations of those that succeeded.
+    /// Durations of the successful transfers.
     pub took: Durations,
 }
 
@@ -30,9 +30,9 @@ impl Default for TransferMeter {
 }
 
 impl TransferMeter {
-    /// Counts a transfer. One that is dropped before its end, as by a deposed leader, counts
-    /// neither as succeeded nor as failed.
-    pub(in crate::raft) async fn counted<T, E>(
+    /// Runs a transfer and records its metrics. A transfer that is dropped early, for example by a
+    /// deposed leader, counts neither as a success nor as a failure.
+    pub(crate) async fn counted<T, E>(
         &self,
         transfer: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {

@@ -1,5 +1,4 @@
-//! Sends a snapshot from a sender to a receiver without a network, and changes the bytes on the
-//! way.
+//! Tests of snapshot transfers over in-memory streams, with bytes modified in transit.
 
 use super::channel::{PeerConnection, Piece, pieces};
 use super::dir::SnapshotFile;
@@ -7,10 +6,10 @@ use super::label::Label;
 use super::receive::{Refused, SnapshotReceiver, prepare};
 use super::send::{offer, send_files};
 use super::snapshots::Snapshot;
-use super::tests::{Member, listed};
-use crate::env::Stream;
-use crate::env::disk::{read_file, write_file_durably};
-use crate::raft::type_config::vote_of;
+use super::tests::{Fixture, listed};
+use crate::type_config::vote_of;
+use quorate_base::env::Stream;
+use quorate_base::env::disk::{read_file, write_file_durably};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
@@ -18,10 +17,10 @@ use tonic::Code;
 
 const STALL: Duration = Duration::from_secs(10);
 
-/// Sends a snapshot after `change` has changed its bytes.
+/// Transfers a snapshot, and lets `change` modify the bytes in transit.
 async fn transfer(
     sent: &Snapshot,
-    follower: &Member,
+    follower: &Fixture,
     change: impl FnOnce(&mut Vec<u8>),
 ) -> Result<Snapshot, Refused> {
     let receiver = SnapshotReceiver::new(follower.snapshots.clone());
@@ -39,23 +38,23 @@ async fn transfer(
     let (mut near, far) = duplex(1000);
     receiver.connected(ticket, Stream::new(far, "test".to_owned()));
     let traffic = Arc::default();
-    let said = async {
-        // A receiver that refuses does not read to the end.
+    let sent_data = async {
+        // A receiver that rejects the snapshot stops reading early.
         near.write_all(&bytes).await.ok();
         drop(near);
     };
-    tokio::join!(receiver.receive(ticket, &traffic), said).0
+    tokio::join!(receiver.receive(ticket, &traffic), sent_data).0
 }
 
 #[tokio::test]
-async fn what_is_installed_is_what_was_offered_or_nothing() {
-    let leader = Member::new();
+async fn modified_or_truncated_transfer_is_rejected() {
+    let leader = Fixture::new();
     let sent = leader.built(40).await;
-    let received = transfer(&sent, &Member::new(), |_| {}).await.unwrap();
+    let received = transfer(&sent, &Fixture::new(), |_| {}).await.unwrap();
     assert_eq!(received.meta, sent.meta);
-    let other = transfer(&sent, &Member::new(), |bytes| bytes[9] ^= 1).await;
+    let other = transfer(&sent, &Fixture::new(), |bytes| bytes[9] ^= 1).await;
     assert!(matches!(other, Err(Refused::Status(status)) if status.code() == Code::DataLoss));
-    let gap = transfer(&sent, &Member::new(), |bytes| {
+    let gap = transfer(&sent, &Fixture::new(), |bytes| {
         bytes.truncate(bytes.len() - 1);
     })
     .await;
@@ -63,8 +62,8 @@ async fn what_is_installed_is_what_was_offered_or_nothing() {
 }
 
 #[tokio::test]
-async fn a_cut_transfer_goes_on_where_it_stopped() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn interrupted_transfer_resumes_where_it_stopped() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
     let mut whole = 0;
     let cut = transfer(&sent, &follower, |bytes| {
@@ -80,7 +79,7 @@ async fn a_cut_transfer_goes_on_where_it_stopped() {
 
 #[tokio::test]
 async fn files_without_an_offer_are_refused() {
-    let (leader, follower) = (Member::new(), Member::new());
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
     let receiver = SnapshotReceiver::new(follower.snapshots.clone());
     let label = Label::of(&sent.meta);
@@ -88,7 +87,11 @@ async fn files_without_an_offer_are_refused() {
     let (_, ticket) = receiver.offered(1, offer.await.unwrap()).await.unwrap();
     let (mut near, far) = duplex(1000);
     receiver.connected(ticket ^ 1, Stream::new(far, "test".to_owned()));
-    assert_eq!(near.read(&mut [0]).await.unwrap(), 0, "it is closed");
+    assert_eq!(
+        near.read(&mut [0]).await.unwrap(),
+        0,
+        "the connection must be closed"
+    );
     let traffic = Arc::default();
     let wrong = receiver.receive(ticket ^ 1, &traffic).await;
     assert!(
@@ -97,7 +100,7 @@ async fn files_without_an_offer_are_refused() {
 }
 
 #[test]
-fn pieces_are_all_missing_bytes_in_order_and_end_where_blocks_do() {
+fn missing_bytes_are_split_into_aligned_pieces_in_file_order() {
     const PIECE_BYTES: u64 = 1 << 20;
     let file = |bytes| SnapshotFile {
         name: "file".to_owned(),
@@ -127,25 +130,25 @@ fn pieces_are_all_missing_bytes_in_order_and_end_where_blocks_do() {
 }
 
 #[tokio::test]
-async fn a_connection_for_calls_loses_nothing_of_its_beginning() {
-    let said = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+async fn identifying_a_grpc_connection_preserves_its_first_bytes() {
+    let sent_data = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
     let (mut near, far) = duplex(1000);
-    near.write_all(said).await.unwrap();
+    near.write_all(sent_data).await.unwrap();
     drop(near);
     let stream = Stream::new(far, "test".to_owned());
     let PeerConnection::Calls(mut stream) = PeerConnection::identify(stream).await.unwrap() else {
-        panic!("they are no files");
+        panic!("a gRPC connection was mistaken for a file transfer");
     };
-    let mut heard = Vec::new();
-    stream.read_to_end(&mut heard).await.unwrap();
-    assert_eq!(heard, said);
+    let mut received_data = Vec::new();
+    stream.read_to_end(&mut received_data).await.unwrap();
+    assert_eq!(received_data, sent_data);
 }
 
 #[tokio::test]
-async fn what_was_there_before_a_transfer_goes_on_is_trusted_no_more_than_the_rest() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn resumed_transfer_also_verifies_the_bytes_received_earlier() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
-    // Of what came some is damaged on disk.
+    // Leave a partly received file with corrupt content on disk.
     let files = listed(&sent);
     let name = format!("recv-{}", sent.snapshot.id());
     prepare(&follower.snapshots, &name, &files).unwrap();
@@ -161,13 +164,13 @@ async fn what_was_there_before_a_transfer_goes_on_is_trusted_no_more_than_the_re
     assert!(transfer(&sent, &follower, |_| {}).await.is_err());
     assert!(
         transfer(&sent, &follower, |_| {}).await.is_ok(),
-        "it began again"
+        "the retry must start from scratch"
     );
 }
 
 #[tokio::test]
-async fn a_damaged_state_is_not_taken_over_and_its_member_finds_the_damage() {
-    let (leader, follower) = (Member::new(), Member::new());
+async fn sender_detects_its_own_corruption_after_its_snapshot_is_rejected() {
+    let (leader, follower) = (Fixture::new(), Fixture::new());
     let snapshot = leader.built(30).await;
     let table = |file: &&SnapshotFile| file.name.ends_with(".sst");
     let table = snapshot.snapshot.files().iter().find(table).unwrap();

@@ -1,21 +1,21 @@
-//! The snapshots that this member is sending, so that the log keeps the entries that follow them.
+//! Tracks outgoing snapshots, so that the log keeps the entries that follow them.
 //!
 //! openraft keeps the log entries that are in flight, but not those that a follower will need once
-//! its snapshot has arrived. Under load the log would be purged past the end of the snapshot before
-//! it arrives, and the follower would get one snapshot after another.
+//! its snapshot has arrived. Under load, the log would be purged past the end of the snapshot
+//! during the transfer, and the follower would need one snapshot after another.
 //!
-//! Also kept here: whether a file to be sent turned out to be damaged on disk.
+//! This module also records whether a file to be sent turned out to be corrupt on disk.
 
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a transfer still counts after its end. By then the follower is being sent the entries
-/// that come next, and openraft keeps those.
+/// How long a finished transfer still holds back the purge. By then the follower is receiving the
+/// next entries, and openraft keeps those.
 const LINGER: Duration = Duration::from_secs(10);
 
-/// The snapshots that one member sends. Cheap to clone.
+/// A member's outgoing snapshot transfers. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct SnapshotTransfers {
     table: Arc<Mutex<Table>>,
@@ -34,14 +34,14 @@ struct Transfer {
     ended: Option<Instant>,
 }
 
-/// A transfer under way. Dropping this ends it, whether it succeeded or not.
+/// Marks a transfer as running until it is dropped, whether or not the transfer succeeded.
 pub(super) struct TransferGuard {
     transfers: SnapshotTransfers,
     number: u64,
 }
 
 impl SnapshotTransfers {
-    /// Begins to send a snapshot that ends at this index.
+    /// Registers the transfer of a snapshot that ends at `last_index`.
     pub(super) fn begin(&self, last_index: u64) -> TransferGuard {
         let mut table = self.table.lock();
         table.next += 1;
@@ -57,7 +57,7 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Reports a file to be sent that no longer holds what this member wrote.
+    /// Records that a file to be sent no longer contains what this member wrote.
     pub(super) fn found_damage(&self, what: String) {
         self.table.lock().damage.get_or_insert(what);
     }
@@ -66,8 +66,8 @@ impl SnapshotTransfers {
         self.table.lock().damage.clone()
     }
 
-    /// The log must keep the entries after this index, for a follower that is getting a snapshot or
-    /// just got one.
+    /// The log must keep the entries after this index, because a follower is receiving a snapshot
+    /// or has just received one.
     pub fn needed_after(&self) -> Option<u64> {
         self.needed_at(Instant::now())
     }
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_transfer_counts_until_a_while_after_its_end() {
+    fn oldest_transfer_holds_back_the_purge_until_shortly_after_it_ends() {
         let transfers = SnapshotTransfers::default();
         assert_eq!(transfers.needed_after(), None);
         let old = transfers.begin(100);
@@ -109,7 +109,7 @@ mod tests {
         assert_eq!(
             transfers.needed_at(ended + 2 * LINGER),
             Some(500),
-            "it goes on"
+            "a running transfer must not expire"
         );
         drop(new);
         let ended = Instant::now();

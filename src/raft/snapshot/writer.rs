@@ -1,12 +1,11 @@
-//! Writes the files of an arriving snapshot, past the page cache, and checksums and syncs them on
-//! the way.
+//! Writes, checksums and syncs the files of an incoming snapshot, bypassing the page cache.
 
 use super::channel::{Piece, pieces};
 use super::dir::{DATA, SnapshotFile, digest};
-use crate::env::{AlignedBuffer, Disk, DiskFile, Worker};
 use crc_fast::Digest;
 use futures_util::StreamExt;
 use parking_lot::Mutex;
+use quorate_base::env::{AlignedBuffer, Disk, DiskFile, Worker};
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,21 +15,21 @@ use tokio::io::AsyncRead;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// Bytes written at a time. Each write waits behind those of the log, which flush the disk's own
-/// cache, so smaller pieces mean fewer bytes per second.
+/// Bytes per write. Each write waits behind the log's writes, which flush the disk's write cache,
+/// so smaller pieces would lower the throughput.
 const PIECE_BYTES: u64 = 4 << 20;
-/// Pieces in memory: being received, waiting for the disk, or being written.
+/// Maximum number of pieces in memory, whether being received, queued or written.
 const PIECES_MAX: usize = 4;
-/// Longest silence of the sender.
+/// How long the sender may stall before the transfer fails.
 const STALL: Duration = Duration::from_secs(30);
 
-/// Checksums by the file's number, of those files that were received from their first byte.
+/// Checksums by file index. Only covers files that this transfer received from their first byte.
 pub(super) type Checksums = BTreeMap<usize, u32>;
 
-/// Receives what is missing of `files`; their first `held` bytes are in `dir` already.
+/// Receives the missing parts of `files`. The first `held[i]` bytes of file `i` are already in
+/// `dir`.
 ///
-/// # Errors
-/// `TimedOut`: the sender stalls. `UnexpectedEof`: it hung up. All others are the disk's.
+/// Fails with `TimedOut` if the sender stalls, and with `UnexpectedEof` if it closes the connection.
 pub(super) async fn receive_files(
     mut from: impl AsyncRead + Unpin,
     files: &[SnapshotFile],
@@ -47,7 +46,7 @@ pub(super) async fn receive_files(
     }
     let received = async move {
         for piece in pieces(files, held, PIECE_BYTES) {
-            // Closed: writing has failed, and returns the reason.
+            // The channel closes if a write fails. The writing half then returns the error.
             let Some(mut pages) = to_fill.recv().await else {
                 break;
             };
@@ -68,7 +67,7 @@ pub(super) async fn receive_files(
             has_failed: false,
         };
         let writer = Arc::new(Mutex::new(writer));
-        // Two at a time, so that the disk never waits for this thread to hand it the next piece.
+        // Keep two writes queued, so that the disk never waits for this thread to submit the next.
         let mut writes = ReceiverStream::new(to_write)
             .map(|(piece, pages): (Piece, AlignedBuffer)| {
                 let writer = writer.clone();
@@ -98,17 +97,18 @@ struct Writer {
     has_failed: bool,
 }
 
-/// The file that was written last.
+/// The file that is being written.
 struct OpenFile {
     number: usize,
     file: Box<dyn DiskFile>,
-    /// `None` if it was not received from its first byte: then it must be read to be checked.
+    /// `None` if the transfer resumed in the middle of the file, which must then be read back to
+    /// verify it.
     digest: Option<Digest>,
 }
 
 impl Writer {
-    /// Blocking. After a failure it writes nothing more: the next transfer resumes at the end of a
-    /// file, so it would never fill a gap before that.
+    /// Writes a piece, blocking the thread. After a failure nothing more is written, because the next transfer resumes
+    /// at the end of each file and would never fill an earlier gap.
     fn write(&mut self, piece: &Piece, bytes: &[u8]) -> io::Result<()> {
         if self.has_failed {
             return Err(io::Error::other("an earlier chunk was not written"));
@@ -118,7 +118,7 @@ impl Writer {
         written
     }
 
-    /// Pieces come in order.
+    /// Pieces must arrive in order.
     fn write_next(&mut self, piece: &Piece, bytes: &[u8]) -> io::Result<()> {
         let file = self.files.get(piece.file);
         let file = file.ok_or(io::ErrorKind::InvalidInput)?;
@@ -139,7 +139,8 @@ impl Writer {
             return Ok(());
         }
         if let Err(error) = open.file.sync() {
-            // The page cache now looks whole, and another sync would succeed without writing.
+            // The sync failed, so remove the file. It looks complete in the page cache, and another sync would succeed
+            // without writing it.
             self.disk.remove_file(&self.dir.join(&file.name))?;
             return Err(error);
         }
@@ -154,10 +155,10 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::env::disk_memory::MemoryDisk;
+    use quorate_base::env::disk_memory::MemoryDisk;
 
     #[test]
-    fn after_a_failed_piece_nothing_more_is_written() {
+    fn snapshot_writer_writes_nothing_more_after_a_failed_write() {
         let disk = MemoryDisk::default();
         let dir = PathBuf::from("data");
         let path = dir.join("file");
@@ -179,9 +180,9 @@ mod tests {
             writer.write(&Piece { file: 0, range }, &[7; 100])
         };
         write(0).unwrap();
-        disk.set_room(Some(disk.used()));
+        disk.set_capacity(Some(disk.used()));
         write(100).unwrap_err();
-        disk.set_room(None);
+        disk.set_capacity(None);
         write(200).unwrap_err();
         assert_eq!(disk.bytes(&path).unwrap().len(), 100);
     }

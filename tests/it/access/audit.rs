@@ -1,8 +1,9 @@
-//! `--audit-log`: who wanted what, from where, and whether it was let in.
+//! `--audit-log`: the user, address, request and outcome of each call.
 
-use crate::common::auth::{DENIED, delete, get, of, put, refused};
-use crate::common::process::Server;
-use crate::common::{Cluster, eventually, http};
+use crate::availability::fill_first_disk;
+use crate::harness::auth::{DENIED, delete, get, of, put, refused};
+use crate::harness::process::Server;
+use crate::harness::{Cluster, eventually, http};
 use ::http::{Method, Version};
 use quorate::config::{Config, LogOutput};
 use quorate::env::Stream;
@@ -17,16 +18,16 @@ use std::time::Duration;
 use tokio::net::TcpSocket;
 use tokio::time::timeout;
 
-/// A member that writes one.
-struct Scene {
+/// A single-member cluster with `--audit-log` enabled.
+struct Fixture {
     cluster: Cluster,
     path: PathBuf,
     _dir: tempfile::TempDir,
-    /// Of a user who may do what begins with `u`.
+    /// The token of a user who can read and write the keys that start with `u`.
     user: String,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
@@ -36,7 +37,7 @@ impl Scene {
             ..cluster.config(0)
         };
         cluster.start_with(0, config);
-        let (_, user) = cluster.close().await;
+        let (_, user) = cluster.enable_auth_and_log_in().await;
         Self {
             cluster,
             path,
@@ -45,24 +46,25 @@ impl Scene {
         }
     }
 
-    /// What was asked with a call, and whether it was allowed, once there are so many lines.
-    async fn said(&self, call: &str, count: usize) -> Vec<(String, Value)> {
+    /// Waits for at least `count` audit lines about `call`. Returns each line's request, and whether that request was
+    /// allowed.
+    async fn logged(&self, call: &str, count: usize) -> Vec<(String, Value)> {
         eventually(call, async || {
             let lines = lines(&self.path);
             let lines = lines.iter().filter(|line| line["call"] == call);
-            let said = lines.map(|line| {
+            let logged = lines.map(|line| {
                 assert_eq!(line["user"], "user", "{line}");
                 let asked = line["asked"].as_str().unwrap();
                 (asked.to_owned(), line["allowed"].clone())
             });
-            let said: Vec<_> = said.collect();
-            (said.len() >= count).then_some(said)
+            let logged: Vec<_> = logged.collect();
+            (logged.len() >= count).then_some(logged)
         })
         .await
     }
 }
 
-/// Those that are whole.
+/// Parses the log's complete lines. The last line may still be partly written.
 fn lines(path: &Path) -> Vec<Value> {
     let text = read_to_string(path).unwrap();
     let lines = text
@@ -73,35 +75,35 @@ fn lines(path: &Path) -> Vec<Value> {
         .collect()
 }
 
-fn said(asked: &str, allowed: bool) -> (String, Value) {
+fn logged(asked: &str, allowed: bool) -> (String, Value) {
     (asked.to_owned(), allowed.into())
 }
 
 #[tokio::test]
-async fn it_names_who_did_what_and_keeps_secrets() {
-    let scene = Scene::new().await;
-    let (cluster, user) = (&scene.cluster, &scene.user);
+async fn audit_log_records_user_and_request_but_no_secrets() {
+    let fixture = Fixture::new().await;
+    let (cluster, user) = (&fixture.cluster, &fixture.user);
     let mut kv = cluster.kv(0);
     kv.put(of(user, put("u1", "s3cret"))).await.unwrap();
     refused(kv.put(of(user, put("v1", "s3cret"))).await, DENIED);
     cluster.authenticate(0, "user", "s3cret").await.unwrap_err();
     let text = eventually("the last line", async || {
-        let text = read_to_string(&scene.path).unwrap();
+        let text = read_to_string(&fixture.path).unwrap();
         text.contains("authentication failed").then_some(text)
     })
     .await;
     let puts = [
-        said(r#"key:"u1" value_size:6"#, true),
-        said(r#"key:"v1" value_size:6"#, false),
+        logged(r#"key:"u1" value_size:6"#, true),
+        logged(r#"key:"v1" value_size:6"#, false),
     ];
-    assert_eq!(scene.said("/etcdserverpb.KV/Put", 2).await, puts);
+    assert_eq!(fixture.logged("/etcdserverpb.KV/Put", 2).await, puts);
     assert!(!text.contains("s3cret") && !text.contains(user), "{text}");
 }
 
 #[tokio::test]
-async fn locks_elections_and_streams_name_their_keys() {
-    let scene = Scene::new().await;
-    let (cluster, user) = (&scene.cluster, &scene.user);
+async fn audit_log_records_the_keys_of_locks_elections_and_streams() {
+    let fixture = Fixture::new().await;
+    let (cluster, user) = (&fixture.cluster, &fixture.user);
     let lock = async |name: &'static str| {
         let name = name.into();
         let request = LockRequest { name, lease: 0 };
@@ -109,37 +111,37 @@ async fn locks_elections_and_streams_name_their_keys() {
     };
     let held = lock("u").await.unwrap().into_inner().key;
     lock("v").await.unwrap_err();
-    // Who waits for it has its line already.
+    // A call that is still waiting for the lock has already been logged.
     let path = "/v3lockpb.Lock/Lock";
     let (own, foreign) = (r#"key:"u/" range_end:"u0""#, r#"key:"v/" range_end:"v0""#);
     tokio::select! {
         _ = lock("u") => panic!("it is held"),
-        lines = scene.said(path, 3) => {
-            assert_eq!(lines, [said(own, true), said(foreign, false), said(own, true)]);
+        lines = fixture.logged(path, 3) => {
+            assert_eq!(lines, [logged(own, true), logged(foreign, false), logged(own, true)]);
         }
     }
     let key = held.escape_ascii().to_string();
     let unlock = UnlockRequest { key: held };
     cluster.lock(0).unlock(of(user, unlock)).await.unwrap();
-    let unlocked = scene.said("/v3lockpb.Lock/Unlock", 1).await;
-    assert_eq!(unlocked, [said(&format!("key:\"{key}\""), true)]);
+    let unlocked = fixture.logged("/v3lockpb.Lock/Unlock", 1).await;
+    assert_eq!(unlocked, [logged(&format!("key:\"{key}\""), true)]);
 
     let mut election = cluster.election(0);
     let leader = |name: &'static str| LeaderRequest { name: name.into() };
-    // Whoever waited for the lock may lead for a moment, and is gone.
+    // The result varies, because the cancelled waiter's key can briefly count as the election's leader.
     election.leader(of(user, leader("u"))).await.ok();
     let observed = election.observe(of(user, leader("v"))).await;
     if let Ok(answers) = observed {
         answers.into_inner().message().await.unwrap_err();
     }
-    let asked = scene.said("/v3electionpb.Election/Leader", 1).await;
+    let asked = fixture.logged("/v3electionpb.Election/Leader", 1).await;
     assert_eq!(
         asked,
-        [said(own, true)],
-        "there is none, which is no refusal"
+        [logged(own, true)],
+        "a missing leader is not an auth failure"
     );
-    let observed = scene.said("/v3electionpb.Election/Observe", 1).await;
-    assert_eq!(observed, [said(foreign, false)]);
+    let observed = fixture.logged("/v3electionpb.Election/Observe", 1).await;
+    assert_eq!(observed, [logged(foreign, false)]);
 
     let stream = async |key: &str| {
         let request = RangeRequest {
@@ -150,30 +152,79 @@ async fn locks_elections_and_streams_name_their_keys() {
         answers?.into_inner().message().await
     };
     stream("v").await.unwrap_err();
-    let streamed = scene.said("/etcdserverpb.KV/RangeStream", 1).await;
-    assert_eq!(streamed, [said(r#"key:"v" range_end:"w""#, false)]);
+    let streamed = fixture.logged("/etcdserverpb.KV/RangeStream", 1).await;
+    assert_eq!(streamed, [logged(r#"key:"v" range_end:"w""#, false)]);
 }
 
-/// What it asked for may be done all the same.
+/// A cancelled call must be logged, because its request can still take effect after the client has gone.
 #[tokio::test]
-async fn who_leaves_before_the_answer_has_a_line_too() {
-    let scene = Scene::new().await;
-    let mut kv = scene.cluster.kv(0);
-    scene.cluster.gates[0].hang();
-    eventually("a line that says so", async || {
-        let put = kv.put(of(&scene.user, put("u", "1")));
+async fn call_is_logged_even_if_the_client_cancels_it() {
+    let fixture = Fixture::new().await;
+    let mut kv = fixture.cluster.kv(0);
+    fixture.cluster.gates[0].hang();
+    eventually("a line for the cancelled call", async || {
+        let put = kv.put(of(&fixture.user, put("u", "1")));
         timeout(Duration::from_millis(50), put).await.ok();
-        let lines = lines(&scene.path);
+        let lines = lines(&fixture.path);
         let left = lines.iter().find(|line| line["allowed"].is_null())?;
         assert_eq!(left["asked"], r#"key:"u" value_size:1"#);
         Some(())
     })
     .await;
-    scene.cluster.gates[0].release();
+    fixture.cluster.gates[0].release();
+}
+
+async fn first_put(path: &Path) -> Value {
+    let is_put = |line: &Value| line["call"] == "/etcdserverpb.KV/Put";
+    eventually("a put's line", async || {
+        lines(path).into_iter().find(is_put)
+    })
+    .await
 }
 
 #[tokio::test]
-async fn clients_of_the_json_gateway_are_told_apart_by_their_addresses() {
+async fn call_on_the_admin_socket_is_logged_as_such() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.log");
+    let server = Server::started(&["--bcrypt-cost=4", "--audit-log", path.to_str().unwrap()]);
+    server.run(&["user", "add", "root:root"]);
+    server.run(&["user", "grant-role", "root", "root"]);
+    server.run(&["auth", "enable"]);
+    let socket = server.place.data_dir.join("member/admin.sock");
+    let mut client = server.client();
+    client.env("ETCDCTL_ENDPOINTS", format!("unix://{}", socket.display()));
+    let output = client.args(["put", "a", "1"]).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    let line = first_put(&path).await;
+    assert!(line["user"] == "root" && line["by"] == "socket", "{line}");
+    assert_eq!(line.get("relayed"), None);
+}
+
+#[tokio::test]
+async fn relayed_call_is_logged_with_the_leaders_outcome() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("audit.log");
+    let mut cluster = Cluster::new(3);
+    let config = Config {
+        audit_log: Some(LogOutput::File(path.clone())),
+        ..cluster.config(0)
+    };
+    cluster.start_with(0, config);
+    (1..3).for_each(|number| cluster.start(number));
+    fill_first_disk(&cluster).await;
+    // Until the member has started to relay, a put can also fail, or succeed in the usual way.
+    let line = eventually("a relayed put to be logged as allowed", async || {
+        cluster.put(0, "a", "1").await;
+        let mut lines = lines(&path).into_iter();
+        lines.find(|line| line["relayed"] == true && line["allowed"] == true)
+    })
+    .await;
+    assert_eq!(line["call"], "/etcdserverpb.KV/Put");
+    assert_eq!(line.get("why"), None);
+}
+
+#[tokio::test]
+async fn gateway_clients_are_throttled_and_logged_by_address() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("audit.log");
     let server = Server::started(&["--bcrypt-cost=4", "--audit-log", path.to_str().unwrap()]);
@@ -198,7 +249,7 @@ async fn clients_of_the_json_gateway_are_told_apart_by_their_addresses() {
     for _ in 0..10 {
         assert_eq!(tries("127.0.0.2", "wrong").await, 400);
     }
-    // Whoever has guessed waits for the next turn, and nobody else does.
+    // Only the address that sent wrong passwords is throttled.
     tokio::select! {
         biased;
         _ = tries("127.0.0.2", "root") => panic!("guessing is not slowed down"),
@@ -219,7 +270,7 @@ async fn clients_of_the_json_gateway_are_told_apart_by_their_addresses() {
 }
 
 #[tokio::test]
-async fn logs_survive_rotation_and_the_audit_log_is_private() {
+async fn rotation_works_for_the_logs_and_keeps_the_audit_log_private() {
     let dir = tempfile::tempdir().unwrap();
     let [audit, log, moved] = ["audit", "log", "moved"].map(|name| dir.path().join(name));
     let server = Server::started(&[
@@ -253,15 +304,15 @@ async fn logs_survive_rotation_and_the_audit_log_is_private() {
     fs::rename(&audit, &moved).unwrap();
     fs::create_dir(&audit).unwrap();
     logs_to(&moved, "blocked").await;
-    server.says_in_its_log("cannot reopen log file");
+    server.wait_for_log("cannot reopen log file");
     fs::remove_file(&moved).unwrap();
     server.text(&["put", "lost", "1"]);
-    server.says_in_its_log("cannot write audit log");
+    server.wait_for_log("cannot write audit log");
 }
 
 #[tokio::test]
-async fn refused_calls_are_logged_as_refused_with_their_subject() {
-    let scene = Scene::new().await;
+async fn refused_call_is_logged_with_its_outcome_and_target() {
+    let fixture = Fixture::new().await;
     let id = r#"{"ID":171,"targetID":171,"peerURLs":["http://peer-1:2380"]}"#;
     let alarm = r#"{"action":"DEACTIVATE","alarm":"NOSPACE","memberID":171}"#;
     let cases = [
@@ -285,14 +336,14 @@ async fn refused_calls_are_logged_as_refused_with_their_subject() {
             "DEACTIVATE alarm:NOSPACE member:ab",
         ),
     ];
-    // Lines are written in order, so the setup's lines are all there once this one is.
-    let marker = of(&scene.user, delete("u"));
-    scene.cluster.kv(0).delete_range(marker).await.unwrap();
-    scene.said("/etcdserverpb.KV/DeleteRange", 1).await;
+    // Audit lines are written in order, so once this call's line appears, all lines from the setup have been written.
+    let marker = of(&fixture.user, delete("u"));
+    fixture.cluster.kv(0).delete_range(marker).await.unwrap();
+    fixture.logged("/etcdserverpb.KV/DeleteRange", 1).await;
     for (path, body, asked) in cases {
-        let before = lines(&scene.path).len();
-        let answer = http::post(&scene.cluster, 0, &format!("/v3/{path}"), body).await;
-        let line = eventually(path, async || lines(&scene.path).get(before).cloned()).await;
+        let before = lines(&fixture.path).len();
+        let answer = http::post(&fixture.cluster, 0, &format!("/v3/{path}"), body).await;
+        let line = eventually(path, async || lines(&fixture.path).get(before).cloned()).await;
         assert_eq!(line["allowed"], false, "{line}");
         assert_eq!(line["why"], answer.json()["message"], "{line}");
         assert!(line["asked"].as_str().unwrap().starts_with(asked), "{line}");

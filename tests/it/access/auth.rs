@@ -1,8 +1,8 @@
-//! Who may do what, as clients of whole members see it.
+//! Users, roles, permissions and tokens, tested through the client API.
 
-use crate::common::auth::{BAD_TOKEN, DENIED, NAMELESS, delete, get, of, put, refusal, refused};
-use crate::common::watching::{Watching, single, words};
-use crate::common::{Cluster, eventually, http};
+use crate::harness::auth::{BAD_TOKEN, DENIED, NO_USER, delete, get, of, put, refusal, refused};
+use crate::harness::watching::{Watching, single, words};
+use crate::harness::{Cluster, eventually, http};
 use http_body_util::BodyExt;
 use quorate::config::{AuthToken, Config, SignedTokens};
 use quorate::proto::authpb::permission::Type;
@@ -26,7 +26,7 @@ fn with_lease(request: PutRequest, lease: i64) -> PutRequest {
     PutRequest { lease, ..request }
 }
 
-/// So many transactions inside each other, each in the branch that is not taken.
+/// Wraps `innermost` in `depth` more transactions, always in the branch that is not taken.
 fn nested(innermost: PutRequest, depth: usize) -> TxnRequest {
     let operation = |request| RequestOp {
         request: Some(request),
@@ -43,16 +43,16 @@ fn nested(innermost: PutRequest, depth: usize) -> TxnRequest {
 }
 
 #[tokio::test]
-async fn everybody_may_do_what_their_roles_say_and_no_more() {
+async fn users_can_do_only_what_their_roles_allow() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     let mut kv = cluster.kv(0);
-    // Nobody, and somebody with junk.
-    refused(kv.put(put("u", "1")).await, NAMELESS);
-    refused(kv.range(get("u")).await, NAMELESS);
+    // Calls without a token, and with invalid tokens.
+    refused(kv.put(put("u", "1")).await, NO_USER);
+    refused(kv.range(get("u")).await, NO_USER);
     refused(kv.range(of("junk", get("u"))).await, BAD_TOKEN);
     refused(kv.range(of("abc.99999999", get("u"))).await, BAD_TOKEN);
-    // The user, on and off its keys.
+    // The user can access its own keys, but no others.
     kv.put(of(&user, put("u1", "1"))).await.unwrap();
     refused(kv.put(of(&user, put("v", "1"))).await, DENIED);
     refused(kv.range(of(&user, get("v"))).await, DENIED);
@@ -64,7 +64,7 @@ async fn everybody_may_do_what_their_roles_say_and_no_more() {
     assert_eq!(found.into_inner().count, 0, "nothing was written");
     let allowed = kv.txn(of(&user, nested(put("u3", "2"), 3))).await;
     allowed.unwrap();
-    // Root's calls.
+    // Calls that only root can make.
     let compact = CompactionRequest {
         revision: 2,
         physical: false,
@@ -73,27 +73,34 @@ async fn everybody_may_do_what_their_roles_say_and_no_more() {
     kv.compact(of(&root, compact)).await.unwrap();
     let mut maintenance = cluster.maintenance(0);
     let hash = HashKvRequest::default();
-    refused(maintenance.hash_kv(hash).await, NAMELESS);
+    refused(maintenance.hash_kv(hash).await, NO_USER);
     refused(maintenance.hash_kv(of(&user, hash)).await, DENIED);
     maintenance.hash_kv(of(&root, hash)).await.unwrap();
     let defragment = maintenance.defragment(of(&user, DefragmentRequest {}));
     refused(defragment.await, DENIED);
-    // What needs a name, whatever it is.
-    refused(maintenance.status(StatusRequest {}).await, NAMELESS);
+    // Calls that any authenticated user can make.
+    refused(maintenance.status(StatusRequest {}).await, NO_USER);
     maintenance
         .status(of(&user, StatusRequest {}))
         .await
         .unwrap();
     let list = MemberListRequest { linearizable: true };
-    refused(cluster.door(0).member_list(list).await, NAMELESS);
-    cluster.door(0).member_list(of(&user, list)).await.unwrap();
+    refused(cluster.cluster_api(0).member_list(list).await, NO_USER);
+    cluster
+        .cluster_api(0)
+        .member_list(of(&user, list))
+        .await
+        .unwrap();
     let add = MemberAddRequest {
         peer_ur_ls: vec!["http://peer-1:2380".to_owned()],
         is_learner: true,
     };
-    refused(cluster.door(0).member_add(of(&user, add)).await, DENIED);
+    refused(
+        cluster.cluster_api(0).member_add(of(&user, add)).await,
+        DENIED,
+    );
     let alarms = AlarmRequest::default();
-    refused(maintenance.alarm(alarms).await, NAMELESS);
+    refused(maintenance.alarm(alarms).await, NO_USER);
     maintenance.alarm(of(&user, alarms)).await.unwrap();
     let raise = AlarmRequest {
         action: 1,
@@ -101,15 +108,15 @@ async fn everybody_may_do_what_their_roles_say_and_no_more() {
         member_id: 7,
     };
     refused(maintenance.alarm(of(&user, raise)).await, DENIED);
-    // Health is for everybody.
+    // Health checks need no authentication.
     assert_eq!(http::get(&cluster, 0, "/health").await.status, 200);
     assert_eq!(http::get(&cluster, 0, "/readyz").await.status, 200);
 }
 
 #[tokio::test]
-async fn the_right_to_one_key_is_that_to_no_other_however_it_is_asked_for() {
+async fn permission_for_one_key_covers_no_other_key() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     cluster.allow(&root, "u", Type::Readwrite, "k", "").await;
     let mut kv = cluster.kv(0);
     let mut watching = Watching::open_as(&cluster, 0, &user).await;
@@ -140,7 +147,7 @@ async fn the_right_to_one_key_is_that_to_no_other_however_it_is_asked_for() {
             refused(deleted, DENIED);
         }
     }
-    // One without keys is judged by where it begins.
+    // An empty range is checked against its start key.
     let empty = |key: &str| RangeRequest {
         range_end: "a".into(),
         ..get(key)
@@ -151,9 +158,9 @@ async fn the_right_to_one_key_is_that_to_no_other_however_it_is_asked_for() {
 }
 
 #[tokio::test]
-async fn prev_kv_needs_the_right_to_read() {
+async fn prev_kv_needs_read_permission() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     cluster.allow(&root, "u", Type::Write, "w", "x").await;
     let mut kv = cluster.kv(0);
     let asking = PutRequest {
@@ -172,12 +179,12 @@ async fn prev_kv_needs_the_right_to_read() {
 }
 
 #[tokio::test]
-async fn a_lease_with_somebody_elses_key_is_somebody_elses() {
+async fn lease_calls_need_permission_for_the_attached_keys() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     let (mut kv, mut lease) = (cluster.kv(0), cluster.lease(0));
     let grant = LeaseGrantRequest { ttl: 600, id: 7 };
-    refused(lease.lease_grant(grant).await, NAMELESS);
+    refused(lease.lease_grant(grant).await, NO_USER);
     lease.lease_grant(of(&user, grant)).await.unwrap();
     kv.put(of(&root, with_lease(put("v", "1"), 7)))
         .await
@@ -215,7 +222,7 @@ async fn a_lease_with_somebody_elses_key_is_somebody_elses() {
         lease.lease_leases(of(&user, LeaseLeasesRequest {})).await,
         DENIED,
     );
-    // The right comes before the question whether there is such a lease.
+    // The permission is checked before the lease's existence.
     let unknown = with_lease(put("v", "1"), 99);
     refused(kv.put(of(&user, unknown)).await, DENIED);
     lease.lease_revoke(of(&root, revoke)).await.unwrap();
@@ -224,9 +231,9 @@ async fn a_lease_with_somebody_elses_key_is_somebody_elses() {
 }
 
 #[tokio::test]
-async fn a_lease_ends_with_its_key_though_nobody_asks() {
+async fn leases_expire_while_auth_is_enabled() {
     let cluster = Cluster::started(1);
-    let (_, user) = cluster.close().await;
+    let (_, user) = cluster.enable_auth_and_log_in().await;
     let grant = LeaseGrantRequest { ttl: 1, id: 7 };
     cluster
         .lease(0)
@@ -237,7 +244,7 @@ async fn a_lease_ends_with_its_key_though_nobody_asks() {
     kv.put(of(&user, with_lease(put("u", "1"), 7)))
         .await
         .unwrap();
-    eventually("the end of a lease", async || {
+    eventually("the lease to expire", async || {
         let found = kv.range(of(&user, get("u"))).await.ok()?;
         (found.into_inner().count == 0).then_some(())
     })
@@ -245,21 +252,21 @@ async fn a_lease_ends_with_its_key_though_nobody_asks() {
 }
 
 #[tokio::test]
-async fn a_token_works_everywhere_and_outlives_restarts() {
+async fn token_works_on_every_member_and_survives_restarts() {
     let mut cluster = Cluster::started(3);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     for number in 0..3 {
         let written = cluster.kv(number).put(of(&user, put("u", "1"))).await;
         written.unwrap();
     }
-    // The member that gave it, after later writes.
+    // Restart the member that issued the token. The cluster has applied writes since the token was issued.
     cluster.stop(0);
     cluster.start(0);
-    eventually("the old token at the member that gave it", async || {
+    eventually("the restarted member to accept its old token", async || {
         cluster.kv(0).put(of(&user, put("u", "2"))).await.ok()
     })
     .await;
-    // A password change ends that user's, on all members, and nobody else's.
+    // A password change revokes that user's tokens on all members. Other users' tokens stay valid.
     let change = AuthUserChangePasswordRequest {
         name: "user".to_owned(),
         password: "other".to_owned(),
@@ -271,7 +278,7 @@ async fn a_token_works_everywhere_and_outlives_restarts() {
     auth.user_change_password(of(&root, change)).await.unwrap();
     for number in 0..3 {
         let mut kv = cluster.kv(number);
-        // A member that lags behind lets it in at the door, and not into the log.
+        // A lagging member can still accept the token, but the write is then rejected when it is applied.
         let (code, _) = refusal(kv.put(of(&user, put("u", "3"))).await);
         assert!(
             matches!(code, Code::Unauthenticated | Code::InvalidArgument),
@@ -288,7 +295,7 @@ async fn a_token_works_everywhere_and_outlives_restarts() {
 }
 
 #[tokio::test]
-async fn a_token_in_use_anywhere_lives_everywhere_and_an_unused_one_ends() {
+async fn token_expires_only_if_no_member_has_seen_it_used() {
     let mut cluster = Cluster::new(3);
     for number in 0..3 {
         let config = Config {
@@ -297,17 +304,17 @@ async fn a_token_in_use_anywhere_lives_everywhere_and_an_unused_one_ends() {
         };
         cluster.start_with(number, config);
     }
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     let unused = cluster.token(1, "user").await;
     let begun = tokio::time::Instant::now();
-    // In use at one member for twice its time.
-    let used = eventually("the end of the unused one", async || {
+    // Keep using one token on one member for twice its TTL.
+    let used = eventually("the unused token to expire", async || {
         let read = cluster.kv(0).range(of(&user, get("u"))).await;
         read.unwrap();
         if begun.elapsed() < Duration::from_secs(3) {
             return None;
         }
-        // This is a use: it must not be asked before its end.
+        // A request with the unused token would extend its lifetime, so send one only after the token has expired.
         let asked = cluster.kv(2).range(of(&unused, get("u"))).await;
         Some(asked)
     });
@@ -318,33 +325,33 @@ async fn a_token_in_use_anywhere_lives_everywhere_and_an_unused_one_ends() {
 }
 
 #[tokio::test]
-async fn a_member_that_comes_by_snapshot_knows_users_and_tokens() {
-    let mut cluster = Cluster::founded_by(1, 2);
+async fn snapshot_carries_users_and_tokens_to_a_new_member() {
+    let mut cluster = Cluster::with_initial_members(1, 2);
     cluster.stop(0);
     cluster.snapshot_count = 50;
     cluster.start(0);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     for number in 0..200 {
         let value = put("u", &number.to_string());
         cluster.kv(0).put(of(&user, value)).await.unwrap();
     }
-    eventually("a cut log", async || cluster.inspect(0).await?.purged).await;
+    eventually("a log purge", async || cluster.inspect(0).await?.purged).await;
     let add = MemberAddRequest {
         peer_ur_ls: vec![cluster.peer_url(1)],
         is_learner: false,
     };
-    eventually("a place for a member", async || {
+    eventually("the member to be added", async || {
         cluster
-            .door(0)
+            .cluster_api(0)
             .member_add(of(&root, add.clone()))
             .await
             .ok()
     })
     .await;
     cluster.start_joining(1, &[0]);
-    let first = eventually("an answer of the new member", async || {
+    let first = eventually("a response from the new member", async || {
         match cluster.kv(1).range(of(&user, get("v"))).await {
-            // It is there, or has its vote, in a moment.
+            // Retry until the member has started and become a voter.
             Err(status) if status.message().contains("learner") => None,
             Err(status) if status.code() == Code::Unavailable => None,
             answer => Some(answer),
@@ -356,7 +363,7 @@ async fn a_member_that_comes_by_snapshot_knows_users_and_tokens() {
 }
 
 #[tokio::test]
-async fn without_authentication_tokens_do_no_harm() {
+async fn tokens_are_ignored_while_auth_is_disabled() {
     let cluster = Cluster::started(1);
     cluster.put(0, "a", "1").await;
     cluster.kv(0).range(of("junk", get("a"))).await.unwrap();
@@ -379,9 +386,9 @@ async fn without_authentication_tokens_do_no_harm() {
 }
 
 #[tokio::test]
-async fn one_sees_oneself_and_ones_roles() {
+async fn user_can_read_only_its_own_account_and_roles() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     let mut auth = cluster.auth(0);
     let get_user = |name: &str| AuthUserGetRequest {
         name: name.to_owned(),
@@ -414,15 +421,15 @@ async fn one_sees_oneself_and_ones_roles() {
 }
 
 #[tokio::test]
-async fn a_full_cluster_lets_nobody_in_who_may_not() {
+async fn permissions_are_enforced_when_the_quota_is_exceeded() {
     let mut cluster = Cluster::new(1);
     cluster.quota_bytes = Some(1 << 20);
     cluster.start(0);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     let mut kv = cluster.kv(0);
     let large = || put("u", &"x".repeat(1_200_000));
-    // A stranger's put that would not fit raises no alarm.
-    refused(kv.put(large()).await, NAMELESS);
+    // An unauthenticated put that would exceed the quota raises no alarm.
+    refused(kv.put(large()).await, NO_USER);
     refused(kv.put(of("junk", large())).await, BAD_TOKEN);
     let alarms = async || {
         let mut maintenance = cluster.maintenance(0);
@@ -437,7 +444,7 @@ async fn a_full_cluster_lets_nobody_in_who_may_not() {
     let mut auth = cluster.auth(0);
     let disable = auth.auth_disable(of(&user, AuthDisableRequest {})).await;
     refused(disable, DENIED);
-    // And root is not locked out.
+    // Root can still log in.
     cluster.token(0, "root").await;
     let disable = auth.auth_disable(of(&root, AuthDisableRequest {})).await;
     disable.unwrap();
@@ -445,10 +452,10 @@ async fn a_full_cluster_lets_nobody_in_who_may_not() {
 }
 
 #[tokio::test]
-async fn hashes_come_over_from_another_cluster() {
+async fn password_hashes_can_be_imported() {
     let cluster = Cluster::started(1);
-    let (root, _) = cluster.close().await;
-    // Of `s3cret`, made by libxcrypt, in base64.
+    let (root, _) = cluster.enable_auth_and_log_in().await;
+    // The hash of `s3cret`, generated by libxcrypt and encoded in base64.
     let hash = "JDJhJDA0JGFiY2RlZmdoaWprbG1ub3BxcnN0dXVMWllqaE5RQU9kcGJ6dDRXeFdsVUhqdjF3c3lINURH";
     let change = |hashed_password: &str| AuthUserChangePasswordRequest {
         name: "user".to_owned(),
@@ -462,7 +469,7 @@ async fn hashes_come_over_from_another_cluster() {
     cluster.authenticate(0, "user", "s3cret").await.unwrap();
     let junk = auth.user_change_password(of(&root, change("?"))).await;
     assert_eq!(junk.unwrap_err().code(), Code::Unknown);
-    // One without a password is told so.
+    // Logging in as a user without a password returns a specific error.
     cluster.add_user_without_password(&root, "machine").await;
     let status = cluster.authenticate(0, "machine", "x").await.unwrap_err();
     assert_eq!(status.code(), Code::Unknown);
@@ -474,14 +481,14 @@ async fn hashes_come_over_from_another_cluster() {
 }
 
 #[tokio::test]
-async fn a_watch_that_loses_its_permission_ends_at_the_last_revision_it_was_sent() {
+async fn watch_that_loses_permission_ends_with_its_last_delivered_revision() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     cluster.allow(&root, "u", Type::Read, "w", "").await;
     let mut watching = Watching::open_as(&cluster, 0, &user).await;
     watching.create(single("w")).await;
     let mut sent = watching.next().await.header.unwrap().revision;
-    // More than the stream's windows hold, so some events are never sent.
+    // Write more data than the stream's flow-control windows hold, so that some events are never sent.
     let (mut kv, value) = (cluster.kv(0), "v".repeat(100_000));
     let mut written = 0;
     for _ in 0..200 {
@@ -509,9 +516,9 @@ async fn a_watch_that_loses_its_permission_ends_at_the_last_revision_it_was_sent
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_its_right_and_its_neighbours_go_on() {
+async fn revoking_a_permission_cancels_only_the_affected_watch() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     cluster.allow(&root, "u", Type::Read, "w", "").await;
     let mut watching = Watching::open_as(&cluster, 0, &user).await;
     for key in ["u", "w"] {
@@ -539,7 +546,7 @@ async fn a_watch_ends_with_its_right_and_its_neighbours_go_on() {
     kv.put(of(&root, put("w", "secret"))).await.unwrap();
     kv.put(of(&root, put("u", "1"))).await.unwrap();
     assert_eq!(words(&watching.events(1).await), ["PUT u=1"]);
-    // A user who is gone is asked again who it is.
+    // Deleting the user ends the stream, so the client has to authenticate again.
     let delete = AuthUserDeleteRequest {
         name: "user".to_owned(),
     };
@@ -552,9 +559,9 @@ async fn a_watch_ends_with_its_right_and_its_neighbours_go_on() {
 }
 
 #[tokio::test]
-async fn two_users_wait_for_two_locks_at_one_member() {
+async fn two_users_can_wait_for_different_locks_on_the_same_member() {
     let cluster = Cluster::started(1);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     cluster.add_user(&root, "other").await;
     cluster.add_role(&root, "o").await;
     cluster.allow(&root, "o", Type::Readwrite, "o", "p").await;
@@ -589,11 +596,11 @@ async fn two_users_wait_for_two_locks_at_one_member() {
     assert!(next.unwrap().starts_with(b"u/") && next_too.unwrap().starts_with(b"o/"));
 }
 
-/// Two administrators and a client of another user's: changes about others disturb nobody, and the members stay the same.
+/// Two administrators change roles while another user writes. No write fails, and the members stay consistent.
 #[tokio::test]
-async fn changes_about_others_disturb_nobody() {
+async fn auth_changes_do_not_disturb_other_users() {
     let cluster = Cluster::started(3);
-    let (root, user) = cluster.close().await;
+    let (root, user) = cluster.enable_auth_and_log_in().await;
     let admin = async |name: &str| {
         for number in 0..20 {
             let role = format!("{name}{number}");
@@ -609,7 +616,8 @@ async fn changes_about_others_disturb_nobody() {
         }
     };
     tokio::join!(admin("a"), admin("b"), writer);
-    // Some are refused where they stand in the log, on all members alike.
+    // These puts race with the revocation of their permission. The order of the log entries decides which puts are
+    // rejected, so all members reject the same ones.
     let revoke = AuthRoleRevokePermissionRequest {
         role: "u".to_owned(),
         key: "u".into(),
@@ -634,9 +642,9 @@ async fn changes_about_others_disturb_nobody() {
 }
 
 #[tokio::test]
-async fn the_gateway_hands_on_a_token() {
+async fn gateway_forwards_the_token() {
     let cluster = Cluster::started(1);
-    let (_, user) = cluster.close().await;
+    let (_, user) = cluster.enable_auth_and_log_in().await;
     let ask = async |token: Option<&str>| {
         let stream = cluster.connect(0).await;
         let io = hyper_util::rt::TokioIo::new(stream);
@@ -666,8 +674,8 @@ async fn the_gateway_hands_on_a_token() {
     assert_eq!(ask(Some("junk")).await.0, 401);
 }
 
-/// A JWT that somebody else signs, with openssl.
-fn signed_elsewhere(key: &Path, user: &str, revision: u64) -> String {
+/// Signs a JWT outside the cluster, with openssl.
+fn sign_jwt(key: &Path, user: &str, revision: u64) -> String {
     use base64::Engine;
     let text = |bytes: &[u8]| base64::engine::general_purpose::URL_SAFE_NO_PAD.encode(bytes);
     let claims = format!(r#"{{"username":"{user}","revision":{revision}}}"#);
@@ -685,7 +693,7 @@ fn signed_elsewhere(key: &Path, user: &str, revision: u64) -> String {
 }
 
 #[tokio::test]
-async fn a_member_that_only_checks_signed_tokens_is_healthy_and_ends_leases() {
+async fn member_works_with_a_jwt_key_that_can_only_verify() {
     let dir = tempfile::tempdir().unwrap();
     let (private, public) = (dir.path().join("key"), dir.path().join("pub"));
     let make = "openssl genrsa -out key 2048 && openssl rsa -in key -pubout -out pub";
@@ -704,13 +712,13 @@ async fn a_member_that_only_checks_signed_tokens_is_healthy_and_ends_leases() {
         ..cluster.config(0)
     };
     cluster.start_with(0, config);
-    cluster.guard().await;
+    cluster.enable_auth().await;
     let asked = cluster.authenticate(0, "user", "user").await.unwrap_err();
     let why = "auth: token signing attempted with verify-only key";
     assert_eq!((asked.code(), asked.message()), (Code::Unknown, why));
     let status = cluster.auth(0).auth_status(AuthStatusRequest {}).await;
     let revision = status.unwrap().into_inner().auth_revision;
-    let user = signed_elsewhere(&private, "user", revision);
+    let user = sign_jwt(&private, "user", revision);
     let grant = LeaseGrantRequest { ttl: 1, id: 7 };
     let mut kv = cluster.kv(0);
     cluster
@@ -722,14 +730,14 @@ async fn a_member_that_only_checks_signed_tokens_is_healthy_and_ends_leases() {
         .await
         .unwrap();
     refused(kv.put(of(&user, put("v", "1"))).await, DENIED);
-    eventually("the end of a lease", async || {
+    eventually("the lease to expire", async || {
         let found = kv.range(of(&user, get("u"))).await.ok()?;
         (found.into_inner().count == 0).then_some(())
     })
     .await;
     assert_eq!(http::get(&cluster, 0, "/health").await.status, 200);
-    // One of before the user's password was set.
-    let old = signed_elsewhere(&private, "user", 1);
+    // This token's auth revision is older than the user's password, so the token is stale.
+    let old = sign_jwt(&private, "user", 1);
     let too_old = (Code::InvalidArgument, "revision of auth store is old");
     refused(kv.put(of(&old, put("u", "1"))).await, too_old);
 }

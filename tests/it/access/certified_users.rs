@@ -1,8 +1,8 @@
-//! Users whom their certificates name, at a whole member. Whose name counts at all is told in `tls`.
+//! Users that are identified by their client certificates. The `tls` module tests when a common name counts as a user.
 
-use crate::common::auth::{BAD_TOKEN, DENIED, NAMELESS, of, put, refused};
-use crate::common::authority::Authority;
-use crate::common::{Cluster, eventually, http};
+use crate::harness::auth::{BAD_TOKEN, DENIED, NO_USER, of, put, refused};
+use crate::harness::authority::Authority;
+use crate::harness::{Cluster, eventually, http};
 use ::http::{Method, Version};
 use quorate::config::{Config, TlsSettings};
 use quorate::env::network::secure_address;
@@ -11,14 +11,14 @@ use quorate::tls::{ClientTls, ClientTlsSettings};
 use std::sync::Arc;
 use tempfile::TempDir;
 
-/// A member that asks its clients for certificates, and who signs them.
-struct Scene {
+/// A member that requires client certificates, and the CA that signs them.
+struct Fixture {
     cluster: Cluster,
     authority: Authority,
     _dir: TempDir,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::new(dir.path(), "ca");
@@ -36,16 +36,16 @@ impl Scene {
             ..config
         };
         cluster.start_with(0, config);
-        let mut scene = Self {
+        let mut fixture = Self {
             cluster,
             authority,
             _dir: dir,
         };
-        scene.call_as("");
-        scene
+        fixture.call_as("");
+        fixture
     }
 
-    /// From now on the certificate that is shown has this common name; an empty one: none.
+    /// Makes later calls present a certificate with this common name, or without one if `name` is empty.
     fn call_as(&mut self, name: &str) {
         let certificate = self.authority.issue("client", name, &["somewhere"]);
         let settings = ClientTlsSettings {
@@ -74,46 +74,46 @@ impl Scene {
 }
 
 #[tokio::test]
-async fn a_certificate_names_its_user_unless_a_token_does() {
-    let mut scene = Scene::new();
-    let (root, user) = scene.cluster.close().await;
-    refused(scene.cluster.kv(0).put(put("u", "1")).await, NAMELESS);
-    let by_token = scene.cluster.kv(0).put(of(&user, put("u", "1"))).await;
+async fn certificate_identifies_the_user_unless_a_token_is_sent() {
+    let mut fixture = Fixture::new();
+    let (root, user) = fixture.cluster.enable_auth_and_log_in().await;
+    refused(fixture.cluster.kv(0).put(put("u", "1")).await, NO_USER);
+    let by_token = fixture.cluster.kv(0).put(of(&user, put("u", "1"))).await;
     by_token.unwrap();
-    scene.call_as("user");
-    let mut kv = scene.cluster.kv(0);
+    fixture.call_as("user");
+    let mut kv = fixture.cluster.kv(0);
     kv.put(put("u", "2")).await.unwrap();
     refused(kv.put(put("v", "2")).await, DENIED);
     kv.put(of(&root, put("v", "2"))).await.unwrap();
-    // The certificate does not make up for a wrong one.
+    // An invalid token is rejected even with a valid certificate.
     refused(kv.put(of("junk", put("u", "3"))).await, BAD_TOKEN);
 }
 
 #[tokio::test]
-async fn the_gateway_refuses_a_certificate_with_a_name_and_health_does_not() {
-    let mut scene = Scene::new();
-    scene.call_as("user");
-    eventually("an answer while nobody is asked", async || {
-        (scene.reads_by_gateway().await.status == 200).then_some(())
+async fn certificate_with_a_common_name_is_rejected_by_the_gateway_but_not_by_health() {
+    let mut fixture = Fixture::new();
+    fixture.call_as("user");
+    eventually("a response while auth is disabled", async || {
+        (fixture.reads_by_gateway().await.status == 200).then_some(())
     })
     .await;
-    scene.call_as("");
-    scene.cluster.close().await;
-    let nameless = scene.reads_by_gateway().await;
+    fixture.call_as("");
+    fixture.cluster.enable_auth_and_log_in().await;
+    let nameless = fixture.reads_by_gateway().await;
     assert!(
         nameless.body.contains("user name is empty"),
         "{}",
         nameless.body
     );
-    scene.call_as("user");
-    let named = scene.reads_by_gateway().await;
+    fixture.call_as("user");
+    let named = fixture.reads_by_gateway().await;
     assert_eq!(named.status, 400);
     assert!(
         named.body.contains("CommonName of client"),
         "{}",
         named.body
     );
-    let stream = scene.connect().await;
+    let stream = fixture.connect().await;
     let health = http::ask(stream, Version::HTTP_11, Method::GET, "/health", "").await;
     assert_eq!(health.status, 200);
 }

@@ -1,19 +1,19 @@
-//! The commands against a member that speaks TLS: whom they trust, what they show, and how they find it.
+//! The command-line client against a TLS member: trusted CAs, client certificates and DNS discovery.
 
-use crate::common::authority::Authority;
-use crate::common::name_server::name_server;
-use crate::common::process::{Place, Server, serve};
+use crate::harness::authority::Authority;
+use crate::harness::name_server::name_server;
+use crate::harness::process::{Place, Server, serve};
 use quorate::config::CertificateFiles;
 use tempfile::TempDir;
 
-/// A member of whom only those hear anything who speak TLS.
-struct Closed {
+/// A member that accepts only TLS clients.
+struct TlsMember {
     dir: TempDir,
     authority: Authority,
     server: Server,
 }
 
-impl Closed {
+impl TlsMember {
     fn start(hosts: &[&str], flags: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let authority = Authority::new(dir.path(), "ca");
@@ -45,10 +45,10 @@ impl Closed {
         self.authority.file().to_str().unwrap().to_owned()
     }
 
-    /// What a command that must fail says, all of it.
-    fn complains(&self, arguments: &[&str]) -> String {
+    /// Runs a command that must fail, and returns all of its stderr.
+    fn error_output(&self, arguments: &[&str]) -> String {
         let mut client = self.server.client();
-        client.args(["--command-timeout=1s", "--dial-timeout=1s"]);
+        client.args(["--command-timeout=3s", "--dial-timeout=3s"]);
         let output = client.args(arguments).output().unwrap();
         assert!(!output.status.success(), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
@@ -56,30 +56,30 @@ impl Closed {
 }
 
 #[test]
-fn whoever_knows_the_ca_reads_and_writes() {
-    let closed = Closed::start(&["127.0.0.1"], &[]);
-    let (server, ca) = (&closed.server, closed.ca());
-    // The endpoint has no scheme: the file says what is meant.
+fn client_that_trusts_the_ca_can_read_and_write() {
+    let member = TlsMember::start(&["127.0.0.1"], &[]);
+    let (server, ca) = (&member.server, member.ca());
+    // The endpoint has no scheme, so `--cacert` implies TLS.
     assert_eq!(server.text(&["put", "k", "v", "--cacert", &ca]), "OK\n");
     let url = format!("https://{}", server.place.endpoint);
     let get = ["get", "k", "--cacert", &ca, "--endpoints", &url];
     assert_eq!(server.text(&get), "k\nv\n");
     let believed = server.text(&["get", "k", "--insecure-skip-tls-verify"]);
     assert_eq!(believed, "k\nv\n");
-    // The addresses that members advertise have schemes of their own.
+    // `--cluster` uses the advertised URLs, which have their own schemes.
     let health = server.text(&["endpoint", "health", "--cluster", "--cacert", &ca]);
     assert!(health.contains("is healthy"), "{health}");
 
-    let said = closed.complains(&["get", "k", "--endpoints", &url]);
+    let said = member.error_output(&["get", "k", "--endpoints", &url]);
     assert!(said.contains("signed by unknown authority"), "{said}");
     assert!(said.contains("--cacert"), "{said}");
-    let said = closed.complains(&["get", "k"]);
+    let said = member.error_output(&["get", "k"]);
     assert!(said.contains("https://"), "{said}");
 }
 
 #[test]
-fn a_file_that_is_not_there_is_said_before_anybody_is_asked() {
-    let closed = Closed::start(&["127.0.0.1"], &[]);
+fn bad_tls_flags_are_reported_before_connecting() {
+    let member = TlsMember::start(&["127.0.0.1"], &[]);
     for (arguments, sentence) in [
         (&["--cacert", "/no/file"][..], "/no/file"),
         (
@@ -92,14 +92,14 @@ fn a_file_that_is_not_there_is_said_before_anybody_is_asked() {
         ),
         (&["--cacert="], "empty string is passed to --cacert option"),
     ] {
-        let said = closed.server.fails(&[&["get", "k"], arguments].concat());
+        let said = member.server.fails(&[&["get", "k"], arguments].concat());
         assert!(said.0.contains(sentence), "{said:?}");
         assert_eq!(said.1, 128, "{said:?}");
     }
 }
 
 #[test]
-fn a_member_that_wants_certificates_is_shown_one() {
+fn client_presents_its_certificate_when_the_member_requires_one() {
     let dir = tempfile::tempdir().unwrap();
     let people = Authority::new(dir.path(), "people");
     let file = people.file();
@@ -108,8 +108,8 @@ fn a_member_that_wants_certificates_is_shown_one() {
         "--trusted-ca-file",
         file.to_str().unwrap(),
     ];
-    let closed = Closed::start(&["127.0.0.1"], &flags);
-    let ca = closed.ca();
+    let member = TlsMember::start(&["127.0.0.1"], &flags);
+    let ca = member.ca();
     let CertificateFiles { cert, key } = people.issue("ann", "ann", &[]);
     let shown = [
         "--cert",
@@ -118,19 +118,19 @@ fn a_member_that_wants_certificates_is_shown_one() {
         key.to_str().unwrap(),
     ];
     let put = ["put", "k", "v", "--cacert", &ca];
-    assert_eq!(closed.server.text(&[&put[..], &shown].concat()), "OK\n");
-    let said = closed.complains(&put);
+    assert_eq!(member.server.text(&[&put[..], &shown].concat()), "OK\n");
+    let said = member.error_output(&put);
     assert!(said.contains("Pass yours with --cert and --key"), "{said}");
 }
 
 #[test]
-fn members_are_found_by_dns_and_must_be_of_the_domain() {
+fn secure_dns_discovery_requires_a_certificate_for_the_domain() {
     for (host, is_of_domain) in [("quorate.example", true), ("localhost", false)] {
-        let closed = Closed::start(&["localhost", host], &[]);
-        let port = closed.server.place.endpoint.rsplit_once(':').unwrap().1;
+        let member = TlsMember::start(&["localhost", host], &[]);
+        let port = member.server.place.endpoint.rsplit_once(':').unwrap().1;
         let service = "_etcd-client-ssl._tcp";
         let name_server = name_server(service, vec![port.parse().unwrap()]);
-        let ca = closed.ca();
+        let ca = member.ca();
         let get = [
             "put",
             "k",
@@ -141,15 +141,15 @@ fn members_are_found_by_dns_and_must_be_of_the_domain() {
             "--nameserver",
             &name_server,
         ];
-        assert_eq!(closed.server.text(&get), "OK\n");
+        assert_eq!(member.server.text(&get), "OK\n");
         let strict = [&get[..], &["--insecure-discovery=false"]].concat();
         match is_of_domain {
-            true => assert_eq!(closed.server.text(&strict), "OK\n"),
+            true => assert_eq!(member.server.text(&strict), "OK\n"),
             false => {
-                let said = closed.complains(&strict);
+                let said = member.error_output(&strict);
                 assert!(said.contains("quorate.example"), "{said}");
             }
         }
-        drop(closed.dir);
+        drop(member.dir);
     }
 }

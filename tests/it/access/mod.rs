@@ -1,4 +1,4 @@
-//! Who is let in, and what is kept of it: TLS, users and rights, the audit log.
+//! Access control: TLS, users and permissions, and the audit log.
 
 mod audit;
 mod auth;

@@ -1,7 +1,7 @@
-//! What a member writes down of secrets: nothing, wherever it goes.
+//! Passwords and tokens never reach a member's log or disk.
 
-use crate::common::auth::{of, put, refusal};
-use crate::common::process::Server;
+use crate::harness::auth::{of, put, refusal};
+use crate::harness::process::Server;
 use quorate::proto::authpb::UserAddOptions;
 use quorate::proto::etcdserverpb::auth_client::AuthClient;
 use quorate::proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
@@ -15,7 +15,7 @@ use std::path::Path;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
-/// What the files below a directory hold, one after the other, without the room that some have in advance.
+/// Concatenates all files under `dir`, without the trailing zeros of preallocated files.
 fn everything_in(dir: &Path) -> Vec<u8> {
     let entries = fs::read_dir(dir)
         .unwrap()
@@ -38,7 +38,7 @@ fn has(bytes: &[u8], word: &str) -> bool {
 }
 
 #[tokio::test]
-async fn no_log_has_a_password_a_token_or_a_value_and_the_disk_has_only_values() {
+async fn secrets_are_never_logged_and_credentials_never_reach_the_disk() {
     let dir = tempfile::tempdir().unwrap();
     let log = dir.path().join("log");
     let outputs = format!("--log-outputs=stderr,{}", log.display());
@@ -46,7 +46,7 @@ async fn no_log_has_a_password_a_token_or_a_value_and_the_disk_has_only_values()
         &outputs,
         "--log-level=debug",
         "--bcrypt-cost=4",
-        // Whatever is asked is told.
+        // Log every request as slow.
         "--warning-apply-duration=0s",
         "--warning-unary-request-duration=0s",
     ]);
@@ -99,7 +99,7 @@ async fn no_log_has_a_password_a_token_or_a_value_and_the_disk_has_only_values()
     };
     auth.user_change_password(of(&token, change)).await.unwrap();
     server.signal(Signal::TERM);
-    server.last_words();
+    server.remaining_log();
 
     let said = fs::read(&log).unwrap();
     for shown in [
@@ -107,13 +107,13 @@ async fn no_log_has_a_password_a_token_or_a_value_and_the_disk_has_only_values()
         "/etcdserverpb.KV/Put",
         "value_size:7",
     ] {
-        assert!(
-            has(&said, shown),
-            "{shown}: this log would not show a secret"
-        );
+        assert!(has(&said, shown), "the log is too sparse: no {shown}");
     }
     let kept = everything_in(&server.place.data_dir);
-    assert!(has(&kept, "va1ue-2"), "a secret could not be read there");
+    assert!(
+        has(&kept, "va1ue-2"),
+        "the files are not searchable, so they can't reveal a leak"
+    );
     let letters = |token: &str| token.split('.').next().unwrap().to_owned();
     for secret in ["passw0rd", &letters(&token), &letters(unknown)] {
         assert!(!has(&said, secret), "{secret} is in the log");

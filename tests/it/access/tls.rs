@@ -1,6 +1,6 @@
-//! TLS: who gets in, on which port, and what changes while a member runs.
+//! TLS listeners: which clients they accept, and how they reload their files.
 
-use crate::common::authority::{Authority, replace};
+use crate::harness::authority::{Authority, replace};
 use quorate::config::{Allowed, CertificateFiles, TlsSettings};
 use quorate::env::network::{Network, secure_address};
 use quorate::env::network_memory::MemoryNetwork;
@@ -11,7 +11,7 @@ use std::sync::Arc;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// A port that greets whoever it lets in with the name that it knows of them, and answers what they say.
+/// A listener that greets each accepted client with its common name, then echoes its input.
 struct Port {
     network: MemoryNetwork,
     serving: tokio::task::JoinHandle<()>,
@@ -40,9 +40,9 @@ impl Port {
                         .to_owned();
                     stream.write_all(format!("{name}\n").as_bytes()).await.ok();
                     stream.flush().await.ok();
-                    let mut said = [0; 4096];
-                    while let Ok(read @ 1..) = stream.read(&mut said).await {
-                        stream.write_all(&said[..read]).await.ok();
+                    let mut buffer = [0; 4096];
+                    while let Ok(read @ 1..) = stream.read(&mut buffer).await {
+                        stream.write_all(&buffer[..read]).await.ok();
                         stream.flush().await.ok();
                     }
                 });
@@ -55,7 +55,7 @@ impl Port {
         Self::open(settings, Callers::Clients, false).await
     }
 
-    /// How it greets this client.
+    /// Connects as `client` and returns the greeting.
     async fn greets(&self, client: &ClientTls) -> io::Result<String> {
         let network = client.over(Arc::new(self.network.clone()));
         greeting(network.connect(&secure_address("member:1")).await?).await
@@ -74,13 +74,13 @@ async fn greeting(mut stream: Stream) -> io::Result<String> {
 
 /// Whether the port still answers on this connection.
 async fn echoes(stream: &mut Stream) -> bool {
-    let said = b"are you there?";
-    if stream.write_all(said).await.is_err() || stream.flush().await.is_err() {
+    let buffer = b"are you there?";
+    if stream.write_all(buffer).await.is_err() || stream.flush().await.is_err() {
         return false;
     }
-    let mut heard = Vec::new();
-    while !heard.ends_with(said) {
-        match stream.read_buf(&mut heard).await {
+    let mut received = Vec::new();
+    while !received.ends_with(buffer) {
+        match stream.read_buf(&mut received).await {
             Ok(1..) => {}
             Ok(0) | Err(_) => return false,
         }
@@ -105,17 +105,16 @@ fn client(authority: &Authority, certificate: Option<&CertificateFiles>) -> Clie
     ClientTls::new(settings, Worker::inline())
 }
 
-fn scene() -> (TempDir, Authority, CertificateFiles) {
+fn fixture() -> (TempDir, Authority, CertificateFiles) {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "ca");
     let member = authority.issue("member", "", &["member"]);
     (dir, authority, member)
 }
 
-/// Trap 34.
 #[tokio::test]
-async fn a_common_name_is_a_user_only_with_client_cert_auth() {
-    let (_dir, authority, member) = scene();
+async fn common_name_identifies_a_user_only_with_client_cert_auth() {
+    let (_dir, authority, member) = fixture();
     let alice = authority.issue("alice", "alice", &[]);
     let nameless = authority.issue("nameless", "", &["somewhere"]);
     let asking = port_with(&member, &authority);
@@ -145,10 +144,10 @@ async fn a_common_name_is_a_user_only_with_client_cert_auth() {
     );
 }
 
-/// Trap 36, the first half; `config` has the other.
+/// The tests in `config` cover a related case: `--client-cert-auth` with `--auto-tls`.
 #[tokio::test]
-async fn a_ca_file_alone_demands_a_certificate_from_everybody() {
-    let (dir, authority, member) = scene();
+async fn ca_file_alone_requires_client_certificates() {
+    let (dir, authority, member) = fixture();
     let port = Port::for_clients(port_with(&member, &authority)).await;
     let refused = port.greets(&client(&authority, None)).await.unwrap_err();
     assert_eq!(
@@ -175,61 +174,65 @@ async fn a_ca_file_alone_demands_a_certificate_from_everybody() {
     );
 }
 
-/// Trap 37; with real clients in the stories below.
 #[tokio::test]
-async fn a_port_for_tls_closes_on_plain_text_without_a_byte_and_one_for_both_serves_it() {
-    let (_dir, authority, member) = scene();
+async fn plaintext_is_served_on_a_dual_port_but_dropped_on_a_tls_only_port() {
+    let (_dir, authority, member) = fixture();
     let settings = port_with(&member, &authority);
     for takes_plain in [false, true] {
         let port = Port::open(settings.clone(), Callers::Clients, takes_plain).await;
         let mut plain = port.network.connect("member:1").await.unwrap();
         plain.write_all(b"GET / HTTP/1.1\r\n").await.unwrap();
-        let mut heard = [0; 23];
+        let mut received = [0; 23];
         match takes_plain {
             true => {
-                plain.read_exact(&mut heard).await.unwrap();
-                assert_eq!(&heard, b"nobody\nGET / HTTP/1.1\r\n");
+                plain.read_exact(&mut received).await.unwrap();
+                assert_eq!(&received, b"nobody\nGET / HTTP/1.1\r\n");
             }
-            false => assert_eq!(plain.read(&mut heard).await.unwrap_or(0), 0),
+            false => assert_eq!(plain.read(&mut received).await.unwrap_or(0), 0),
         }
         let alice = authority.issue("alice", "alice", &[]);
         assert!(port.greets(&client(&authority, Some(&alice))).await.is_ok());
     }
 }
 
-/// Trap 38.
 #[tokio::test]
-async fn new_files_count_for_the_next_connection_and_half_a_pair_harms_nobody() {
-    let (dir, authority, member) = scene();
+async fn new_certificate_is_used_only_once_its_key_matches() {
+    let (dir, authority, member) = fixture();
     let settings = TlsSettings {
         certificate: Some(member.clone()),
         ..TlsSettings::default()
     };
     let port = Port::for_clients(settings).await;
     let new = Authority::new(dir.path(), "new");
-    let believes = async |authority| port.greets(&client(authority, None)).await.is_ok();
-    assert!(believes(&authority).await);
+    let is_trusted_by = async |authority| port.greets(&client(authority, None)).await.is_ok();
+    assert!(is_trusted_by(&authority).await);
     let next = new.issue("next", "", &["member"]);
     replace(&member.cert, std::fs::read(&next.cert).unwrap());
-    assert!(believes(&authority).await, "the key does not fit yet");
+    assert!(
+        is_trusted_by(&authority).await,
+        "the old pair stays until the key matches"
+    );
     replace(&member.key, std::fs::read(&next.key).unwrap());
-    assert!(believes(&new).await);
-    assert!(!believes(&authority).await);
+    assert!(is_trusted_by(&new).await);
+    assert!(!is_trusted_by(&authority).await);
     std::fs::remove_file(&member.cert).unwrap();
-    assert!(believes(&new).await, "while the file is away");
+    assert!(
+        is_trusted_by(&new).await,
+        "the last pair stays while a file is missing"
+    );
 }
 
-/// Trap 39.
 #[tokio::test]
-async fn a_revoked_client_is_refused_at_once_also_when_it_resumes() {
-    let (dir, authority, member) = scene();
+async fn revoked_client_is_rejected_immediately_even_on_a_resumed_session() {
+    let (dir, authority, member) = fixture();
     let issue = |name: &str, serial: u64| {
         authority.issue_as(name, &[], |wanted| {
             wanted.serial_number = Some(serial.into());
         })
     };
     let (good, bad) = (issue("good", 200), issue("bad", 201));
-    // Another CA's number 200.
+    // A second CA will revoke the certificate that it issued with serial number 200. That must not affect the
+    // certificate `good`, which comes from the first CA.
     let stranger = Authority::new(dir.path(), "stranger");
     let listed = dir.path().join("listed.crt");
     replace(&listed, std::fs::read(authority.file()).unwrap());
@@ -250,8 +253,11 @@ async fn a_revoked_client_is_refused_at_once_also_when_it_resumes() {
     authority.revoke("list.crl", &[7, 201]);
     assert!(port.greets(&bad).await.is_err());
     port.greets(&good).await.unwrap();
-    assert!(!echoes(&mut kept).await, "a connection of before");
-    // A CA that is taken out of the file.
+    assert!(
+        !echoes(&mut kept).await,
+        "existing connections must be closed too"
+    );
+    // Remove the CA from the trusted file.
     replace(&listed, std::fs::read(stranger.file()).unwrap());
     let refused = port.greets(&good).await.unwrap_err();
     assert_eq!(
@@ -261,8 +267,8 @@ async fn a_revoked_client_is_refused_at_once_also_when_it_resumes() {
 }
 
 #[tokio::test]
-async fn only_those_with_an_allowed_name_get_in() {
-    let (_dir, authority, member) = scene();
+async fn only_certificates_with_an_allowed_name_are_accepted() {
+    let (_dir, authority, member) = fixture();
     let one = authority.issue("one", "one", &["a.cluster.local"]);
     let two = authority.issue("two", "two", &["b.elsewhere"]);
     let wild = authority.issue("wild", "wild", &["*.cluster.local"]);
@@ -293,7 +299,8 @@ async fn only_those_with_an_allowed_name_get_in() {
     }
 }
 
-/// What `openssl x509 -addtrust serverAuth` (tag 0x30) or `-addreject serverAuth` (0xa0) writes.
+/// Adds the trust settings that `openssl x509 -addtrust serverAuth` (tag 0x30) or `-addreject serverAuth` (tag 0xa0)
+/// would add to a PEM certificate.
 fn with_trust_settings(pem: &str, tag: u8) -> String {
     use base64::prelude::{BASE64_STANDARD, Engine};
     let body: String = pem.lines().filter(|line| !line.starts_with('-')).collect();
@@ -304,8 +311,8 @@ fn with_trust_settings(pem: &str, tag: u8) -> String {
 }
 
 #[tokio::test]
-async fn pem_files_are_read_as_people_save_them() {
-    let (dir, authority, member) = scene();
+async fn pem_files_are_accepted_in_common_encodings() {
+    let (dir, authority, member) = fixture();
     let read = |path: &std::path::Path| std::fs::read_to_string(path).unwrap();
     let (ca, other) = (
         read(&authority.file()),
@@ -337,7 +344,7 @@ async fn pem_files_are_read_as_people_save_them() {
 
 #[test]
 fn a_short_key_is_reported_as_too_short() {
-    let (_dir, authority, member) = scene();
+    let (_dir, authority, member) = fixture();
     replace(&member.cert, include_str!("../../data/rsa-1024.crt"));
     let error = client(&authority, Some(&member)).check().unwrap_err();
     assert!(
@@ -347,13 +354,13 @@ fn a_short_key_is_reported_as_too_short() {
 }
 
 #[tokio::test]
-async fn a_dropped_connection_points_to_the_other_log() {
-    let (_dir, authority, member) = scene();
+async fn error_for_a_dropped_connection_suggests_checking_the_server_log() {
+    let (_dir, authority, member) = fixture();
     let port = Port::for_clients(port_with(&member, &authority)).await;
     let network = client(&authority, Some(&member)).over(Arc::new(port.network.clone()));
     let mut stream = network.connect(&secure_address("member:1")).await.unwrap();
     assert!(echoes(&mut stream).await);
-    // The port reacts by dropping the connection without an alert, as it does with a refused peer.
+    // Make the listener close the connection without a TLS alert, as it does when it rejects a peer.
     stream.shutdown().await.unwrap();
     let error = stream.read_u8().await.unwrap_err().to_string();
     assert!(error.contains("check its log"), "{error}");

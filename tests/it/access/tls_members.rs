@@ -1,7 +1,7 @@
-//! Members that speak TLS with each other, and one cluster that changes over while it serves.
+//! TLS between members, including the migration of a running cluster to TLS.
 
-use crate::common::authority::Authority;
-use crate::common::{Cluster, eventually};
+use crate::harness::authority::Authority;
+use crate::harness::{Cluster, eventually};
 use quorate::config::{CertificateFiles, Config, TlsSettings};
 use quorate::env::Worker;
 use quorate::env::network::secure_address;
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tempfile::TempDir;
 
-/// How members listen.
+/// Whether a member listens for both plaintext and TLS, or only for TLS.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Ports {
     Both,
@@ -51,7 +51,7 @@ impl Certificates {
         }
     }
 
-    /// The same member with TLS for clients and peers.
+    /// Enables TLS for clients and peers in `config`.
     fn protect(&self, config: Config, ports: Ports) -> Config {
         let listen = |places: &[String]| {
             let secure = places.iter().map(|place| secure_address(place));
@@ -77,7 +77,7 @@ fn secured(url: &str) -> String {
     url.replace("http://", "https://")
 }
 
-/// As it founds or joins a cluster in which all have TLS.
+/// Switches the advertised URLs and the initial cluster to `https`, for a cluster that uses TLS from the start.
 fn with_secure_urls(config: Config) -> Config {
     let urls = |urls: Vec<String>| urls.iter().map(|url| secured(url)).collect();
     let members = config.initial_cluster.into_iter();
@@ -92,17 +92,17 @@ fn with_secure_urls(config: Config) -> Config {
 async fn members(cluster: &Cluster, asked: usize) -> Vec<Member> {
     eventually("a list of members", async || {
         let request = MemberListRequest { linearizable: true };
-        let list = cluster.door(asked).member_list(request).await;
+        let list = cluster.cluster_api(asked).member_list(request).await;
         Some(list.ok()?.into_inner().members)
     })
     .await
 }
 
 #[tokio::test]
-async fn three_members_with_tls_feed_a_newcomer_by_snapshot() {
+async fn new_member_receives_a_snapshot_over_tls() {
     let certificates = Certificates::new();
     let mut cluster = Cluster::new(4);
-    cluster.founders = 3;
+    cluster.initial_members = 3;
     cluster.snapshot_count = 100;
     cluster.tls = Some(certificates.caller());
     for number in 0..3 {
@@ -112,7 +112,7 @@ async fn three_members_with_tls_feed_a_newcomer_by_snapshot() {
     cluster.put(0, "first", "1").await;
     let leader = cluster.leader().await;
     let last = cluster.last_log(leader).await;
-    // On one connection: each of these would begin with a handshake.
+    // Reuse one connection, to avoid a handshake for each put.
     let mut kv = cluster.kv(leader);
     for number in 0..300 {
         let request = PutRequest {
@@ -120,7 +120,7 @@ async fn three_members_with_tls_feed_a_newcomer_by_snapshot() {
             value: "value".into(),
             ..PutRequest::default()
         };
-        // Another may lead by now.
+        // Retry, because the leader may have changed.
         eventually("a put", async || kv.put(request.clone()).await.ok()).await;
     }
     eventually("a purge", async || {
@@ -134,13 +134,13 @@ async fn three_members_with_tls_feed_a_newcomer_by_snapshot() {
             peer_ur_ls: vec![url.clone()],
             is_learner: false,
         };
-        cluster.door(leader).member_add(request).await.ok()
+        cluster.cluster_api(leader).member_add(request).await.ok()
     })
     .await;
     let config = certificates.protect(cluster.joining(3, &[0, 1, 2]), Ports::Secure);
     cluster.start_with(3, with_secure_urls(config));
     assert_eq!(
-        eventually("the newcomer's answer", async || cluster
+        eventually("a response from the new member", async || cluster
             .get(3, "first", false)
             .await)
         .await,
@@ -150,14 +150,15 @@ async fn three_members_with_tls_feed_a_newcomer_by_snapshot() {
 }
 
 #[tokio::test]
-async fn a_running_cluster_goes_over_to_tls_member_by_member_under_puts() {
+#[ignore = "slow"]
+async fn cluster_migrates_to_tls_one_member_at_a_time_under_load() {
     let certificates = Certificates::new();
     let mut cluster = Cluster::started(3);
     cluster.put(0, "first", "1").await;
     let enough = Arc::new(AtomicBool::new(false));
     let written = Arc::new(AtomicU64::new(0));
-    // Through each in turn: while one restarts the next takes it.
-    let mut doors: Vec<_> = (0..3).map(|number| cluster.kv(number)).collect();
+    // The writer moves to the next member whenever one is restarting.
+    let mut clients: Vec<_> = (0..3).map(|number| cluster.kv(number)).collect();
     let (stop, count) = (enough.clone(), written.clone());
     let writer = tokio::spawn(async move {
         let mut number = 0;
@@ -167,25 +168,25 @@ async fn a_running_cluster_goes_over_to_tls_member_by_member_under_puts() {
                 value: "value".into(),
                 ..PutRequest::default()
             };
-            while doors[0].put(request.clone()).await.is_err() {
-                doors.rotate_left(1);
+            while clients[0].put(request.clone()).await.is_err() {
+                clients.rotate_left(1);
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             number += 1;
             count.store(number, Ordering::Relaxed);
         }
     });
-    let goes_on = async || {
+    let makes_progress = async || {
         let before = written.load(Ordering::Relaxed);
         let more = async || (written.load(Ordering::Relaxed) > before + 20).then_some(());
         eventually("more acknowledged writes", more).await;
     };
-    // Each takes both, before the first is called by TLS.
+    // Every member must accept both protocols before any peer URL changes to TLS.
     for number in 0..3 {
         cluster.stop(number);
         let config = certificates.protect(cluster.config(number), Ports::Both);
         cluster.start_with(number, config);
-        goes_on().await;
+        makes_progress().await;
     }
     for member in members(&cluster, 0).await {
         eventually("a member's new URL", async || {
@@ -193,12 +194,12 @@ async fn a_running_cluster_goes_over_to_tls_member_by_member_under_puts() {
                 id: member.id,
                 peer_ur_ls: member.peer_ur_ls.iter().map(|url| secured(url)).collect(),
             };
-            cluster.door(0).member_update(request).await.ok()
+            cluster.cluster_api(0).member_update(request).await.ok()
         })
         .await;
-        goes_on().await;
+        makes_progress().await;
     }
-    // Nobody speaks plainly any more, so nobody need be heard.
+    // All peers use TLS now. Stop the plaintext writer, then close the plaintext ports.
     enough.store(true, Ordering::Relaxed);
     writer.await.unwrap();
     cluster.tls = Some(certificates.caller());

@@ -2,8 +2,8 @@
 
 use super::s3::S3;
 use super::{Archive, BEHIND, between, caught_up, leads, metric, succeeded};
-use crate::common::eventually;
-use crate::common::process::{Place, Server};
+use crate::harness::eventually;
+use crate::harness::process::{Place, Server};
 use parking_lot::Mutex;
 use quorate::client::Client;
 use quorate::env::Env;
@@ -13,12 +13,12 @@ use rustix::process::Signal;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// When each write was acknowledged. Write number N is the key `k/N`.
+/// The time at which each write was acknowledged. Element N belongs to the put of the key `k/N`.
 type Acknowledged = Arc<Mutex<Vec<Instant>>>;
 
 async fn write_forever(endpoints: Vec<String>, acknowledged: Acknowledged) {
-    let patience = Duration::from_secs(2);
-    let client = Client::new(&Env::real().network, &endpoints, patience, patience);
+    let timeout = Duration::from_secs(2);
+    let client = Client::new(&Env::real().network, &endpoints, timeout, timeout);
     loop {
         let request = PutRequest {
             key: format!("k/{:08}", acknowledged.lock().len()).into(),
@@ -30,7 +30,8 @@ async fn write_forever(endpoints: Vec<String>, acknowledged: Acknowledged) {
     }
 }
 
-/// The first member restores the newest moment, and the others follow its advice.
+/// Restores three members. The first gets the archive's newest state. The other two get the same state, by using the
+/// flags that the first restore printed.
 fn restored(archive: &Archive) -> Vec<Server> {
     let places = [(); 3].map(|()| Place::new());
     let cluster = [0, 1, 2].map(|number| format!("n{number}={}", places[number].peer_url));
@@ -51,10 +52,9 @@ fn restored(archive: &Archive) -> Vec<Server> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-async fn a_cluster_that_loses_everything_comes_back_without_only_its_newest_writes() {
-    let Some((_s3, archive)) = S3::started().await else {
-        return;
-    };
+#[ignore = "needs an S3 server"]
+async fn restore_after_total_loss_lacks_only_the_newest_writes() {
+    let (_s3, archive) = S3::started().await;
     let (mut members, _) = Server::three(|| archive.member());
     let acknowledged = Acknowledged::default();
     for round in 0..3 {
@@ -62,15 +62,18 @@ async fn a_cluster_that_loses_everything_comes_back_without_only_its_newest_writ
         let endpoints = members.iter().map(|it| it.place.endpoint.clone());
         let writer = tokio::spawn(write_forever(endpoints.collect(), acknowledged.clone()));
         let more_writes = async |count: usize| {
-            let goal = acknowledged.lock().len() + count;
-            eventually("more writes", async || {
-                (acknowledged.lock().len() >= goal).then_some(())
-            })
-            .await;
+            // The time limit applies to each write, because their rate depends on the machine.
+            let before = acknowledged.lock().len();
+            for goal in before + 1..=before + count {
+                eventually("another write", async || {
+                    (acknowledged.lock().len() >= goal).then_some(())
+                })
+                .await;
+            }
         };
         more_writes(50).await;
         let leader = eventually("a leader", async || members.iter().position(leads)).await;
-        // In the second round the leader stands still for a while, and in the third it dies.
+        // The leader is paused in the second round, and killed in the third.
         if let Some(signal) = [None, Some(Signal::STOP), Some(Signal::KILL)][round] {
             members[leader].signal(signal);
             more_writes(20).await;
@@ -83,7 +86,8 @@ async fn a_cluster_that_loses_everything_comes_back_without_only_its_newest_writ
         .await;
         more_writes(rand::rng().random_range(1..300)).await;
 
-        // How much may be missing depends on the machine, so this holds a member to its own word.
+        // How many writes can be lost depends on the machine's speed, so compare the loss with the archive lag that a
+        // member reports.
         let (witness, asked) = (&members[(leader + 1) % 3], Instant::now());
         let before_asking = acknowledged.lock().len();
         witness.text(&["get", "any"]);
@@ -111,10 +115,10 @@ async fn a_cluster_that_loses_everything_comes_back_without_only_its_newest_writ
                 "lost the last {:?}; the lag was {behind:?}",
                 killed - first_lost
             );
-            let is_owned_up_to = keys.len() >= before_asking
+            let is_within_reported_lag = keys.len() >= before_asking
                 || asked - first_lost <= behind + Duration::from_secs(5);
             assert!(
-                is_owned_up_to,
+                is_within_reported_lag,
                 "{} of {before_asking} writes are left",
                 keys.len()
             );
@@ -122,34 +126,33 @@ async fn a_cluster_that_loses_everything_comes_back_without_only_its_newest_writ
         acknowledged.resize(keys.len(), killed);
     }
     caught_up(&members[0]).await;
-    archive.proves(&members[0]);
+    archive.assert_matches(&members[0]);
     assert_eq!(
         archive.list().matches("restorable  ").count(),
         4,
-        "one line for each life"
+        "one timeline for each cluster"
     );
 }
 
 #[tokio::test]
-async fn a_large_base_is_uploaded_in_parts() {
-    let Some((_s3, archive)) = S3::started().await else {
-        return;
-    };
+#[ignore = "needs an S3 server"]
+async fn large_base_snapshot_is_uploaded_in_parts() {
+    let (_s3, archive) = S3::started().await;
     let mut member = Server::started(&[]);
     fill(&member, 20).await;
-    member.give_way_to(archive.member(), &[]);
+    member.restart_with(archive.member(), &[]);
     member.becomes_ready();
     caught_up(&member).await;
     let base = &archive.objects(|name| name == "base")[0];
     assert!(base.metadata().unwrap().len() > 20 << 20);
-    archive.proves(&member);
+    archive.assert_matches(&member);
 }
 
-/// Writes so many mebibytes that cannot be compressed.
+/// Writes `mebibytes` MiB of incompressible values.
 pub(super) async fn fill(member: &Server, mebibytes: usize) {
-    let patience = crate::common::process::PATIENCE;
+    let timeout = crate::harness::process::TIMEOUT;
     let endpoints = std::slice::from_ref(&member.place.endpoint);
-    let client = Client::new(&Env::real().network, endpoints, patience, patience);
+    let client = Client::new(&Env::real().network, endpoints, timeout, timeout);
     for number in 0..mebibytes {
         let mut value = vec![0; 1 << 20];
         rand::rng().fill_bytes(&mut value);

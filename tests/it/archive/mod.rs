@@ -1,12 +1,17 @@
-//! The archive, with real processes and a real S3 server. The simulation covers elections and lost answers.
+//! The archive, with real processes and a real S3 server. The simulation covers elections and lost responses.
 
+mod auto_restore;
+mod bases;
 mod disaster;
+mod encrypted_sample;
+mod encryption;
 mod outages;
 mod restoring;
 mod s3;
+mod stop;
 
-use crate::common::eventually;
-use crate::common::process::{BINARY, Server, command};
+use crate::harness::eventually;
+use crate::harness::process::{BINARY, Server, command};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
@@ -62,20 +67,20 @@ impl Archive {
         self.run(&["archive", "verify"], flags)
     }
 
-    /// Proves that the archive has what a member has now.
-    fn proves(&self, member: &Server) {
+    /// Checks that the state restored from the archive matches the member's current state.
+    fn assert_matches(&self, member: &Server) {
         let proof = succeeded(self.verify(&["--endpoints", &member.place.endpoint]));
         assert!(proof.ends_with("as in the cluster\n"), "{proof}");
     }
 
-    /// Restores into a directory that is thrown away.
+    /// Runs a restore into a temporary directory, and returns the command's output.
     fn try_restore(&self, flags: &[&str]) -> Output {
         let dir = tempfile::tempdir().unwrap();
         let data_dir = format!("--data-dir={}", dir.path().display());
         self.run(&["snapshot", "restore"], &[flags, &[&data_dir]].concat())
     }
 
-    /// The objects whose names pass a test, in order.
+    /// The objects whose names match `is_wanted`, sorted by path.
     fn objects(&self, is_wanted: impl Fn(&str) -> bool) -> Vec<PathBuf> {
         let below = |dir: PathBuf| {
             let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
@@ -99,7 +104,7 @@ fn succeeded(output: Output) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// The text between two others.
+/// The part of `text` between `before` and `after`.
 fn between<'t>(text: &'t str, before: &str, after: &str) -> &'t str {
     let found = text
         .split_once(before)
@@ -115,17 +120,17 @@ fn metric(member: &Server, name: &str) -> Option<f64> {
     samples.find(|it| it.0 == name)?.1.parse().ok()
 }
 
-async fn shows(member: &Server, name: &str, is_right: impl Fn(f64) -> bool) {
+async fn wait_for_metric(member: &Server, name: &str, is_right: impl Fn(f64) -> bool) {
     eventually(name, async || {
         metric(member, name).filter(|it| is_right(*it))
     })
     .await;
 }
 
-/// Waits until everything that was acknowledged can be restored.
+/// Waits until the archive contains every write that the member has acknowledged.
 async fn caught_up(member: &Server) {
     member.text(&["get", "any"]);
-    shows(member, BEHIND, |seconds| seconds == 0.0).await;
+    wait_for_metric(member, BEHIND, |seconds| seconds == 0.0).await;
 }
 
 fn leads(member: &Server) -> bool {

@@ -1,10 +1,12 @@
-//! When the bucket fails, or the cluster stops writing to it.
+//! Tests in which the archive's bucket fails, or the cluster stops uploading to it.
 
 use super::disaster::fill;
 use super::s3::{S3, SECRET};
-use super::{Archive, BEHIND, QUICK, between, caught_up, leads, metric, shows, succeeded};
-use crate::common::eventually;
-use crate::common::process::{Place, Server, command, failure, serve};
+use super::{
+    Archive, BEHIND, QUICK, between, caught_up, leads, metric, succeeded, wait_for_metric,
+};
+use crate::harness::eventually;
+use crate::harness::process::{Place, Server, command, failure, serve};
 use quorate::client::Client;
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::PutRequest;
@@ -12,7 +14,7 @@ use rustix::process::Signal;
 use std::path::Path;
 use std::process::Command;
 
-/// The same command, for which `dir` is a small file system. It can't make one where namespaces are forbidden.
+/// Wraps `program` so that it sees a tmpfs of `size` at `dir`. This needs user namespaces.
 fn on_small_disk(dir: &Path, size: &str, program: &Command) -> Command {
     let mut outer = command(Path::new("/usr/bin/unshare"));
     let script = format!("/bin/mount -t tmpfs -o size={size} small \"$0\" && exec \"$@\"");
@@ -24,23 +26,18 @@ fn on_small_disk(dir: &Path, size: &str, program: &Command) -> Command {
     outer
 }
 
-fn has_small_disks() -> bool {
+fn assert_small_disks_work() {
     let trial = on_small_disk(Path::new("/tmp"), "1m", &Command::new("/bin/true")).status();
-    let works = trial.is_ok_and(|status| status.success());
-    if !works {
-        println!("not run: this machine has no user namespaces");
-    }
-    works
+    assert!(trial.unwrap().success(), "this test needs user namespaces");
 }
 
 #[tokio::test]
-async fn while_the_bucket_is_away_clients_are_served_and_every_member_shows_the_lag() {
-    let Some((mut s3, archive)) = S3::started().await else {
-        return;
-    };
+#[ignore = "needs an S3 server"]
+async fn bucket_outage_shows_as_archive_lag_without_affecting_clients() {
+    let (mut s3, archive) = S3::started().await;
     let member = || {
         let mut member = archive.member();
-        // Without the archive's claim, the log would be purged during the outage.
+        // Snapshot often, so the log would be purged during the outage if the archive didn't retain it.
         member.args([QUICK, "--snapshot-count=10"]);
         member
     };
@@ -55,10 +52,10 @@ async fn while_the_bucket_is_away_clients_are_served_and_every_member_shows_the_
             members[0].text(&["put", &format!("k{number}"), "v"]);
         }
         for member in &members {
-            shows(member, BEHIND, |seconds| seconds > 2.0).await;
+            wait_for_metric(member, BEHIND, |seconds| seconds > 2.0).await;
         }
         if is_killed {
-            // A follower has to send what the leader could not.
+            // A follower will have to upload the entries that the leader couldn't upload during the outage.
             let leader = eventually("a leader", async || members.iter().position(leads)).await;
             members.remove(leader);
             s3.start(|program| program).await;
@@ -69,18 +66,18 @@ async fn while_the_bucket_is_away_clients_are_served_and_every_member_shows_the_
     for member in &members {
         caught_up(member).await;
     }
-    archive.proves(&members[0]);
+    archive.assert_matches(&members[0]);
     let list = archive.list();
     assert!(
         list.matches("line ").count() == 1 && !list.contains("GAP"),
         "{list}"
     );
     for member in &members {
-        shows(member, "quorate_archive_proven_timestamp_seconds", |it| {
+        wait_for_metric(member, "quorate_archive_proven_timestamp_seconds", |it| {
             it > 0.0
         })
         .await;
-        shows(member, "quorate_archive_oldest_timestamp_seconds", |it| {
+        wait_for_metric(member, "quorate_archive_oldest_timestamp_seconds", |it| {
             it > 0.0
         })
         .await;
@@ -88,25 +85,22 @@ async fn while_the_bucket_is_away_clients_are_served_and_every_member_shows_the_
 }
 
 #[tokio::test]
-async fn an_outage_that_outlasts_the_log_leaves_a_gap_and_a_new_line() {
-    if !has_small_disks() {
-        return;
-    }
-    let Some((mut s3, archive)) = S3::started().await else {
-        return;
-    };
+#[ignore = "needs an S3 server"]
+async fn outage_longer_than_the_retained_log_starts_a_new_timeline() {
+    assert_small_disks_work();
+    let (mut s3, archive) = S3::started().await;
     let place = Place::new();
     std::fs::create_dir(&place.data_dir).unwrap();
-    // The log gets a quarter of the disk.
+    // The Raft log can use up to a quarter of the disk.
     let program = on_small_disk(&place.data_dir, "400m", &archive.member());
     let member = Server::spawn(program, place, &[QUICK]);
     member.becomes_ready();
     caught_up(&member).await;
     s3.kill();
-    let patience = crate::common::process::PATIENCE;
+    let timeout = crate::harness::process::TIMEOUT;
     let endpoints = std::slice::from_ref(&member.place.endpoint);
-    let client = Client::new(&Env::real().network, endpoints, patience, patience);
-    // Zeros fill the log, but take no room in the state.
+    let client = Client::new(&Env::real().network, endpoints, timeout, timeout);
+    // Values made of zeros fill the Raft log, but compress to almost nothing in the state.
     for _ in 0..130 {
         let request = PutRequest {
             key: "zeros".into(),
@@ -116,9 +110,9 @@ async fn an_outage_that_outlasts_the_log_leaves_a_gap_and_a_new_line() {
         client.put(request).await.unwrap();
     }
     s3.start(|program| program).await;
-    member.says_in_its_log("the log no longer has the entries that the bucket lacks");
+    member.wait_for_log("the log no longer has the entries that the bucket lacks");
     caught_up(&member).await;
-    archive.proves(&member);
+    archive.assert_matches(&member);
     let list = archive.list();
     assert_eq!(
         (list.matches("line ").count(), list.matches("GAP").count()),
@@ -128,13 +122,10 @@ async fn an_outage_that_outlasts_the_log_leaves_a_gap_and_a_new_line() {
 }
 
 #[tokio::test]
-async fn a_full_bucket_is_like_one_that_is_away() {
-    if !has_small_disks() {
-        return;
-    }
-    let Some((mut s3, archive)) = S3::new() else {
-        return;
-    };
+#[ignore = "needs an S3 server"]
+async fn full_bucket_is_treated_as_an_outage() {
+    assert_small_disks_work();
+    let (mut s3, archive) = S3::new();
     let bucket = s3.bucket();
     s3.start(|program| on_small_disk(&bucket, "8m", &program))
         .await;
@@ -143,18 +134,17 @@ async fn a_full_bucket_is_like_one_that_is_away() {
     let ballast = s3.inside(&bucket.join("ballast"));
     std::fs::write(&ballast, vec![1; 7 << 20]).unwrap();
     fill(&member, 2).await;
-    member.says_in_its_log("cannot write to the archive");
+    member.wait_for_log("cannot write to the archive");
     assert_eq!(metric(&member, "quorate_archive_reachable"), Some(0.0));
     std::fs::remove_file(ballast).unwrap();
     caught_up(&member).await;
-    archive.proves(&member);
+    archive.assert_matches(&member);
 }
 
 #[tokio::test]
-async fn a_wrong_key_is_reported_in_the_stores_words_and_its_file_is_read_again() {
-    let Some((s3, archive)) = S3::started().await else {
-        return;
-    };
+#[ignore = "needs an S3 server"]
+async fn member_reports_wrong_s3_credentials_until_they_are_corrected() {
+    let (s3, archive) = S3::started().await;
     let file = s3.bucket().with_file_name("credentials");
     let write = |secret| {
         let text =
@@ -168,19 +158,19 @@ async fn a_wrong_key_is_reported_in_the_stores_words_and_its_file_is_read_again(
         .env_remove("AWS_SECRET_ACCESS_KEY");
     program.env("AWS_SHARED_CREDENTIALS_FILE", &file);
     let member = Server::start(program, &[QUICK]);
-    let line = member.says_in_its_log("cannot write to the archive");
+    let line = member.wait_for_log("cannot write to the archive");
     assert!(
         line.contains("SignatureDoesNotMatch") && !line.contains("withdrawn"),
         "{line}"
     );
-    shows(&member, BEHIND, |seconds| seconds > 0.0).await;
+    wait_for_metric(&member, BEHIND, |seconds| seconds > 0.0).await;
     write(SECRET);
     caught_up(&member).await;
-    archive.proves(&member);
+    archive.assert_matches(&member);
 }
 
 #[test]
-fn without_credentials_a_member_refuses_to_start() {
+fn member_refuses_to_start_without_s3_credentials() {
     let place = Place::new();
     let mut program = serve();
     program
@@ -195,55 +185,55 @@ fn without_credentials_a_member_refuses_to_start() {
 }
 
 #[tokio::test]
-async fn a_leader_without_the_flag_shows_the_lag_until_the_archive_is_ended() {
+async fn leader_without_the_archive_flag_reports_lag_until_the_archive_is_disabled() {
     let archive = Archive::in_directory();
-    // A share that is mounted late doesn't keep the member from starting.
+    // The member must start even if the archive's directory is missing, as when a network share is mounted late.
     std::fs::remove_dir(&archive.files).unwrap();
     let mut member = Server::start(archive.member(), &[QUICK]);
-    member.says_in_its_log("create or mount it");
+    member.wait_for_log("create or mount it");
     std::fs::create_dir(&archive.files).unwrap();
     caught_up(&member).await;
 
-    member.give_way_to(serve(), &[]);
+    member.restart_with(serve(), &[]);
     member.becomes_ready();
     member.text(&["put", "unsent", "v"]);
-    shows(&member, BEHIND, |seconds| seconds > 1.0).await;
-    member.give_way_to(serve(), &["--archive=none"]);
-    member.says_in_its_log("archive ended");
+    wait_for_metric(&member, BEHIND, |seconds| seconds > 1.0).await;
+    member.restart_with(serve(), &["--archive=none"]);
+    member.wait_for_log("archive ended");
     member.becomes_ready();
     assert_eq!(metric(&member, BEHIND), None);
 }
 
 #[tokio::test]
-async fn a_base_that_was_deleted_is_replaced() {
+async fn deleted_base_snapshot_is_replaced_by_a_new_one() {
     let archive = Archive::in_directory();
     let member = Server::start(archive.member(), &["--archive-interval=10ms"]);
     caught_up(&member).await;
     let bases = || archive.objects(|name| name == "base");
     std::fs::remove_file(&bases()[0]).unwrap();
-    member.says_in_its_log("the newest base was deleted");
+    member.wait_for_log("the newest base was deleted");
     eventually("another base", async || bases().pop()).await;
-    archive.proves(&member);
+    archive.assert_matches(&member);
 }
 
 #[tokio::test]
-async fn old_chapters_go_and_the_rest_stays_restorable() {
+async fn archive_stays_restorable_after_expired_chapters_are_deleted() {
     let archive = Archive::in_directory();
     let member = Server::start(archive.member(), &[QUICK, "--archive-keep=1s"]);
     member.text(&["put", "k", "v"]);
     caught_up(&member).await;
     let first = archive.logs()[0].parent().unwrap().to_owned();
-    eventually("the first chapter to go", async || {
+    eventually("the first chapter to be deleted", async || {
         (!first.exists()).then_some(())
     })
     .await;
-    member.says_in_its_log("deleting an expired base and its log");
+    member.wait_for_log("deleting an expired base and its log");
     drop(member);
     assert!(archive.verify(&[]).status.success(), "{}", archive.list());
 }
 
 #[tokio::test]
-async fn a_cluster_that_starts_empty_keeps_the_expired_backup() {
+async fn cluster_that_restarts_empty_does_not_delete_the_expired_archive() {
     let archive = Archive::in_directory();
     let lost = Server::start(archive.member(), &[QUICK]);
     lost.text(&["put", "k", "v"]);
@@ -257,7 +247,7 @@ async fn a_cluster_that_starts_empty_keeps_the_expired_backup() {
         file.set_modified(written - age).unwrap();
     }
     let empty = Server::start(archive.member(), &[QUICK]);
-    empty.says_in_its_log("keeping the last backup of another line");
+    empty.wait_for_log("keeping the last backup of another");
     let restored = succeeded(archive.try_restore(&["--line", &line]));
     assert!(restored.starts_with("restored revision 2 "), "{restored}");
 }

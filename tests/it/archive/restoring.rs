@@ -1,16 +1,27 @@
-//! Which moment a restore arrives at, and what it says about a damaged archive.
+//! Restoring from the archive: choosing the point in time, and reporting damage.
 
-use super::{Archive, QUICK, between, caught_up, shows, succeeded};
-use crate::common::eventually;
-use crate::common::process::{PATIENCE, Place, Server, failure, serve};
+use super::{Archive, QUICK, between, caught_up, succeeded, wait_for_metric};
+use crate::harness::eventually;
+use crate::harness::process::{Place, Server, TIMEOUT, failure, serve};
 use futures_util::future::join_all;
 use quorate::client::Client;
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::PutRequest;
+use serde_json::{Value, json};
 use std::path::Path;
 use std::process::Command;
 
 fn restored(archive: &Archive, flags: &[&str]) -> (Server, String) {
+    restored_as(serve(), archive, flags)
+}
+
+fn restored_and_archiving(archive: &Archive, flags: &[&str]) -> (Server, String) {
+    let mut program = archive.member();
+    program.arg(QUICK);
+    restored_as(program, archive, flags)
+}
+
+fn restored_as(program: Command, archive: &Archive, flags: &[&str]) -> (Server, String) {
     let place = Place::new();
     let data_dir = format!("--data-dir={}", place.data_dir.display());
     let cluster = format!("--initial-cluster=default={}", place.peer_url);
@@ -21,12 +32,12 @@ fn restored(archive: &Archive, flags: &[&str]) -> (Server, String) {
         &place.peer_url,
     ];
     let report = succeeded(archive.run(&["snapshot", "restore"], &[&own, flags].concat()));
-    let member = Server::spawn(serve(), place, &[]);
+    let member = Server::spawn(program, place, &[]);
     member.becomes_ready();
     (member, report)
 }
 
-/// A member that has sent `k1` to `k4`, at the revisions 2 to 5, in an object each.
+/// Starts a member that has archived `k1` to `k4` (revisions 2 to 5), each in its own object.
 async fn four_keys(archive: &Archive) -> Server {
     let member = Server::start(archive.member(), &[QUICK]);
     for key in ["k1", "k2", "k3", "k4"] {
@@ -55,7 +66,7 @@ async fn every_revision_can_be_restored_even_from_the_middle_of_an_entry() {
     let member = Server::start(archive.member(), &[QUICK]);
     caught_up(&member).await;
     let endpoints = std::slice::from_ref(&member.place.endpoint);
-    let client = Client::new(&Env::real().network, endpoints, PATIENCE, PATIENCE);
+    let client = Client::new(&Env::real().network, endpoints, TIMEOUT, TIMEOUT);
     let put = |number: u32| PutRequest {
         key: format!("k{}", number % 7).into(),
         value: number.to_string().into(),
@@ -79,7 +90,7 @@ async fn every_revision_can_be_restored_even_from_the_middle_of_an_entry() {
 }
 
 #[tokio::test]
-async fn a_time_brings_back_keys_users_leases_and_the_times_of_revisions() {
+async fn restore_to_a_time_recovers_keys_users_leases_and_revision_times() {
     let archive = Archive::in_directory();
     let member = four_keys(&archive).await;
     let lease = member.text(&["lease", "grant", "600"]);
@@ -131,10 +142,11 @@ async fn a_time_brings_back_keys_users_leases_and_the_times_of_revisions() {
     });
     assert_eq!(since.await, b"+ k3\n+ k4\n");
 
-    // Founders compare their origins, so that members with different moments refuse each other.
+    // Initial members check that their data has the same origin. The origin must depend on the restore point, so that
+    // members restored to different points reject each other.
     let origin = |member: &Server| {
         let identity = std::fs::read(member.place.data_dir.join("member/identity.json"));
-        serde_json::from_slice::<serde_json::Value>(&identity.unwrap()).unwrap()["origin"].clone()
+        serde_json::from_slice::<Value>(&identity.unwrap()).unwrap()["origin"].clone()
     };
     let advice: Vec<_> = between(&report, "same state with: ", "\n")
         .split(' ')
@@ -144,9 +156,10 @@ async fn a_time_brings_back_keys_users_leases_and_the_times_of_revisions() {
 }
 
 #[tokio::test]
-async fn a_missing_or_damaged_object_is_named_and_fails_the_proof() {
+async fn verification_reports_a_missing_or_damaged_object() {
     let archive = Archive::in_directory();
-    let member = four_keys(&archive).await;
+    // A running leader would answer the first failed proof with a new base.
+    drop(four_keys(&archive).await);
     let logs = archive.logs();
     let third = logs
         .iter()
@@ -174,9 +187,8 @@ async fn a_missing_or_damaged_object_is_named_and_fails_the_proof() {
         list.contains("GAP") && list.contains("PROOF FAILED"),
         "{list}"
     );
-    shows(&member, "quorate_archive_proof_failed", |it| it == 1.0).await;
 
-    // The next format, with a valid checksum.
+    // Increment the object's format version, and give it a valid checksum.
     bytes[8] += 1;
     let length = bytes.len() - 4;
     let sum = crc_fast::crc32_iscsi(&bytes[..length]);
@@ -190,18 +202,12 @@ async fn a_missing_or_damaged_object_is_named_and_fails_the_proof() {
 }
 
 #[tokio::test]
-async fn two_clusters_on_one_url_keep_their_own_lines() {
+async fn two_clusters_that_share_an_archive_url_write_separate_timelines() {
     let archive = Archive::in_directory();
     let first = four_keys(&archive).await;
     let second = Server::start(archive.member(), &[QUICK]);
     caught_up(&second).await;
-    let overlap = chrono::Utc::now() + chrono::TimeDelta::seconds(3);
-    // Lines that overlap by less could be one cluster whose members' clocks differ.
-    eventually("the lines to overlap", async || {
-        first.text(&["put", "first", "v"]);
-        (chrono::Utc::now() > overlap).then_some(())
-    })
-    .await;
+    first.text(&["put", "first", "v"]);
     second.text(&["put", "second", "v"]);
     caught_up(&first).await;
     caught_up(&second).await;
@@ -212,7 +218,7 @@ async fn two_clusters_on_one_url_keep_their_own_lines() {
         .lines()
         .filter_map(|line| Some(line.strip_prefix("line ")?.split_once(':')?.0));
     for (line, (member, other)) in lines.zip([(&first, &second), (&second, &first)]) {
-        // A wrong endpoint is not a damaged archive.
+        // Verifying against the wrong cluster's endpoint must not report the archive as damaged.
         let flags = [
             "--line",
             line,
@@ -230,7 +236,7 @@ async fn two_clusters_on_one_url_keep_their_own_lines() {
 }
 
 #[tokio::test]
-async fn a_volume_that_was_rolled_back_begins_a_new_line() {
+async fn member_with_a_rolled_back_volume_starts_a_new_timeline() {
     let archive = Archive::in_directory();
     let mut member = four_keys(&archive).await;
     let (now, then) = (
@@ -246,16 +252,17 @@ async fn a_volume_that_was_rolled_back_begins_a_new_line() {
             .unwrap()
             .success()
     );
-    // Both histories have the same terms and indexes.
+    // The abandoned history and the kept one use the same Raft terms and indexes.
     for key in ["abandoned", "kept"] {
         member.spawn_again(serve(), &[]);
         member.becomes_ready();
         member.text(&["put", key, "v"]);
-        member.give_way_to(archive.member(), &[QUICK]);
+        member.restart_with(archive.member(), &[QUICK]);
         member.becomes_ready();
         caught_up(&member).await;
         if key == "abandoned" {
-            // A member that has just restarted can report no lag before it has compared its log with the bucket.
+            // Don't rely on the reported lag: a member that has just restarted can report zero before it has compared
+            // its log with the bucket.
             eventually("the upload of the abandoned key", async || {
                 let report = archive.try_restore(&[]).stdout;
                 report.starts_with(b"restored revision 6 ").then_some(())
@@ -266,7 +273,7 @@ async fn a_volume_that_was_rolled_back_begins_a_new_line() {
             std::fs::rename(&then, &now).unwrap();
         }
     }
-    member.says_in_its_log("the bucket has entries that this cluster doesn't");
+    member.wait_for_log("the bucket has entries that this cluster doesn't");
     let list = archive.list();
     let line = between(list.rsplit_once("\nline").unwrap().1, " ", ":");
     assert_eq!(
@@ -276,28 +283,179 @@ async fn a_volume_that_was_rolled_back_begins_a_new_line() {
 }
 
 #[tokio::test]
-async fn a_restore_warns_if_the_cluster_has_restarted_empty() {
+async fn restore_names_both_timelines_if_the_cluster_has_restarted_empty() {
     let archive = Archive::in_directory();
     drop(four_keys(&archive).await);
     let empty = Server::start(archive.member(), &[QUICK]);
     caught_up(&empty).await;
-    let report = succeeded(archive.try_restore(&[]));
-    let line = between(&report, "restore with --line ", "\n");
+    let (sentence, _) = failure(&archive.try_restore(&[]));
+    assert!(sentence.ends_with("which began empty"), "{sentence}");
+    assert_eq!(failure(&archive.verify(&[])).1, 1);
+    let proof = archive.verify(&["--endpoints", &empty.place.endpoint]);
+    let warning = String::from_utf8_lossy(&proof.stderr).into_owned();
+    assert!(
+        warning.contains("another timeline could also be"),
+        "{warning}"
+    );
+    assert!(succeeded(proof).contains(": 0 keys"));
+    let line = between(&sentence, ": --line ", " ");
     let report = succeeded(archive.try_restore(&["--line", line]));
     assert!(report.starts_with("restored revision 5 "), "{report}");
     let (sentence, _) = failure(&archive.try_restore(&["--at=2999-01-01"]));
     assert!(sentence.ends_with("is in the future"), "{sentence}");
 
-    // The old line is fine, but it is not the one that protects the cluster.
+    // The old timeline is intact, but the running cluster no longer writes to it, so it doesn't back up that cluster.
     drop(empty);
     std::fs::remove_file(&archive.objects(|name| name == "base")[1]).unwrap();
     let (sentence, _) = failure(&archive.verify(&[]));
     assert!(sentence.contains("has no complete base yet"), "{sentence}");
+
+    let deleted = &timelines(&archive)[1];
+    std::fs::remove_dir_all(archive.files.join(deleted["line"].as_str().unwrap())).unwrap();
+    let report = succeeded(archive.try_restore(&[]));
+    assert!(report.contains("was deleted from the bucket"), "{report}");
+}
+
+#[tokio::test]
+async fn base_with_a_damaged_header_is_skipped_and_fails_the_proof_as_does_losing_all() {
+    let archive = Archive::in_directory();
+    let key = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/level-9/key.txt");
+    let key = format!("--archive-key-file={}", key.display());
+    let member = Server::start(archive.member(), &[QUICK, &key]);
+    member.wait_for_log("uploaded a base");
+    member.text(&["put", "k", "v"]);
+    succeeded(archive.run(&["archive", "base"], &[]));
+    caught_up(&member).await;
+    drop(member);
+    let bases = archive.objects(|name| name == "base");
+    let newest = bases.last().unwrap();
+    let mut bytes = std::fs::read(newest).unwrap();
+    // Damage the first recipient in the age header. On its own, that looks like a wrong key.
+    bytes[60..64].copy_from_slice(b"XXXX");
+    std::fs::write(newest, bytes).unwrap();
+    let report = succeeded(archive.try_restore(&[&key]));
+    assert!(report.starts_with("restored revision 2 "), "{report}");
+    assert!(report.contains("warning: skipped "), "{report}");
+    assert_eq!(failure(&archive.verify(&[&key])).1, 2);
+
+    for base in bases {
+        std::fs::remove_file(base).unwrap();
+    }
+    let (sentence, code) = failure(&archive.verify(&[&key]));
+    assert!(sentence.contains("every base") && code == 2, "{sentence}");
+}
+
+/// The timelines, as `archive list -w json` describes them.
+fn timelines(archive: &Archive) -> Vec<Value> {
+    let list = succeeded(archive.run(&["archive", "list"], &["-w", "json"]));
+    let list: Value = serde_json::from_str(&list).unwrap();
+    list["lines"].as_array().unwrap().clone()
+}
+
+#[tokio::test]
+async fn undone_deletion_stays_undone_if_the_restored_cluster_has_no_base() {
+    let archive = Archive::in_directory();
+    let member = four_keys(&archive).await;
+    member.text(&["del", "--prefix", "k"]);
+    caught_up(&member).await;
+    drop(member);
+    let (member, _) = restored_and_archiving(&archive, &["--at=5"]);
+    caught_up(&member).await;
+    drop(member);
+    let report = succeeded(archive.try_restore(&[]));
+    assert!(report.starts_with("restored revision 5 "), "{report}");
+    let [old, new] = &timelines(&archive)[..] else {
+        panic!("{}", archive.list());
+    };
+    assert_eq!(new["origin"]["line"], old["line"]);
+    assert!(!report.contains("warning"), "{report}");
+    let deletion = succeeded(archive.try_restore(&["--at=6"]));
+    assert!(deletion.contains(" was replaced, "), "{deletion}");
+    assert_eq!(
+        [&old["current"], &new["current"]],
+        [&json!(false), &json!(true)]
+    );
+
+    std::fs::remove_file(&archive.objects(|name| name == "base")[1]).unwrap();
+    let (sentence, _) = failure(&archive.try_restore(&[]));
+    assert!(
+        sentence.contains("changes that a restore undid"),
+        "{sentence}"
+    );
+    let flags = Vec::from_iter(between(&sentence, "by passing ", " (").split(' '));
+    let report = succeeded(archive.try_restore(&flags));
+    assert!(report.starts_with("restored revision 5 "), "{report}");
+}
+
+#[tokio::test]
+async fn drill_does_not_replace_an_idle_cluster_and_each_is_verified_by_its_endpoints() {
+    let archive = Archive::in_directory();
+    let production = four_keys(&archive).await;
+    let (drill, _) = restored_and_archiving(&archive, &[]);
+    drill.text(&["put", "drill", "v"]);
+    caught_up(&drill).await;
+    eventually("the idle cluster to answer", async || {
+        (timelines(&archive)[0]["current"] == true).then_some(())
+    })
+    .await;
+    let (sentence, code) = failure(&archive.verify(&[]));
+    assert!(
+        sentence.contains("choose one with --line") && code == 1,
+        "{sentence}"
+    );
+    archive.assert_matches(&production);
+    archive.assert_matches(&drill);
+}
+
+#[tokio::test]
+async fn proof_succeeds_again_after_a_new_base_and_names_the_remaining_gap() {
+    let archive = Archive::in_directory();
+    let mut member = four_keys(&archive).await;
+    let is_lost = |name: &str| name.starts_with("000") && name.contains("-r3-");
+    for lost in archive.objects(is_lost) {
+        std::fs::remove_file(lost).unwrap();
+    }
+    member.kill();
+    assert_eq!(failure(&archive.verify(&[])).1, 2);
+    let unanswered = archive.run(&["archive", "base"], &["--command-timeout=1ms"]);
+    let (sentence, _) = failure(&unanswered);
+    assert!(sentence.contains("has no new base"), "{sentence}");
+
+    member.spawn_again(archive.member(), &[QUICK]);
+    member.becomes_ready();
+    wait_for_metric(&member, "quorate_archive_proof_failed", |it| it == 1.0).await;
+    let answer = succeeded(archive.run(&["archive", "base"], &[]));
+    assert!(answer.contains("has a new base at"), "{answer}");
+    let proof = archive.verify(&[]);
+    let warning = String::from_utf8_lossy(&proof.stderr).into_owned();
+    assert!(warning.contains("an earlier gap remains"), "{warning}");
+    assert!(succeeded(proof).contains("(revision 5)"));
+
+    // Damage that no proof has reported fails the next one, although a base bridges it.
+    member.kill();
+    for lost in archive.objects(|name| name.starts_with("000") && name.contains("-r2-")) {
+        std::fs::remove_file(lost).unwrap();
+    }
+    assert_eq!(failure(&archive.verify(&[])).1, 2);
+    succeeded(archive.verify(&[]));
+}
+
+#[tokio::test]
+async fn restore_fails_if_a_later_timeline_saw_entries_that_are_gone() {
+    let archive = Archive::in_directory();
+    drop(four_keys(&archive).await);
+    let last = archive.logs().pop().unwrap();
+    let empty = Server::start(archive.member(), &[QUICK]);
+    caught_up(&empty).await;
+    std::fs::remove_file(last).unwrap();
+    let old = &timelines(&archive)[0];
+    let (sentence, _) = failure(&archive.try_restore(&["--line", old["line"].as_str().unwrap()]));
+    assert!(sentence.contains("are missing"), "{sentence}");
 }
 
 /// `tests/data/README.md` describes the samples.
 #[tokio::test]
-async fn archives_of_every_format_replay_as_they_did() {
+async fn archives_of_every_format_replay_to_the_same_state() {
     let mut archive = Archive::in_directory();
     let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/level-8");
     let mut tar = Command::new("tar");
@@ -311,7 +469,8 @@ async fn archives_of_every_format_replay_as_they_did() {
     let proof = std::fs::read_to_string(sample.join("proof.txt")).unwrap();
     assert_eq!(succeeded(archive.verify(&[])), proof);
 
-    // The member's own files have the archive's row, and its commands in the log.
+    // Also start a member on the sample's data directory. Its state has the archive's row, and its log has the
+    // archive's commands.
     let place = Place::new();
     std::fs::rename(data_dir, &place.data_dir).unwrap();
     let member = Server::spawn(

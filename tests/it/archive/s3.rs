@@ -1,8 +1,8 @@
 //! versitygw, a real S3 server that checks signatures.
 
 use super::Archive;
-use crate::common::eventually;
-use crate::common::process::{cached, command, free_port};
+use crate::harness::eventually;
+use crate::harness::process::{cached, command, free_port};
 use rustix::process::{Pid, Signal, kill_process};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -18,16 +18,11 @@ pub(super) struct S3 {
 }
 
 impl S3 {
-    /// `None` if `scripts/test` has not built the server.
-    pub(super) fn new() -> Option<(Self, Archive)> {
+    pub(super) fn new() -> (Self, Archive) {
         let program = cached("versitygw-1.8.0/versitygw");
-        assert!(
-            program.is_some() || std::env::var_os("CI").is_none(),
-            "versitygw is missing"
-        );
         let mut archive = Archive::in_directory();
         let server = Self {
-            program: program?,
+            program,
             root: archive.files.clone(),
             address: format!("127.0.0.1:{}", free_port()),
             process: None,
@@ -41,13 +36,13 @@ impl S3 {
             ("AWS_ENDPOINT_URL_S3", format!("http://{}", server.address)),
             ("AWS_ALLOW_HTTP", "true".to_owned()),
         ];
-        Some((server, archive))
+        (server, archive)
     }
 
-    pub(super) async fn started() -> Option<(Self, Archive)> {
-        let (mut server, archive) = Self::new()?;
+    pub(super) async fn started() -> (Self, Archive) {
+        let (mut server, archive) = Self::new();
         server.start(|program| program).await;
-        Some((server, archive))
+        (server, archive)
     }
 
     pub(super) fn bucket(&self) -> PathBuf {
@@ -77,7 +72,7 @@ impl S3 {
         kill_process(Pid::from_child(self.process.as_ref().unwrap()), signal).unwrap();
     }
 
-    /// A path as the server sees it, with its own mounts.
+    /// Translates a path into the S3 server's view of the file system, because the server can have its own mounts.
     pub(super) fn inside(&self, path: &Path) -> PathBuf {
         let id = self.process.as_ref().unwrap().id();
         format!("/proc/{id}/root{}", path.display()).into()

@@ -7,7 +7,7 @@ mod commit_3b66a21;
 mod commit_d5ad30e;
 mod commit_e75ffdd;
 
-use crate::common::process::Place;
+use crate::harness::process::Place;
 
 #[tokio::test]
 async fn a_program_written_for_d5ad30e_still_works() {

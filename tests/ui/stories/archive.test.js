@@ -51,7 +51,7 @@ test("the page shows the archive, and warns when it is unproven, damaged or behi
     const proofs = join(bucket, line, "proof");
     const [proof] = await readdir(proofs);
     await rename(join(proofs, proof), join(proofs, `${stamp(Date.now() - 3 * 86_400_000)}-proven.json`));
-    await says(page, /No restore from the archive has been proven for 3\sdays/);
+    await says(page, /The archive hasn't been verified for 3\sdays/);
 
     await writeFile(join(proofs, `${stamp(Date.now())}-failed.json`), "{}");
     await says(page, "The last test restore from the archive failed.");
@@ -61,7 +61,7 @@ test("the page shows the archive, and warns when it is unproven, damaged or behi
     await member.put("greeting", "unarchived");
     await fact(page, "archive error").getByText("<img src=x>").waitFor();
     assert.equal(await page.locator("img").count(), 0);
-    await page.getByRole("heading", { name: /The archive is 1\smin behind/ }).waitFor({ timeout: 120_000 });
+    await page.getByRole("heading", { name: /The archive is \d+ s behind/ }).waitFor({ timeout: 120_000 });
     await page.setViewportSize({ width: 1280, height: 1200 });
     await shot(page, "archive-behind");
 

@@ -24,7 +24,9 @@ const healed = async (page) => {
 /** @param {import("playwright-core").Page} page */
 const leader = async (page) => {
   const text = await page.locator(".rest", { hasText: / the leader/ }).textContent();
-  return /(\S+) (is|has been) the leader/.exec(text ?? "")?.[1] ?? "";
+  const name = /(\S+) (is|has been) the leader/.exec(text ?? "")?.[1];
+  assert(name, `the page names no leader: ${text}`);
+  return name;
 };
 
 test("after the leader is killed another one takes over, and the buttons stay in place", () =>

@@ -34,7 +34,12 @@ for (const width of [1440, 390]) {
             const wide = await page.evaluate(() => document.documentElement.scrollWidth);
             assert(wide <= width, `${address} is ${wide} pixels wide`);
             const [brand, content] = await Promise.all([".brand", ".view"].map((part) => page.locator(part).boundingBox()));
-            assert.equal(brand?.x, content?.x, "the bar is in line with the content");
+            assert(brand && content, "the bar and the content are visible");
+            assert.equal(brand.x, content.x, "the bar is in line with the content");
+            const edges = await page
+              .locator("td button")
+              .evaluateAll((all) => all.map((it) => it.getBoundingClientRect().right));
+            if (address === "members") assert(edges.length && Math.max(...edges) <= width, `buttons end at ${edges}`);
             const name = address.split("/")[0];
             if (process.env.QUORATE_SHOTS)
               await page.screenshot({

@@ -90,8 +90,8 @@ test("a member whose disk hangs counts as failed, although it responds", needs([
   // The member can't be killed while strace holds one of its threads, so strace must end first.
   try {
     await look(leader.url, "", async (page) => {
-      await says(page, new RegExp(`^${stalled.name} has been stalled for`));
-      await page.getByText("2 of 3 members are healthy. If one more fails, writes stop.").waitFor();
+      await says(page, `${stalled.name}'s disk is not responding.`);
+      await page.getByText("2 of 3 members are healthy. If one more fails, writes can stop.").waitFor();
       await shot(page, "stalled");
       hang.kill("SIGKILL");
       await says(page, /^All 3 members are healthy|disk is slow/);
@@ -122,6 +122,28 @@ test("without a quorum no view shows numbers that it can't know", async (t) => {
       await page.getByText("Leases can't be shown because the cluster has no leader.").waitFor();
     },
     { expected: /status of 50[034]/ },
+  );
+});
+
+test("without a quorum the login says why it fails, and what works instead", async (t) => {
+  const [survivor, ...lost] = await cluster(t, { size: 3 });
+  await survivor.call("auth/user/add", { name: "root", password: "secret" });
+  await survivor.call("auth/role/add", { name: "root" });
+  await survivor.call("auth/user/grant", { user: "root", role: "root" });
+  await survivor.call("auth/enable", {});
+  // A login proves that this member has applied all of that.
+  await survivor.call("auth/authenticate", { name: "root", password: "secret" });
+  await Promise.all(lost.map((member) => member.close()));
+  await look(
+    survivor.url,
+    "",
+    async (page) => {
+      await page.getByRole("textbox", { name: "User" }).fill("root");
+      await page.getByRole("textbox", { name: "Password" }).fill("secret");
+      await page.getByRole("button", { name: "Log in" }).click();
+      await page.getByText(/no quorum.*quorate doctor/).waitFor();
+    },
+    { expected: /status of (401|50[034])/ },
   );
 });
 

@@ -73,6 +73,7 @@ test("the handles of History move by keys, from change to change", () =>
   look(url, "#history/config/search/ranking.json", async (page) => {
     const slider = page.getByRole("slider", { name: /^Point in time/ });
     await page.getByRole("heading", { name: /: 1 changed$/ }).waitFor();
+    await page.locator(".diff .less", { hasText: "0.5" }).waitFor();
     await slider.focus();
     await page.keyboard.press("ArrowLeft");
     assert.match(String(await slider.getAttribute("aria-valuetext")), /2 changes ago/);

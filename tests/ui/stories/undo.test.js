@@ -1,6 +1,7 @@
 // Undo on the page, with more keys than fit in one response.
 
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { after, test } from "node:test";
 
 import { BINARY, cluster, look, says, shot } from "../browser.js";
@@ -51,52 +52,128 @@ test("20,000 deleted keys all come back, including one that was written again", 
   assert.deepEqual(restored, before);
 });
 
-test("keys written during an undo keep their new values, and all others come back", async () => {
+test("keys written after the preview keep their new values, and all others come back", async () => {
   await fill("busy", 5000);
   const expected = await contents("busy");
   await store.call("kv/deleterange", below("busy"));
   await look(url, "#history/busy/", async (page) => {
     page.setDefaultTimeout(120_000);
     await page.getByRole("button", { name: "Restore 5,000 keys…" }).click();
-    // Each of the first transactions loses a race. The keys are on both pages of the plan, and one is new.
-    const racing = ["00007", "00008", "00150", "04999", "new"].map((name) => `busy/${name}`);
-    for (const key of racing) expected.set(key, "fresh");
-    await page.route("**/kv/txn", async (route) => {
-      const key = racing.shift();
-      if (key) await store.put(key, "fresh");
-      await route.continue();
-    });
+    // These keys change after the preview. They are on both pages of the plan, and one is new.
+    for (const name of ["00007", "00008", "00150", "04999", "new"]) {
+      expected.set(`busy/${name}`, "fresh");
+      await store.put(`busy/${name}`, "fresh");
+    }
     await page.getByRole("button", { name: "Undo changes" }).click();
-    await page.locator(".notice:not(.good)", { hasText: /^4,996 keys reverted.*Skipped 4 keys/ }).waitFor();
+    await page
+      .locator(".notice:not(.good)", { hasText: /^4,996 keys reverted.*Skipped 4 keys.*No keys are missing now/ })
+      .waitFor();
   });
   assert.deepEqual(await contents("busy"), expected);
 });
 
-test("a key gets its lease back unless the lease has ended", async () => {
+test("a key gets its lease back, and a key whose lease is gone comes back only on request", async () => {
   for (const ID of ["1", "2", "3"]) {
     await store.call("lease/grant", { ID, TTL: 3600 });
     await store.put(`leased/${ID}`, "old", ID);
   }
   await store.call("kv/deleterange", below("leased"));
   await store.call("lease/revoke", { ID: "2" });
-  await look(
-    url,
-    "#history/leased/",
-    async (page) => {
-      await page.route("**/kv/txn", (route) => store.call("lease/revoke", { ID: "3" }).then(() => route.continue()), {
-        times: 1,
-      });
-      await page.getByRole("button", { name: "Restore 3 keys…" }).click();
+  const leases = async () => (await store.call("kv/range", below("leased"))).kvs.map((/** @type {any} */ pair) => pair.lease);
+  await look(url, "#history/leased/", async (page) => {
+    await page.getByRole("button", { name: "Restore 2 keys…" }).click();
+    await page.locator("dialog .notice", { hasText: /1 key whose lease is gone won't come back.*leased\/2/ }).waitFor();
+    await store.call("lease/revoke", { ID: "3" });
+    await page.getByRole("button", { name: "Undo changes" }).click();
+    await page.locator(".notice:not(.good)", { hasText: /^1 key reverted.*2 keys are still missing/ }).waitFor();
+    assert.deepEqual(await leases(), ["1"]);
+    await page.getByRole("button", { name: "Compare again" }).click();
+    await page.getByRole("checkbox", { name: "Also restore keys whose lease is gone" }).check();
+    await page.getByRole("button", { name: "Restore 2 keys…" }).click();
+    await page.getByRole("button", { name: "Undo changes" }).click();
+    await page.locator(".notice.good", { hasText: "Restored 2 keys without a lease" }).waitFor();
+  });
+  assert.deepEqual(await leases(), ["1", undefined, undefined]);
+});
+
+for (const [count, atOnce] of [
+  [3000, 100],
+  [100, 30],
+]) {
+  test(`${count} keys that were deleted ${atOnce} at a time are undone together`, async () => {
+    const folder = `batches${count}`;
+    await fill(folder, count);
+    // The second deletion stays below the size of a mass deletion.
+    const keys = [...(await contents(folder)).keys()].slice(0, count - (count % atOnce));
+    for (let i = 0; i < keys.length; i += atOnce) {
+      const success = keys.slice(i, i + atOnce).map((key) => ({ request_delete_range: { key: btoa(key) } }));
+      await store.call("kv/txn", { success });
+      if (i === atOnce) await store.put(`${folder}/unrelated`, "new");
+    }
+    const all = keys.length.toLocaleString("en");
+    await look(url, `#keys/${folder}/`, async (page) => {
+      await page.getByText(`${all} keys were deleted here`).waitFor();
+      await page.getByRole("link", { name: "Review and undo" }).click();
+      await page.getByRole("checkbox", { name: "Only restore deleted keys" }).check();
+      await page.getByRole("button", { name: `Restore ${all} keys…` }).click();
       await page.getByRole("button", { name: "Undo changes" }).click();
-      await page.getByText("3 keys reverted").waitFor();
-    },
-    { expected: /404/ },
-  );
-  const { kvs } = await store.call("kv/range", below("leased"));
-  assert.deepEqual(
-    kvs.map((/** @type {any} */ pair) => pair.lease),
-    ["1", undefined, undefined],
-  );
+      await page.locator(".notice.good", { hasText: "No keys are missing now" }).waitFor();
+    });
+    assert.equal((await contents(folder)).size, count + 1);
+  });
+}
+
+test("undoing the last part of a deletion is not green, and leads to the rest", async () => {
+  await fill("split/a", 200);
+  await fill("split/b", 100);
+  await store.call("kv/deleterange", below("split/a"));
+  await store.put("split/b/00000", "newer");
+  await store.call("kv/deleterange", below("split/b"));
+  await look(url, "#history/split/", async (page) => {
+    await page.getByRole("button", { name: "Restore 100 keys…" }).click();
+    await page.getByRole("button", { name: "Undo changes" }).click();
+    const notice = page.locator(".notice:not(.good)", { hasText: "200 keys are still missing" });
+    await notice.getByRole("link", { name: "Review and undo" }).click();
+    await page.getByRole("button", { name: "Restore 200 keys…" }).click();
+    await page.getByRole("button", { name: "Undo changes" }).click();
+    await page.locator(".notice.good", { hasText: "No keys are missing now" }).waitFor();
+  });
+  const restored = await contents("split");
+  assert.deepEqual([restored.size, restored.get("split/b/00000")], [300, "newer"]);
+});
+
+test("the commands of a read-only page touch exactly their keys in a real shell", async (t) => {
+  const [member] = await cluster(t, { mode: "read" });
+  let seed = 64;
+  const random = (/** @type {number} */ below) => (seed = (seed * 48271) % 2147483647) % below;
+  const special = "\0\n '\"\\$`*-!~;\xff";
+  const byte = () => (random(4) ? special[random(special.length)] : String.fromCharCode(128 + random(128)));
+  const names = ["-", "a\0", "it's  $(x)", "\xc3\xa9", ...Array.from({ length: 6 }, () => byte() + byte() + byte())];
+  const folders = [...new Set(names)].map((name) => `${name}/`);
+  const all = { key: btoa("\0"), range_end: btoa("\0") };
+  const keys = async () => (await member.call("kv/range", all)).kvs.map((/** @type {any} */ pair) => atob(pair.key));
+  for (const key of ["a", ...folders.map((folder) => `${folder}k`)]) await member.call("kv/put", { key: btoa(key) });
+  const [before, revision] = [await keys(), member.revision];
+  for (const [i, folder] of folders.entries()) {
+    const address = Buffer.from(folder.slice(0, -1), "latin1").toString("hex").replace(/../g, "%$&") + "/";
+    await look(member.url, `#keys/${address}`, async (page) => {
+      const run = async (/** @type {string | RegExp} */ name) => {
+        await page.getByRole("button", { name }).click();
+        const line = await page.locator("dialog .command code").innerText();
+        await page.getByRole("button", { name: "Close" }).click();
+        const script = `quorate() { "$QUORATE" "$@"; }\n${line}`;
+        execFileSync(i % 2 ? "sh" : "bash", ["-c", script], { env: { ...process.env, QUORATE: BINARY }, input: "y\n" });
+      };
+      await run("Delete all…");
+      assert.deepEqual(
+        await keys(),
+        before.filter((/** @type {string} */ key) => key !== `${folder}k`),
+      );
+      await page.goto(`${member.url}/ui/#history/${address}@${revision}`);
+      await run("Restore 1 key…");
+      assert.deepEqual(await keys(), before);
+    });
+  }
 });
 
 test("a mass deletion behind a busy writer is an event, and only the missing keys can be restored", async (t) => {
@@ -118,7 +195,7 @@ test("a mass deletion behind a busy writer is an event, and only the missing key
     // While the wider plan is still loading, the old button must not apply it.
     let proceed = () => {};
     const held = new Promise((resolve) => (proceed = () => resolve(null)));
-    await page.route("**/api/diff?*", (route) => held.then(() => route.continue()));
+    await page.route("**/api/undo?*", (route) => held.then(() => route.continue()));
     await page.getByRole("checkbox", { name: "Only restore deleted keys" }).uncheck();
     await page.getByRole("button", { name: "Restore 299 keys…" }).click();
     proceed();
@@ -155,18 +232,44 @@ test("a link to a compacted revision offers no undo", async (t) => {
 test("an interrupted undo reports how far it got and offers the rest", async () => {
   await fill("half", 300);
   await store.call("kv/deleterange", below("half"));
+  await look(url, "#history/half/", async (page) => {
+    await page.getByRole("button", { name: "Restore 300 keys…" }).click();
+    // The response ends after a progress report, as if the member had stopped there.
+    await fill("half", 100);
+    await page.route("**/api/undo?*", (route) => route.fulfill({ body: '{"written":100}\n' }), { times: 1 });
+    await page.getByRole("button", { name: "Undo changes" }).click();
+    await page.getByText("Undo stopped after 100 of 300 keys").waitFor();
+    await page.getByRole("button", { name: "Show what is left" }).click();
+    await page.getByRole("button", { name: "Restore 200 keys…" }).waitFor();
+  });
+});
+
+test("a mass deletion is on a phone's first screen, and a few key presses undo it", async () => {
+  await fill("phone", 300);
+  await store.call("kv/deleterange", below("phone"));
+  const viewport = { width: 375, height: 667 };
   await look(
-    url,
-    "#history/half/",
+    store.url,
+    "",
     async (page) => {
-      let sent = 0;
-      await page.route("**/kv/txn", (route) => (++sent === 2 ? route.abort() : route.continue()));
-      await page.getByRole("button", { name: "Restore 300 keys…" }).click();
-      await page.getByRole("button", { name: "Undo changes" }).click();
-      await page.getByText("Undo stopped after 100 of 300 keys").waitFor();
-      await page.getByRole("button", { name: "Show what is left" }).click();
-      await page.getByRole("button", { name: "Restore 200 keys…" }).waitFor();
+      const notice = page.locator(".deletion", { hasText: "300 keys under phone/ deleted" });
+      await notice.waitFor();
+      const place = await notice.boundingBox();
+      assert(place && place.y + place.height <= viewport.height, JSON.stringify(place));
+      await shot(page, "phone-deletion");
+      await notice.getByRole("link", { name: "Review and undo" }).press("Enter");
+      await page.getByRole("button", { name: "Restore 300 keys…" }).press("Enter");
+      await page.getByRole("checkbox", { name: "phone/00000" }).waitFor();
+      for (const list of [".steps:not(.mass) button", ".differences summary"])
+        assert.equal(await page.locator(`${list}:not([tabindex="-1"])`).count(), 1, list);
+      // Leave out the second key, then go past Cancel.
+      for (const key of ["ArrowDown", "Space", "Tab", "Tab"]) await page.keyboard.press(key);
+      assert.equal(await page.locator(":focus").textContent(), "Undo changes");
+      await page.keyboard.press("Enter");
+      await page.getByText("299 keys reverted").waitFor();
+      await page.getByRole("columnheader", { name: "revision" }).waitFor();
     },
-    { expected: /ERR_FAILED/ },
+    { viewport },
   );
+  assert(!(await contents("phone")).has("phone/00001"));
 });

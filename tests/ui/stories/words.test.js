@@ -6,10 +6,10 @@ import { readdirSync, readFileSync } from "node:fs";
 import { test } from "node:test";
 import vm from "node:vm";
 
-const ASSETS = new URL("../../../src/http/ui/assets/", import.meta.url);
+const ASSETS = new URL("../../../src/server/http/ui/assets/", import.meta.url);
 const source = (/** @type {string} */ name) => readFileSync(new URL(name, ASSETS), "utf8");
 const page = vm.runInThisContext(`${source("base.js")}${source("values.js")}
-  ({ shown, typed, inAddress, fromAddress, afterAll, quoted, indented, kubernetes, protobuf, hexOf, toCharacters, withLineEnds })`);
+  ({ shown, typed, inAddress, fromAddress, afterAll, keyArgument, indented, kubernetes, protobuf, hexOf, toCharacters, withLineEnds })`);
 
 let seed = 41;
 function random(/** @type {number} */ below) {
@@ -47,13 +47,14 @@ test("an edit keeps the line endings of a value", () => {
   }
 });
 
-test("a quoted key is one word of a shell, with the same bytes", () => {
-  const keys = many.filter((key) => key && !key.includes("\0"));
-  const script = keys.map((key) => `printf '%s\\0' ${page.quoted(key).replace(/^-- /, "")}`).join("\n");
+test("a key passes through a shell with the same bytes, as text or in hex", () => {
+  const script = many.map((key) => `printf '%s\\n' ${page.keyArgument(key)}`).join("\n");
   const words = execFileSync("bash", ["-s"], { input: script, env: { LC_ALL: "C" }, maxBuffer: 1e8 })
     .toString("latin1")
-    .split("\0");
-  assert.deepEqual(words.slice(0, -1), keys);
+    .replace(/^--hex-keys\n/gm, "\0")
+    .split("\n");
+  const keys = words.map((word) => (word.startsWith("\0") ? Buffer.from(word.slice(1), "hex").toString("latin1") : word));
+  assert.deepEqual(keys.slice(0, -1), many);
 });
 
 test("the end of a prefix comes after all that begin so, and nothing else", () => {

@@ -42,19 +42,12 @@ test("the worst trouble is the headline, and the summary for the incident channe
   );
 });
 
-test("no majority, a slow disk, a member far behind", async () => {
-  const [none, slow, behind] = await Promise.all(["no-majority", "slow-disk", "behind"].map((name) => scene(name)));
-  await look(none.url, "", async (page) => {
-    await says(page, "No quorum: only 2 of 5 members are reachable, and 3 are needed.");
-    await page.getByText("--force-new-cluster").waitFor();
-  });
-  await look(slow.url, "", async (page) => {
-    await says(page, "etcd-a's disk is slow.");
-    await page.getByText("Move leadership to etcd-b.").waitFor();
-  });
-  await look(behind.url, "", async (page) => {
-    await says(page, "etcd-c is far behind and not catching up.");
-    await page.getByText("4 of 5 members are healthy. You can lose 1 more.").waitFor();
+test("a finding's steps appear as text, and its commands name this member", async () => {
+  const { url } = await scene("no-majority");
+  await look(url, "", async (page) => {
+    await says(page, "No quorum.");
+    await page.getByText("Save a snapshot of <b>etcd-a</b>.").waitFor();
+    await page.locator("code", { hasText: /^quorate --endpoints .*127\.0\.1\.1:2379'? snapshot save backup\.db$/ }).waitFor();
   });
 });
 

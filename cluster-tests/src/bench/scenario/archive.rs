@@ -1,20 +1,21 @@
-//! Row 24: what the archive costs clients, with a bucket that is healthy, slow or dead.
+//! Row 24 in `bench/goals.rs`: the overhead of archiving for clients, with a bucket that is healthy, slow or dead.
 //!
-//! The bucket is versitygw behind a proxy. It shares the machine, so it shows in the p99, but not in the members' processor time.
-//! Clusters without an archive run before and after, so that a machine that slows down affects both sides.
+//! The bucket is versitygw behind a proxy. It runs on the same machine, so its load affects the p99 latency, but not
+//! the members' CPU time. The baseline without an archive is measured both before and after, so that a gradual slowdown
+//! of the machine doesn't bias the comparison.
 
 use super::steady::{KEYS, Load};
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::setup::{Running, Setup};
 use crate::cluster::layout::Layout;
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::cluster::process::{self, Process};
 use crate::metrics::metric;
 use crate::wait::until_ok;
 use anyhow::{Context as _, Result, ensure};
-use quorate_rig::lines::link_state::{Cut, LinkState, LinkStates};
-use quorate_rig::lines::network_conditions::NetworkConditions;
-use quorate_rig::lines::proxy::{Origin, Proxy, Target};
+use quorate_rig::links::link_state::{Cut, LinkState, LinkStates};
+use quorate_rig::links::network_conditions::NetworkConditions;
+use quorate_rig::links::proxy::{Origin, Proxy, Target};
 use std::path::Path;
 use tokio::net::TcpStream;
 
@@ -47,7 +48,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         .start_in(MEMBERS, &["--archive=s3://bench"], owned(&variables))
         .await?;
     servers.fill(KEYS, 0).await?;
-    until_ok("the first base", PATIENCE, async || {
+    until_ok("the first base", CLUSTER_TIMEOUT, async || {
         is_archived(&servers).await
     })
     .await?;
@@ -108,14 +109,14 @@ async fn start_gateway(address: &str, root: &Path) -> Result<Process> {
     let gateway = process::new("versitygw".into(), arguments.map(str::to_owned).into(), log);
     let mut gateway = gateway.with_environment(owned(&keys));
     gateway.start()?;
-    until_ok("versitygw to listen", PATIENCE, async || {
+    until_ok("versitygw to listen", CLUSTER_TIMEOUT, async || {
         Ok(TcpStream::connect(address).await?)
     })
     .await?;
     Ok(gateway)
 }
 
-/// An archive that doesn't work would cost nothing.
+/// Checks that archiving works, because a broken archive would appear to cost nothing.
 async fn is_archived(servers: &Running) -> Result<()> {
     let leader = servers.address(servers.leader)?;
     for name in [

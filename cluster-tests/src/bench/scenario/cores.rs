@@ -1,6 +1,6 @@
-//! How a member would use more processors than this machine has: it is told that there are more, and what counts is
-//! the processor time of each of its threads. Clients are spread over as many as there are; what is left on one thread
-//! that all of them need is the ceiling.
+//! Estimates how a member scales beyond this machine's processors. The member is configured for more processors, and
+//! each thread's CPU time is measured. Client requests are spread over several threads, so the throughput limit is the
+//! busiest thread that all clients share.
 
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, closed_loop};
@@ -9,9 +9,9 @@ use anyhow::{Context as _, Result};
 
 const KEYS: Keys = Keys::new(10_000);
 const CLIENTS: usize = 256;
-/// One, two, three and four threads for clients beside the two that all need.
+/// The processor counts to configure. They give one to four client threads, in addition to the two shared threads.
 const PROCESSORS: [usize; 4] = [3, 4, 5, 6];
-/// Whose names begin so are as many as there are processors.
+/// Name prefixes of the threads whose number grows with the processors.
 const SPREAD: [&str; 2] = ["clients-", "rocksdb:"];
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
@@ -29,7 +29,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-/// All clients are the leader's: that is the member which does most.
+/// Measures one call. All clients use the leader, because it is the busiest member.
 async fn cell(
     setup: &Setup,
     servers: &mut Running,

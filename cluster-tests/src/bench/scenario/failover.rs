@@ -1,18 +1,19 @@
-//! Rows 14 and 15: the leader is killed, and told to stop, under clients of the other two members.
+//! Rows 14 and 15 in `bench/goals.rs`: the leader is killed, and later stopped gracefully, while clients use the other
+//! two members.
 //!
-//! What counts is the longest time in which one client was answered nothing, requests in flight included.
+//! The figure is the longest time that a client went without a response, including requests in flight.
 
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, Outcome, approximate, closed_loop};
 use crate::bench::setup::{Running, Setup};
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::cluster::process;
 use anyhow::Result;
 use std::time::Duration;
 
 const KEYS: Keys = Keys::new(10_000);
 const CLIENTS: usize = 16;
-/// What is in flight hangs on etcd for seven seconds.
+/// How long each failover is measured. It must exceed seven seconds, which is how long in-flight requests hang on etcd.
 const WINDOW: Duration = Duration::from_secs(9);
 const UNTIL_THEN: Duration = Duration::from_secs(1);
 
@@ -22,17 +23,17 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     servers.fill(KEYS, 0).await?;
 
     let killed = load_meanwhile(&mut servers, How::Killed).await?;
-    tell(&mut figures, "leader killed", &killed);
+    report(&mut figures, "leader killed", &killed);
 
     let leader = servers.leader;
     let all = servers.nodes();
     let cluster = servers.cluster()?;
     cluster.member(leader)?.start()?;
-    cluster.wait_serving(&all, PATIENCE).await?;
-    servers.leader = cluster.wait_leader(&all, PATIENCE).await?;
+    cluster.wait_serving(&all, CLUSTER_TIMEOUT).await?;
+    servers.leader = cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?;
 
     let stopped = load_meanwhile(&mut servers, How::Stopped).await?;
-    tell(&mut figures, "leader stopped", &stopped);
+    report(&mut figures, "leader stopped", &stopped);
     Ok(figures)
 }
 
@@ -54,7 +55,7 @@ async fn load_meanwhile(servers: &mut Running, how: How) -> Result<Outcome> {
                 member.kill();
                 Ok(())
             }
-            How::Stopped => process::terminate(member, PATIENCE).await,
+            How::Stopped => process::terminate(member, CLUSTER_TIMEOUT).await,
         }
     };
     let (loaded, ended) = tokio::join!(closed_loop(callers, WINDOW), end);
@@ -62,7 +63,7 @@ async fn load_meanwhile(servers: &mut Running, how: How) -> Result<Outcome> {
     Ok(loaded?.1)
 }
 
-fn tell(figures: &mut Figures, what: &str, seen: &Outcome) {
+fn report(figures: &mut Figures, what: &str, seen: &Outcome) {
     let gap = seen.gap.as_secs_f64();
     figures.add(format!("{what}, worst gap"), Unit::Seconds, gap);
     let failed = approximate(seen.failed());

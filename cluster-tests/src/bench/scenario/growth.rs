@@ -1,4 +1,4 @@
-//! How costs grow: put, get, list and memory against the number of keys, on one member.
+//! Measures how puts, gets, lists and memory use scale with the number of keys, on one member.
 
 use crate::bench::System;
 use crate::bench::figures::{Figures, Unit};
@@ -6,7 +6,7 @@ use crate::bench::load::{Call, Keys, KvCaller, closed_loop};
 use crate::bench::setup::Setup;
 use anyhow::Result;
 
-/// With their names; etcd goes up to the third.
+/// Key counts and their labels. etcd runs only the first three.
 const SIZES: [(u64, &str); 4] = [
     (10_000, "10k"),
     (100_000, "100k"),
@@ -29,7 +29,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     for (count, size) in SIZES.into_iter().take(up_to) {
         let keys = Keys::new(count);
         servers.fill(keys, filled).await?;
-        servers.come_to_rest().await?;
+        servers.wait_until_idle().await?;
         filled = count;
         for (call, clients) in CALLS {
             let connections = servers.connections(&[1], clients).await?;

@@ -1,14 +1,14 @@
-//! Row 18: a member is added to a cluster that holds 2 GB, while clients put at a fixed rate.
+//! Row 18 in `bench/goals.rs`: a member joins a cluster that holds 2 GB, while clients put at a fixed rate.
 //!
-//! Only Quorate: etcd's limit is 2 GB unless it is raised. The disk's own speed is measured beside: one file
-//! as large, written and synced, three times just before. On one machine the new member's disk is the others' too.
+//! Only Quorate runs this, because etcd's default quota is 2 GB. For comparison, the disk's raw speed is measured just
+//! before, by writing and syncing a file of the same size three times. All members share that disk.
 
 use crate::bench::connection::Connection;
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, Outcome, approximate, closed_loop};
 use crate::bench::open::{Arrivals, open_loop};
 use crate::bench::setup::{Running, Setup};
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use anyhow::{Context as _, Result};
 use quorate_proto::etcdserverpb::MemberAddRequest;
 use std::cell::Cell;
@@ -21,11 +21,11 @@ const KEYS: Keys = Keys {
     value_bytes: 10_240,
 };
 const BYTES: u64 = KEYS.count * KEYS.value_bytes as u64;
-/// What the clients put meanwhile.
+/// The keys that clients put during the join.
 const SMALL: Keys = Keys::new(10_000);
 const PER_SECOND: f64 = 2_000.0;
 const CALLERS: usize = 1_000;
-/// The load goes on in slices of this, until the member serves.
+/// The load runs in slices of this length until the new member serves.
 const SLICE: Duration = Duration::from_secs(2);
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
@@ -34,8 +34,9 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         .start(3, &["--quota-backend-bytes=17179869184"])
         .await?;
     servers.fill(KEYS, 0).await?;
-    servers.come_to_rest().await?;
-    // After as much writing as the new member will find behind it: a disk that rested is quicker.
+    servers.wait_until_idle().await?;
+    // Measure the disk after the bulk load, in the state that the new member will find it. A disk that has been idle
+    // for long is faster.
     let disk = usual_speed(&setup.dir)?;
     let connections = servers.connections(&servers.followers(), CALLERS).await?;
     let warm = KvCaller::many(&connections, Call::Put, SMALL, 64);
@@ -47,7 +48,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let cluster = servers.cluster()?;
     let is_serving = Cell::new(false);
     let serving = async {
-        let serving = cluster.wait_serving(&[joined], PATIENCE * 10).await;
+        let serving = cluster.wait_serving(&[joined], CLUSTER_TIMEOUT * 10).await;
         is_serving.set(true);
         serving.map(|()| start.elapsed())
     };
@@ -81,14 +82,17 @@ async fn puts(connections: &[Connection], duration: Duration) -> Result<Outcome>
         per_second: PER_SECOND,
         duration,
     };
-    open_loop(callers, arrivals).await?.outcome.flawless()
+    open_loop(callers, arrivals)
+        .await?
+        .outcome
+        .ensure_no_errors()
 }
 
-/// Adds a member and starts it; answers its number.
+/// Adds and starts a member. Returns its number.
 async fn join(servers: &mut Running) -> Result<usize> {
     let mut client = servers.connect(servers.leader).await?.cluster();
     let cluster = servers.cluster()?;
-    let node = cluster.enlist().await?;
+    let node = cluster.prepare_member().await?;
     let request = MemberAddRequest {
         peer_ur_ls: vec![cluster.peer_url(node)],
         is_learner: false,
@@ -98,14 +102,14 @@ async fn join(servers: &mut Running) -> Result<usize> {
     Ok(node)
 }
 
-/// The median of three looks: some disks take three times as much as a moment before.
+/// The median of three measurements, because some disks vary threefold from one moment to the next.
 fn usual_speed(dir: &Path) -> Result<f64> {
     let mut looks = [disk(dir)?, disk(dir)?, disk(dir)?];
     looks.sort_by(f64::total_cmp);
     Ok(looks[1])
 }
 
-/// Megabytes a second that the disk takes of one large file.
+/// The disk's speed in MB/s when writing one large file.
 fn disk(dir: &Path) -> Result<f64> {
     static CHUNK: [u8; 1 << 20] = [7; 1 << 20];
     let path = dir.join("disk");

@@ -1,5 +1,5 @@
-//! Latency at a fixed rate, the same for both systems: a quarter, a half and three quarters of what etcd
-//! carries at most, which is measured first. See [`open`](crate::bench::open).
+//! Latency at a fixed rate, the same for both systems: 25%, 50% and 75% of etcd's maximum throughput, which is measured
+//! first. See [`open`](crate::bench::open).
 
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, closed_loop};
@@ -10,19 +10,19 @@ use std::fmt;
 
 const KEYS: Keys = Keys::new(10_000);
 const PARTS: [(&str, f64); 3] = [("25%", 0.25), ("50%", 0.5), ("75%", 0.75)];
-/// At once under way.
+/// The maximum number of requests in flight.
 const CALLERS: usize = 4_096;
 const CONNECTED_AS: usize = 256;
 
-/// What etcd carries at most, in puts and gets a second.
+/// etcd's maximum throughput, in puts and gets per second.
 #[derive(Clone, Copy, Debug)]
-pub struct EtcdMost {
+pub struct EtcdCapacity {
     puts: f64,
     gets: f64,
 }
 
-/// As it was on two cores, with three members and the client on them: for a run without etcd.
-impl Default for EtcdMost {
+/// The capacity to assume in runs without etcd. It was measured with three members and the client on two cores.
+impl Default for EtcdCapacity {
     fn default() -> Self {
         Self {
             puts: 10_000.0,
@@ -31,7 +31,7 @@ impl Default for EtcdMost {
     }
 }
 
-impl fmt::Display for EtcdMost {
+impl fmt::Display for EtcdCapacity {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             formatter,
@@ -41,11 +41,8 @@ impl fmt::Display for EtcdMost {
     }
 }
 
-impl EtcdMost {
-    /// In a closed loop of 256 clients.
-    ///
-    /// # Errors
-    /// It does not come up, or a call fails.
+impl EtcdCapacity {
+    /// Measures the throughput in a closed loop of 256 clients.
     pub async fn measure(setup: &Setup) -> Result<Self> {
         let servers = setup.start(3, &[]).await?;
         servers.fill(KEYS, 0).await?;
@@ -57,7 +54,7 @@ impl EtcdMost {
             let callers = KvCaller::many(&connections, call, KEYS, CONNECTED_AS);
             let (callers, _) = closed_loop(callers, Setup::WARM_UP).await?;
             let (_, outcome) = closed_loop(callers, setup.duration).await?;
-            *most = outcome.flawless()?.per_second();
+            *most = outcome.ensure_no_errors()?.per_second();
         }
         Ok(most)
     }
@@ -70,7 +67,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let connections = servers
         .connections(&servers.leader_first(), CONNECTED_AS)
         .await?;
-    let EtcdMost { puts, gets } = setup.etcd_most;
+    let EtcdCapacity { puts, gets } = setup.etcd_capacity;
     for (call, most) in [(Call::Put, puts), (Call::Get, gets)] {
         let warm = KvCaller::many(&connections, call, KEYS, 64);
         closed_loop(warm, Setup::WARM_UP).await?;
@@ -82,7 +79,10 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
             };
             let seen = open_loop(callers, arrivals).await?;
             let name = format!("{} at {part} of etcd's most", call.name());
-            let outcome = seen.outcome.flawless().with_context(|| name.clone())?;
+            let outcome = seen
+                .outcome
+                .ensure_no_errors()
+                .with_context(|| name.clone())?;
             for (what, quantile) in [("p50", 0.5), ("p99", 0.99), ("p99.9", 0.999)] {
                 let value = outcome.quantile_ms(quantile);
                 figures.add(format!("{name}, {what}"), Unit::Millis, value);

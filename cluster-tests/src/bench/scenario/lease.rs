@@ -1,4 +1,4 @@
-//! Row 11: a lease for each client, renewed in a closed loop.
+//! Row 11 in `bench/goals.rs`: each client renews its own lease in a closed loop.
 
 use crate::bench::connection::Connection;
 use crate::bench::figures::{Figures, Unit};
@@ -18,7 +18,7 @@ const TTL_SECONDS: i64 = 600;
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
     let mut servers = setup.start(3, &[]).await?;
-    // All on the leader, as etcd's own benchmark has it: a follower sends renewals on.
+    // Use only the leader, like etcd's own benchmark, because a follower forwards renewals.
     let connections = servers.connections(&[servers.leader], CLIENTS).await?;
     let mut callers = Vec::new();
     for connection in connections.iter().cycle().take(CLIENTS) {
@@ -52,7 +52,8 @@ impl Renewer {
         let id = client.lease_grant(grant).await.context("grant")?;
         let id = id.into_inner().id;
         let (requests, queue) = mpsc::channel(1);
-        // etcd answers a stream with headers only when it answers something on it.
+        // Send a request before opening the stream, because etcd sends the response headers only with its first
+        // response.
         requests.send(LeaseKeepAliveRequest { id }).await?;
         let responses = client.lease_keep_alive(ReceiverStream::new(queue)).await;
         let mut responses = responses.context("keep alive")?.into_inner();

@@ -1,4 +1,5 @@
-//! Rows 1 to 7: one kind of call at a time, in a closed loop, connections spread over three members.
+//! Rows 1 to 7 in `bench/goals.rs`: one kind of call at a time in a closed loop, with connections spread over three
+//! members.
 
 use crate::bench::System;
 use crate::bench::figures::{Figures, Unit};
@@ -12,7 +13,7 @@ use std::time::{Duration, Instant};
 
 const KEYS: Keys = Keys::new(10_000);
 
-/// A call, by so many clients.
+/// Each load: a call and its number of clients.
 const CELLS: &[(Call, usize)] = &[
     (Call::Put, 1),
     (Call::Put, 64),
@@ -34,7 +35,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         servers.fill(KEYS, 0).await?;
     }
     for (call, clients) in cells {
-        // An empty handler takes a put for a get: its answer is as long.
+        // The empty handler's response is the same for every call, so a put and a get are enough.
         let is_new = setup.system != System::Empty || matches!(call, Call::Put | Call::Get);
         if is_new {
             cell(setup, &mut servers, &mut figures, call, clients).await?;
@@ -47,7 +48,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-/// The cells of these names, in the order of [`CELLS`]; all without any.
+/// The named loads, in the order of [`CELLS`]. Returns all of them if `names` is empty.
 fn asked(names: &[String]) -> Result<Vec<(Call, usize)>> {
     let name = |(call, clients): &(Call, usize)| format!("{}:{clients}", call.name());
     if let Some(unknown) = names
@@ -62,7 +63,7 @@ fn asked(names: &[String]) -> Result<Vec<(Call, usize)>> {
     Ok(cells)
 }
 
-/// Memory before the first request.
+/// Measures the members' memory use before the first request.
 async fn idle_memory(servers: &mut Running, figures: &mut Figures) -> Result<()> {
     const SETTLED: Duration = Duration::from_secs(3);
     tokio::time::sleep(SETTLED).await;
@@ -107,7 +108,7 @@ async fn cell(
     Ok(())
 }
 
-/// The median time of an fsync (fdatasync) of 512 bytes within a file that has its size already.
+/// The median time to overwrite 512 bytes of a preallocated file and `fdatasync` it.
 fn fsync(dir: &Path) -> Result<Duration> {
     const WRITES: usize = 200;
     const BYTES: [u8; 512] = [1; 512];

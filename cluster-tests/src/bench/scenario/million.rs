@@ -1,9 +1,9 @@
-//! Rows 8, 9, 12 and 13: a million keys of 256 bytes on three members.
+//! Rows 8, 9, 12 and 13 in `bench/goals.rs`: a million keys of 256 bytes on three members.
 
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, approximate, closed_loop};
 use crate::bench::setup::{Running, Setup};
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::cluster::process;
 use anyhow::{Context as _, Result};
 use std::time::{Duration, Instant};
@@ -58,7 +58,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Mean of the members.
+/// The members' mean resident memory.
 fn memory(servers: &mut Running) -> Result<f64> {
     let nodes = servers.nodes();
     let mut sum = 0.0;
@@ -68,17 +68,17 @@ fn memory(servers: &mut Running) -> Result<f64> {
     Ok(sum / approximate(nodes.len() as u64))
 }
 
-/// From the start of the process to its first linearizable read.
+/// Restarts a member, and returns the time from its start to its first linearizable read.
 async fn restart(servers: &mut Running, node: usize, kill: bool) -> Result<Duration> {
     let cluster = servers.cluster()?;
     let member = cluster.member(node)?;
     if kill {
         member.kill();
     } else {
-        process::terminate(member, PATIENCE).await?;
+        process::terminate(member, CLUSTER_TIMEOUT).await?;
     }
     let start = Instant::now();
     member.start()?;
-    cluster.wait_serving(&[node], PATIENCE).await?;
+    cluster.wait_serving(&[node], CLUSTER_TIMEOUT).await?;
     Ok(start.elapsed())
 }

@@ -1,4 +1,4 @@
-//! What is measured, one kind of load a file. The numbers are the rows of docs/performance.md.
+//! The scenarios, with one kind of load per file. The numbers are rows in `goals.rs`.
 
 mod archive;
 mod cores;
@@ -16,7 +16,7 @@ mod steady;
 mod upkeep;
 mod watch;
 
-pub use latency::EtcdMost;
+pub use latency::EtcdCapacity;
 
 use super::System;
 use super::figures::Figures;
@@ -28,34 +28,34 @@ use std::fmt;
 /// A kind of load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Scenario {
-    /// Puts, gets and transactions of 1 to 1000 clients in a closed loop (1 to 7; 12: idle memory).
+    /// Puts, gets and transactions from 1 to 1000 clients in a closed loop (rows 1 to 7), and idle memory (row 12).
     Load,
-    /// Puts and gets at a fixed rate, so that latency is not what clients leave of it.
+    /// Puts and gets at a fixed rate, so that slow responses don't reduce the load and hide latency.
     Latency,
-    /// A million keys: bulk load, lists, memory, restarts (8, 9, 12, 13).
+    /// A million keys: bulk load, lists, memory and restarts (rows 8, 9, 12 and 13).
     Million,
-    /// Watchers of one prefix (10).
+    /// Many watchers of one prefix (row 10).
     Watch,
-    /// Leases that are kept alive (11).
+    /// Lease renewals (row 11).
     Lease,
-    /// The leader is killed, and stopped (14, 15).
+    /// Failover after the leader is killed, and after it is stopped gracefully (rows 14 and 15).
     Failover,
-    /// Compaction and Defragment under load (16, 17).
+    /// Compaction and defragmentation under load (rows 16 and 17).
     Upkeep,
-    /// A new member of a cluster that holds 2 GB (18).
+    /// A new member joins a cluster that holds 2 GB (row 18).
     Join,
-    /// Three times as much as fits (19).
+    /// Puts at three times the cluster's capacity (row 19).
     Overload,
-    /// What puts, gets, lists and memory cost with 10k, 100k and 1M keys, and 10M for Quorate.
+    /// The cost of puts, gets and lists, and the memory use, with 10k, 100k and 1M keys (also 10M for Quorate).
     Growth,
-    /// What each thread of a leader does for a put and a get where there are more processors: the busiest one that all
-    /// clients share is the ceiling.
+    /// The CPU time of each of the leader's threads per put and get, when configured for more processors. The busiest
+    /// thread that all clients share limits the throughput.
     Cores,
-    /// What TLS and users add to a put and a get (20, 21).
+    /// The overhead of TLS and auth for puts and gets (rows 20 and 21).
     Secured,
-    /// What a thousand open pages add to a put (22, 23).
+    /// The overhead of a thousand open web UI pages for puts (rows 22 and 23).
     Pages,
-    /// What a healthy, a slow and a dead bucket add to a put (24).
+    /// The overhead of archiving for puts, with a healthy, slow or unreachable bucket (row 24).
     Archive,
 }
 
@@ -83,11 +83,11 @@ impl Scenario {
         Self::Pages,
         Self::Archive,
     ];
-    /// What three minutes allow.
+    /// The scenarios that fit in three minutes.
     pub const QUICK: [Self; 4] = [Self::Load, Self::Watch, Self::Lease, Self::Failover];
 
-    /// Only in the first round: it takes long, and its figures are of sizes, not of moments.
-    pub fn is_told_once(self) -> bool {
+    /// Whether the scenario runs only in the first round. These are slow, and their figures depend on size, not timing.
+    pub fn runs_once(self) -> bool {
         matches!(self, Self::Join | Self::Growth)
     }
 
@@ -95,15 +95,12 @@ impl Scenario {
         match system {
             System::Quorate => true,
             System::Etcd => !matches!(self, Self::Join | Self::Cores | Self::Pages | Self::Archive),
-            // It answers calls, and stores nothing.
+            // The empty server stores nothing, so only the basic load scenario applies to it.
             System::Empty => self == Self::Load,
         }
     }
 
     /// Starts a system and measures it.
-    ///
-    /// # Errors
-    /// It does not come up, or fails under the load.
     pub async fn measure(self, setup: &Setup) -> Result<Figures> {
         match self {
             Self::Load => load::measure(setup).await,

@@ -1,6 +1,6 @@
-//! Row 19: three times as many puts as fit, at a fixed rate.
+//! Row 19 in `bench/goals.rs`: puts at a fixed rate of three times the cluster's capacity.
 //!
-//! The client's calls cost the machine as much as ever, answered or refused; that is in the figure.
+//! The figure includes the client's own CPU use, which is the same whether a call succeeds or is rejected.
 
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, approximate, closed_loop};
@@ -11,7 +11,7 @@ use anyhow::Result;
 const KEYS: Keys = Keys::new(10_000);
 const CLIENTS: usize = 256;
 const TIMES: f64 = 3.0;
-/// At once under way: more than any queue of a server holds.
+/// The maximum number of requests in flight. It exceeds every server queue.
 const CALLERS: usize = 20_000;
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
@@ -24,7 +24,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let callers = KvCaller::many(&connections, Call::Put, KEYS, CLIENTS);
     let (callers, _) = closed_loop(callers, Setup::WARM_UP).await?;
     let (_, fits) = closed_loop(callers, setup.duration).await?;
-    let fits = fits.flawless()?.per_second();
+    let fits = fits.ensure_no_errors()?.per_second();
     let before = memory(&mut servers)?;
 
     let callers = KvCaller::many(&connections, Call::Put, KEYS, CALLERS);
@@ -41,7 +41,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let offered = approximate(seen.offered);
     let refused = approximate(seen.outcome.failed()) / offered;
     add("refused", Unit::Ratio, refused);
-    add("unasked", Unit::Ratio, approximate(seen.unasked) / offered);
+    add("unasked", Unit::Ratio, approximate(seen.unsent) / offered);
     Ok(figures)
 }
 

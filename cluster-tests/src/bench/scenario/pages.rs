@@ -1,14 +1,15 @@
-//! Rows 22 and 23: what a thousand open pages cost whoever writes, and what a member's own look at itself costs.
+//! Rows 22 and 23 in `bench/goals.rs`: the overhead of a thousand open web UI pages for writers, and the cost of a
+//! member sampling its own metrics.
 //!
-//! Puts at a fixed rate, and as many pages as a member allows, all at the leader. What is compared takes turns within one
-//! cluster, so that a machine that slows down slows down both.
+//! Clients put at a fixed rate while the leader serves the maximum number of pages. Measurements with and without pages
+//! alternate on one cluster, so that a gradual slowdown of the machine affects both equally.
 
 use super::steady::{KEYS, Load};
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::approximate;
 use crate::bench::setup::{Running, Setup};
-use crate::cluster::local::PATIENCE;
-use crate::wait::{Look, until};
+use crate::cluster::local::CLUSTER_TIMEOUT;
+use crate::wait::{Attempt, until};
 use anyhow::{Context as _, Result, ensure};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,7 +26,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut watched = Load::new()?;
     let mut servers = setup.start(MEMBERS, &[]).await?;
     servers.fill(KEYS, 0).await?;
-    // To and fro: whoever comes first has no advantage in the end.
+    // Use ABBA order, so that neither condition benefits from going first.
     for is_watched in [false, true, true, false] {
         let pages = match is_watched {
             true => Some(Pages::open(&servers).await?),
@@ -65,7 +66,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Pages at the leader, which read all that they are sent.
+/// Open pages on the leader, which read everything they are sent.
 struct Pages {
     readers: JoinSet<()>,
     frames: Arc<AtomicU64>,
@@ -85,18 +86,20 @@ impl Pages {
             page.write_all(request.as_bytes()).await.context("ask")?;
             readers.spawn(read(page, Arc::clone(&pages.frames)));
         }
-        until("every page to be fed", PATIENCE, async || {
-            match pages.frames.load(Ordering::Relaxed) {
-                all if all >= PAGES as u64 => Look::Ready(()),
-                some => Look::NotYet(format!("{some} frames")),
-            }
-        })
+        until(
+            "every page to be fed",
+            CLUSTER_TIMEOUT,
+            async || match pages.frames.load(Ordering::Relaxed) {
+                all if all >= PAGES as u64 => Attempt::Ready(()),
+                some => Attempt::NotYet(format!("{some} frames")),
+            },
+        )
         .await?;
         pages.frames.store(0, Ordering::Relaxed);
         Ok(Self { readers, ..pages })
     }
 
-    /// They were fed all the time, or they cost nothing.
+    /// Checks that the pages kept receiving frames. Otherwise they would appear to cost nothing.
     fn close(self, lasted: Duration) -> Result<()> {
         let frames = self.frames.load(Ordering::Relaxed);
         let due = lasted.as_secs() * PAGES as u64;
@@ -109,7 +112,7 @@ impl Pages {
     }
 }
 
-/// Counts frames by what a piece begins with, behind its length: the rest is none of this client's business.
+/// Counts frames by the prefix that follows each chunk's length, and ignores the rest.
 async fn read(mut page: TcpStream, frames: Arc<AtomicU64>) {
     const BEGINNING: &[u8] = b"event: frame\n";
     const LENGTH_MAX: usize = 8;

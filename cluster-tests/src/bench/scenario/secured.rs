@@ -1,14 +1,13 @@
-//! Rows 20 and 21: what TLS and users add to a put and a get on a kept connection.
+//! Rows 20 and 21 in `bench/goals.rs`: what TLS and auth add to a put and a get on a persistent connection.
 //!
-//! One cluster, whose clients may do without TLS, and which at first asks nobody who calls: what is added is compared with
-//! what the same servers need without.
+//! One cluster serves all measurements. It accepts plain connections and starts without auth, which gives the baseline.
 
 use crate::bench::connection::Connection;
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, closed_loop};
 use crate::bench::setup::{Running, Setup};
 use crate::cluster::program::AUTO_TLS;
-use crate::workload::users::{CHEAP_PASSWORDS, only_users};
+use crate::workload::users::{CHEAP_PASSWORDS, enable_auth};
 use anyhow::Result;
 
 const KEYS: Keys = Keys::new(10_000);
@@ -22,7 +21,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let plain = costs(setup, &mut servers, false, None).await?;
     let tls = costs(setup, &mut servers, true, None).await?;
     let leader = servers.address(servers.leader)?;
-    let token = only_users(&format!("http://{leader}")).await?;
+    let token = enable_auth(&format!("http://{leader}")).await?;
     let users = costs(setup, &mut servers, true, Some(&token)).await?;
     for (at, call) in CALLS.iter().enumerate() {
         let ways = [
@@ -59,7 +58,7 @@ async fn costs(
                 false => Connection::dial(&address).await?,
             };
             connections.push(match token {
-                Some(token) => connection.called_by(token)?,
+                Some(token) => connection.with_token(token)?,
                 None => connection,
             });
         }

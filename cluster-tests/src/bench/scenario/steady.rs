@@ -7,7 +7,7 @@ use crate::bench::setup::{Running, Setup};
 use anyhow::{Result, ensure};
 
 pub(super) const KEYS: Keys = Keys::new(10_000);
-/// A third of what such a cluster carries on two processors.
+/// Puts per second. This is a third of the cluster's capacity on two processors.
 const RATE: f64 = 4_000.0;
 const CALLERS: usize = 1_024;
 const CONNECTED_AS: usize = 64;
@@ -57,8 +57,8 @@ impl Load {
         let before = servers.spent()?;
         let seen = open_loop(callers(), arrivals(setup.duration)).await?;
         self.servers_us += servers.spent()?.servers_us(before, 1.0);
-        ensure!(seen.unasked == 0, "{} puts were not asked", seen.unasked);
-        let outcome = seen.outcome.flawless()?;
+        ensure!(seen.unsent == 0, "{} puts were not asked", seen.unsent);
+        let outcome = seen.outcome.ensure_no_errors()?;
         self.seconds += outcome.wall.as_secs_f64();
         self.seen.add(&outcome)
     }

@@ -1,4 +1,4 @@
-//! Rows 16 and 17: compaction, and Defragment of the leader, while 64 clients put.
+//! Rows 16 and 17 in `bench/goals.rs`: compaction, and defragmentation of the leader, while 64 clients put.
 
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, Outcome, approximate, closed_loop};
@@ -7,12 +7,12 @@ use anyhow::{Context as _, Result};
 use quorate_proto::etcdserverpb::{CompactionRequest, DefragmentRequest, RangeRequest};
 use std::time::{Duration, Instant};
 
-/// Half of them are written twice.
+/// The keys to load. Half of them are written twice, so that compaction has old versions to remove.
 const KEYS: Keys = Keys::new(500_000);
 const CLIENTS: usize = 64;
 const WINDOW: Duration = Duration::from_secs(10);
-/// What is usual is measured for longer: servers that were at rest have some quiet seconds before they first join
-/// what they wrote, as they do all the time from then on.
+/// The baseline is measured for longer, because servers that were idle are unusually fast for a few seconds, until
+/// their background merges resume.
 const USUAL: Duration = Duration::from_secs(20);
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
@@ -20,27 +20,27 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut servers = setup.start(3, &[]).await?;
     servers.fill(KEYS, 0).await?;
     servers.fill(KEYS, KEYS.count / 2).await?;
-    servers.come_to_rest().await?;
+    servers.wait_until_idle().await?;
     let connections = servers
         .connections(&servers.leader_first(), CLIENTS)
         .await?;
     let callers = KvCaller::many(&connections, Call::Put, KEYS, CLIENTS);
     let (callers, _) = closed_loop(callers, Setup::WARM_UP).await?;
     let (callers, usual) = closed_loop(callers, USUAL).await?;
-    let usual = usual.flawless()?.quantile_ms(0.99);
+    let usual = usual.ensure_no_errors()?.quantile_ms(0.99);
     figures.add("usual p99", Unit::Millis, usual);
 
     let (loaded, took) = tokio::join!(closed_loop(callers, WINDOW), compact(&servers));
     let (callers, outcome) = loaded?;
-    tell(&mut figures, "compaction", &outcome, usual, took?);
+    report(&mut figures, "compaction", &outcome, usual, took?);
 
     let (loaded, took) = tokio::join!(closed_loop(callers, WINDOW), defragment(&servers));
     let (_, outcome) = loaded?;
-    tell(&mut figures, "defragment", &outcome, usual, took?);
+    report(&mut figures, "defragment", &outcome, usual, took?);
     Ok(figures)
 }
 
-fn tell(figures: &mut Figures, what: &str, seen: &Outcome, usual: f64, took: Duration) {
+fn report(figures: &mut Figures, what: &str, seen: &Outcome, usual: f64, took: Duration) {
     let mut add = |name: &str, unit, value| figures.add(format!("{what}, {name}"), unit, value);
     add("p99 ratio", Unit::Ratio, seen.quantile_ms(0.99) / usual);
     add("worst gap", Unit::Seconds, seen.gap.as_secs_f64());
@@ -48,7 +48,7 @@ fn tell(figures: &mut Figures, what: &str, seen: &Outcome, usual: f64, took: Dur
     add("took", Unit::Seconds, took.as_secs_f64());
 }
 
-/// Of everything that is not the present; until the space is free.
+/// Compacts all history, and waits until the space is freed.
 async fn compact(servers: &Running) -> Result<Duration> {
     let start = Instant::now();
     let mut kv = servers.connect(servers.leader).await?.kv();

@@ -1,14 +1,14 @@
-//! Row 10: many watchers on one prefix, on one member: what an event costs the server.
+//! Row 10 in `bench/goals.rs`: the server's cost per event, with many watchers of one prefix on one member.
 //!
-//! Puts in a closed loop without watchers, then with them; every watcher must be told every put. The CPU time
-//! of the first part is taken off the second, so what is left is the watchers'.
+//! Puts run in a closed loop, first without watchers and then with them. Every watcher must receive every put. The CPU
+//! time of the first part is subtracted from the second, which leaves the watchers' cost.
 
 use crate::bench::connection::Connection;
 use crate::bench::figures::{Figures, Unit};
 use crate::bench::load::{Call, Keys, KvCaller, approximate, closed_loop};
 use crate::bench::setup::Setup;
-use crate::cluster::local::PATIENCE;
-use crate::wait::{Look, until};
+use crate::cluster::local::CLUSTER_TIMEOUT;
+use crate::wait::{Attempt, until};
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -34,27 +34,27 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
 
     let (writers, alone) = servers.measured(writers, setup.duration).await?;
 
-    let told = Arc::new(AtomicU64::new(0));
-    // Watchers share connections, each has a stream of its own.
+    let received = Arc::new(AtomicU64::new(0));
+    // Watchers share connections, but each has its own stream.
     let connections = servers.connections(&[1], WATCHERS).await?;
-    let mut watchers = watch(&connections, &told).await?;
+    let mut watchers = watch(&connections, &received).await?;
     let before = servers.spent()?;
     let start = Instant::now();
     let (_, outcome) = closed_loop(writers, setup.duration).await?;
-    let outcome = outcome.flawless()?;
+    let outcome = outcome.ensure_no_errors()?;
     let expected = outcome.latencies_us.len() * WATCHERS as u64;
     until(
         "every watcher to be told every put",
-        PATIENCE,
-        async || match told.load(Ordering::Relaxed) {
-            all if all >= expected => Look::Ready(()),
-            some => Look::NotYet(format!("{some} of {expected}")),
+        CLUSTER_TIMEOUT,
+        async || match received.load(Ordering::Relaxed) {
+            all if all >= expected => Attempt::Ready(()),
+            some => Attempt::NotYet(format!("{some} of {expected}")),
         },
     )
     .await?;
     let wall = start.elapsed().as_secs_f64();
     let after = servers.spent()?;
-    let all = told.load(Ordering::Relaxed);
+    let all = received.load(Ordering::Relaxed);
     ensure!(all == expected, "{all} events told of {expected}");
     watchers.shutdown().await;
     let events = approximate(expected);
@@ -72,8 +72,8 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Opens the streams, with a watcher each, and counts what they are told.
-async fn watch(connections: &[Connection], told: &Arc<AtomicU64>) -> Result<JoinSet<()>> {
+/// Opens one stream per watcher, and counts the events they receive.
+async fn watch(connections: &[Connection], received: &Arc<AtomicU64>) -> Result<JoinSet<()>> {
     let mut watchers = JoinSet::new();
     for connection in connections.iter().cycle().take(WATCHERS) {
         let (requests, queue) = mpsc::channel(1);
@@ -90,11 +90,11 @@ async fn watch(connections: &[Connection], told: &Arc<AtomicU64>) -> Result<Join
         let mut responses = responses.context("watch")?.into_inner();
         let created = responses.message().await.context("created")?;
         ensure!(created.is_some_and(|it| it.created), "it is not created");
-        let told = Arc::clone(told);
+        let received = Arc::clone(received);
         watchers.spawn(async move {
-            // A stream's end shows as events that are missing.
+            // If a stream ends early, the caller notices the missing events.
             while let Ok(Some(response)) = responses.message().await {
-                told.fetch_add(response.events.len() as u64, Ordering::Relaxed);
+                received.fetch_add(response.events.len() as u64, Ordering::Relaxed);
             }
             drop(requests);
         });

@@ -1,7 +1,7 @@
-//! The simulator's own process: one seed's cluster in one thread, with libc's calls in its own hands.
+//! The simulator process. It runs one seed's cluster on one thread, and intercepts libc calls.
 //!
-//! `cluster-tests sim` starts one for every seed: nothing that an earlier seed left in the process can
-//! reach a later one, and an abort is a finding that has a seed.
+//! `cluster-tests sim` starts a new process for every seed. That keeps one seed's state from affecting the next, and
+//! turns an abort into a finding with a seed.
 #![allow(clippy::print_stdout, reason = "the laboratory talks to a terminal")]
 
 mod self_test;
@@ -12,6 +12,7 @@ use clap::{Parser, Subcommand};
 use cluster_tests::judge::judge;
 use cluster_tests::run::plan::Plan;
 use cluster_tests::run::verdict;
+use cluster_tests::sim::archive::story;
 use cluster_tests::sim::args::{self, RunArgs};
 use cluster_tests::sim::distance::Distance;
 use cluster_tests::sim::process::{self, CANARY, Scratch};
@@ -32,29 +33,32 @@ struct CommandLine {
 
 #[derive(Subcommand)]
 enum Command {
-    /// One seed; the last line of its output is its summary, as JSON
+    /// Run one seed. The last line of output is a JSON summary
     Run(Run),
-    /// Whether a quiet cluster of distant members keeps its leader
+    /// Check that an idle cluster with high latency between members keeps its leader
     Distance(Distance),
-    /// Whether libc's calls are really the simulation's
+    /// Check that the simulator really intercepts libc calls
     SelfTest,
 }
 
 #[derive(clap::Args)]
 struct Run {
-    /// Default: the schedule's
+    /// The random seed [default: the seed of --schedule]
     #[arg(long, required_unless_present = "schedule")]
     seed: Option<u64>,
-    /// Simulated seconds
+    /// The length of the run, in simulated seconds
     #[arg(long, default_value_t = 30)]
     seconds: u64,
-    /// Say what is simulated, and what came of it
+    /// Print the plan and the outcome of the run
     #[arg(long)]
     tell: bool,
-    /// Where recording and report go; without, they are not kept
+    /// Print the members' logs on standard error, with a filter such as `info,openraft=warn`
+    #[arg(long)]
+    log: Option<String>,
+    /// The directory for the recording and the report. Without it, they aren't saved
     #[arg(long)]
     report: Option<PathBuf>,
-    /// Of a run that passed they are not kept either
+    /// Save the recording and the report only if the run fails
     #[arg(long, requires = "report")]
     only_failed: bool,
     #[command(flatten)]
@@ -62,15 +66,16 @@ struct Run {
 }
 
 fn main() -> Result<ExitCode> {
-    // For nothing but the hunt for planted bugs is there one to plant.
-    if let Err(unknown) = quorate::canary::plant_from_environment() {
+    // Plant the bug that the environment names, if any. This is used only to test the judges.
+    if let Err(unknown) = quorate_base::canary::plant_from_environment() {
         return Ok(quorate::program::fail(&unknown.to_string(), 2));
     }
     match CommandLine::parse().command {
         Command::SelfTest => self_test::run().map(|()| ExitCode::SUCCESS),
         Command::Run(run) => {
             let seed = run.seed()?;
-            seeded(seed, move || one(seed, &run))
+            let play = if run.args.life_story { life_story } else { one };
+            seeded(seed, move || play(seed, &run))
         }
         Command::Distance(distance) => seeded(distance.seed, move || {
             let files = scratch()?;
@@ -88,7 +93,7 @@ fn seeded(
     simulation: impl FnOnce() -> Result<ExitCode> + Send + 'static,
 ) -> Result<ExitCode> {
     shim::seed(seed);
-    // A new thread, because this one may already have drawn randomness from the kernel.
+    // Use a new thread, because this one may already hold state that was seeded from the kernel's randomness.
     thread::Builder::new()
         .name("simulation".to_owned())
         .spawn(simulation)
@@ -106,19 +111,26 @@ impl Run {
         }
     }
 
-    /// What is to be simulated, and what to type to see it again.
+    /// Builds the plan, including the command that reproduces the run.
     fn plan(&self, seed: u64, root: &Path) -> Result<(Plan, Setup)> {
         let (mut plan, setup) = self.args.plan(seed, self.seconds, root)?;
-        let canary = std::env::var(CANARY).ok();
-        plan.canary = canary.filter(|canary| !canary.is_empty());
+        plan.canary = canary();
+        plan.again = Some(self.again(seed));
+        Ok((plan, setup))
+    }
+
+    fn again(&self, seed: u64) -> String {
         let again = args::Run {
             seed,
             seconds: self.seconds,
             wishes: self.args.words(),
         };
-        plan.again = Some(again.again(plan.canary.as_deref()));
-        Ok((plan, setup))
+        again.again(canary().as_deref())
     }
+}
+
+fn canary() -> Option<String> {
+    std::env::var(CANARY).ok().filter(|name| !name.is_empty())
 }
 
 fn scratch() -> Result<Scratch> {
@@ -134,6 +146,9 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
         for line in text::plan(&plan, &setup) {
             println!("{line}");
         }
+    }
+    if let Some(filter) = &run.log {
+        cluster_tests::sim::logs::print(filter)?;
     }
     let outcome = simulate(&plan, setup, shim::set_clock);
     shim::clock_off();
@@ -152,13 +167,33 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
         }
         _ => None,
     };
-    summary.cpu_ms = processor_ms();
+    summary.cpu_ms = cpu_time_ms();
     if run.tell {
         for line in text::outcome(recording, &findings, &summary, report.as_deref()) {
             println!("{line}");
         }
     }
-    println!("{}", serde_json::to_string(&summary)?);
+    conclude(&summary)
+}
+
+fn life_story(seed: u64, run: &Run) -> Result<ExitCode> {
+    let files = scratch()?;
+    if let Some(filter) = &run.log {
+        cluster_tests::sim::logs::print(filter)?;
+    }
+    let played = story::play(seed, &files.0, shim::set_clock);
+    shim::clock_off();
+    drop(files);
+    let (mut summary, lines) = played?;
+    (summary.asked_seconds, summary.cpu_ms) = (run.seconds, cpu_time_ms());
+    if run.tell {
+        println!("{}\nagain:   {}", lines.join("\n"), run.again(seed));
+    }
+    conclude(&summary)
+}
+
+fn conclude(summary: &Summary) -> Result<ExitCode> {
+    println!("{}", serde_json::to_string(summary)?);
     Ok(if summary.passed {
         ExitCode::SUCCESS
     } else {
@@ -166,8 +201,8 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
     })
 }
 
-/// What this process has used of processors.
-fn processor_ms() -> u64 {
+/// The CPU time that this process has used.
+fn cpu_time_ms() -> u64 {
     use nix::sys::resource::{UsageWho, getrusage};
     let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) else {
         return 0;

@@ -1,24 +1,24 @@
-//! libc's calls that must be the simulation's: randomness, clocks, and what RocksDB does to its files.
+//! Replacements for the libc calls that the simulation must control: randomness, clocks and RocksDB's file I/O.
 //!
-//! The binary has functions of their names, so everything in the process, the C++ code too, calls these
-//! and not libc's; crates that look a symbol up by its name find them because the binary is linked with
-//! `-rdynamic` (`build.rs`). What is not the simulation's goes on to the kernel.
+//! This binary defines functions with libc's names, so all code in the process calls them, including C++ code. Crates
+//! that look up a symbol by name find them because the binary is linked with `-rdynamic` (`build.rs`). Calls that don't
+//! concern the simulation are passed to the kernel.
 //!
-//! * Randomness: once [`seed`] was called, each thread has a stream of the seed's; that of the
-//!   simulation's thread does not depend on how often others draw. Whatever drew before keeps what it
-//!   has: the simulation runs on a thread that was started afterwards.
-//! * Clocks: from the first [`set_clock`] on time is what was set last, on every thread: RocksDB's compare
-//!   the age of a file with times that the simulation's thread noted. It begins in 2100, so that whatever they
-//!   would do at a certain time they never do: a real wait for a moment of then does not end. Processor time
-//!   is always real. Sleeps end at once: RocksDB's threads wait a second after an error.
-//! * C++'s `new`, of what has the size of RocksDB's column families: RocksDB keeps them in a hash table by
-//!   their addresses, and flushes them in its order. Their places are next to each other, so that this order
-//!   does not depend on what else its threads have allocated.
-//! * Files: [`cluster_tests::sim::disk::syncs`] says whether a call fails, and notes what is durable.
+//! * Randomness: after [`seed`], each thread has its own seeded stream, so the simulation thread's values don't depend
+//!   on how often other threads draw. State that was initialized earlier keeps its real randomness, so the simulation
+//!   runs on a thread that starts afterward.
+//! * Clocks: after the first [`set_clock`], every thread sees the time that was last set, because RocksDB's threads
+//!   compare file ages with times that the simulation thread recorded. Time starts in 2100, so their timers never fire:
+//!   a real wait for such a deadline doesn't end. CPU time is always real. Sleeps return at once, because RocksDB's
+//!   threads sleep for a second after an error.
+//! * C++'s `new`, for objects of the size of a RocksDB column family: RocksDB keeps these in a hash table keyed by
+//!   address, and flushes them in table order. They get consecutive slots in an arena, so that the order doesn't depend
+//!   on other allocations.
+//! * Files: [`cluster_tests::sim::disk::syncs`] decides whether a call fails, and records what is durable.
 #![allow(unsafe_code, reason = "functions that C code calls, with C's pointers")]
 #![allow(
     clippy::cast_possible_truncation,
-    reason = "a system call's answer is a long, whatever it is of"
+    reason = "`syscall` returns a long for every call"
 )]
 
 use cluster_tests::sim::disk::syncs;
@@ -30,49 +30,49 @@ use std::cell::Cell;
 use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
-/// What the clocks since the boot show at simulated time 0, seconds: no machine has been up so long.
+/// The monotonic clocks' value at simulated time 0, in seconds. It exceeds any real machine's uptime.
 const UPTIME_S: i64 = 1_000_000_000;
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// Bytes of a `new` that gets such a place; a column family has 3088.
-const PLACED: RangeInclusive<size_t> = 3 << 10..=PLACE_BYTES;
-const PLACE_BYTES: usize = 4 << 10;
-/// More than any run needs; a place is not used again. Only what is touched is memory.
-const PLACES_BYTES: usize = 4 << 30;
+/// The allocation sizes that are served from the arena. A column family has 3088 bytes.
+const ARENA_SIZES: RangeInclusive<size_t> = 3 << 10..=SLOT_BYTES;
+const SLOT_BYTES: usize = 4 << 10;
+/// The arena's size, which is more than any run needs. Slots are never reused, and only touched pages use memory.
+const ARENA_BYTES: usize = 4 << 30;
 
-/// Where they begin; 0: none was needed yet.
-static PLACES: AtomicUsize = AtomicUsize::new(0);
+/// The arena's base address, or 0 until it is first needed.
+static ARENA_BASE: AtomicUsize = AtomicUsize::new(0);
 
 /// Simulated nanoseconds, or [`REAL`].
 static NOW: AtomicU64 = AtomicU64::new(REAL);
-/// Time is the kernel's.
+/// Means that the kernel's clocks are used.
 const REAL: u64 = u64::MAX;
 
 static IS_SEEDED: AtomicBool = AtomicBool::new(false);
 static SEED: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// Words drawn on this thread.
+    /// The number of random words drawn on this thread.
     static DRAWN: Cell<u64> = const { Cell::new(0) };
-    /// Whether it is the simulation's.
+    /// Whether this is the simulation thread.
     static IS_SIMULATION: Cell<bool> = const { Cell::new(false) };
-    /// Bytes of the places that this thread has given away.
-    static PLACED_BYTES: Cell<usize> = const { Cell::new(0) };
+    /// The arena bytes that this thread has allocated.
+    static ARENA_USED: Cell<usize> = const { Cell::new(0) };
 }
 
-/// From now on all randomness that the process takes from the kernel is a function of `seed`.
+/// Makes all further kernel randomness in this process a function of `seed`.
 pub(crate) fn seed(seed: u64) {
     SEED.store(seed, Ordering::Relaxed);
     IS_SEEDED.store(true, Ordering::Release);
 }
 
-/// It is so many nanoseconds since the simulation began, whose thread this is.
+/// Sets the simulated time, and marks the calling thread as the simulation thread.
 pub(crate) fn set_clock(nanos: u64) {
     IS_SIMULATION.set(true);
     NOW.store(nanos, Ordering::Relaxed);
 }
 
-/// Clocks are the kernel's again.
+/// Switches back to the kernel's clocks.
 pub(crate) fn clock_off() {
     NOW.store(REAL, Ordering::Relaxed);
 }
@@ -107,15 +107,15 @@ fn simulated(id: libc::clockid_t) -> Option<(i64, i64)> {
     Some((base.saturating_add(seconds), nanos))
 }
 
-/// What a failing call of libc's returns.
+/// Sets `errno` and returns -1, as a failing libc call does.
 fn fail(errno: c_int) -> c_int {
-    // SAFETY: libc gives every thread a place for its `errno`.
+    // SAFETY: libc gives every thread a valid `errno` location.
     unsafe { libc::__errno_location().write(errno) };
     -1
 }
 
 /// # Safety
-/// As libc's: `buffer` has room for `length` bytes.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn getrandom(
     buffer: *mut c_void,
@@ -123,18 +123,18 @@ pub(crate) unsafe extern "C" fn getrandom(
     flags: c_uint,
 ) -> ssize_t {
     if !IS_SEEDED.load(Ordering::Acquire) {
-        // SAFETY: the caller's promise is the kernel's.
+        // SAFETY: the system call has the same requirements as this function.
         return unsafe { libc::syscall(libc::SYS_getrandom, buffer, length, flags) as ssize_t };
     }
-    let mut place = buffer.cast::<u8>();
+    let mut cursor = buffer.cast::<u8>();
     let mut left = length;
     while left > 0 {
         let word = next().to_le_bytes();
         let count = left.min(word.len());
-        // SAFETY: `count` bytes of the caller's `length` are left at `place`.
+        // SAFETY: at least `count` bytes of the caller's buffer remain at the cursor.
         unsafe {
-            place.copy_from_nonoverlapping(word.as_ptr(), count);
-            place = place.add(count);
+            cursor.copy_from_nonoverlapping(word.as_ptr(), count);
+            cursor = cursor.add(count);
         }
         left -= count;
     }
@@ -142,13 +142,13 @@ pub(crate) unsafe extern "C" fn getrandom(
 }
 
 /// # Safety
-/// As libc's: `buffer` has room for `length` bytes.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn getentropy(buffer: *mut c_void, length: size_t) -> c_int {
     if length > 256 {
         return fail(libc::EIO);
     }
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that the pointer is valid.
     let given = unsafe { getrandom(buffer, length, 0) };
     if usize::try_from(given) == Ok(length) {
         0
@@ -158,70 +158,70 @@ pub(crate) unsafe extern "C" fn getentropy(buffer: *mut c_void, length: size_t) 
 }
 
 /// # Safety
-/// As libc's: `at` can be written to.
+/// `at` must be valid for writes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn clock_gettime(id: libc::clockid_t, at: *mut timespec) -> c_int {
     match simulated(id) {
         Some((tv_sec, tv_nsec)) => {
-            // SAFETY: the caller's promise.
+            // SAFETY: the caller guarantees that the pointer is valid.
             unsafe { at.write(timespec { tv_sec, tv_nsec }) };
             0
         }
-        // SAFETY: the caller's promise is the kernel's.
+        // SAFETY: the system call has the same requirements as this function.
         None => unsafe { libc::syscall(libc::SYS_clock_gettime, id, at) as c_int },
     }
 }
 
-/// What RocksDB asks for the time of day.
+/// RocksDB reads the wall clock through this function.
 ///
 /// # Safety
-/// As libc's: `at` can be written to, or is null; `zone`, long obsolete, too.
+/// `at` and the obsolete `zone` must each be null or valid for writes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn gettimeofday(at: *mut timeval, zone: *mut c_void) -> c_int {
     match simulated(libc::CLOCK_REALTIME) {
         Some((tv_sec, nanos)) if !at.is_null() => {
             let tv_usec = nanos / 1000;
-            // SAFETY: the caller's promise.
+            // SAFETY: the caller guarantees that the pointer is valid.
             unsafe { at.write(timeval { tv_sec, tv_usec }) };
             0
         }
-        // SAFETY: the caller's promise is the kernel's.
+        // SAFETY: the system call has the same requirements as this function.
         _ => unsafe { libc::syscall(libc::SYS_gettimeofday, at, zone) as c_int },
     }
 }
 
 /// # Safety
-/// As libc's: `at` can be written to, or is null.
+/// `at` must be null or valid for writes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn time(at: *mut time_t) -> time_t {
     let mut now = timespec {
         tv_sec: 0,
         tv_nsec: 0,
     };
-    // SAFETY: it is ours.
+    // SAFETY: `now` is a local variable.
     unsafe { clock_gettime(libc::CLOCK_REALTIME, &raw mut now) };
     if !at.is_null() {
-        // SAFETY: the caller's promise.
+        // SAFETY: the caller guarantees that the pointer is valid.
         unsafe { at.write(now.tv_sec) };
     }
     now.tv_sec
 }
 
-/// How threads of C++'s standard library, and Rust's, sleep.
+/// The sleep call of the C++ and Rust standard libraries.
 ///
 /// # Safety
-/// As libc's: `time` can be read; `left` can be written to, or is null.
+/// `time` must be valid for reads. `left` must be null or valid for writes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn nanosleep(time: *const timespec, left: *mut timespec) -> c_int {
     if is_simulated() {
         return 0;
     }
-    // SAFETY: the caller's promise is the kernel's.
+    // SAFETY: the system call has the same requirements as this function.
     unsafe { libc::syscall(libc::SYS_nanosleep, time, left) as c_int }
 }
 
 /// # Safety
-/// As libc's: `time` can be read; `left` can be written to, or is null.
+/// `time` must be valid for reads. `left` must be null or valid for writes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn clock_nanosleep(
     clock: libc::clockid_t,
@@ -232,7 +232,7 @@ pub(crate) unsafe extern "C" fn clock_nanosleep(
     if is_simulated() {
         return 0;
     }
-    // SAFETY: the caller's promise is the kernel's.
+    // SAFETY: the system call has the same requirements as this function.
     unsafe { libc::syscall(libc::SYS_clock_nanosleep, clock, flags, time, left) as c_int }
 }
 
@@ -242,24 +242,24 @@ pub(crate) extern "C" fn usleep(micros: libc::useconds_t) -> c_int {
         tv_sec: i64::from(micros / 1_000_000),
         tv_nsec: i64::from(micros % 1_000_000) * 1000,
     };
-    // SAFETY: `time` lives until the call returns, and what is left of it is not asked for.
+    // SAFETY: `time` outlives the call, and the pointer for the remaining time may be null.
     unsafe { nanosleep(&raw const time, std::ptr::null_mut()) }
 }
 
-/// How much room a file system has: this fails, as if it were unknown. RocksDB would take a disk that has room again, as the
-/// real one below always has, for a reason to go on, on a thread of its own.
+/// Always fails, so that RocksDB can't learn the free space. The real file system always has space, so after a
+/// simulated `ENOSPC`, RocksDB would otherwise resume writing on a background thread.
 ///
 /// # Safety
-/// As libc's: `path` ends with a zero; `found` can be written to.
+/// Same as in libc: the path must be NUL-terminated, and the result pointer valid for writes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn statvfs(_: *const c_char, _: *mut libc::statvfs) -> c_int {
     fail(libc::ENOSYS)
 }
 
-/// Syncs of `fd`, by the system call `number`.
+/// Syncs `fd` with the system call `number`.
 fn sync(number: c_long, fd: c_int) -> c_int {
     match syncs::sync(fd) {
-        // SAFETY: a number is all that the kernel is given.
+        // SAFETY: the call takes no pointers.
         Ok(()) => unsafe { libc::syscall(number, fd) as c_int },
         Err(errno) => fail(errno),
     }
@@ -276,21 +276,21 @@ pub(crate) extern "C" fn fdatasync(fd: c_int) -> c_int {
 }
 
 /// # Safety
-/// As libc's: `length` bytes can be read at `bytes`.
+/// `bytes` must be valid for reads of `length` bytes.
 #[unsafe(no_mangle)]
 pub(crate) unsafe extern "C" fn write(fd: c_int, bytes: *const c_void, length: size_t) -> ssize_t {
     match syncs::write(fd, length) {
-        // SAFETY: the caller's promise is the kernel's.
+        // SAFETY: the system call has the same requirements as this function.
         Ok(()) => unsafe { libc::syscall(libc::SYS_write, fd, bytes, length) as ssize_t },
         Err(errno) => fail(errno) as ssize_t,
     }
 }
 
-/// Two names for the same: C code has either, by how it was compiled.
+/// Defines `pread` and `pwrite`. Each has two names, and C code uses either one, depending on how it was compiled.
 macro_rules! positioned {
     ($($name:ident: $pointer:ty, $number:expr, $seen:expr;)*) => {$(
         /// # Safety
-        /// As libc's: the pointer is good for `length` bytes.
+        /// The pointer must be valid for `length` bytes.
         #[unsafe(no_mangle)]
         pub(crate) unsafe extern "C" fn $name(
             fd: c_int,
@@ -299,7 +299,7 @@ macro_rules! positioned {
             offset: off_t,
         ) -> ssize_t {
             match $seen(fd, length) {
-                // SAFETY: the caller's promise is the kernel's.
+                // SAFETY: the system call has the same requirements as this function.
                 Ok(()) => unsafe { libc::syscall($number, fd, bytes, length, offset) as ssize_t },
                 Err(errno) => fail(errno) as ssize_t,
             }
@@ -314,19 +314,19 @@ positioned! {
     pread64: *mut c_void, libc::SYS_pread64, |fd, _| syncs::read(fd);
 }
 
-/// The simulation's next place; one thread has them.
-fn place() -> Option<usize> {
-    let given = PLACED_BYTES.get();
-    if given + PLACE_BYTES > PLACES_BYTES {
+/// Allocates the next arena slot. Only the simulation thread calls this.
+fn next_slot() -> Option<usize> {
+    let given = ARENA_USED.get();
+    if given + SLOT_BYTES > ARENA_BYTES {
         return None;
     }
-    let mut base = PLACES.load(Ordering::Relaxed);
+    let mut base = ARENA_BASE.load(Ordering::Relaxed);
     if base == 0 {
-        // SAFETY: new memory, wherever the kernel has room.
+        // SAFETY: this creates a new anonymous mapping at an address that the kernel chooses.
         let mapped = unsafe {
             libc::mmap(
                 std::ptr::null_mut(),
-                PLACES_BYTES,
+                ARENA_BYTES,
                 libc::PROT_READ | libc::PROT_WRITE,
                 libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE,
                 -1,
@@ -337,44 +337,44 @@ fn place() -> Option<usize> {
             return None;
         }
         base = mapped as usize;
-        PLACES.store(base, Ordering::Release);
+        ARENA_BASE.store(base, Ordering::Release);
     }
-    PLACED_BYTES.set(given + PLACE_BYTES);
+    ARENA_USED.set(given + SLOT_BYTES);
     Some(base + given)
 }
 
 /// `operator new(size_t)`.
 #[unsafe(export_name = "_Znwm")]
 pub(crate) extern "C" fn operator_new(size: size_t) -> *mut c_void {
-    let is_placed = PLACED.contains(&size) && IS_SIMULATION.get();
-    if let Some(place) = is_placed.then(place).flatten() {
-        return place as *mut c_void;
+    let in_arena = ARENA_SIZES.contains(&size) && IS_SIMULATION.get();
+    if let Some(slot) = in_arena.then(next_slot).flatten() {
+        return slot as *mut c_void;
     }
-    // SAFETY: any size is good.
+    // SAFETY: `malloc` accepts any size.
     let memory = unsafe { libc::malloc(size.max(1)) };
     if memory.is_null() {
-        // C++ would throw here, which Rust cannot; the simulator has to be given more memory.
+        // C++ would throw here, which Rust cannot do. The simulator needs more memory.
         std::process::abort();
     }
     memory
 }
 
 /// # Safety
-/// As C++'s: null, or what [`operator_new`] gave.
+/// `memory` must be null or come from [`operator_new`].
 #[unsafe(export_name = "_ZdlPv")]
 pub(crate) unsafe extern "C" fn operator_delete(memory: *mut c_void) {
-    let base = PLACES.load(Ordering::Acquire);
-    let is_placed = base != 0 && (base..base + PLACES_BYTES).contains(&(memory as usize));
-    if !is_placed {
-        // SAFETY: what is no place is malloc's.
+    let base = ARENA_BASE.load(Ordering::Acquire);
+    let in_arena = base != 0 && (base..base + ARENA_BYTES).contains(&(memory as usize));
+    if !in_arena {
+        // SAFETY: a pointer outside the arena is null or came from `malloc`.
         unsafe { libc::free(memory) };
     }
 }
 
 /// # Safety
-/// As [`operator_delete`]'s.
+/// Same as [`operator_delete`].
 #[unsafe(export_name = "_ZdlPvm")]
 pub(crate) unsafe extern "C" fn operator_delete_sized(memory: *mut c_void, _: size_t) {
-    // SAFETY: the caller's promise.
+    // SAFETY: the caller guarantees that the pointer is valid.
     unsafe { operator_delete(memory) };
 }

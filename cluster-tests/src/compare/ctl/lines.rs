@@ -1,4 +1,4 @@
-//! Commands that end by themselves. `{format}` stands for each format in turn.
+//! Commands that exit on their own. `{format}` is replaced by each output format in turn.
 
 use super::tool::{Recording, Tool};
 use crate::cluster::local::Cluster;
@@ -8,8 +8,8 @@ use quorate_proto::etcdserverpb::AlarmRequest;
 
 const FORMATS: &[&str] = &["simple", "fields", "json", "table"];
 
-/// Leases 101 to 104 are there before, of 1000 s; one key is under 101, because etcd lists several
-/// in no order.
+/// Leases 101 to 104 already exist, with a TTL of 1000 s. Lease 101 has only one key, because etcd lists a lease's keys
+/// in arbitrary order.
 const ALONE: &str = "\
 put a 1 -w {format}
 put a 2 --prev-kv -w {format}
@@ -152,7 +152,7 @@ watch w1 --rev 2 -w fields
 watch w1 --rev 2 -w json
 watch w1 --rev 2 -- echo no";
 
-/// Whom `{leader}` leads.
+/// Commands for a cluster of three, whose leader is `{leader}`.
 const TOGETHER: &str = "\
 endpoint hashkv
 endpoint hashkv --cluster -w json
@@ -164,11 +164,11 @@ member list
 member list -w fields
 member list -w table";
 
-/// Against one member.
+/// Runs the commands for a single member.
 pub(super) async fn alone(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
-    let mut door = tool.door.clone();
+    let mut client = tool.client.clone();
     for id in 0x101..=0x104 {
-        door.lease.lease_grant(grant(id, 1000)).await?;
+        client.lease.lease_grant(grant(id, 1000)).await?;
     }
     // Revisions 2 to 7.
     for (key, value, lease) in [
@@ -178,13 +178,14 @@ pub(super) async fn alone(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
         ("k1", "v", 0x101),
         ("k 2", "v", 0),
     ] {
-        door.kv
+        client
+            .kv
             .put(with(put(key, value), |put| put.lease = lease))
             .await?;
     }
     all.push(tool.run("del w1").await?);
     for line in ALONE.lines() {
-        // Those without a format are run once.
+        // Run lines without `{format}` only once.
         let formats = if line.contains("{format}") {
             FORMATS
         } else {
@@ -220,16 +221,21 @@ pub(super) async fn alone(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
         "{} bytes are no backup of etcd's",
         backup.len()
     );
-    // An alarm that is raised by hand.
-    let member_id = door.status().await?.header.context("no header")?.member_id;
+    // Raise an alarm manually.
+    let member_id = client
+        .status()
+        .await?
+        .header
+        .context("no header")?
+        .member_id;
     for line in ["alarm disarm", "alarm disarm -w json"] {
         let raise = AlarmRequest {
             action: 1,
             member_id,
             alarm: 1,
         };
-        door.maintenance.alarm(raise).await?;
-        // Not `-w fields`: Debian's etcdctl crashes where an answer has no header.
+        client.maintenance.alarm(raise).await?;
+        // Skip `-w fields`, because Debian's etcdctl crashes on a response without a header.
         for line in ["alarm list", "alarm list -w json", line] {
             all.push(tool.run(line).await?);
         }
@@ -237,14 +243,14 @@ pub(super) async fn alone(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
     Ok(())
 }
 
-/// After everything else: a voter that never comes takes the majority away.
+/// This must run last, because adding a voter that never starts destroys the quorum.
 pub(super) async fn last(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
     let line = "member add v --peer-urls http://127.0.0.9:3,http://127.0.0.9:4";
     all.push(tool.run(line).await?);
     Ok(())
 }
 
-/// Against three.
+/// Runs the commands for a cluster of three.
 pub(super) async fn together(
     tool: &Tool,
     cluster: &Cluster,
@@ -257,7 +263,7 @@ pub(super) async fn together(
         let named = line
             .replace("{leader}", &id)
             .replace("{follower}", &follower);
-        // Which of them leads is luck.
+        // The leader differs between runs, so record the line with its placeholders.
         let mut recording = tool.run(&named).await?;
         recording.line = line.to_owned();
         if line.contains("{follower}") {

@@ -1,16 +1,15 @@
-//! What two runs of the same command have in common.
+//! Masks the output that differs between two runs of the same command.
 
 use super::tool::Recording;
 use crate::compare::exceptions::EXIT_CODES;
 use crate::compare::masked_after;
 
-/// Of the JSON of `endpoint hashkv`.
+/// A field in the JSON output of `endpoint hashkv`.
 const NEWER_FIELD: &str = ",\"hash_revision\":";
 
 const ADVICE: &str = "To use other endpoints, set ";
 
-/// Without ids, durations and sizes; without the log lines of Go's client; of a wrong flag the
-/// error alone, once.
+/// Removes IDs, durations, sizes and the Go client's log lines. For an invalid flag, keeps only one copy of the error.
 pub fn common(recording: &Recording) -> Recording {
     let is_help = recording.stdout.starts_with("NAME:\n");
     let stdout = if is_help { "" } else { &recording.stdout };
@@ -18,12 +17,12 @@ pub fn common(recording: &Recording) -> Recording {
         .stderr
         .lines()
         .filter(|line| !line.starts_with("{\"level\":"))
-        // Newer ones hide what is typed with a program, which says this where there is no terminal.
+        // Newer versions of etcdctl hide passwords with `stty`, which complains if there is no terminal.
         .filter(|line| !line.starts_with("stty: "))
-        // What our client adds where somebody was refused.
+        // Our client adds a hint when a request is denied.
         .filter(|line| !line.starts_with("Hint: "))
         .collect();
-    // Newer ones say how a command is used in the place where older ones print help.
+    // Newer versions print the usage where older ones print the help.
     if let Some(usage) = errors.iter().position(|line| *line == "Usage:") {
         errors.truncate(usage);
     }
@@ -33,28 +32,28 @@ pub fn common(recording: &Recording) -> Recording {
     {
         errors.truncate(1);
     }
-    // What our client adds where it reached nobody: each endpoint, and what to try.
+    // If no endpoint is reachable, our client also lists the endpoints and suggests a fix.
     if errors.last().is_some_and(|line| line.starts_with(ADVICE)) {
         errors.truncate(1);
     }
-    // The old client does not know the field.
+    // etcdctl 3.4 doesn't print this field, so remove it.
     let stdout = masked_after(stdout, NEWER_FIELD, |character| character.is_ascii_digit());
     let mut stdout = mask(&stdout.replace(&format!("{NEWER_FIELD}*"), ""));
     if recording.line.starts_with("member ") {
-        // Members are listed by ids, which for new ones are made of the time.
+        // Members are sorted by ID, and a new member's ID depends on the time.
         let mut parts: Vec<&str> = stdout.split(['\n', ',', '{', '}', '"']).collect();
         parts.sort_unstable();
         stdout = parts.join(",");
     }
     if recording.line.ends_with("-w protobuf") {
-        // The last field of a header is the term, and an etcd begins in its second.
+        // A header's last field is the term, and etcd starts in term 2.
         let is_number = |character| ('\u{1}'..'\t').contains(&character);
         stdout = masked_after(&stdout, " ", is_number);
     }
     let mut stderr = mask(&errors.join("\n"));
     if recording.line.starts_with("member add ") {
-        // etcd makes an id of the URLs and the second, and looks at ids first: a member that is added a
-        // second time is told of either, depending on the clock.
+        // etcd derives a member's ID from its URLs and the current second, and checks for a duplicate ID before it
+        // checks the URLs. So adding a member twice can give either error, depending on the clock.
         stderr = stderr.replace("member ID already exist", "Peer URLs already exists");
     }
     let differs = EXIT_CODES.contains(&recording.line.as_str());
@@ -66,9 +65,8 @@ pub fn common(recording: &Recording) -> Recording {
     }
 }
 
-/// Random ids are hexadecimal words of 14 to 16 digits, right-aligned in some lines, decimal ones of
-/// 17 or more, or stand in a key that JSON shows in base64; a lease's remaining time is what a second
-/// more or less changes.
+/// Masks random IDs: hexadecimal words of 14 to 16 digits (right-aligned in some lines), decimal numbers of 17 or more
+/// digits, and base64 keys in JSON. Also masks a lease's remaining TTL, which depends on timing.
 fn mask(text: &str) -> String {
     let mut masked = String::new();
     let mut word = String::new();
@@ -94,7 +92,7 @@ fn mask(text: &str) -> String {
             masked.push(character);
         }
     }
-    // Of the last two: elections of three may take more than one turn.
+    // Terms are masked because a cluster of three may need several election rounds.
     let numbers = [
         "remaining(",
         "\"ttl\":",
@@ -112,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_added_twice_is_refused_for_its_id_or_its_urls() {
+    fn duplicate_id_and_duplicate_url_errors_compare_as_equal() {
         let refused = |why: &str| {
             common(&Recording {
                 line: "member add s --peer-urls http://127.0.0.9:1".to_owned(),
@@ -127,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_and_times_are_masked_and_nothing_else() {
+    fn only_ids_and_times_are_masked() {
         assert_eq!(
             mask("lease 19f5a2141e2cda06 granted with TTL(100s), remaining(99s)\n"),
             "lease <id> granted with TTL(100s), remaining(*s)\n"
@@ -147,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_field_that_one_does_not_know_is_left_out() {
+    fn field_unknown_to_the_old_client_is_ignored() {
         let said = |stdout: &str| {
             common(&Recording {
                 line: "endpoint hashkv -w json".to_owned(),
@@ -163,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn of_a_wrong_flag_the_error_counts() {
+    fn only_the_error_is_compared_for_an_unknown_flag() {
         let theirs = Recording {
             line: "lease grant --x".to_owned(),
             stdout: "NAME:\n\tlease grant".to_owned(),

@@ -1,9 +1,9 @@
-//! The same command lines to `quorate` and to an `etcdctl`, each against a fresh etcd of its own at the same
-//! addresses; what they print, say and exit with must be equal.
+//! Runs the same command lines with `quorate` and with `etcdctl`, each against a fresh etcd at the same addresses.
+//! Their stdout, stderr and exit codes must be equal.
 //!
-//! [`lines`] are the commands that end by themselves, [`stories`] those that wait for something: their output is
-//! that of Debian's etcdctl 3.4. [`users`] is about users and roles, which ours has from the release that is on the
-//! path. [`tool`] runs them, [`mask`] takes out what no two runs have in common.
+//! [`lines`] has the commands that exit on their own, and [`stories`] those that wait for something. Both are compared
+//! with Debian's etcdctl 3.4. [`users`] covers users and roles, and is compared with the etcdctl of the reference
+//! release. [`tool`] runs the commands, and [`mask`] removes the output that differs between runs.
 
 pub mod lines;
 pub mod mask;
@@ -14,23 +14,21 @@ pub mod users;
 use super::members::start;
 use super::{difference, erase};
 use crate::cluster::layout::Layout;
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::cluster::program::Program;
 use crate::workload::users::CHEAP_PASSWORDS;
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
 use tool::{Recording, Tool};
 
-/// Runs everything with both and compares: what is about users by etcdctl on etcd, and by ours on etcd and on Quorate. With
-/// a server: only that, with ours on that server.
-///
-/// # Errors
-/// A command line differs, or a server cannot be started.
+/// Runs all commands with both clients and compares them. The auth commands run with etcdctl on etcd, and with our
+/// client on both etcd and Quorate. If `server` is set, only the auth commands run, and our client uses only that
+/// server.
 pub async fn run(dir: &Path, server: Option<Program>) -> Result<()> {
     let dir = dir.join("ctl");
     erase(&dir)?;
     std::fs::create_dir_all(&dir)?;
-    // Called through a link, as a newcomer's scripts do.
+    // Invoke it through a symlink named `etcdctl`, as a migrating user's scripts do.
     let ours = std::fs::canonicalize(&dir)?.join("etcdctl");
     std::os::unix::fs::symlink(std::fs::canonicalize(Program::Quorate.binary()?)?, &ours)?;
     let layout = Layout::claim()?;
@@ -74,7 +72,7 @@ fn compare(ours: &[Recording], theirs: &[Recording]) -> Result<()> {
     Ok(())
 }
 
-/// All that one tool does with users.
+/// Records one client's auth commands.
 async fn record_users(
     program: PathBuf,
     server: Program,
@@ -89,7 +87,7 @@ async fn record_users(
     Ok(all)
 }
 
-/// All that one tool does, in order.
+/// Records one client's output for all commands except the auth commands, in order.
 async fn record(program: PathBuf, layout: Layout, dir: PathBuf) -> Result<Vec<Recording>> {
     let cluster =
         |nodes, part: &str| Box::pin(start(Program::Etcd, nodes, layout, dir.join(part), &[]));
@@ -101,13 +99,13 @@ async fn record(program: PathBuf, layout: Layout, dir: PathBuf) -> Result<Vec<Re
     lines::last(&tool, &mut all).await?;
     drop(one);
     let three = cluster(3, "three").await?;
-    let leader = three.wait_leader(&[1, 2, 3], PATIENCE).await?;
+    let leader = three.wait_leader(&[1, 2, 3], CLUSTER_TIMEOUT).await?;
     let tool = Tool::new(program, &three, &dir)?;
     lines::together(&tool, &three, leader, &mut all).await?;
     Ok(all)
 }
 
-/// What `ETCDCTL_BIN` names; else that on the path.
+/// Finds Debian's etcdctl, at `ETCDCTL_BIN` or on the `PATH`.
 fn old_etcdctl() -> Result<PathBuf> {
     if let Some(program) = std::env::var_os("ETCDCTL_BIN") {
         return Ok(program.into());

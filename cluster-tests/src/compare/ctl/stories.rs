@@ -1,8 +1,8 @@
 //! Commands that wait: for events, for a lock, for an election, for a signal.
 
-use super::tool::{PATIENCE, Recording, Running, Tool};
+use super::tool::{COMMAND_TIMEOUT, Recording, Running, Tool};
 use crate::compare::requests::{grant, range, revision, with};
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use crate::wait::until_ok;
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::Signal;
@@ -26,30 +26,30 @@ pub(super) async fn run(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
     lost_lease(tool, all, "elect post me", "post/").await
 }
 
-/// Events as they come, each in an answer of its own; the last one ends the watch.
+/// Watches live events, each in its own response. The last event ends the watch.
 async fn live_watch(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
-    let mut door = tool.door.clone();
+    let mut client = tool.client.clone();
     for format in ["simple", "fields", "json"] {
-        let from = revision(&mut door).await? + 1;
+        let from = revision(&mut client).await? + 1;
         let line = format!(
             "watch live --rev {from} -w {format} -- \
              sh -c 'echo seen $ETCD_WATCH_VALUE; test $ETCD_WATCH_VALUE != \"\\\"end\\\"\"'"
         );
         let watch = tool.start(&line)?;
         for value in ["1", "2"] {
-            door.put("live", value).await?;
+            client.put("live", value).await?;
             watch.prints(&format!("seen \"{value}\"\n")).await?;
         }
-        door.put("live", "end").await?;
+        client.put("live", "end").await?;
         all.push(watch.end().await?);
     }
     Ok(())
 }
 
 async fn interactive_watch(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
-    let mut door = tool.door.clone();
-    let from = revision(&mut door).await? + 1;
-    door.put("i1", "a b").await?;
+    let mut client = tool.client.clone();
+    let from = revision(&mut client).await? + 1;
+    client.put("i1", "a b").await?;
     let mut watch = tool.start("watch -i")?;
     watch
         .say("\nfoo\nwatch\nwatch a --prefix b\nwatch -- echo\n")
@@ -66,21 +66,21 @@ async fn interactive_watch(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> 
     Ok(())
 }
 
-/// A lease that is revoked under its renewal. On a busy machine a program may take seconds to start, and
-/// the lease must not have ended by then; it hears of the end when it renews next, after a third of it.
+/// Revokes a lease while the client is renewing it. The TTL is long, because a program can take seconds to start on a
+/// busy machine. The client notices at its next renewal, after a third of the TTL.
 async fn keep_alive(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
-    let mut door = tool.door.clone();
+    let mut client = tool.client.clone();
     for (id, format, ending) in [
         (0x201, "simple", "with TTL(12)\n"),
         (0x202, "fields", "\"TTL\" : 12\n"),
         (0x203, "json", "\"TTL\":12}\n"),
     ] {
-        door.lease.lease_grant(grant(id, 12)).await?;
+        client.lease.lease_grant(grant(id, 12)).await?;
         let keeping = tool.start(&format!("lease keep-alive {id:x} -w {format}"))?;
         keeping.prints(ending).await?;
-        door.lease.lease_revoke(LeaseRevokeRequest { id }).await?;
+        client.lease.lease_revoke(LeaseRevokeRequest { id }).await?;
         let mut recording = keeping.end().await?;
-        // It may have been renewed twice by then.
+        // The client may have renewed the lease twice before the revocation. If so, keep only one renewal's output.
         let half = recording.stdout.len() / 2;
         if recording.stdout.get(..half) == recording.stdout.get(half..) {
             recording.stdout.truncate(half);
@@ -90,7 +90,7 @@ async fn keep_alive(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
     Ok(())
 }
 
-/// What is held until a signal, and given back.
+/// Holds a lock or a leadership until a signal arrives, and checks that it is released.
 async fn held(
     tool: &Tool,
     all: &mut Vec<Recording>,
@@ -102,12 +102,12 @@ async fn held(
         printed_whole(&holding, line).await?;
         holding.signal(signal)?;
         all.push(holding.end().await?);
-        waiters(&mut tool.door.clone(), prefix, 0).await?;
+        waiters(&mut tool.client.clone(), prefix, 0).await?;
     }
     Ok(())
 }
 
-/// The last line that a holder prints, by its format.
+/// Waits for the holder's last line of output, which depends on the format.
 async fn printed_whole(holding: &Running, line: &str) -> Result<()> {
     let ending = match line {
         _ if line.ends_with("fields") => "\"Count\" : 1\n",
@@ -118,20 +118,20 @@ async fn printed_whole(holding: &Running, line: &str) -> Result<()> {
     holding.prints(ending).await
 }
 
-/// The second runs its command when the first gives the lock back.
+/// The second client runs its command when the first releases the lock.
 async fn contended_lock(tool: &Tool, all: &mut Vec<Recording>) -> Result<()> {
-    let mut door = tool.door.clone();
+    let mut client = tool.client.clone();
     let first = tool.start("lock jobs")?;
     first.prints("\n\n").await?;
     let second = tool.start("lock jobs -- sh -c 'env | grep ETCD_LOCK_REV'")?;
-    waiters(&mut door, "jobs/", 2).await?;
+    waiters(&mut client, "jobs/", 2).await?;
     first.signal(Signal::SIGTERM)?;
     all.push(first.end().await?);
     all.push(second.end().await?);
-    waiters(&mut door, "jobs/", 0).await
+    waiters(&mut client, "jobs/", 0).await
 }
 
-/// A waiter that is told to end leaves nothing behind.
+/// An interrupted waiter leaves no key behind.
 async fn abandoned(
     tool: &Tool,
     all: &mut Vec<Recording>,
@@ -139,33 +139,38 @@ async fn abandoned(
     second: &str,
     prefix: &'static str,
 ) -> Result<()> {
-    let mut door = tool.door.clone();
+    let mut client = tool.client.clone();
     let first = tool.start(first)?;
-    waiters(&mut door, prefix, 1).await?;
+    waiters(&mut client, prefix, 1).await?;
     let watchers = tool.watchers().await?;
     let second = tool.start(second)?;
-    // Its key may be there before it knows: etcdctl would leave it behind then.
-    until_ok("it to watch whom it waits for", PATIENCE, async || {
-        ensure!(tool.watchers().await? > watchers, "it does not");
-        Ok(())
-    })
+    // The second client's key can exist before the client gets the response to its write. An etcdctl that is
+    // interrupted at that point leaves the key behind, so wait until it has started its watch.
+    until_ok(
+        "it to watch whom it waits for",
+        COMMAND_TIMEOUT,
+        async || {
+            ensure!(tool.watchers().await? > watchers, "it does not");
+            Ok(())
+        },
+    )
     .await?;
-    waiters(&mut door, prefix, 2).await?;
+    waiters(&mut client, prefix, 2).await?;
     second.signal(Signal::SIGINT)?;
     all.push(second.end().await?);
-    waiters(&mut door, prefix, 1).await?;
+    waiters(&mut client, prefix, 1).await?;
     first.signal(Signal::SIGINT)?;
     first.end().await?;
-    waiters(&mut door, prefix, 0).await
+    waiters(&mut client, prefix, 0).await
 }
 
-/// A listener sees who leads, and who leads next.
+/// An observer sees the current leader and then its successor.
 async fn observed_election(tool: &Tool, all: &mut Vec<Recording>, format: &str) -> Result<()> {
-    let mut door = tool.door.clone();
+    let mut client = tool.client.clone();
     let first = tool.start("elect post one")?;
     first.prints("\none\n").await?;
     let listening = tool.start(&format!("elect -l post -w {format}"))?;
-    // Each proposal as the format shows it, and the end of an answer.
+    // The two candidates' values as this format prints them, and the text that ends a response.
     let (one, two, ending) = match format {
         "simple" => ("\none", "\ntwo", "\n"),
         "fields" => ("\"one\"", "\"two\"", "\"Count\" : 0\n"),
@@ -173,7 +178,7 @@ async fn observed_election(tool: &Tool, all: &mut Vec<Recording>, format: &str) 
     };
     listening.prints_after(one, ending).await?;
     let second = tool.start("elect post two")?;
-    waiters(&mut door, "post/", 2).await?;
+    waiters(&mut client, "post/", 2).await?;
     first.signal(Signal::SIGTERM)?;
     first.end().await?;
     second.prints("\ntwo\n").await?;
@@ -182,22 +187,22 @@ async fn observed_election(tool: &Tool, all: &mut Vec<Recording>, format: &str) 
     second.end().await?;
     listening.signal(Signal::SIGTERM)?;
     all.push(listening.end().await?);
-    waiters(&mut door, "post/", 0).await
+    waiters(&mut client, "post/", 0).await
 }
 
-/// A lease that is revoked under its holder.
+/// Revokes the holder's lease.
 async fn lost_lease(
     tool: &Tool,
     all: &mut Vec<Recording>,
     line: &str,
     prefix: &'static str,
 ) -> Result<()> {
-    let mut door = tool.door.clone();
+    let mut client = tool.client.clone();
     let holding = tool.start(line)?;
     printed_whole(&holding, line).await?;
-    let response = door.kv.range(under(prefix)).await?.into_inner();
+    let response = client.kv.range(under(prefix)).await?.into_inner();
     let id = response.kvs.first().context("no key")?.lease;
-    door.lease.lease_revoke(LeaseRevokeRequest { id }).await?;
+    client.lease.lease_revoke(LeaseRevokeRequest { id }).await?;
     all.push(holding.end().await?);
     Ok(())
 }
@@ -207,13 +212,13 @@ fn under(prefix: &'static str) -> RangeRequest {
     with(range(prefix, ""), |range| range.range_end = end)
 }
 
-/// Waits until there are so many keys.
-async fn waiters(door: &mut Door, prefix: &'static str, count: i64) -> Result<()> {
+/// Waits until there are `count` keys under `prefix`.
+async fn waiters(client: &mut MemberClient, prefix: &'static str, count: i64) -> Result<()> {
     until_ok(
         format!("{count} keys under {prefix}"),
-        PATIENCE,
+        COMMAND_TIMEOUT,
         async || {
-            let keys = door.kv.range(under(prefix)).await?.into_inner().count;
+            let keys = client.kv.range(under(prefix)).await?.into_inner().count;
             ensure!(keys == count, "{keys} keys");
             Ok(())
         },

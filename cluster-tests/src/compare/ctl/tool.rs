@@ -1,9 +1,9 @@
-//! One of the two programs, and what it was seen to do.
+//! Runs one of the two clients and records its output.
 
 use crate::cluster::local::Cluster;
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use crate::metrics::metric;
-use crate::wait::{Look, until};
+use crate::wait::{Attempt, until};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
@@ -17,20 +17,20 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::process::{Child, ChildStdin, Command};
 use tokio::task::JoinHandle;
 
-/// A command that has not done by then what it is awaited to do never will.
-pub const PATIENCE: Duration = Duration::from_secs(30);
+/// A command that takes longer than this is considered stuck.
+pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What one command line did.
+/// The result of one command line.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Recording {
     pub line: String,
     pub stdout: String,
     pub stderr: String,
-    /// -1: ended by a signal.
+    /// -1 if a signal killed the process.
     pub code: i32,
 }
 
-/// As a terminal shows it, line by line, so that two of them can be compared so.
+/// Formats the recording like a terminal session, so that two can be diffed line by line.
 impl fmt::Debug for Recording {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(formatter, "$ etcdctl {}", self.line)?;
@@ -43,14 +43,14 @@ impl fmt::Debug for Recording {
     }
 }
 
-/// A program and the cluster it is told to talk to.
+/// A client program and the cluster that it talks to.
 pub struct Tool {
     program: PathBuf,
     endpoints: String,
     /// For files that commands write.
     pub dir: PathBuf,
-    /// For what happens beside the commands.
-    pub door: Door,
+    /// A client for the test's own requests.
+    pub client: MemberClient,
 }
 
 impl Tool {
@@ -63,22 +63,22 @@ impl Tool {
             program,
             endpoints: endpoints.join(","),
             dir: dir.to_owned(),
-            door: cluster.door(1, PATIENCE)?,
+            client: cluster.client(1, COMMAND_TIMEOUT)?,
         })
     }
 
-    /// How many watches there are at the first endpoint.
+    /// The number of watchers on the first endpoint.
     pub(super) async fn watchers(&self) -> Result<u64> {
         let address = self.endpoints.split(',').next().unwrap_or_default();
         metric(address, "etcd_debugging_mvcc_watcher_total").await
     }
 
-    /// Runs a line to its end.
+    /// Runs a command line to completion.
     pub(super) async fn run(&self, line: &str) -> Result<Recording> {
         self.run_with(line, &[], "").await
     }
 
-    /// With variables, and text for stdin.
+    /// Like `run`, with environment variables and text for stdin.
     pub(super) async fn run_with(
         &self,
         line: &str,
@@ -90,12 +90,12 @@ impl Tool {
         running.end().await
     }
 
-    /// Starts a line that waits for something.
+    /// Starts a command line without waiting for it.
     pub(super) fn start(&self, line: &str) -> Result<Running> {
         self.start_with(line, &[])
     }
 
-    /// A shell takes the line apart, and makes way for the program.
+    /// A shell parses the line and then uses `exec` to run the program.
     fn start_with(&self, line: &str, variables: &[(&str, &str)]) -> Result<Running> {
         let endpoints = if line.contains("--endpoints") {
             String::new()
@@ -138,27 +138,27 @@ pub struct Running {
 impl Running {
     pub(super) async fn say(&mut self, text: &str) -> Result<()> {
         let stdin = self.stdin.as_mut().context("stdin is closed")?;
-        // A program that refuses its arguments reads nothing.
+        // Ignore write errors, because a program that rejects its arguments never reads stdin.
         stdin.write_all(text.as_bytes()).await.unwrap_or_default();
         stdin.flush().await.unwrap_or_default();
         Ok(())
     }
 
-    /// Waits until what it printed ends so.
+    /// Waits until the output ends with `ending`.
     pub(super) async fn prints(&self, ending: &str) -> Result<()> {
         self.prints_after("", ending).await
     }
 
-    /// Waits until it printed `part`, and then, or with it, `ending`.
+    /// Waits until the output contains `part` and ends with `ending`. The two can overlap.
     pub(super) async fn prints_after(&self, part: &str, ending: &str) -> Result<()> {
         let what = format!("etcdctl {} to print {ending:?}", self.line);
-        until(what, PATIENCE, async || {
+        until(what, COMMAND_TIMEOUT, async || {
             let printed = self.stdout.text();
             let after = printed.find(part).map(|at| &printed[at..]);
             if after.is_some_and(|after| after.ends_with(ending)) {
-                Look::Ready(())
+                Attempt::Ready(())
             } else {
-                Look::NotYet(format!("{printed}{}", self.stderr.text()))
+                Attempt::NotYet(format!("{printed}{}", self.stderr.text()))
             }
         })
         .await
@@ -169,10 +169,10 @@ impl Running {
         kill(Pid::from_raw(i32::try_from(id)?), signal).context("send a signal")
     }
 
-    /// Closes its stdin and waits for its end.
+    /// Closes stdin and waits for the process to exit.
     pub(super) async fn end(mut self) -> Result<Recording> {
         drop(self.stdin.take());
-        let ended = tokio::time::timeout(PATIENCE, self.child.wait()).await;
+        let ended = tokio::time::timeout(COMMAND_TIMEOUT, self.child.wait()).await;
         ensure!(
             ended.is_ok(),
             "etcdctl {} does not end; it said {}{}",
@@ -189,7 +189,7 @@ impl Running {
     }
 }
 
-/// What comes out of a process.
+/// The collected stdout or stderr of a process.
 struct Output {
     bytes: Arc<Mutex<Vec<u8>>>,
     reader: JoinHandle<()>,
@@ -210,7 +210,7 @@ impl Output {
         Self { bytes, reader }
     }
 
-    /// So far. Bytes that are no text are shown by their numbers.
+    /// The output so far, with invalid UTF-8 escaped.
     fn text(&self) -> String {
         let bytes = self.bytes.lock();
         let mut text = String::new();

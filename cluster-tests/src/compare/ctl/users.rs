@@ -1,10 +1,12 @@
-//! Users, roles, and commands as somebody: each line of the tables to its end. What stands behind `<<` is
-//! typed, `;` for the end of a line; etcdctl hides it with `stty`, which complains that nobody sits at a terminal.
+//! Commands for users, roles and authenticated requests. Each line runs to completion.
+//!
+//! Text after `<<` goes to stdin, with `;` for a newline. etcdctl hides that input with `stty`, which complains that
+//! there is no terminal.
 
 use super::tool::{Recording, Tool};
 use anyhow::Result;
 
-/// Before anybody asks who calls.
+/// Commands to run before auth is enabled.
 const OPEN: &str = r#"
 auth status
 auth status -w json
@@ -193,7 +195,7 @@ auth enable
 auth status
 auth status -w json"#;
 
-/// While each call is somebody's.
+/// Commands to run while auth is enabled.
 const CLOSED: &str = "
 get m
 get m --user root:rpw

@@ -1,8 +1,8 @@
-//! Transactions around the limit of 128 operations, spent in every way there is.
+//! Generates transactions of many shapes around the limit of 128 operations.
 //!
-//! A path through a transaction has a budget: each level takes the longest of its three lists from
-//! it. So the same 129 may be one list too long, or comparisons outside and operations inside, or
-//! one operation at each of many levels.
+//! Each path through a nested transaction has a budget of 128. Each level costs the length of its longest list
+//! (comparisons, success or failure). So a cost of 129 can come from one long list, from outer comparisons plus inner
+//! operations, or from one operation at each of many levels.
 
 use crate::compare::requests::{Operation as _, delete, get, put, with};
 use quorate_proto::etcdserverpb::compare::TargetUnion;
@@ -11,9 +11,9 @@ use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
 use rand::Rng;
 use rand::rngs::StdRng;
 
-/// How much the longest path costs.
+/// The range of costs for the longest path.
 const COSTS: std::ops::RangeInclusive<usize> = 126..=130;
-/// More, and the answer is nested deeper than the client decodes; the hostile story goes there.
+/// The client can't decode responses that are nested more deeply. The hostile-input test covers those.
 const LEVELS_MAX: usize = 40;
 
 /// A transaction whose longest path costs 126 to 130.
@@ -26,7 +26,7 @@ pub(super) fn txn(random: &mut StdRng) -> TxnRequest {
         _ => random.random_range(8..=LEVELS_MAX),
     };
     let mut parts = vec![1; levels];
-    // Some of the rest at one level, or spread.
+    // Distribute the remaining cost in random shares, to one level or to several.
     let mut left = cost - levels;
     while left > 0 {
         let share = random.random_range(1..=left);
@@ -46,7 +46,7 @@ pub(super) fn txn(random: &mut StdRng) -> TxnRequest {
     level(random, outermost, below, &mut keys)
 }
 
-/// One level that costs `cost`, with what is below it somewhere in either branch.
+/// Builds one level that costs `cost`, with `below` nested at a random position in either branch.
 fn level(
     random: &mut StdRng,
     cost: usize,
@@ -73,7 +73,8 @@ fn level(
         } else {
             &mut txn.failure
         };
-        // In the place of another, or alone: the cost is at least one.
+        // Replace an operation, or add one to an empty branch. Adding one doesn't raise the level's cost, which is
+        // already at least one.
         if branch.is_empty() {
             branch.push(RequestOp::default());
         }
@@ -85,11 +86,11 @@ fn level(
     txn
 }
 
-/// Mostly true, so that long lists of them are not all the same.
+/// A comparison that is almost always true, so that long lists don't always fail.
 fn compare(random: &mut StdRng) -> Compare {
     Compare {
         key: format!("w{:03}", random.random_range(0..300)).into(),
-        // Not equal to what no version is; sometimes equal to it.
+        // Usually `version != -1`, which always holds. Occasionally `version == -1`, which never does.
         result: if random.random_range(0..200) == 0 {
             0
         } else {
@@ -100,7 +101,7 @@ fn compare(random: &mut StdRng) -> Compare {
     }
 }
 
-/// Puts and deletes of keys of their own, seldom the same twice: that would be refused.
+/// An operation, almost always on a new key, because a transaction with duplicate keys is rejected.
 fn operation(random: &mut StdRng, keys: &mut usize) -> RequestOp {
     *keys += usize::from(random.random_range(0..2_000) != 0);
     let key = format!("w{:03}", *keys);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_path_costs_what_it_should() {
+    fn longest_path_costs_cover_the_intended_range() {
         let mut random = StdRng::seed_from_u64(1);
         let costs: std::collections::BTreeSet<usize> =
             (0..200).map(|_| cost(&txn(&mut random))).collect();

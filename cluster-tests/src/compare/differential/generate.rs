@@ -1,9 +1,7 @@
-//! Random steps; here those of the KV service, with every option of every call,
-//! sensible and not.
+//! Generates random steps. This file covers the KV service, with valid and invalid values for every option.
 //!
-//! Keys come from a small pool, so that requests meet each other's keys, and from a wide one for
-//! long lists. Sorting by something other than the key happens within the small pool alone: among
-//! more than twelve elements Go's sort puts equal ones in an order of its own.
+//! Keys come from a small pool, so that requests collide, and from a large one for long lists. Only ranges in the small
+//! pool sort by something other than the key, because Go's sort is unstable above twelve elements.
 
 use super::generate_services::Services;
 use super::generate_watch::Watches;
@@ -21,7 +19,8 @@ use quorate_proto::etcdserverpb::{
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
-/// Twelve at most (see above), all between "s" and "t".
+/// The small key pool. All keys are between "s" and "t". There can be at most twelve, because Go's sort is unstable for
+/// longer lists.
 const SMALL: &[&[u8]] = &[
     b"s",
     b"s\0",
@@ -35,7 +34,7 @@ const SMALL: &[&[u8]] = &[
     b"s\xff",
     b"s\xff\xff",
 ];
-/// Odd ones outside.
+/// Unusual keys outside the small pool.
 const ODD: &[&[u8]] = &[b"\0", b"\0\0", b"\xff", b"\xff\xff\xff", b"r0", b"z"];
 const WIDE_KEYS: u32 = 300;
 
@@ -49,13 +48,12 @@ pub enum Area {
     Lock,
     Cluster,
     Maintenance,
-    /// Alone: calls of several users.
+    /// Calls from several users, with auth enabled. Can't be combined with other areas.
     Users,
 }
 
-/// Makes steps, knowing where the stores are, and which leases and watchers there are. What etcd must
-/// not be asked is left out later (`exceptions`); a member that could join is never added, because how
-/// many members there are makes a difference.
+/// Generates steps from the stores' current revision, leases and watchers. `exceptions` later filters out the steps
+/// that must not be sent to etcd. It never adds a valid member, because the cluster's size affects responses.
 #[derive(Debug)]
 pub struct Generator {
     pub(super) random: StdRng,
@@ -66,7 +64,7 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// For these services, or all if there are none; for KV always, to have something to watch.
+    /// Generates steps for `areas`, or for all if it is empty. KV is always included, to give watchers events.
     pub fn new(seed: u64, areas: &[Area]) -> Self {
         Self {
             random: StdRng::seed_from_u64(seed),
@@ -80,7 +78,7 @@ impl Generator {
         }
     }
 
-    /// Notes what became of a step.
+    /// Updates the generator's state from a step's outcome.
     pub fn learn(&mut self, step: &Step, outcome: &Outcome, stores: &Stores) {
         self.stores.clone_from(stores);
         match (step, outcome) {
@@ -134,7 +132,7 @@ impl Generator {
             740..979 => Call::Txn(self.txn(0)),
             979..987 => Call::Txn(super::budget::txn(&mut self.random)),
             987..992 => Call::Txn(self.read_only_txn_with_an_unknown_order()),
-            992..993 => Call::Put(self.put_about_as_large_as_may_be()),
+            992..993 => Call::Put(self.put_near_the_size_limit()),
             _ => Call::Compact(CompactionRequest {
                 revision: self.some_revision(),
                 physical: self.one_in(2),
@@ -170,12 +168,12 @@ impl Generator {
             0..50 => Bytes::new(),
             50..60 => Bytes::from_static(b"\0"),
             60..70 => prefix_end(key),
-            // May well be before the key.
+            // This can sort before `key`.
             _ => self.key(),
         }
     }
 
-    /// Old, current, future, compacted, zero, negative.
+    /// A revision that is old, current, in the future, compacted, zero or negative.
     pub(super) fn some_revision(&mut self) -> i64 {
         let Stores {
             compacted,
@@ -241,7 +239,7 @@ impl Generator {
         match self.below(10) {
             0..2 => Bytes::new(),
             2..3 => vec![0xfe; self.random.random_range(1..2_000)].into(),
-            // Few, so that comparisons and sorts by value meet equal ones.
+            // Use few distinct values, so that comparisons and sorts encounter ties.
             _ => format!("v{}", self.below(8)).into(),
         }
     }
@@ -263,7 +261,7 @@ impl Generator {
 
     fn delete(&mut self) -> DeleteRangeRequest {
         let key = self.key();
-        // Seldom everything, or lists would stay short.
+        // Keep open-ended deletes rare. Otherwise the store would never hold enough keys for long range results.
         let range_end = match self.range_end(&key) {
             end if end.as_ref() == b"\0" && !self.one_in(8) => Bytes::new(),
             end => end,
@@ -340,7 +338,7 @@ impl Generator {
         RequestOp { request }
     }
 
-    fn put_about_as_large_as_may_be(&mut self) -> PutRequest {
+    fn put_near_the_size_limit(&mut self) -> PutRequest {
         let bytes = if self.one_in(2) {
             self.random.random_range(1_572_800..1_572_900)
         } else {
@@ -349,7 +347,7 @@ impl Generator {
         put("s", vec![7; bytes])
     }
 
-    /// One that writes would be left out.
+    /// A read-only transaction whose range has an invalid sort order.
     fn read_only_txn_with_an_unknown_order(&mut self) -> TxnRequest {
         let order = self.random.random_range(3..9);
         just([with(get(self.pick(SMALL)), |range| range.sort_order = order).op()])
@@ -361,7 +359,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_seed_is_a_sequence() {
+    fn seed_determines_the_steps() {
         let steps = |seed| {
             let mut generator = Generator::new(seed, &[]);
             (0..200).map(|_| generator.next_step()).collect::<Vec<_>>()

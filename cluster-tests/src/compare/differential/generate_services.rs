@@ -16,20 +16,20 @@ use rand::Rng;
 use rand::seq::{IndexedRandom, IteratorRandom};
 use std::collections::BTreeSet;
 
-/// Few, so that requests meet each other's leases.
+/// A small pool, so that requests use the same leases.
 const LEASES: &[i64] = &[1, 2, 3, 4, 5, 7, 0x1234_5678_9abc, -2, i64::MAX, i64::MIN];
-/// In seconds: longer than any run, because clocks are not compared.
+/// A TTL range in seconds. These leases outlast any run, because the timing of expiry can't be compared.
 const LONG_TTL: std::ops::Range<i64> = 10_000..20_000;
-/// The longest that etcd grants.
+/// The longest TTL that etcd grants, in seconds.
 const TTL_MAX: i64 = 9_000_000_000;
 const LOCKS: [&str; 2] = ["l/a", "l/b"];
 const ELECTIONS: [&str; 2] = ["e/a", "e/b"];
-/// While an alarm is raised, one step in so many lowers it.
+/// While an alarm is active, each step disarms it with a probability of one in this number.
 const ALARM_STEPS: u32 = 12;
-/// Of a member that is not there.
-const STRANGER: u64 = 7;
+/// The ID of a member that doesn't exist.
+const UNKNOWN_MEMBER: u64 = 7;
 
-/// The leases that there are, and who leads.
+/// The existing leases and the election leaders.
 #[derive(Debug, Default)]
 pub(super) struct Services {
     leases: BTreeSet<i64>,
@@ -52,7 +52,7 @@ impl Services {
                 let CampaignRequest { name, lease, .. } = campaign.clone();
                 let key = lock_key(&name, lease);
                 self.leaders.retain(|known| known.key != key);
-                // The answer's own revision: that of the key, or later.
+                // The response's revision is the key's creation revision or later.
                 let rev = answer.revision().unwrap_or(1);
                 self.leaders.push(LeaderKey {
                     name,
@@ -67,7 +67,7 @@ impl Services {
 }
 
 impl Generator {
-    /// Mostly none, or one that lives.
+    /// Usually no lease, sometimes a live one.
     pub(super) fn lease_of_a_put(&mut self) -> i64 {
         match self.below(100) {
             0..12 => {
@@ -83,7 +83,7 @@ impl Generator {
         LEASES.choose(&mut self.random).copied().unwrap_or(1)
     }
 
-    /// Mostly one that lives.
+    /// Usually a live lease.
     fn known_lease(&mut self) -> i64 {
         let lives = self
             .services
@@ -127,7 +127,7 @@ impl Generator {
         }
     }
 
-    /// Too short, too long, and around the limits.
+    /// A TTL that is too short, too long or near a limit.
     fn some_ttl(&mut self) -> i64 {
         match self.below(10) {
             0 => 0,
@@ -185,7 +185,7 @@ impl Generator {
         }
     }
 
-    /// One that leads or led; seldom with another revision, or none.
+    /// The key of a current or former election leader. Occasionally it has the wrong revision or is missing.
     fn some_leader(&mut self) -> Option<LeaderKey> {
         if self.one_in(15) {
             return None;
@@ -205,7 +205,11 @@ impl Generator {
             400..550 => Call::Alarm(self.alarm(2)),
             550..600 => Call::Alarm(self.alarm(1)),
             600..800 => {
-                let target_id = if self.one_in(2) { ITSELF } else { STRANGER };
+                let target_id = if self.one_in(2) {
+                    ITSELF
+                } else {
+                    UNKNOWN_MEMBER
+                };
                 Call::MoveLeader(MoveLeaderRequest { target_id })
             }
             _ => Call::Defragment(DefragmentRequest {}),
@@ -220,7 +224,7 @@ impl Generator {
         }
     }
 
-    /// Most requests are refused while there is an alarm, so none stays for long.
+    /// Disarms an active alarm soon, because most requests are rejected during one.
     pub(super) fn end_of_an_alarm(&mut self) -> Option<Call> {
         let raised = *self.stores.alarms.first()?;
         let lowered = AlarmRequest {
@@ -247,9 +251,9 @@ impl Generator {
                 peer_ur_ls,
                 is_learner: self.one_in(2),
             }),
-            6..8 => Call::MemberRemove(MemberRemoveRequest { id: STRANGER }),
+            6..8 => Call::MemberRemove(MemberRemoveRequest { id: UNKNOWN_MEMBER }),
             _ => Call::MemberUpdate(MemberUpdateRequest {
-                id: STRANGER,
+                id: UNKNOWN_MEMBER,
                 peer_ur_ls,
             }),
         }

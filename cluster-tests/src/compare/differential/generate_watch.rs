@@ -8,10 +8,10 @@ use quorate_proto::etcdserverpb::WatchCreateRequest;
 use rand::Rng;
 use std::collections::BTreeSet;
 
-/// Watchers that a stream has before no more are made.
+/// The maximum number of watchers per stream.
 const WATCHERS_MAX: usize = 8;
 
-/// The watchers that there are, by stream.
+/// The live watchers of each stream.
 #[derive(Debug, Default)]
 pub(super) struct Watches {
     streams: [BTreeSet<i64>; STREAMS],
@@ -55,7 +55,7 @@ impl Generator {
         Step::Watch { stream, what }
     }
 
-    /// One that lives, seldom another one.
+    /// Usually a live watcher, occasionally a random ID.
     fn some_watcher(&mut self, watchers: &BTreeSet<i64>) -> i64 {
         let nth = self.random.random_range(0..watchers.len().max(1));
         let lives = watchers.iter().nth(nth).copied();
@@ -73,12 +73,12 @@ impl Generator {
             start_revision: self.start_revision(),
             prev_kv: self.one_in(2),
             fragment: self.one_in(3),
-            // Sent after ten minutes, by default.
+            // By default these notifications come only after ten minutes.
             progress_notify: self.one_in(4),
             ..WatchCreateRequest::default()
         };
         match self.below(10) {
-            // Most events happen here.
+            // Most events are on keys in this range.
             0..3 => {
                 create.key = vec![b's'].into();
                 create.range_end = vec![b't'].into();
@@ -90,7 +90,7 @@ impl Generator {
             _ => {}
         }
         if self.one_in(4) {
-            // Sometimes both, or one twice; seldom one that is unknown.
+            // Sometimes use both filters or a duplicate, and rarely an unknown one.
             let count = self.random.random_range(1..3);
             let highest = if self.one_in(8) { 3 } else { 2 };
             create.filters = (0..count)
@@ -98,19 +98,19 @@ impl Generator {
                 .collect();
         }
         if self.one_in(5) {
-            // Sometimes in use already.
+            // The ID is sometimes already in use.
             create.watch_id = self.random.random_range(0..10);
         }
         create
     }
 
-    /// The present, the past (compacted too), the future.
+    /// A start revision in the present, the past (possibly compacted) or the future.
     fn start_revision(&mut self) -> i64 {
         match self.below(10) {
             0..4 => 0,
             4..5 => self.stores.revision + self.random.random_range(1..20),
             _ => match self.some_revision() {
-                // Of those in the far future nothing is ever heard.
+                // A watcher in the far future would never receive anything.
                 revision if revision > self.stores.revision + 20 => self.stores.revision + 1,
                 revision => revision,
             },

@@ -1,23 +1,23 @@
-//! Random requests and watches to a Quorate cluster and to a real etcd. The cluster has three members,
-//! and each request goes to any of them, so that what followers forward and read meets etcd too.
+//! Sends random requests and watches to a Quorate cluster and to a real etcd. The cluster has three members, and each
+//! request goes to a random one, so followers' forwarding and reads are compared too.
 //!
-//! | module | what it does |
+//! | module | contents |
 //! |---|---|
-//! | [`generate`], `generate_services`, `generate_watch`, `budget` | make steps from a seed |
-//! | [`shrink`], [`revisions`] | the shortest list of steps that still differs |
-//! | [`stranger`] | the same for any store |
-//! | [`users`] | a run of its own: calls of several users |
+//! | [`generate`], `generate_services`, `generate_watch`, `budget` | generate steps from a seed |
+//! | [`shrink`], [`revisions`] | find the shortest list of steps that still differs |
+//! | [`any_store`] | the same comparison for any store |
+//! | [`users`] | a separate run with calls from several users |
 //!
-//! Not compared, because there is no etcd to compare with: RangeStream (3.7), Downgrade (3.5). Observe and Snapshot, the
-//! two other streams, have traps of their own.
+//! `RangeStream` (3.7) and `Downgrade` (3.5) are not compared. The streaming calls `Observe` and `Snapshot` are covered
+//! by the tests in `traps`.
 
+pub mod any_store;
 mod budget;
 pub mod generate;
 mod generate_services;
 mod generate_watch;
 pub mod revisions;
 pub mod shrink;
-pub mod stranger;
 #[cfg(feature = "product")]
 mod takeover;
 pub mod users;
@@ -25,7 +25,7 @@ pub mod users;
 use super::Difference;
 use super::call::Answer;
 use super::lockstep::{Lockstep, Outcome, Stores};
-use super::members::{BRISK, CALM, nodes};
+use super::members::{FAST_TIMERS, SLOW_TIMERS, nodes};
 use super::step::Step;
 use crate::cluster::program::Program;
 use anyhow::{Context, Result, bail, ensure};
@@ -37,45 +37,44 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// A run that met fewer kinds of errors than this tested too little.
+/// A run fails for lack of coverage if it sees fewer kinds of errors than this.
 const ERROR_KINDS_MIN: usize = 9;
-/// And one that compared fewer hashes.
+/// A run fails for lack of coverage if it compares fewer hashes than this.
 const HASHES_MIN: usize = 20;
 
-/// How often the histories are hashed and compared, and at how many random revisions.
+/// The number of steps between two hash comparisons, and the number of random revisions that each one hashes.
 const STEPS_A_HASH: usize = 50;
 const HASHED_REVISIONS: usize = 5;
-/// Of a step, as it is printed.
+/// The maximum length of a printed step.
 const LINE_CHARS: usize = 1_000;
 
-/// What a run is told.
+/// The settings of a run.
 #[derive(Clone, Debug)]
 pub struct Plan {
     pub requests: usize,
     pub seed: u64,
-    /// Compared with etcd: Quorate, or etcd itself, which must not differ from itself.
+    /// The program to compare with etcd: Quorate, or etcd itself as a control.
     pub subject: Program,
-    /// None: all.
+    /// Empty means all areas.
     pub areas: Vec<Area>,
-    /// How long a failing run may be shortened.
+    /// The time limit for shrinking a failing run.
     pub shrink: Duration,
     pub dir: PathBuf,
 }
 
-/// A step as it was carried out.
+/// A step that was executed.
 #[derive(Clone, Debug)]
 struct Done {
     step: Step,
-    /// Of the subject: which member was asked.
+    /// The member of the cluster under test that received the step.
     member: usize,
     /// The store's revision afterwards.
     revision: i64,
 }
 
-/// Sends the requests to both and compares.
+/// Sends the requests to both the cluster under test and etcd, and compares the responses.
 ///
-/// # Errors
-/// An answer or a watcher differs; then with the shortest list of steps that shows it.
+/// If they differ, the error lists the shortest sequence of steps found that shows the difference.
 pub async fn run(plan: &Plan) -> Result<()> {
     if plan.areas == [Area::Users] {
         return Box::pin(users::run(plan)).await;
@@ -112,9 +111,9 @@ pub async fn run(plan: &Plan) -> Result<()> {
     }
 }
 
-/// One run of the generator. `done` is what was carried out, to the step that failed.
+/// Runs the generated steps. `done` collects them, including the one that failed.
 async fn generated(plan: &Plan, dir: &Path, done: &mut Vec<Done>) -> Result<()> {
-    let mut lockstep = start(plan, dir, CALM).await?;
+    let mut lockstep = start(plan, dir, SLOW_TIMERS).await?;
     let mut generator = Generator::new(plan.seed, &plan.areas);
     let mut random = StdRng::seed_from_u64(plan.seed ^ 0x4a5b_0001);
     let mut coverage = Coverage::default();
@@ -127,7 +126,7 @@ async fn generated(plan: &Plan, dir: &Path, done: &mut Vec<Done>) -> Result<()> 
             member,
             revision,
         });
-        let outcome = lockstep.carry_out(&step, member).await;
+        let outcome = lockstep.execute(&step, member).await;
         let outcome = outcome.with_context(|| format!("step {number} of seed {}", plan.seed))?;
         let stores = lockstep.stores();
         if let Some(last) = done.last_mut() {
@@ -152,7 +151,7 @@ async fn generated(plan: &Plan, dir: &Path, done: &mut Vec<Done>) -> Result<()> 
             );
         }
     }
-    coverage.heard += lockstep.finish().await?;
+    coverage.received += lockstep.finish().await?;
     #[cfg(feature = "product")]
     if plan.subject == Program::Quorate {
         Box::pin(takeover::check(&lockstep, dir)).await?;
@@ -165,9 +164,8 @@ async fn start(plan: &Plan, dir: &Path, timers: &[&str]) -> Result<Lockstep> {
     Lockstep::start(plan.subject, nodes(plan.subject), dir, timers).await
 }
 
-/// The latest revision (0), the first after the compacted one, random ones between, and some that must
-/// be refused. Not the compacted one: etcd refuses it where it is asked for by number, current etcd
-/// hashes it.
+/// The revisions to hash: the latest (0), the first after the compacted one, random ones in between, and some that must
+/// be rejected. The compacted revision is omitted, because etcd versions differ on whether they hash it.
 fn hashed(stores: &Stores, random: &mut StdRng) -> Vec<i64> {
     let Stores {
         revision,
@@ -182,7 +180,7 @@ fn hashed(stores: &Stores, random: &mut StdRng) -> Vec<i64> {
     all
 }
 
-/// Shortens a run whose last step differs.
+/// Shrinks a run whose last step differs.
 async fn shortest(plan: &Plan, dir: &Path, done: Vec<Done>) -> Result<Vec<Done>> {
     let dir = dir.with_extension("shrink");
     let fails = async |steps: &[Done]| {
@@ -197,18 +195,18 @@ async fn shortest(plan: &Plan, dir: &Path, done: Vec<Done>) -> Result<Vec<Done>>
     Ok(steps)
 }
 
-/// Carries steps out on new clusters; how many it took to differ, if they do.
+/// Replays steps on new clusters. If the clusters' responses differ, returns the number of steps up to that point.
 async fn again(plan: &Plan, dir: &Path, steps: &[Done]) -> Result<Option<usize>> {
-    let mut lockstep = Box::pin(start(plan, dir, BRISK)).await?;
+    let mut lockstep = Box::pin(start(plan, dir, FAST_TIMERS)).await?;
     let mut moved = Moved::default();
     for (number, done) in (1..).zip(steps) {
         match lockstep
-            .carry_out(&moved.translate(&done.step), done.member)
+            .execute(&moved.translate(&done.step), done.member)
             .await
         {
             Ok(_) => moved.note(done.revision, lockstep.stores().revision),
             Err(error) if error.is::<Difference>() => return Ok(Some(number)),
-            // An election in between, say.
+            // Other errors, such as an election, don't count as a difference.
             Err(_) => return Ok(None),
         }
     }
@@ -218,7 +216,7 @@ async fn again(plan: &Plan, dir: &Path, steps: &[Done]) -> Result<Option<usize>>
     }
 }
 
-/// A line for each step, cut to `most` characters: some values are long.
+/// Formats one line per step, truncated to `most` characters because some values are long.
 fn as_text(steps: &[Done], most: usize) -> String {
     let lines = steps.iter().map(|done| {
         let Done {
@@ -232,16 +230,16 @@ fn as_text(steps: &[Done], most: usize) -> String {
     lines.collect::<Vec<_>>().join("\n")
 }
 
-/// What was met, so that an easy run is not taken for a good one.
+/// What the run covered, so that a trivial run isn't mistaken for a good one.
 #[derive(Debug, Default)]
 struct Coverage {
     steps: Counts,
     errors: Counts,
     excused: Counts,
     left_out: Counts,
-    /// Revisions, of all watchers together.
-    heard: usize,
-    /// Equal ones, and equal refusals.
+    /// Revisions received, summed over all watchers.
+    received: usize,
+    /// How many hashes matched, and how many hash requests both stores rejected.
     hashes: usize,
     refused_hashes: usize,
 }
@@ -274,14 +272,13 @@ impl Coverage {
                     self.excused.add(*why);
                 }
             }
-            Outcome::Heard(revisions) => self.heard += revisions,
+            Outcome::Received(revisions) => self.received += revisions,
             Outcome::LeftOut(why) => self.left_out.add(*why),
             Outcome::Created(_) => {}
         }
     }
 
-    /// # Errors
-    /// It was too little.
+    /// Prints what was compared. Fails if the run covered too few kinds of errors or too few hashes.
     fn report(&self) -> Result<()> {
         self.steps.print("no difference in these steps");
         self.errors.print("errors among them");
@@ -289,7 +286,7 @@ impl Coverage {
         self.left_out.print("left out");
         println!(
             "{} revisions heard by watchers, {} equal hashes, {} equal refusals to hash",
-            self.heard, self.hashes, self.refused_hashes
+            self.received, self.hashes, self.refused_hashes
         );
         let kinds = self.errors.0.len();
         ensure!(

@@ -1,8 +1,7 @@
-//! Revisions that mean the same in a shorter run.
+//! Translates revisions for a shrunk run.
 //!
-//! A run that is shortened loses writes, and with each of them a revision. So that a read "at
-//! revision 57" stays a read of what was there, every revision of a step is moved to where the
-//! latest write at or before it now stands.
+//! Shrinking removes writes, which lowers all later revisions. To keep a read "at revision 57" meaningful, every
+//! revision in a step is mapped to the new revision of the latest remaining write at or before it.
 
 use crate::compare::call::Call;
 use crate::compare::step::{Step, WatchStep};
@@ -11,14 +10,14 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{RangeRequest, TxnRequest};
 use std::collections::BTreeMap;
 
-/// Where the revisions of an earlier run stand in this one.
+/// Maps the revisions of the original run to this one.
 #[derive(Debug)]
 pub struct Moved {
-    /// The revision after a step, then and now.
+    /// Maps the revision after each step in the original run to the revision after that step in this run.
     steps: BTreeMap<i64, i64>,
 }
 
-/// Of two stores that are new.
+/// New stores are at revision 1.
 impl Default for Moved {
     fn default() -> Self {
         Self {
@@ -28,12 +27,12 @@ impl Default for Moved {
 }
 
 impl Moved {
-    /// A step that ended at `then` has ended at `now`.
+    /// Records that a step which originally ended at revision `then` has ended at `now`.
     pub fn note(&mut self, then: i64, now: i64) {
         self.steps.insert(then, now);
     }
 
-    /// The same step, in this run.
+    /// Returns the step with its revisions translated.
     pub fn translate(&self, step: &Step) -> Step {
         let mut step = step.clone();
         for revision in revisions(&mut step) {
@@ -42,8 +41,8 @@ impl Moved {
         step
     }
 
-    /// As far beyond the end as before, or where the step that made it now ends. What is no
-    /// revision (zero, negative, the largest number) stays.
+    /// Maps a revision to the new revision of the latest step at or before it. A future revision stays the same
+    /// distance ahead of the last step. Special values (zero, negative, `i64::MAX`) are unchanged.
     fn revision(&self, revision: i64) -> i64 {
         if revision <= 0 || revision == i64::MAX {
             return revision;
@@ -58,7 +57,7 @@ impl Moved {
     }
 }
 
-/// Every revision that a step names, the absent ones (0) included.
+/// Every revision field of a step, including unset ones (0).
 fn revisions(step: &mut Step) -> Vec<&mut i64> {
     match step {
         Step::Call(Call::Range(range)) => of_range(range),
@@ -110,10 +109,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_revision_follows_the_write_that_made_it() {
+    fn revision_maps_to_the_new_revision_of_the_latest_remaining_write() {
         let mut moved = Moved::default();
         moved.note(2, 2);
-        // Of the writes 3 to 6 only the last is left.
+        // Only the last of the writes 3 to 6 remains.
         moved.note(6, 3);
         let then = [0, -4, 1, 2, 3, 5, 6, 7, 9, i64::MAX];
         let now = then.map(|revision| moved.revision(revision));

@@ -1,18 +1,14 @@
-//! The shortest list of steps that still ends in a difference.
+//! Finds the shortest list of steps that still ends in a difference.
 //!
-//! Delta debugging: parts are left out, first halves, then smaller ones, and what still fails
-//! without a part goes on without it.
+//! This is delta debugging: it removes halves and then smaller parts, and keeps each removal after which the list still
+//! fails.
 
 use anyhow::Result;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Leaves out as much as it can of `steps`, of which the last is the one that fails, until nothing
-/// more can go or `limit` has passed. `fails` tells whether a list still fails, and then how many
-/// of its steps it needs to.
-///
-/// # Errors
-/// Those of `fails`.
+/// Removes steps until none can be removed or `limit` has passed. The last step is the one that fails. `fails` returns
+/// `None` if a list passes, or else the number of steps up to and including the failure.
 pub async fn shrink<T: Clone>(
     mut steps: Vec<T>,
     limit: Duration,
@@ -38,7 +34,7 @@ pub async fn shrink<T: Clone>(
         if Instant::now() >= deadline {
             break;
         }
-        // Single steps as often as that helps: leaving out one may make another needless.
+        // Repeat the single-step pass while it helps, because removing one step can make another unnecessary.
         part = match part {
             1 if steps.len() < before => 1,
             part => part / 2,
@@ -52,7 +48,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_matters_stays() {
+    async fn shrinking_keeps_the_necessary_steps() {
         let mut attempts = 0;
         let steps: Vec<u32> = (1..=1_000).collect();
         // Fails at 900 if 7 and 450 came before it.
@@ -68,7 +64,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn at_the_limit_it_is_what_it_is() {
+    async fn shrinking_stops_at_the_time_limit() {
         let fails = async |steps: &[u32]| Ok(Some(steps.len()));
         let steps = shrink(vec![1, 2, 3], Duration::ZERO, fails).await.unwrap();
         assert_eq!(steps, [1, 2, 3]);

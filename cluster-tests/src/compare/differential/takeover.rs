@@ -1,27 +1,26 @@
-//! What a random history left in both clusters, taken over by a new member: `quorate snapshot restore` of an etcd, and of what a
-//! Quorate gives to etcd's clients.
+//! After a random run, takes a snapshot of etcd and an etcd-format snapshot of Quorate, and imports both as `quorate
+//! snapshot restore` does.
 //!
-//! The import computes every number anew and compares it with the one in the file, and at last the hash of all. So here it is
-//! enough that both files become the same.
+//! The import recomputes every number and the overall hash, and checks them against the file. So it is enough to check
+//! here that both imports give the same result.
 
 use crate::compare::lockstep::Lockstep;
 use anyhow::{Context as _, Result, ensure};
-use quorate::backup::etcd::{Imported, import};
 use quorate::env::Disk as _;
 use quorate::env::disk_real::RealDisk;
-use quorate::mvcc::{StoreOptions, Writer};
 use quorate_proto::etcdserverpb::SnapshotRequest;
+use quorate_store::backup::etcd::{Imported, import};
+use quorate_store::mvcc::{StoreOptions, Writer};
 use std::path::Path;
 
-/// # Errors
-/// A file is refused, or the two differ.
+/// Imports a snapshot of each store, and fails if the two differ.
 pub(super) async fn check(lockstep: &Lockstep, dir: &Path) -> Result<()> {
     let mut taken = Vec::new();
     for (number, mut target) in lockstep.targets()?.into_iter().enumerate() {
         let path = dir.join(format!("{number}.snapshot"));
         let request = SnapshotRequest {};
         let mut pieces = target
-            .door
+            .client
             .maintenance
             .snapshot(request)
             .await?

@@ -1,15 +1,15 @@
-//! Random calls of several users, sent to a cluster and to a real etcd. A run of its own: once somebody turns
-//! authentication on, whatever else is compared would be refused.
+//! Random calls from several users, sent to a cluster and to a real etcd. This is a separate run, because once auth is
+//! enabled, the anonymous requests of the other comparisons would be rejected.
 //!
-//! Who calls is drawn with each call: nobody, or a user with the token that he was given last. Users and roles come and go
-//! meanwhile, passwords change, and tokens end with them. `AuthStatus`, which anybody may ask for, comes first at the
-//! member that is asked, so that it has applied everything.
+//! Each call has a random caller: anonymous, or a user with their latest token. Meanwhile users and roles come and go,
+//! and passwords change, which invalidates tokens. Each call is preceded by `AuthStatus`, which needs no permission, so
+//! that the member has applied everything.
 
 use super::{Counts, Plan};
 use crate::caller::Caller;
 use crate::cluster::program::Program;
 use crate::compare::call::{Answer, Call};
-use crate::compare::members::{CALM, Members, Target, nodes};
+use crate::compare::members::{Members, SLOW_TIMERS, Target, nodes};
 use crate::compare::requests::{delete, get, grant, put, range, with};
 use crate::compare::{differ, difference, erase};
 use crate::workload::users::CHEAP_PASSWORDS;
@@ -32,8 +32,8 @@ use std::collections::{BTreeMap, VecDeque};
 use tonic::Code;
 
 const USERS: [&str; 4] = ["root", "ann", "bob", "cat"];
-/// Each with where its ranges end, one for each of [`KEYS`]. A role is granted only one range per key here.
-/// `src/rights/change/tests.rs` covers several.
+/// Each role with its range ends, one for each of [`KEYS`]. A role is granted only one range per key here.
+/// `src/store/auth/change/tests.rs` covers several.
 const ROLES: &[(&str, [&str; 5])] = &[
     ("root", [""; 5]),
     ("readers", ["c", "", "\0", "b", ""]),
@@ -42,13 +42,13 @@ const ROLES: &[(&str, [&str; 5])] = &[
 const PASSWORDS: [&str; 2] = ["one", "two"];
 const KEYS: &[&str] = &["a", "b", "ba", "c", "d"];
 const LEASES: &[i64] = &[71, 72];
-/// Somebody may have turned it off since, and `root` is gone.
-const CALLS_PER_OPENING: usize = 100;
-/// A run that met fewer kinds of errors than this tested too little.
+/// The number of calls after which auth is set up again, because random calls may have disabled it and deleted `root`.
+const CALLS_PER_AUTH_SETUP: usize = 100;
+/// A run fails for lack of coverage if it sees fewer kinds of errors than this.
 const ERROR_KINDS_MIN: usize = 12;
 
-/// Where Quorate answers otherwise on purpose.
-const ANSWERED_OTHERWISE: &[(&str, Differs)] = &[(
+/// Cases where Quorate deliberately responds differently.
+const KNOWN_DIFFERENCES: &[(&str, Differs)] = &[(
     "a range that ends before it begins: Quorate needs only the permission for its first key",
     |call, ours, theirs| {
         let (key, end) = match call {
@@ -65,27 +65,24 @@ type Differs = fn(&Call, &Answer, &Answer) -> bool;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// By whom: none is nobody.
+    /// A call and its user. `None` is anonymous.
     Call(Option<&'static str>, Call),
     LogIn(AuthenticateRequest),
 }
 
-/// One of the two, and what its users say who they are.
+/// One of the two clusters, with its users' tokens.
 struct Side {
     members: Members,
     callers: BTreeMap<String, Caller>,
 }
 
-/// Sends the calls to both and compares.
-///
-/// # Errors
-/// An answer differs.
+/// Sends the calls to both clusters and compares the responses.
 pub async fn run(plan: &Plan) -> Result<()> {
     let (subject, seed) = (plan.subject, plan.seed);
     println!("differential: users of {subject} and of etcd, seed {seed}");
     let dir = plan.dir.join("users");
     erase(&dir)?;
-    let flags = [CALM, &[CHEAP_PASSWORDS]].concat();
+    let flags = [SLOW_TIMERS, &[CHEAP_PASSWORDS]].concat();
     let start = async |program: Program, part: &str| {
         let store = program.into();
         let members = Members::start(&store, nodes(program), dir.join(part), &flags);
@@ -101,19 +98,19 @@ pub async fn run(plan: &Plan) -> Result<()> {
         (Counts::default(), Counts::default(), Counts::default());
     let mut waiting = VecDeque::new();
     for number in 1..=plan.requests {
-        if number % CALLS_PER_OPENING == 1 {
-            waiting.extend(opening());
+        if number % CALLS_PER_AUTH_SETUP == 1 {
+            waiting.extend(auth_setup());
         }
         let step = waiting.pop_front().unwrap_or_else(|| next(&mut random));
         let member = random.random_range(1..=nodes(subject));
         let (our_answer, answer) = tokio::join!(
-            Box::pin(ours.carry_out(&step, member)),
-            Box::pin(theirs.carry_out(&step, 1))
+            Box::pin(ours.execute(&step, member)),
+            Box::pin(theirs.execute(&step, 1))
         );
         let (our_answer, answer) = (our_answer?, answer?);
         if our_answer != answer {
             let known = match &step {
-                Step::Call(_, call) if subject == Program::Quorate => ANSWERED_OTHERWISE
+                Step::Call(_, call) if subject == Program::Quorate => KNOWN_DIFFERENCES
                     .iter()
                     .find(|(_, differs)| differs(call, &our_answer, &answer)),
                 _ => None,
@@ -156,16 +153,18 @@ pub async fn run(plan: &Plan) -> Result<()> {
 }
 
 impl Side {
-    async fn carry_out(&mut self, step: &Step, member: usize) -> Result<Answer> {
+    async fn execute(&mut self, step: &Step, member: usize) -> Result<Answer> {
         let target = self.members.target(member)?;
-        let mut asked = target.door.auth.clone();
+        let mut asked = target.client.auth.clone();
         let status = asked.auth_status(AuthStatusRequest {}).await;
         status.context("whether anybody asks who calls")?;
         match step {
             Step::Call(user, call) => {
                 let caller = user.and_then(|user| self.callers.get(user));
-                let door = target.door.called_by(caller.cloned().unwrap_or_default());
-                let mut target = Target { door, ..target };
+                let client = target
+                    .client
+                    .with_caller(caller.cloned().unwrap_or_default());
+                let mut target = Target { client, ..target };
                 call.clone().send(&mut target).await
             }
             Step::LogIn(request) => match asked.authenticate(request.clone()).await {
@@ -181,12 +180,12 @@ impl Side {
 }
 
 fn some<T: Copy>(random: &mut StdRng, all: &[T]) -> T {
-    *all.choose(random).expect("a list with something in it")
+    *all.choose(random).expect("the list is not empty")
 }
 
-/// Turns authentication on, with everybody there. Chance alone takes thousands of calls to a `root` who may, and to users
-/// who lack a right and nothing else.
-fn opening() -> impl Iterator<Item = Step> {
+/// Creates all users and enables auth. Random calls alone would need thousands of steps to produce a working `root`,
+/// and users who can log in but lack a permission.
+fn auth_setup() -> impl Iterator<Item = Step> {
     let root = USERS[0];
     let role = AuthUserGrantRoleRequest {
         user: root.to_owned(),
@@ -211,15 +210,15 @@ fn opening() -> impl Iterator<Item = Step> {
     }))
 }
 
-/// Most changes are made by `root`, or there would soon be none that succeeds.
+/// Generates a step. `root` makes most changes, because otherwise almost none would succeed.
 fn next(random: &mut StdRng) -> Step {
-    let somebody = match random.random_range(0..10) {
+    let any_user = match random.random_range(0..10) {
         0 => None,
         1..4 => Some("root"),
         _ => Some(some(random, &USERS)),
     };
     let administrator = match random.random_range(0..8) {
-        0 => somebody,
+        0 => any_user,
         _ => Some("root"),
     };
     match random.random_range(0..100) {
@@ -228,7 +227,7 @@ fn next(random: &mut StdRng) -> Step {
             password: some(random, &PASSWORDS).to_owned(),
         }),
         12..50 => Step::Call(administrator, change(random)),
-        _ => Step::Call(somebody, work(random)),
+        _ => Step::Call(any_user, work(random)),
     }
 }
 
@@ -281,7 +280,7 @@ fn change(random: &mut StdRng) -> Call {
     }
 }
 
-/// What users do when they are not at each other.
+/// An ordinary call that doesn't manage users or roles.
 fn work(random: &mut StdRng) -> Call {
     let (key, end) = (some(random, KEYS), some(random, KEYS));
     let lease = some(random, LEASES);

@@ -1,6 +1,6 @@
-//! One HTTP request, and what of the answer must be the same to the byte.
+//! One HTTP request, and the part of its response that must match byte for byte.
 
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::compare::masked_after;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-/// JSON fields, by path, whose values are every cluster's own. A value ends at its quote.
+/// JSON fields whose values differ between clusters, by request path. A value ends at its closing quote.
 const MASKED: &[(&str, &[&str])] = &[
     ("", &["cluster_id", "member_id", "raft_term"]),
     ("member/list", &["ID", "name", "peerURLs", "clientURLs"]),
@@ -27,7 +27,7 @@ const MASKED: &[(&str, &[&str])] = &[
             "storageVersion",
         ],
     ),
-    // Seconds pass.
+    // The remaining TTL depends on timing.
     ("timetolive", &["TTL"]),
 ];
 
@@ -36,14 +36,14 @@ const MASKED: &[(&str, &[&str])] = &[
 pub struct HttpRequest {
     pub path: &'static str,
     pub body: &'static str,
-    /// Of a stream, which would go on until its client goes: how many lines are read.
+    /// How many lines to read from a streaming response, which never ends on its own.
     pub lines: Option<usize>,
-    /// Whether the body is what the path wants.
+    /// Whether the body is valid for the path.
     pub is_valid: bool,
 }
 
 impl HttpRequest {
-    /// A path and a body, behind the number of lines of a stream, or `invalid`.
+    /// Parses a path and a body, optionally preceded by a stream's line count or by `invalid`.
     pub fn parse(line: &'static str) -> Self {
         let (first, rest) = line.split_once(' ').unwrap_or((line, ""));
         if first.starts_with('/') {
@@ -61,9 +61,9 @@ impl HttpRequest {
         }
     }
 
-    /// Asks on a connection of its own: status, and what follows it, masked.
+    /// Sends the request on a new connection. Returns the status and the masked body.
     pub async fn send(self, address: &str) -> Result<String> {
-        let asked = timeout(PATIENCE, self.exchange(address)).await;
+        let asked = timeout(CLUSTER_TIMEOUT, self.exchange(address)).await;
         asked.context("no answer in time")?
     }
 
@@ -98,7 +98,7 @@ impl HttpRequest {
             );
             return Ok(format!("200 {}", masked(self.path, &text)));
         }
-        // Errors have had other fields beside these two.
+        // Compare only the code and the message, because the other fields vary between versions.
         let error: serde_json::Value = serde_json::from_str(&text)
             .with_context(|| format!("{}: {text:?} is no JSON", self.path))?;
         let status = head.status.as_u16();
@@ -107,7 +107,8 @@ impl HttpRequest {
     }
 }
 
-/// Go's library puts spaces behind commas, or not, from build to build, lest anybody compare its output.
+/// Removes spaces outside strings. Go's protobuf library deliberately varies the spaces after commas between builds, to
+/// discourage comparing its output.
 fn without_spaces(text: &str) -> String {
     let (mut in_string, mut escaped) = (false, false);
     let is_kept = |character: &char| {
@@ -124,7 +125,7 @@ fn masked(path: &str, text: &str) -> String {
     let masks = MASKED.iter().filter(|(part, _)| path.contains(part));
     for field in masks.flat_map(|(_, fields)| *fields) {
         for before in [format!("\"{field}\":\""), format!("\"{field}\":[\"")] {
-            // Of a lease that is none the time is -1.
+            // Keep the TTL of -1, which means that the lease doesn't exist.
             text = masked_after(&text, &before, |character| !['"', '-'].contains(&character));
         }
     }
@@ -136,13 +137,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spaces_count_inside_of_strings_alone() {
+    fn spaces_are_kept_only_inside_strings() {
         let text = r#"{"a": "b c\" d", "e" :[1, 2]}"#;
         assert_eq!(without_spaces(text), r#"{"a":"b c\" d","e":[1,2]}"#);
     }
 
     #[test]
-    fn ids_are_masked_and_nothing_else() {
+    fn only_fields_that_vary_between_clusters_are_masked() {
         let gone = masked("/v3/lease/timetolive", r#"{"ID":"8", "TTL":"-1"}"#);
         assert_eq!(gone, r#"{"ID":"8","TTL":"*-1"}"#);
         let body = r#"{"header":{"member_id":"12","revision":"3"},"members":[{"ID":"12","peerURLs":["http://a"]}]}"#;

@@ -1,59 +1,62 @@
-//! Traps of what is refused, counted, hashed or saved.
+//! Tests of surprising etcd behavior around rejected requests, the log, and snapshots.
 
-use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::cluster::program::Program;
 use crate::compare::requests::{
     Operation as _, all, delete, get, just, put, refused, revision, with,
 };
 use crate::compare::sha256;
-use crate::judge::finding::NotAsked;
+use crate::judge::finding::NotApplicableError;
 use anyhow::{Context as _, Result, ensure};
 use quorate_proto::etcdserverpb::{MemberListRequest, MemberRemoveRequest, SnapshotRequest};
 use tonic::Code;
 
-pub(super) async fn what_cannot_be_applied_is_refused_and_changes_nothing(
+pub(super) async fn invalid_requests_are_rejected_and_change_nothing(
     cluster: &mut Cluster,
 ) -> Result<()> {
-    let mut door = cluster.door(2, PATIENCE)?;
+    let mut client = cluster.client(2, CLUSTER_TIMEOUT)?;
     let words = "etcdserver: invalid sort option";
     for (order, target) in [(0, 9), (9, 0), (1, -1)] {
         let unknown = with(all(), |range| {
             (range.sort_order, range.sort_target) = (order, target);
         });
-        let answer = door.kv.range(unknown.clone()).await;
+        let answer = client.kv.range(unknown.clone()).await;
         refused(answer, Code::InvalidArgument, words)?;
         let inside = just([put("a", "x").op(), unknown.op()]);
-        refused(door.kv.txn(inside).await, Code::InvalidArgument, words)?;
+        refused(client.kv.txn(inside).await, Code::InvalidArgument, words)?;
     }
-    // The key is gone by the time of the put.
-    door.put("z", "x").await?;
+    // The transaction deletes the key before its put with `ignore_value`, so the put must fail.
+    client.put("z", "x").await?;
     let keep = with(put("z", ""), |put| put.ignore_value = true);
     let gone = just([put("a", "x").op(), delete("z", "\0").op(), keep.op()]);
-    let answer = door.kv.txn(just([gone.op()])).await;
+    let answer = client.kv.txn(just([gone.op()])).await;
     refused(answer, Code::InvalidArgument, "etcdserver: key not found")?;
-    // Nothing was changed, and every member is well.
+    // Check that nothing changed and that every member still serves.
     for node in cluster.nodes() {
-        let now = revision(&mut cluster.door(node, PATIENCE)?).await?;
+        let now = revision(&mut cluster.client(node, CLUSTER_TIMEOUT)?).await?;
         ensure!(now == 2, "something was changed");
     }
     Ok(())
 }
 
 pub(super) async fn the_last_member_cannot_be_removed(cluster: &mut Cluster) -> Result<()> {
-    let mut door = cluster.door(1, PATIENCE)?;
+    let mut client = cluster.client(1, CLUSTER_TIMEOUT)?;
     let list = MemberListRequest { linearizable: true };
-    let members = door.cluster.member_list(list).await?.into_inner().members;
+    let members = client.cluster.member_list(list).await?.into_inner().members;
     let id = members.first().context("no member")?.id;
-    let answer = door.cluster.member_remove(MemberRemoveRequest { id }).await;
+    let answer = client
+        .cluster
+        .member_remove(MemberRemoveRequest { id })
+        .await;
     let words = "etcdserver: re-configuration failed due to not enough started members";
     refused(answer, Code::Unknown, words)
 }
 
 pub(super) async fn a_backup_ends_with_its_checksum(cluster: &mut Cluster) -> Result<()> {
     for node in cluster.nodes() {
-        let mut door = cluster.door(node, PATIENCE)?;
-        door.put("a", "x").await?;
-        let backup = door.maintenance.snapshot(SnapshotRequest {}).await?;
+        let mut client = cluster.client(node, CLUSTER_TIMEOUT)?;
+        client.put("a", "x").await?;
+        let backup = client.maintenance.snapshot(SnapshotRequest {}).await?;
         let (mut backup, mut bytes, mut left) = (backup.into_inner(), Vec::new(), 1);
         while let Some(part) = backup.message().await? {
             ensure!(!part.blob.is_empty(), "an empty part");
@@ -74,8 +77,8 @@ pub(super) async fn a_backup_ends_with_its_checksum(cluster: &mut Cluster) -> Re
             sha256(file.path())? == trailer,
             "the last 32 bytes are not the SHA-256 of the rest"
         );
-        // kube-apiserver asks for progress only from here on.
-        let version = door.status().await?.version;
+        // kube-apiserver requests progress notifications only from etcd 3.5.13 on.
+        let version = client.status().await?.version;
         let numbers: Vec<u32> = version.split('.').flat_map(str::parse).collect();
         let is_new = numbers.len() == 3 && numbers >= vec![3, 5, 13];
         ensure!(
@@ -86,23 +89,23 @@ pub(super) async fn a_backup_ends_with_its_checksum(cluster: &mut Cluster) -> Re
     Ok(())
 }
 
-pub(super) async fn a_transaction_that_only_reads_is_no_write_and_a_nested_one_is(
+pub(super) async fn read_only_transaction_bypasses_the_log_unless_nested(
     cluster: &mut Cluster,
 ) -> Result<()> {
-    let mut door = cluster.door(1, PATIENCE)?;
-    door.put("a", "x").await?;
+    let mut client = cluster.client(1, CLUSTER_TIMEOUT)?;
+    client.put("a", "x").await?;
     ensure!(
-        door.status().await?.raft_index > 0,
-        NotAsked("it reports no Raft index".to_owned())
+        client.status().await?.raft_index > 0,
+        NotApplicableError("it reports no Raft index".to_owned())
     );
-    // A new cluster has entries of its own to write, but not for ever.
+    // A new cluster writes a few entries of its own, so retry until the log stops growing.
     let mut tries = 0;
     loop {
-        let before = door.status().await?.raft_index;
+        let before = client.status().await?.raft_index;
         for _ in 0..5 {
-            door.kv.txn(just([get("a").op()])).await?;
+            client.kv.txn(just([get("a").op()])).await?;
         }
-        let read = door.status().await?.raft_index;
+        let read = client.status().await?.raft_index;
         if read == before {
             break;
         }
@@ -112,9 +115,9 @@ pub(super) async fn a_transaction_that_only_reads_is_no_write_and_a_nested_one_i
             "reading makes the log grow each time, at last from {before} to {read}"
         );
     }
-    let read = door.status().await?.raft_index;
-    door.kv.txn(just([just([get("a").op()]).op()])).await?;
-    let written = door.status().await?.raft_index;
+    let read = client.status().await?.raft_index;
+    client.kv.txn(just([just([get("a").op()]).op()])).await?;
+    let written = client.status().await?.raft_index;
     ensure!(written > read, "a nested transaction is not in the log");
     Ok(())
 }

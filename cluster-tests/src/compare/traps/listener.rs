@@ -1,8 +1,8 @@
-//! A watch stream, message by message.
+//! Reads a watch stream one message at a time.
 
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::compare::watch::stream;
-use crate::door::{Answer, Door};
+use crate::member_client::{Answer, MemberClient};
 use anyhow::{Context as _, Result, ensure};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
@@ -20,20 +20,21 @@ pub(crate) struct Listener {
 }
 
 impl Listener {
-    /// Opens a stream with one watcher, and hears that it is there.
-    pub(crate) async fn open(door: &Door, create: WatchCreateRequest) -> Result<Self> {
-        Self::open_as(door, create, false).await?
+    /// Opens a stream with one watcher, and waits for the confirmation.
+    pub(crate) async fn open(client: &MemberClient, create: WatchCreateRequest) -> Result<Self> {
+        Self::open_as(client, create, false).await?
     }
 
-    /// As [`Listener::open`], and perhaps only while there is a leader: or why there is no stream.
+    /// Like [`Listener::open`], but the stream can require a leader. The outer error means that the stream was
+    /// rejected.
     pub(crate) async fn open_as(
-        door: &Door,
+        client: &MemberClient,
         create: WatchCreateRequest,
         needs_leader: bool,
     ) -> Answer<Result<Self>> {
-        let (requests, answers) = stream::open(door.clone(), needs_leader);
+        let (requests, answers) = stream::open(client.clone(), needs_leader);
         let first = RequestUnion::CreateRequest(create);
-        // The queue is empty.
+        // This can't fail, because the queue is empty.
         drop(requests.try_send(WatchRequest {
             request_union: Some(first),
         }));
@@ -44,7 +45,10 @@ impl Listener {
         Ok(match listener.next().await {
             Ok(first) if first.created && !first.canceled => Ok(listener),
             Ok(other) => Err(anyhow::anyhow!(
-                "the first response does not confirm the watch: {other:?}"
+                "the first response does not confirm the watch (created: {}, canceled: {}, reason: \"{}\")",
+                other.created,
+                other.canceled,
+                other.cancel_reason
             )),
             Err(error) => Err(error),
         })
@@ -81,7 +85,7 @@ impl Listener {
 
     /// The next message.
     pub(crate) async fn next(&mut self) -> Result<WatchResponse> {
-        self.next_within(PATIENCE)
+        self.next_within(CLUSTER_TIMEOUT)
             .await?
             .context("the watch gets no response")
     }
@@ -94,11 +98,14 @@ impl Listener {
         }
     }
 
-    /// With what the stream ends.
+    /// Waits for the stream to fail, and returns its status.
     pub(crate) async fn end(mut self) -> Result<Status> {
-        let message = timeout(PATIENCE, self.answers.message()).await;
+        let message = timeout(CLUSTER_TIMEOUT, self.answers.message()).await;
         let message = message.context("the stream does not end")?;
-        ensure!(message.is_err(), "{message:?} instead of the end");
+        ensure!(
+            message.is_err(),
+            "the stream should have ended with an error"
+        );
         Ok(message.err().unwrap_or_else(|| Status::ok("")))
     }
 }

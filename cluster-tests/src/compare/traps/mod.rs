@@ -1,9 +1,10 @@
 //! The traps of etcd's API: surprising behavior that clients nevertheless depend on.
 //!
-//! Each trap gets a new cluster. Some are only a list of requests ([`compared`]), whose responses must be those that a real etcd
-//! gave ([`transcript`]). The others are stories with their own checks.
+//! Each trap gets a new cluster. Some are only a list of requests ([`compared`]), whose responses must match those
+//! recorded from a real etcd ([`transcript`]). The others are scenarios with their own checks.
 
 mod compared;
+mod difference;
 mod limits;
 pub(crate) mod listener;
 mod members;
@@ -26,9 +27,9 @@ use std::path::Path;
 use std::time::Duration;
 use transcript::Transcript;
 
-/// For one trap, once its cluster serves.
+/// The time limit for one trap, once its cluster serves.
 const LIMIT: Duration = Duration::from_secs(30);
-/// It checks a choice of Quorate's own.
+/// The number of the one trap that checks behavior specific to Quorate.
 const ONLY_FOR_QUORATE: u32 = 20;
 
 #[derive(Clone, Copy)]
@@ -40,61 +41,62 @@ enum Trap {
     ),
 }
 
-/// How many members a story gets.
+/// How many members a scenario gets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Members {
     One,
-    /// Three, or one if the store has no more.
+    /// Three, or one if the store doesn't support more.
     Any,
     Three,
 }
 
 macro_rules! traps {
-    ($($number:literal $room:ident::$name:ident $(on $members:ident)?: $promise:literal,)*) => {
-        /// Number, name, promise and code.
-        const TRAPS: &[(u32, &str, &str, Trap)] = &[$(($number, stringify!($name), $promise, traps!($room $name $($members)?)),)*];
+    ($($number:literal $module:ident::$name:ident $(on $members:ident)?: $promise:literal,)*) => {
+        /// Each trap's number, function name, description of the promised behavior, and implementation.
+        const TRAPS: &[(u32, &str, &str, Trap)] = &[$(($number, stringify!($name), $promise, traps!($module $name $($members)?)),)*];
     };
-    ($room:ident $name:ident) => { Trap::Compared(|store| Box::pin($room::$name(store))) };
-    ($room:ident $name:ident $members:ident) => { Trap::Story(Members::$members, |cluster| Box::pin($room::$name(cluster))) };
+    ($module:ident $name:ident) => { Trap::Compared(|store| Box::pin($module::$name(store))) };
+    ($module:ident $name:ident $members:ident) => { Trap::Story(Members::$members, |cluster| Box::pin($module::$name(cluster))) };
 }
 
 traps! {
     1 compared::count_ignores_limit_and_filters_and_more_does_not: "A range's count ignores its limit and filters",
-    2 compared::a_limit_meets_sorting_and_counting: "A limit applies after sorting, unless no sort order is given",
+    2 compared::limit_interacts_with_sorting_and_counting: "A limit applies after sorting, unless no sort order is given",
     3 compared::range_ends_that_are_zero_or_before_the_key: "A range can be open-ended or backward, but needs a key",
     4 compared::the_compacted_revision_is_readable_and_the_next_one_is_the_future: "The compacted revision can still be read",
-    5 compared::what_changes_nothing_makes_no_revision: "A request that changes nothing creates no revision",
-    6 compared::comparing_the_value_of_a_missing_key_is_false_whatever_is_asked: "Comparing the value of a missing key is always false",
+    5 compared::no_op_requests_create_no_revision: "A request that changes nothing creates no revision",
+    6 compared::comparing_the_value_of_a_missing_key_is_always_false: "Comparing the value of a missing key is always false",
     7 compared::comparisons_see_the_state_before_and_errors_leave_no_trace: "Comparisons see the old state, and errors leave no trace",
     8 compared::duplicate_keys_are_refused_in_the_branch_not_taken_too: "Duplicate keys are refused in both branches",
     9 compared::a_path_of_128_operations_is_taken_and_129_is_refused: "A transaction can have 128 operations, but not 129",
     10 compared::a_put_without_a_lease_detaches_and_ignore_lease_keeps: "A put without a lease detaches the key",
-    11 compared::headers_carry_the_revision_at_their_place: "Each header in a transaction has the revision at that point",
-    12 watches::created_comes_first_and_ids_are_the_clients_or_the_servers on One: "Watches are confirmed first, and get the right IDs",
+    11 compared::nested_headers_carry_the_revision_at_that_point: "Each header in a transaction has the revision at that point",
+    12 watches::watches_are_confirmed_first_and_get_the_right_ids on One: "Watches are confirmed first, and get the right IDs",
     13 watches::a_revision_is_one_message_and_fragments_are_contiguous on One: "A revision arrives in one response, or in fragments",
     14 watches::progress_is_never_ahead_of_an_event on Any: "Progress is never ahead of an event, or behind the watch's start",
-    15 watches::a_deletion_at_the_compacted_revision_is_still_told on Any: "A watch gets a deletion at the compacted revision",
-    16 compared::leases_have_a_least_time_and_unknown_ones_are_minus_one: "Leases have a minimum TTL, and unknown ones have -1",
+    15 watches::deletion_at_the_compacted_revision_is_delivered on Any: "A watch gets a deletion at the compacted revision",
+    16 compared::leases_have_a_minimum_ttl_and_unknown_ones_have_minus_one: "Leases have a minimum TTL, and unknown ones have -1",
     16 members::a_new_leader_extends_leases on Three: "Leases outlive a change of leader",
     17 watches::the_keys_of_an_expired_lease_go_in_one_revision_in_order on Any: "An expired lease's keys are deleted in one revision",
     18 members::a_waiter_whose_session_ended_does_not_get_the_lock on Any: "A waiter whose lease has ended doesn't get the lock",
     19 users::permissions_hold_at_apply_in_both_branches on Any: "Permissions apply to both branches, and change at once",
-    20 limits::what_cannot_be_applied_is_refused_and_changes_nothing on Three: "Invalid requests are refused and change nothing",
+    20 limits::invalid_requests_are_rejected_and_change_nothing on Three: "Invalid requests are refused and change nothing",
     21 compared::some_refusals_have_the_code_unknown: "Locks and elections fail with the code Unknown",
     21 limits::the_last_member_cannot_be_removed on One: "The last member cannot be removed",
-    22 compared::too_large_is_said_in_two_ways_at_two_limits: "Large requests get two different errors, at two limits",
-    23 compared::the_hash_of_all_pairs_is_etcds_bit_by_bit: "HashKV returns the same hash as etcd",
+    22 compared::large_requests_get_two_errors_at_two_limits: "Large requests get two different errors, at two limits",
+    23 compared::hash_kv_matches_etcd: "HashKV returns the same hash as etcd",
     24 limits::a_backup_ends_with_its_checksum on Any: "A snapshot ends with its SHA-256",
     25 members::a_stream_that_needs_a_leader_ends_without_one on Three: "A stream that requires a leader ends without one",
     26 compared::without_space_deletions_and_reads_go_through: "A NOSPACE alarm blocks puts, but not reads or deletions",
-    27 limits::a_transaction_that_only_reads_is_no_write_and_a_nested_one_is on One: "A read-only transaction bypasses the log, unless it is nested",
+    27 limits::read_only_transaction_bypasses_the_log_unless_nested on One: "A read-only transaction bypasses the log, unless it is nested",
     28 members::a_member_alone_answers_serializable_reads_only on Three: "A member without a quorum serves only serializable reads",
     29 members::a_restart_keeps_the_revision_when_all_was_compacted on One: "The revision survives a full compaction and a restart",
-    30 members::members_are_added_once_and_promoted_when_in_step on Three: "Members are added once, and promoted only when in sync",
+    30 members::members_are_added_once_and_promoted_when_in_sync on Three: "Members are added once, and promoted only when in sync",
     31 watches::a_slow_watcher_is_canceled_rather_than_skipping_events on One: "A slow watcher is canceled rather than missing events",
 }
 
-/// Which traps use a feature. One that is broken would otherwise be reported again by each of them.
+/// The traps that use each feature. If a feature is broken, its traps are skipped, so that the defect is reported only
+/// once.
 const NEEDS: &[(Feature, &[u32])] = &[
     (Feature::Delete, &[5, 15, 23, 26, 29]),
     (
@@ -119,7 +121,7 @@ pub fn is_name(name: &str) -> bool {
         .any(|(number, ..)| name == format!("trap-{number}"))
 }
 
-/// One finding for each trap that is wanted, in order.
+/// Reports one finding for each selected trap, in order.
 pub async fn findings(
     subject: &Subject,
     wanted: impl Fn(&str) -> bool,
@@ -130,7 +132,7 @@ pub async fn findings(
         .enumerate()
         .filter(|(_, trap)| wanted(&format!("trap-{}", trap.0)));
     let findings = stream::iter(traps).map(async |(at, &(number, name, promise, trap))| {
-        // Two numbers have two traps each.
+        // Traps 16 and 21 have two tests each. The second one gets the suffix "b".
         let second = if at > 0 && TRAPS[at - 1].0 == number {
             "b"
         } else {
@@ -141,7 +143,7 @@ pub async fn findings(
             format!("{number}{second}. {promise}"),
         );
         if number == ONLY_FOR_QUORATE && subject.store.program != Program::Quorate {
-            return Finding::not_applicable(&judge, &promise, "not asked of other stores");
+            return Finding::not_applicable(&judge, &promise, "only for Quorate");
         }
         if matches!(trap, Trap::Story(Members::Three, _)) && subject.members < 3 {
             return Finding::not_applicable(&judge, &promise, "needs three members");
@@ -155,11 +157,16 @@ pub async fn findings(
             return Finding::not_applicable(&judge, &promise, why);
         }
         let dir = subject.dir.join(&judge);
-        let attempt = async || match Box::pin(walk_into(trap, name, subject, &dir)).await {
-            Ok(outcome) => Finding::of_check(&judge, &promise, outcome),
+        let attempt = async || match Box::pin(run_trap(trap, name, subject, &dir)).await {
+            Ok(Ok(Some(remark))) => Finding {
+                verdict: Verdict::Known,
+                ..Finding::passed(&judge, &promise, 1, remark)
+            },
+            Ok(outcome) => Finding::of_check(&judge, &promise, outcome.map(drop)),
             Err(error) => Finding::unknown(&judge, &promise, 0, format!("{error:#}")),
         };
-        // An election on a busy machine can spoil one attempt. A wrong response stands.
+        // Retry once after a transient error, which an election on a busy machine can cause. A wrong response is never
+        // retried.
         let first = attempt().await;
         let is_passing = ["Unavailable", "timed out", "waited", "still missing"]
             .iter()
@@ -176,12 +183,23 @@ pub async fn findings(
     }
 }
 
-/// The outer error is that of a cluster that did not start.
-async fn walk_into(trap: Trap, name: &str, subject: &Subject, dir: &Path) -> Result<Result<()>> {
+/// Runs one trap. The outer error means that the cluster did not start. A trap that passes can return a remark.
+async fn run_trap(
+    trap: Trap,
+    name: &str,
+    subject: &Subject,
+    dir: &Path,
+) -> Result<Result<Option<String>>> {
+    let mut remark = None;
     let outcome = match trap {
         Trap::Compared(requests) => {
             let mut store = Transcript::start(subject, dir.to_owned(), Some(name)).await?;
-            tokio::time::timeout(LIMIT, requests(&mut store)).await
+            let outcome = tokio::time::timeout(LIMIT, requests(&mut store)).await;
+            if !store.missing.is_empty() {
+                let fields = Vec::from_iter(store.missing.iter().copied()).join(" and ");
+                remark = Some(format!("{fields} is missing, as in older releases of etcd"));
+            }
+            outcome
         }
         Trap::Story(members, story) => {
             let nodes = if members == Members::One || subject.members < 3 {
@@ -192,11 +210,11 @@ async fn walk_into(trap: Trap, name: &str, subject: &Subject, dir: &Path) -> Res
             let timers = subject.store.program.timers();
             let mut cluster = start_store(&subject.store, nodes, dir, timers).await?;
             let outcome = tokio::time::timeout(LIMIT, story(&mut cluster)).await;
-            // Only the stories of three members leave one dead on purpose.
+            // Only the three-member scenarios deliberately leave a member dead.
             if members != Members::Three && cluster.member(1)?.pid().is_none() {
                 return Ok(Err(anyhow::anyhow!(
                     "the store exited; {}",
-                    cluster.last_words(1)
+                    cluster.log_tail(1)
                 )));
             }
             outcome
@@ -209,9 +227,9 @@ async fn walk_into(trap: Trap, name: &str, subject: &Subject, dir: &Path) -> Res
     if outcome.is_ok() {
         erase(dir)?;
     }
-    // Only the logs are worth keeping.
+    // Delete the members' data directories, and keep only their logs.
     (1..=3).try_for_each(|node| erase(&dir.join(program::name(node))))?;
-    Ok(outcome)
+    Ok(outcome.map(|()| remark))
 }
 
 fn own(program: Program, dir: &Path) -> Subject {
@@ -225,10 +243,7 @@ fn own(program: Program, dir: &Path) -> Subject {
     }
 }
 
-/// Runs all traps, or only these, on each of these servers.
-///
-/// # Errors
-/// A trap fails, or is not asked without a reason.
+/// Runs the traps numbered in `only`, or all traps if it is empty, on each of `programs`.
 pub async fn run(dir: &Path, programs: &[Program], only: &[u32]) -> Result<()> {
     let mut failed = String::new();
     for &program in programs {
@@ -250,9 +265,6 @@ pub async fn run(dir: &Path, programs: &[Program], only: &[u32]) -> Result<()> {
 }
 
 /// Rewrites `answers.txt` with the responses of a real etcd.
-///
-/// # Errors
-/// etcd doesn't start, or the file cannot be written.
 pub async fn record(dir: &Path) -> Result<()> {
     let etcd = Subject {
         members: 1,
@@ -263,7 +275,7 @@ pub async fn record(dir: &Path) -> Result<()> {
         if let Trap::Compared(requests) = trap {
             let mut store = Box::pin(Transcript::start(&etcd, etcd.dir.clone(), None)).await?;
             requests(&mut store).await?;
-            paragraphs.push(format!("{name}\n{}\n", store.heard.join("\n")));
+            paragraphs.push(format!("{name}\n{}\n", store.received.join("\n")));
         }
     }
     let file = "cluster-tests/src/compare/traps/answers.txt";

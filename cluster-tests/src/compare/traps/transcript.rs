@@ -1,47 +1,51 @@
-//! Compares a store's responses with those of a real etcd, which are recorded in `answers.txt`. So a stranger needs no etcd.
+//! Compares a store's responses with those of a real etcd. They are recorded in `answers.txt`, so no etcd is needed.
 
+use super::difference::{difference, missing_newer_field};
 use crate::compare::call::{Answer, Call};
 use crate::compare::members::Members;
 use crate::compare::requests::all;
 use crate::compare::unimplemented;
 use crate::feature::Feature;
-use crate::judge::finding::NotAsked;
+use crate::judge::finding::NotApplicableError;
 use crate::report::text::shortened;
 use crate::trial::Subject;
 use anyhow::{Result, bail, ensure};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 /// A paragraph for each trap: its name, then a line for each request. `scripts/faults traps --record` writes it.
 const ANSWERS: &str = include_str!("answers.txt");
-/// Longer lines end in a hash.
+/// A line that is longer than this is truncated, and ends with a hash of the full text.
 const LINE_BYTES_MAX: usize = 900;
 const DEFAULTS: [&str; 6] = [
     ": 0,", ": false,", ": b\"\",", ": \"\",", ": [],", ": None,",
 ];
 
-/// A new store that is asked one trap's requests.
+/// A new store that receives one trap's requests.
 pub(super) struct Transcript {
     members: Members,
     nodes: usize,
     /// The member that the last write went to.
     asked: usize,
-    /// Revisions are counted from that of the new store.
+    /// The new store's revision, which later revisions are counted from.
     first: i64,
     revision: i64,
-    /// Endings of the names of fields that are not compared.
+    /// Suffixes of the field names that are not compared.
     ignored: Vec<&'static str>,
     has_own_keys: bool,
-    /// None while recording.
+    /// The responses that were recorded from etcd. `None` while they are being recorded.
     expected: Option<Vec<&'static str>>,
-    pub(super) heard: Vec<String>,
+    pub(super) received: Vec<String>,
+    /// Fields that the store left out, as older releases of etcd do.
+    pub(super) missing: BTreeSet<&'static str>,
 }
 
 impl Transcript {
     pub(super) async fn start(subject: &Subject, dir: PathBuf, trap: Option<&str>) -> Result<Self> {
         let (store, nodes) = (&subject.store, subject.members);
         let members = Box::pin(Members::start(store, nodes, dir, store.program.timers())).await?;
-        let (first, _) = members.target(1)?.door.get("trap").await?;
-        let own_keys = members.target(1)?.door.kv.range(all()).await;
+        let (first, _) = members.target(1)?.client.get("trap").await?;
+        let own_keys = members.target(1)?.client.kv.range(all()).await;
         let has_own_keys = own_keys.is_ok_and(|it| !it.get_ref().kvs.is_empty());
         let recorded = |name| {
             ANSWERS
@@ -54,11 +58,12 @@ impl Transcript {
             asked: 0,
             first,
             revision: first,
-            // A missing version is reported once, as a feature.
+            // If the store lacks key versions, the feature check has already reported that, so ignore the field here.
             ignored: Vec::from_iter((!subject.has(Feature::Versions)).then_some(" version")),
             has_own_keys,
             expected: trap.map(|name| recorded(name).unwrap_or_default().lines().skip(1).collect()),
-            heard: Vec::new(),
+            received: Vec::new(),
+            missing: BTreeSet::new(),
         })
     }
 
@@ -66,19 +71,20 @@ impl Transcript {
         self.revision
     }
 
-    /// For a trap about leases, because trap 5 already checks that they create no revisions.
+    /// Stops comparing revisions. Lease traps use this, because trap 5 already checks that leases create no revisions.
     pub(super) fn ignore_revisions(&mut self) {
         self.ignored.push("revision");
     }
 
-    /// Writes go to each member in turn, and everything else to all of them.
-    pub(super) async fn tell(&mut self, call: impl Into<Call>) -> Result<()> {
+    /// Sends a call and compares the responses. Each write goes to the next member in turn. Other calls go to all
+    /// members.
+    pub(super) async fn send(&mut self, call: impl Into<Call>) -> Result<()> {
         let call = call.into();
         let reads_all =
             matches!(&call, Call::Range(range) if range.key == "\0" && range.range_end == "\0");
         ensure!(
             !(reads_all && self.has_own_keys),
-            NotAsked("a new store has keys of its own".to_owned())
+            NotApplicableError("a new store has keys of its own".to_owned())
         );
         let mut nodes = 1..=self.nodes;
         if call.is_logged() {
@@ -97,17 +103,20 @@ impl Transcript {
             line = written(answer, self.first - 1);
             self.compare(&call, &line)?;
         }
-        self.heard.push(line);
+        self.received.push(line);
         Ok(())
     }
 
-    fn compare(&self, call: &Call, heard: &str) -> Result<()> {
+    fn compare(&mut self, call: &Call, received: &str) -> Result<()> {
         let Some(expected) = &self.expected else {
             return Ok(());
         };
-        let expected = expected
-            .get(self.heard.len())
-            .unwrap_or(&"nothing is recorded");
+        let expected = expected.get(self.received.len()).copied();
+        let expected = expected.unwrap_or("nothing is recorded");
+        if let Some(field) = missing_newer_field(expected, received) {
+            self.missing.insert(field);
+            return Ok(());
+        }
         let is_compared = |field: &&str| {
             !self
                 .ignored
@@ -119,14 +128,14 @@ impl Transcript {
                 .filter(is_compared)
                 .collect()
         };
-        let (expected, heard) = (fields(expected), fields(heard));
-        if expected == heard {
+        let (expected, received) = (fields(expected), fields(received));
+        if expected == received {
             return Ok(());
         }
         // Long responses are shown from just before the difference.
         let same = expected
             .iter()
-            .zip(&heard)
+            .zip(&received)
             .take_while(|(a, b)| a == b)
             .count();
         let from = same.saturating_sub(4);
@@ -142,19 +151,25 @@ impl Transcript {
         };
         let request = one_line(&format!("{call:#?}"), 0);
         bail!(
-            "request {}: {}\netcd:  {}\nstore: {}",
-            self.heard.len() + 1,
+            "{}\nrequest {}: {}\netcd:  {}\nstore: {}",
+            difference(&expected, &received, same),
+            self.received.len() + 1,
             shortened(&request),
             excerpt(&expected),
-            excerpt(&heard)
+            excerpt(&received)
         )
     }
 }
 
-/// One line, without default values and without what depends on a cluster's identity, version or flags.
+/// Formats a response as one line. Omits default values, and fields that depend on a cluster's identity, version or
+/// flags.
 fn written(mut answer: Answer, revisions_before: i64) -> String {
     match &mut answer {
-        Answer::Status(status) => return format!("Status {:?}", status.errors),
+        Answer::Status(status) => {
+            // Older releases of etcd end an alarm with a space.
+            let errors: Vec<&str> = status.errors.iter().map(|it| it.trim_end()).collect();
+            return format!("Status {errors:?}");
+        }
         Answer::MemberList(list) => list.members.clear(),
         _ => {}
     }
@@ -175,7 +190,7 @@ fn one_line(text: &str, revisions_before: i64) -> String {
             Some((name, at @ 1..)) if name.ends_with("revision") => {
                 Some(format!("{name}: {},", at - revisions_before))
             }
-            // The shortest lease depends on the election timeout.
+            // The minimum lease TTL depends on the election timeout, so mask short TTLs.
             Some(("ttl", 1..=10)) => Some("ttl: short,".to_owned()),
             _ => Some(line.to_owned()),
         }

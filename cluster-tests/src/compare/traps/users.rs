@@ -1,10 +1,10 @@
-//! Traps of who may do what.
+//! Tests of surprising etcd behavior around permissions.
 
 use crate::caller::Caller;
-use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::compare::requests::{Operation as _, get, just, put, refused, value_is, with};
-use crate::door::Door;
-use anyhow::{Result, ensure};
+use crate::member_client::MemberClient;
+use anyhow::{Context as _, Result, ensure};
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::compare::CompareResult;
@@ -13,11 +13,11 @@ use quorate_proto::etcdserverpb::{
     AuthRoleRevokePermissionRequest, AuthUserAddRequest, AuthUserGrantRoleRequest,
     AuthenticateRequest,
 };
-use tonic::Code;
+use tonic::{Code, Status};
 
 const PASSWORD: &str = "secret";
 
-async fn add_user(root: &mut Door, name: &str) -> Result<()> {
+async fn add_user(root: &mut MemberClient, name: &str) -> Result<()> {
     let user = AuthUserAddRequest {
         name: name.to_owned(),
         password: PASSWORD.to_owned(),
@@ -31,21 +31,21 @@ async fn add_user(root: &mut Door, name: &str) -> Result<()> {
     Ok(())
 }
 
-async fn as_user(door: &Door, name: &str) -> Result<Door> {
+async fn as_user(client: &MemberClient, name: &str) -> Result<MemberClient> {
     let request = AuthenticateRequest {
         name: name.to_owned(),
         password: PASSWORD.to_owned(),
     };
-    let answer = door.auth.clone().authenticate(request).await?;
-    Ok(door.called_by(Caller::with_token(&answer.into_inner().token)?))
+    let answer = client.auth.clone().authenticate(request).await?;
+    Ok(client.with_caller(Caller::with_token(&answer.into_inner().token)?))
 }
 
 pub(super) async fn permissions_hold_at_apply_in_both_branches(
     cluster: &mut Cluster,
 ) -> Result<()> {
-    let mut nobody = cluster.door(1, PATIENCE)?;
+    let mut anonymous = cluster.client(1, CLUSTER_TIMEOUT)?;
     for name in ["root", "ann"] {
-        add_user(&mut nobody, name).await?;
+        add_user(&mut anonymous, name).await?;
     }
     let perm = Permission {
         perm_type: Type::Readwrite.into(),
@@ -56,12 +56,12 @@ pub(super) async fn permissions_hold_at_apply_in_both_branches(
         name: "ann".to_owned(),
         perm: Some(perm),
     };
-    nobody.auth.role_grant_permission(request).await?;
-    nobody.auth.auth_enable(AuthEnableRequest {}).await?;
-    let mut root = as_user(&nobody, "root").await?;
-    // Whichever member is asked.
+    anonymous.auth.role_grant_permission(request).await?;
+    anonymous.auth.auth_enable(AuthEnableRequest {}).await?;
+    let mut root = as_user(&anonymous, "root").await?;
+    // Every member must enforce the permissions.
     for node in cluster.nodes() {
-        let mut ann = as_user(&cluster.door(node, PATIENCE)?, "ann").await?;
+        let mut ann = as_user(&cluster.client(node, CLUSTER_TIMEOUT)?, "ann").await?;
         ann.put("a", "x").await?;
         let foreign = put("z", "x").op();
         let inside = just([get("a").op(), just([foreign.clone()]).op()]);
@@ -71,39 +71,50 @@ pub(super) async fn permissions_hold_at_apply_in_both_branches(
         let compared = with(just([put("a", "y").op()]), |txn| {
             txn.compare = vec![value_is("z", CompareResult::NotEqual, "x")];
         });
-        for txn in [
-            just([put("a", "y").op(), foreign]),
-            inside,
-            not_taken,
-            compared,
+        for (txn, place) in [
+            (just([put("a", "y").op(), foreign]), "a put"),
+            (inside, "a nested transaction"),
+            (not_taken, "the branch that is not taken"),
+            (compared, "a comparison"),
         ] {
             let answer = ann.kv.txn(txn).await;
             refused(
                 answer,
                 Code::PermissionDenied,
                 "etcdserver: permission denied",
-            )?;
+            )
+            .with_context(|| format!("with a forbidden key in {place}"))?;
         }
         let (_, kept) = root.get("a").await?;
         ensure!(
             kept.is_some_and(|kv| kv.value == "x"),
-            "half of it was done"
+            "a rejected transaction was partly applied"
         );
         let (_, foreign) = root.get("z").await?;
-        ensure!(foreign.is_none(), "a foreign key was written");
+        ensure!(foreign.is_none(), "a forbidden key was written");
     }
-    // The same token, and a right less.
-    let mut ann = as_user(&cluster.door(cluster.node_count(), PATIENCE)?, "ann").await?;
+    // Revoke a permission, and keep using the same token.
+    let mut ann = as_user(
+        &cluster.client(cluster.node_count(), CLUSTER_TIMEOUT)?,
+        "ann",
+    )
+    .await?;
     let request = AuthRoleRevokePermissionRequest {
         role: "ann".to_owned(),
         key: "a".into(),
         range_end: "b".into(),
     };
     root.auth.role_revoke_permission(request).await?;
-    let answer = ann.kv.put(put("a", "y")).await;
+    let mut answer = ann.kv.put(put("a", "y")).await;
+    // An etcd member that hasn't applied the revocation yet rejects the put as outdated, and Go's client then repeats it.
+    let is_outdated = |status: &Status| status.message().ends_with("revision of auth store is old");
+    if answer.as_ref().is_err_and(is_outdated) {
+        answer = ann.kv.put(put("a", "y")).await;
+    }
     refused(
         answer,
         Code::PermissionDenied,
         "etcdserver: permission denied",
     )
+    .context("after the permission was revoked")
 }

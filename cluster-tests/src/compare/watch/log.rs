@@ -1,8 +1,8 @@
-//! Every event there was, as the reference tells it.
+//! The complete event history, as reported by the reference etcd.
 
-use super::heard::Item;
+use super::received::Item;
 use super::stream::Stream;
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use anyhow::{Result, bail};
 use quorate_proto::etcdserverpb::WatchCreateRequest;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -16,7 +16,7 @@ use std::time::Duration;
 #[derive(Debug)]
 pub struct Log {
     stream: Stream,
-    /// By revision, without a gap: each revision has events.
+    /// Indexed by revision. There are no gaps, because every revision has events.
     revisions: Vec<Vec<Event>>,
 }
 
@@ -24,9 +24,9 @@ pub struct Log {
 const FIRST: i64 = 2;
 
 impl Log {
-    /// Watches everything on a store that is new.
-    pub async fn open(door: Door) -> Result<Self> {
-        let stream = Stream::open(door);
+    /// Watches all keys of a new store.
+    pub async fn open(client: MemberClient) -> Result<Self> {
+        let stream = Stream::open(client);
         let everything = WatchCreateRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),
@@ -40,15 +40,15 @@ impl Log {
         })
     }
 
-    /// Reads on until the events of `revision` are here.
+    /// Reads until the events of `revision` have arrived.
     pub async fn read_until(&mut self, revision: i64, limit: Duration) -> Result<()> {
         let there = self
             .stream
-            .listen(limit, |heard| heard.last_revision(0) >= revision);
+            .listen(limit, |received| received.last_revision(0) >= revision);
         let there = revision < FIRST || there.await;
         let (items, broken) = {
-            let mut heard = self.stream.heard();
-            (heard.take(0), heard.broken.clone())
+            let mut received = self.stream.received();
+            (received.take(0), received.broken.clone())
         };
         for item in items {
             if let Item::Events { revision, events } = item {
@@ -64,7 +64,7 @@ impl Log {
         Ok(())
     }
 
-    /// The first revision that is not there.
+    /// The first revision that hasn't been read yet.
     fn end(&self) -> i64 {
         let count = i64::try_from(self.revisions.len());
         count.map_or(i64::MAX, |count| FIRST + count)
@@ -76,7 +76,7 @@ impl Log {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// The latest revision from `from` on of which `create` wants an event; 0 for none.
+    /// The latest revision at or after `from` with an event that matches `create`, or 0 if there is none.
     pub fn last_wanted(&self, create: &WatchCreateRequest, from: i64) -> i64 {
         let wanted = |revision: &i64| self.events(*revision).iter().any(|e| wants(create, e));
         (from.max(FIRST)..self.end())
@@ -85,7 +85,8 @@ impl Log {
             .unwrap_or(0)
     }
 
-    /// Whether a compaction at `revision` leaves less of it than it had, because a key changed twice in it.
+    /// Whether a compaction at `revision` removes some of that revision's own events, because a key changed twice in
+    /// it.
     pub fn loses_by_compaction(&self, revision: i64) -> bool {
         let mut keys = BTreeSet::new();
         self.events(revision).iter().any(|event| {

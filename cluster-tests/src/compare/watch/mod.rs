@@ -1,17 +1,15 @@
-//! Watch streams, compared event by event.
+//! Compares watch streams event by event.
 //!
-//! Two servers that behave alike still cut what they send into different messages, and mix the
-//! watchers of a stream in any order. So a stream is taken apart ([`heard`]): for each watcher, that
-//! it was created, the events of each revision, that it ended. While doing so the promises of
-//! `etcd-semantics` are held against each server alone: revisions rise, a revision is one message
-//! unless it was asked for in fragments, no header is older than its events.
+//! Two equivalent servers can still split events into messages differently, and interleave a stream's watchers in any
+//! order. So each stream is split by watcher ([`received`]) into its creation, the events of each revision, and its
+//! end. Meanwhile each server is checked against the guarantees in `etcd-semantics`: revisions increase, a revision
+//! arrives in one message unless fragments were requested, and no header is older than its events.
 //!
-//! What to wait for before two watchers can be compared comes from a third one, which watches
-//! everything on the reference from the first revision on ([`log`]): the last event that a watcher
-//! must get is known, and both are heard out until then ([`pair`]). What comes too much is found at
-//! the next comparison.
+//! An extra watcher on the reference etcd watches all keys from the first revision ([`log`]). Its history determines
+//! the last event that each watcher must receive. Both servers' streams are read up to that event before they are
+//! compared ([`pair`]). Unexpected later events show up in the next comparison.
 
-pub mod heard;
 pub mod log;
 pub mod pair;
+pub mod received;
 pub mod stream;

@@ -1,10 +1,10 @@
-//! The same watch stream on both sides.
+//! A pair of watch streams that get the same requests: one to the store under test, and one to etcd.
 
-use super::heard::{Heard, Item};
 use super::log::Log;
+use super::received::{Item, Received};
 use super::stream::Stream;
 use crate::compare::{differ, difference};
-use crate::door::Door;
+use crate::member_client::MemberClient;
 use anyhow::Result;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchProgressRequest};
@@ -12,44 +12,44 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// An event, or an answer, that is not there after this does not come.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Progress may be refused in silence; then a client asks again.
+/// An event or response that takes longer than this counts as missing.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(20);
+/// The interval at which a progress request is repeated, because the server can ignore it.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// A stream to the subject and one to the reference, which are told the same.
+/// A stream to the store under test and one to the reference etcd, which get the same requests.
 #[derive(Debug)]
 pub struct Pair {
     ours: Stream,
     theirs: Stream,
-    /// Those that have not ended.
+    /// The live watchers.
     watchers: BTreeMap<i64, Live>,
-    /// Whether a compaction ended one. Progress is not compared after that.
+    /// Whether a compaction has canceled a watcher. Progress is not compared after that.
     lost_one: bool,
 }
 
 #[derive(Debug)]
 struct Live {
     create: WatchCreateRequest,
-    /// The latest revision of which it must get an event, of those until `looked_at`.
+    /// The latest revision up to `looked_at` for which the watcher must get an event.
     wanted: i64,
     looked_at: i64,
-    /// It certainly has read its way up to the present, on both sides: it began there, or has
-    /// received something since.
+    /// Whether the watcher is known to have caught up on both sides: it started at the present, or has received an
+    /// event.
     caught_up: bool,
 }
 
-/// What became of a creation.
+/// The outcome of a create request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Creation {
     Lives(i64),
     Refused,
-    /// Created, and ended at once.
+    /// Created and then canceled immediately, because its start revision is compacted.
     Compacted(i64),
 }
 
 impl Pair {
-    pub(crate) fn open(ours: Door, theirs: Door) -> Self {
+    pub(crate) fn open(ours: MemberClient, theirs: MemberClient) -> Self {
         Self {
             ours: Stream::open(ours),
             theirs: Stream::open(theirs),
@@ -63,34 +63,37 @@ impl Pair {
         self.theirs.send(request).await
     }
 
-    /// Waits until `enough` has been said on both sides, which is `what`.
-    async fn hear(&self, what: &str, id: i64, enough: impl Fn(&Heard) -> bool) -> Result<()> {
-        let heard = tokio::join!(
-            self.ours.listen(PATIENCE, &enough),
-            self.theirs.listen(PATIENCE, &enough)
+    /// Waits until `enough` holds on both sides. `what` describes the condition for the error message.
+    async fn receive(&self, what: &str, id: i64, enough: impl Fn(&Received) -> bool) -> Result<()> {
+        let received = tokio::join!(
+            self.ours.listen(RESPONSE_TIMEOUT, &enough),
+            self.theirs.listen(RESPONSE_TIMEOUT, &enough)
         );
-        if heard != (true, true) {
-            differ!("{what}: {heard:?}, ours and theirs\n{}", self.describe(id));
+        if received != (true, true) {
+            differ!(
+                "{what}: {received:?}, ours and theirs\n{}",
+                self.describe(id)
+            );
         }
         Ok(())
     }
 
-    /// Creates a watcher on stores that are at revision `now`, compacted at `compacted`, and
-    /// compares what both say.
+    /// Creates a watcher on both stores and compares the responses. The stores are at revision `now` and compacted at
+    /// `compacted`.
     pub(crate) async fn create(
         &mut self,
         create: WatchCreateRequest,
         now: i64,
         compacted: i64,
     ) -> Result<Creation> {
-        // As many on both sides: every creation is awaited here.
-        let before = self.theirs.heard().created.len();
+        // The count is the same on both sides, because every create request is awaited here.
+        let before = self.theirs.received().created.len();
         let request = RequestUnion::CreateRequest(create.clone());
         self.send(request).await?;
         let what = format!("an answer to {create:?}");
-        self.hear(&what, 0, |heard| heard.created.len() > before)
+        self.receive(&what, 0, |received| received.created.len() > before)
             .await?;
-        let newest = |stream: &Stream| stream.heard().created.last().copied().unwrap_or(-1);
+        let newest = |stream: &Stream| stream.received().created.last().copied().unwrap_or(-1);
         let (id, same) = (newest(&self.ours), newest(&self.theirs));
         if id != same {
             differ!("{create:?} makes watcher {id}, and {same} of etcd's");
@@ -101,7 +104,8 @@ impl Pair {
         }
         if (1..compacted).contains(&create.start_revision) {
             let what = format!("the end of a watch of what is compacted at {compacted}");
-            self.hear(&what, id, |heard| heard.is_canceled(id)).await?;
+            self.receive(&what, id, |received| received.is_canceled(id))
+                .await?;
             self.compare(id)?;
             self.lost_one = true;
             return Ok(Creation::Compacted(id));
@@ -121,7 +125,7 @@ impl Pair {
         Ok(Creation::Lives(id))
     }
 
-    /// Hears every watcher out until revision `now`, and compares.
+    /// Reads every watcher up to revision `now` and compares. Returns how many revisions they received.
     pub(crate) async fn sync(&mut self, log: &Log, now: i64) -> Result<usize> {
         let mut events = 0;
         let ids: Vec<i64> = self.watchers.keys().copied().collect();
@@ -134,21 +138,24 @@ impl Pair {
             live.looked_at = live.looked_at.max(now);
             let wanted = live.wanted;
             let what = format!("the events until {wanted}");
-            self.hear(&what, id, |heard| heard.last_revision(id) >= wanted)
+            self.receive(&what, id, |received| received.last_revision(id) >= wanted)
                 .await?;
-            let heard = self.compare(id)?;
+            let received = self.compare(id)?;
             if let Some(live) = self.watchers.get_mut(&id) {
-                live.caught_up |= heard > 0;
+                live.caught_up |= received > 0;
             }
-            events += heard;
+            events += received;
         }
         self.nothing_else()?;
         Ok(events)
     }
 
-    /// Takes what `id` has heard on both sides; how many revisions.
+    /// Takes and compares what watcher `id` has received on both sides. Returns the number of revisions.
     fn compare(&self, id: i64) -> Result<usize> {
-        let (ours, theirs) = (self.ours.heard().take(id), self.theirs.heard().take(id));
+        let (ours, theirs) = (
+            self.ours.received().take(id),
+            self.theirs.received().take(id),
+        );
         if ours != theirs {
             differ!("{}\n{}", self.describe(id), difference(&theirs, &ours));
         }
@@ -156,17 +163,17 @@ impl Pair {
         Ok(ours.iter().filter(is_events).count())
     }
 
-    /// No other watcher may have heard anything, and no promise may be broken.
+    /// Checks that only live watchers received anything, and that no guarantee was violated.
     fn nothing_else(&self) -> Result<()> {
         for (whose, stream) in [("ours", &self.ours), ("theirs", &self.theirs)] {
-            let heard = stream.heard();
-            let mut stray = heard.unread();
+            let received = stream.received();
+            let mut stray = received.unread();
             stray.retain(|id| !self.watchers.contains_key(id));
-            if !stray.is_empty() || !heard.broken.is_empty() || heard.ended.is_some() {
+            if !stray.is_empty() || !received.broken.is_empty() || received.ended.is_some() {
                 differ!(
                     "{whose}: {stray:?} hear what they should not; broken: {:?}; ended: {:?}",
-                    heard.broken,
-                    heard.ended
+                    received.broken,
+                    received.ended
                 );
             }
         }
@@ -174,29 +181,32 @@ impl Pair {
     }
 
     fn describe(&self, id: i64) -> String {
-        let ended = [&self.ours, &self.theirs].map(|stream| stream.heard().ended.clone());
+        let ended = [&self.ours, &self.theirs].map(|stream| stream.received().ended.clone());
         format!(
             "watcher {id}: {:?}; streams have ended: {ended:?}",
             self.watchers.get(&id)
         )
     }
 
-    /// Cancels `id`, which may be no watcher's: then nothing must come of it.
+    /// Cancels watcher `id`. If it doesn't exist, there must be no response.
     pub(crate) async fn cancel(&mut self, id: i64, log: &Log, now: i64) -> Result<()> {
         self.sync(log, now).await?;
         let request = WatchCancelRequest { watch_id: id };
         self.send(RequestUnion::CancelRequest(request)).await?;
         if self.watchers.contains_key(&id) {
-            self.hear("the answer to a cancel", id, |heard| heard.is_canceled(id))
-                .await?;
+            self.receive("the answer to a cancel", id, |received| {
+                received.is_canceled(id)
+            })
+            .await?;
             self.compare(id)?;
             self.watchers.remove(&id);
         }
         Ok(())
     }
 
-    /// Cancels those that may still be reading the past: a compaction ends them, or not, by chance.
-    pub(crate) async fn cancel_readers_of_the_past(&mut self, log: &Log, now: i64) -> Result<()> {
+    /// Cancels the watchers that may still be reading history, because whether a compaction cancels them depends on
+    /// timing.
+    pub(crate) async fn cancel_unsynced_watchers(&mut self, log: &Log, now: i64) -> Result<()> {
         self.sync(log, now).await?;
         let reading = self.watchers.iter().filter(|(_, live)| !live.caught_up);
         let reading: Vec<i64> = reading.map(|(id, _)| *id).collect();
@@ -206,8 +216,8 @@ impl Pair {
         Ok(())
     }
 
-    /// Asks for progress, if all watchers have caught up, none begins in the future and none was lost;
-    /// whether it was asked.
+    /// Requests a progress notification, but only if all watchers have caught up, none starts in the future and none
+    /// was canceled by a compaction. Returns whether it sent the request.
     pub(crate) async fn progress(&mut self, log: &Log, now: i64) -> Result<bool> {
         self.sync(log, now).await?;
         let ready = |live: &Live| live.caught_up && live.create.start_revision <= now;
@@ -215,9 +225,10 @@ impl Pair {
             return Ok(false);
         }
         for (whose, stream) in [("ours", &self.ours), ("theirs", &self.theirs)] {
-            stream.heard().progress.clear();
-            let deadline = Instant::now() + PATIENCE;
-            let told = |heard: &Heard| heard.progress.iter().any(|revision| *revision >= now);
+            stream.received().progress.clear();
+            let deadline = Instant::now() + RESPONSE_TIMEOUT;
+            let told =
+                |received: &Received| received.progress.iter().any(|revision| *revision >= now);
             loop {
                 let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
                 stream.send(request).await?;
@@ -228,7 +239,7 @@ impl Pair {
                     differ!("{whose}: no progress at {now} with {:?}", self.watchers);
                 }
             }
-            let told = stream.heard().progress.clone();
+            let told = stream.received().progress.clone();
             if told.iter().any(|revision| *revision > now) {
                 differ!("{whose}: progress {told:?} at revision {now}");
             }

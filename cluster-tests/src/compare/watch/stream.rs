@@ -1,7 +1,7 @@
-//! One side's end of a watch stream.
+//! The client's end of a watch stream to one store.
 
-use super::heard::Heard;
-use crate::door::{Answer, Door};
+use super::received::Received;
+use crate::member_client::{Answer, MemberClient};
 use anyhow::{Result, bail};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
@@ -15,13 +15,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Streaming};
 
-/// Requests that may wait to be sent: more than are ever sent at once here.
+/// The capacity of the request queue. No test sends this many requests at once.
 const REQUESTS_QUEUED: usize = 64;
 
-/// Opens a stream, perhaps only while there is a leader: the way to ask, and what is answered. That
-/// may begin only once something was asked.
+/// Opens a stream, which can require a leader. Returns the request sender and a future for the responses. The future
+/// may not resolve until a request has been sent.
 pub(crate) fn open(
-    mut door: Door,
+    mut client: MemberClient,
     needs_leader: bool,
 ) -> (
     mpsc::Sender<WatchRequest>,
@@ -33,11 +33,11 @@ pub(crate) fn open(
         let value = MetadataValue::from_static("true");
         request.metadata_mut().insert("hasleader", value);
     }
-    let answers = async move { Ok(door.watch.watch(request).await?.into_inner()) };
+    let answers = async move { Ok(client.watch.watch(request).await?.into_inner()) };
     (requests, answers)
 }
 
-/// A stream that is being listened to.
+/// A stream whose responses a background task collects.
 #[derive(Debug)]
 pub struct Stream {
     requests: mpsc::Sender<WatchRequest>,
@@ -47,13 +47,13 @@ pub struct Stream {
 
 #[derive(Debug, Default)]
 struct Shared {
-    heard: Mutex<Heard>,
+    received: Mutex<Received>,
     news: Notify,
 }
 
 impl Stream {
-    pub(crate) fn open(door: Door) -> Self {
-        let (requests, answers) = open(door, false);
+    pub(crate) fn open(client: MemberClient) -> Self {
+        let (requests, answers) = open(client, false);
         let shared = Arc::new(Shared::default());
         let listener = tokio::spawn({
             let shared = Arc::clone(&shared);
@@ -61,7 +61,7 @@ impl Stream {
                 let ended = async {
                     let mut answers = answers.await?;
                     while let Some(message) = answers.message().await? {
-                        shared.heard.lock().hear(message);
+                        shared.received.lock().receive(message);
                         shared.news.notify_one();
                     }
                     Ok::<_, tonic::Status>(())
@@ -70,7 +70,7 @@ impl Stream {
                     Ok(()) => "without a word".to_owned(),
                     Err(status) => format!("{}: {}", status.code(), status.message()),
                 };
-                shared.heard.lock().ended = Some(how);
+                shared.received.lock().ended = Some(how);
                 shared.news.notify_one();
             }
         });
@@ -86,24 +86,24 @@ impl Stream {
             request_union: Some(request),
         };
         if self.requests.send(request).await.is_err() {
-            bail!("the watch stream has ended {:?}", self.heard().ended);
+            bail!("the watch stream has ended {:?}", self.received().ended);
         }
         Ok(())
     }
 
-    /// What was said so far.
-    pub(crate) fn heard(&self) -> MutexGuard<'_, Heard> {
-        self.shared.heard.lock()
+    /// The responses received so far.
+    pub(crate) fn received(&self) -> MutexGuard<'_, Received> {
+        self.shared.received.lock()
     }
 
-    /// Listens until `enough` holds; whether it does, within `limit` and before the stream ends.
-    pub(crate) async fn listen(&self, limit: Duration, enough: impl Fn(&Heard) -> bool) -> bool {
+    /// Waits until `enough` holds. Returns false if `limit` passes or the stream ends first.
+    pub(crate) async fn listen(&self, limit: Duration, enough: impl Fn(&Received) -> bool) -> bool {
         let listening = async {
             loop {
                 {
-                    let heard = self.heard();
-                    if enough(&heard) || heard.ended.is_some() {
-                        return enough(&heard);
+                    let received = self.received();
+                    if enough(&received) || received.ended.is_some() {
+                        return enough(&received);
                     }
                 }
                 self.shared.news.notified().await;

@@ -1,14 +1,16 @@
-//! Which transaction comes before which, and whether that goes in a circle.
+//! The dependency graph of transactions, and the search for cycles in it.
 //!
-//! Real time would be an edge from each answer to everything asked later, a square of them; instead the
-//! answers stand in a chain by time, each transaction points to its own answer, and the last answer
-//! before a transaction was asked points to it. A circle lies within a strongly connected component
-//! (Tarjan's algorithm, without recursion); the shortest is found by breadth from its members.
+//! Real-time order would need an edge from each response to every later request, which is quadratic. Instead, the
+//! responses form a chain in time order. Each transaction points to its own response, and the last response before a
+//! transaction was sent points to that transaction.
+//!
+//! A cycle lies within a strongly connected component. Tarjan's algorithm finds the components, and a breadth-first
+//! search from their members finds the shortest cycle.
 
 use super::Transaction;
 use std::collections::{BTreeMap, VecDeque};
 
-/// Why one comes before the other.
+/// Why one transaction precedes another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Edge {
     WriteWrite,
@@ -28,14 +30,14 @@ impl Edge {
     }
 }
 
-/// Transactions first, then one node for each answer by time.
+/// The nodes are the transactions, followed by one node for each response in time order.
 pub(super) struct Graph {
     transactions: usize,
     next: Vec<Vec<(usize, Edge)>>,
     edges: usize,
 }
 
-/// Breadth is searched from so many members of a component.
+/// The maximum number of breadth-first searches in one component.
 const STARTS_MAX: usize = 500;
 
 impl Graph {
@@ -60,7 +62,7 @@ impl Graph {
                 let (Some(saw), Some(order)) = (&access.saw, orders.get(access.list)) else {
                     continue;
                 };
-                // One without an answer says what it saw only if it was done.
+                // Without a response, what a transaction claims to have read counts only if its append took effect.
                 if transaction.answered.is_none() && !order.contains(&at) {
                     continue;
                 }
@@ -117,10 +119,10 @@ impl Graph {
         self.next.get(node).map_or(&[], Vec::as_slice)
     }
 
-    /// A shortest circle: each transaction with why it comes before the next one.
-    pub(super) fn circle(&self) -> Option<Vec<(usize, Edge)>> {
+    /// A shortest cycle: each transaction, with the reason why it precedes the next.
+    pub(super) fn cycle(&self) -> Option<Vec<(usize, Edge)>> {
         let components = self.components();
-        let mut circles = components
+        let mut cycles = components
             .iter()
             .filter(|component| component.len() > 1)
             .flat_map(|component| {
@@ -130,18 +132,18 @@ impl Graph {
                     .filter_map(|start| self.back_to(*start))
             })
             .collect::<Vec<_>>();
-        circles.sort_by_key(Vec::len);
-        circles.into_iter().next()
+        cycles.sort_by_key(Vec::len);
+        cycles.into_iter().next()
     }
 
-    /// The shortest way from a transaction back to it.
+    /// The shortest path from a transaction back to itself.
     fn back_to(&self, start: usize) -> Option<Vec<(usize, Edge)>> {
         let mut from: BTreeMap<usize, (usize, Edge)> = BTreeMap::new();
         let mut queue = VecDeque::from([start]);
         while let Some(node) = queue.pop_front() {
             for (next, edge) in self.next(node) {
                 if *next == start {
-                    return Some(self.way(start, node, *edge, &from));
+                    return Some(self.path(start, node, *edge, &from));
                 }
                 if !from.contains_key(next) {
                     from.insert(*next, (node, *edge));
@@ -152,29 +154,29 @@ impl Graph {
         None
     }
 
-    fn way(
+    fn path(
         &self,
         start: usize,
         last: usize,
         edge: Edge,
         from: &BTreeMap<usize, (usize, Edge)>,
     ) -> Vec<(usize, Edge)> {
-        let mut way = vec![(last, edge)];
+        let mut path = vec![(last, edge)];
         let mut node = last;
         while node != start {
             let Some((before, edge)) = from.get(&node) else {
                 break;
             };
-            way.push((*before, *edge));
+            path.push((*before, *edge));
             node = *before;
         }
-        way.reverse();
-        // The chain of answers is only a way of saying time.
-        way.retain(|(node, _)| *node < self.transactions);
-        way
+        path.reverse();
+        // Drop the response nodes, which only encode real-time order.
+        path.retain(|(node, _)| *node < self.transactions);
+        path
     }
 
-    /// Tarjan's, with a stack of its own.
+    /// Finds the strongly connected components with Tarjan's algorithm, using an explicit stack.
     fn components(&self) -> Vec<Vec<usize>> {
         let count = self.next.len();
         let mut index = vec![usize::MAX; count];
@@ -185,7 +187,7 @@ impl Graph {
             if index.get(root).is_none_or(|index| *index != usize::MAX) {
                 continue;
             }
-            // (node, how many of its edges were followed)
+            // Each entry is a node and the number of its edges that have been followed.
             let mut work = vec![(root, 0)];
             while let Some((node, followed)) = work.pop() {
                 if followed == 0 {

@@ -1,19 +1,19 @@
-//! Lists that grow: an order of transactions, found from what they saw.
+//! Infers the order of transactions from the append-only lists that they read.
 //!
-//! An element is appended once in a run, and lists only grow, so a list read tells which appends came
-//! before, in which order (Kingsbury and Alvaro, "Elle", 2020). From that, between transactions:
+//! Each element is appended once per run, and lists only grow. A read therefore shows which appends preceded it, and in
+//! which order (Kingsbury and Alvaro, "Elle", 2020). This gives four kinds of dependency between transactions:
 //!
-//! - *ww*: this append comes next after that one;
-//! - *wr*: this read saw that append last;
-//! - *rw*: this read did not see that append, which comes next after what it saw;
-//! - *rt*: this was asked after that was answered.
+//! - *ww*: one append directly follows another.
+//! - *wr*: an append is the last one that a read saw.
+//! - *rw*: an append directly follows the last one that a read saw.
+//! - *rt*: one transaction was sent after the other's response arrived.
 //!
-//! If the store is strictly serializable, "comes before" has no circle ([`cycles`]). Beside circles there
-//! are things that no order can have at all: two reads of which neither begins with the other
-//! (*incompatible orders*), an element twice, one that was never appended or whose append was refused
-//! (Adya's G1a), one that was acknowledged and is missing from a later read (a *lost update*).
+//! If the store is strictly serializable, the dependencies have no cycle ([`cycles`]). The judge also reports anomalies
+//! that no order can explain: two reads where neither is a prefix of the other (*incompatible orders*), a duplicate
+//! element, an element that was never appended or whose append was refused (Adya's G1a), and an acknowledged element
+//! that is missing from a later read (a *lost update*).
 //!
-//! Revisions are not looked at.
+//! This judge ignores revisions.
 
 mod cycles;
 
@@ -30,7 +30,7 @@ const PROMISE: &str =
     "Multi-key transactions take effect in a single order that respects real time.";
 const SHOWN: usize = 4;
 
-/// What a transaction saw of a list and what it added.
+/// What a transaction read from one list, and what it appended.
 #[derive(Debug)]
 struct Access<'a> {
     list: &'a str,
@@ -42,7 +42,7 @@ struct Access<'a> {
 struct Transaction<'a> {
     number: usize,
     asked: u64,
-    /// None: without an answer; it counts if a read saw what it added.
+    /// When the response arrived. If there was none, the transaction counts only if a read saw its append.
     answered: Option<u64>,
     accesses: Vec<Access<'a>>,
 }
@@ -62,8 +62,8 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     lost(case, &transactions, &mut violations);
     let graph = cycles::Graph::new(&transactions, &orders);
     let edges = graph.edges();
-    if let Some(circle) = graph.circle() {
-        violations.push(circular(case, &transactions, &circle));
+    if let Some(cycle) = graph.cycle() {
+        violations.push(cycle_violation(case, &transactions, &cycle));
     }
     violations.truncate(SHOWN);
     let summary = format!(
@@ -123,7 +123,7 @@ fn transaction(number: usize, operation: &Operation) -> Option<Transaction<'_>> 
                 adds: None,
             }),
             (Act::Put { key, value, .. }, _) => {
-                // Its comparison says that the list was what it had read.
+                // The transaction's comparison guarantees that the list was unchanged since the client read it.
                 let mut all = elements(value);
                 let adds = all.pop();
                 accesses.push(Access {
@@ -143,7 +143,7 @@ fn transaction(number: usize, operation: &Operation) -> Option<Transaction<'_>> 
     })
 }
 
-/// Elements whose append is known not to have been done: refused, or its comparison failed.
+/// Elements whose append definitely had no effect, because it was refused or its comparison failed.
 fn refused<'a>(case: &Case<'a>) -> FxHashMap<&'a str, usize> {
     let mut refused = FxHashMap::default();
     for (number, operation) in case.of(Workload::Append) {
@@ -188,7 +188,7 @@ fn orders<'a>(
         }
     }
     let mut longest: BTreeMap<&str, (&[&str], usize)> = BTreeMap::new();
-    // Versions that were seen, not those that an unanswered append would make.
+    // Use only the versions of a list that a client observed, not those that an unacknowledged append would create.
     for transaction in transactions.iter().filter(|one| one.answered.is_some()) {
         for access in &transaction.accesses {
             let Some(saw) = &access.saw else { continue };
@@ -279,7 +279,7 @@ fn impossible(
     }
 }
 
-/// Acknowledged, and not in what was read after that.
+/// Reports an acknowledged append that is missing from a later read.
 fn lost(case: &Case<'_>, transactions: &[Transaction<'_>], violations: &mut Vec<Violation>) {
     let mut added: FxHashMap<&str, Vec<(u64, &str, usize)>> = FxHashMap::default();
     for transaction in transactions {
@@ -317,13 +317,13 @@ fn lost(case: &Case<'_>, transactions: &[Transaction<'_>], violations: &mut Vec<
     }
 }
 
-fn circular(
+fn cycle_violation(
     case: &Case<'_>,
     transactions: &[Transaction<'_>],
-    circle: &[(usize, cycles::Edge)],
+    cycle: &[(usize, cycles::Edge)],
 ) -> Violation {
     let number = |at: usize| transactions.get(at).map_or(0, |one| one.number);
-    let steps: Vec<String> = circle
+    let steps: Vec<String> = cycle
         .iter()
         .map(|(at, edge)| {
             let operation = case.operation(number(*at));
@@ -332,10 +332,10 @@ fn circular(
             format!("{who} ({}) {}", call.unwrap_or_default(), edge.in_words())
         })
         .collect();
-    let numbers: Vec<usize> = circle.iter().map(|(at, _)| number(*at)).collect();
+    let numbers: Vec<usize> = cycle.iter().map(|(at, _)| number(*at)).collect();
     let offender = numbers.last().copied();
     Violation {
-        title: format!("{} transactions formed a dependency cycle", circle.len()),
+        title: format!("{} transactions formed a dependency cycle", cycle.len()),
         explanation: format!(
             "each must precede the next, and the last must precede the first: {}",
             steps.join("; ")

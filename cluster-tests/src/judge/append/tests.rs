@@ -45,7 +45,7 @@ fn value(recording: &mut Recording, number: usize, act: usize) -> &mut Found {
     }
 }
 
-/// x: a b; y: c; and a read of both.
+/// Builds the lists x = [a, b] and y = [c], then reads both.
 fn lists() -> (ModelStore, [usize; 4]) {
     let mut store = ModelStore::new();
     let a = append(&mut store, "append.0", "append/x", "a", "append/y");
@@ -60,7 +60,7 @@ fn judged(recording: &Recording) -> Finding {
 }
 
 #[test]
-fn a_right_history_passes() {
+fn accepts_a_correct_history() {
     let (store, _) = lists();
     let found = judged(&store.end());
     assert_eq!(found.verdict, Verdict::Passed, "{found:#?}");
@@ -68,7 +68,7 @@ fn a_right_history_passes() {
 }
 
 #[test]
-fn a_lost_append_fails() {
+fn flags_a_lost_append() {
     let (store, [_, _, _, read]) = lists();
     let mut recording = store.end();
     value(&mut recording, read, 0).kvs[0].value = "a".into();
@@ -78,7 +78,7 @@ fn a_lost_append_fails() {
 }
 
 #[test]
-fn two_orders_an_element_twice_and_a_stranger_fail() {
+fn flags_a_list_that_no_order_of_appends_explains() {
     for (wrong, title) in [
         ("b,a", "two different orders"),
         ("a,b,b", "twice"),
@@ -96,7 +96,7 @@ fn two_orders_an_element_twice_and_a_stranger_fail() {
 }
 
 #[test]
-fn a_refused_append_that_is_seen_fails() {
+fn flags_a_refused_append_that_a_read_saw() {
     let (store, [_, _, b, _]) = lists();
     let mut recording = store.end();
     recording.operations[b].outcome = Outcome::Refused("no".into());
@@ -111,13 +111,13 @@ fn a_refused_append_that_is_seen_fails() {
 }
 
 #[test]
-fn write_skew_is_a_circle() {
+fn flags_write_skew_as_a_cycle() {
     let mut store = ModelStore::new();
     let one = append(&mut store, "append.0", "append/x", "a", "append/y");
     let other = append(&mut store, "append.1", "append/y", "b", "append/x");
     read(&mut store, "append.2");
     let mut recording = store.end();
-    // Both at once, neither sees the other.
+    // The transactions overlap, so they can run in either order. But one of them must see the other.
     let from = recording.operations[one].invoked;
     recording.operations[other].invoked = from;
     recording.operations[one].completed = recording.operations[other].completed;
@@ -125,13 +125,13 @@ fn write_skew_is_a_circle() {
     value(&mut recording, other, 0).kvs.clear();
     let found = judged(&recording);
     assert_eq!(found.verdict, Verdict::Failed);
-    let circle = found.violations.last().unwrap();
-    assert!(circle.title.contains("cycle"), "{found:#?}");
-    assert_eq!(circle.operations, [one, other]);
+    let cycle = found.violations.last().unwrap();
+    assert!(cycle.title.contains("cycle"), "{found:#?}");
+    assert_eq!(cycle.operations, [one, other]);
 }
 
 #[test]
-fn an_unanswered_append_may_be_seen_or_not() {
+fn accepts_an_unacknowledged_append_whether_or_not_it_took_effect() {
     for done in [false, true] {
         let (mut store, _) = lists();
         let put = Txn::put("append/x", "a,b,d");

@@ -1,28 +1,28 @@
-//! Did the run prove anything? A run in which nothing could go wrong is vacuous, and fails.
+//! Checks that the run proved something. A run in which nothing could go wrong is vacuous, and fails.
 //!
 //! | judge | what must have happened |
 //! |---|---|
-//! | `coverage-faults` | every fault that was asked for struck, unless this cluster cannot have it; a leader was struck, and replaced, if one was aimed at |
+//! | `coverage-faults` | every requested and supported fault was injected, and targeted leaders were replaced |
 //! | `coverage-judges` | each workload's judge had something to judge |
-//! | `coverage-load` | clients were answered before the faults, and inside each that leaves a majority; every workload and every member had its share |
+//! | `coverage-load` | all workloads and members had load; writes succeeded before and during survivable faults |
 
 use super::finding::{Finding, Violation};
 use super::liveness::{acknowledged, longest_silence};
 use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::history::timeline::Window;
-use crate::schedule::fault::Fault;
+use crate::schedule::fault::{Fault, Who};
 use crate::schedule::nemesis;
 use crate::workload::probe::PROBE;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Acknowledged writes before the first fault.
+/// The minimum number of acknowledged writes before the first fault.
 const CALM_WRITES: usize = 50;
-/// And inside a fault that leaves a majority.
+/// The minimum number of acknowledged writes during a fault that leaves a majority.
 const FAULT_WRITES: usize = 10;
-/// Answers that each workload had, at least.
+/// The minimum number of successful operations for each workload.
 const WORKLOAD_ANSWERS: usize = 10;
-/// A leader that was struck for so many election timeouts has a successor.
+/// A leader must be replaced if a fault hits it for more than this many election timeouts.
 const REPLACED_AFTER: u64 = 8;
 
 #[expect(clippy::needless_pass_by_value, reason = "callers format it for this")]
@@ -37,16 +37,18 @@ fn happened(recording: &Recording) -> impl Iterator<Item = &Window> {
         .filter(|window| window.skipped.is_none())
 }
 
-/// Whether a leader cannot lead on under it: one that is merely slow, or whose clock is wrong, may.
+/// Whether the fault forces a leader out. A leader that is only slow, or has a wrong clock, can stay.
 fn deposes(fault: &Fault) -> bool {
     match fault {
         Fault::Throttle { .. } | Fault::Clock { .. } => false,
+        // No member is running to notice.
+        Fault::Pause { who: Who::All } => false,
         Fault::Disk { trouble, .. } => trouble.deposes(),
         _ => true,
     }
 }
 
-/// The faults that struck a leader for long enough to have it replaced.
+/// The faults that hit a leader for long enough to force an election.
 fn deposing(recording: &Recording) -> Vec<&Window> {
     let long = REPLACED_AFTER * recording.election_timeout_us();
     happened(recording)
@@ -102,7 +104,7 @@ pub fn faults(recording: &Recording) -> Finding {
         .filter(|sample| sample.role == "leader")
         .map(|sample| sample.term)
         .collect();
-    // A store without Raft has no terms, and a single member no successor.
+    // A store without Raft has no terms, and in a single-member cluster no other member can become leader.
     if !deposed.is_empty() && terms.len() < 2 && !terms.contains(&0) && recording.about.nodes > 1 {
         violations.push(vacuous(
             format!(
@@ -163,7 +165,7 @@ pub fn load(recording: &Recording) -> Finding {
             nemesis::find(&window.nemesis).and_then(|nemesis| nemesis.expects.serves_within);
         let Some(within) = expects else { continue };
         let inside = answered_in(window.began, window.ended);
-        // Whether it served is the liveness judge's matter; here only whether enough was asked.
+        // The liveness judge checks that the cluster served. This only checks that there was enough load.
         let served = longest_silence(&writes, window.began, window.ended) <= bound(within);
         if served && window.ended - window.began > bound(within) && inside < FAULT_WRITES {
             violations.push(vacuous(
@@ -212,8 +214,8 @@ pub fn load(recording: &Recording) -> Finding {
     Finding::of(JUDGE, PROMISE, evaluated, summary, violations)
 }
 
-/// The judge that speaks for each workload.
-const SPEAKERS: &[(&str, &str)] = &[
+/// The main judge of each workload.
+const MAIN_JUDGES: &[(&str, &str)] = &[
     ("register", "linearizable"),
     ("set", "set"),
     ("bank", "revisions"),
@@ -227,7 +229,7 @@ const SPEAKERS: &[(&str, &str)] = &[
     ("users", "rights"),
 ];
 
-/// A workload that ran and whose judge had nothing to judge has shown nothing.
+/// Fails if a workload ran but gave its judge nothing to check.
 pub fn judges(recording: &Recording, findings: &[Finding]) -> Finding {
     const JUDGE: &str = "coverage-judges";
     const PROMISE: &str = "Every workload gave its judge something to check.";
@@ -235,7 +237,7 @@ pub fn judges(recording: &Recording, findings: &[Finding]) -> Finding {
         return Finding::not_applicable(JUDGE, PROMISE, "the run was interrupted");
     }
     let asked = &recording.about.workloads;
-    let due = SPEAKERS
+    let due = MAIN_JUDGES
         .iter()
         .filter(|(workload, _)| asked.iter().any(|asked| asked == workload));
     let (mut evaluated, mut violations) = (0, Vec::new());

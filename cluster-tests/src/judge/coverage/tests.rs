@@ -33,8 +33,7 @@ fn write(workload: &str, node: usize, at: u64) -> Operation {
     }
 }
 
-/// Ten seconds of three members, a leader cut off from the third to the eighth and replaced; a write
-/// every 20 ms.
+/// A 10 s run of three members, with a write every 20 ms. The leader is isolated from 3 to 8 s and gets replaced.
 fn good() -> Recording {
     let writes = (0..500_u64).map(|n| {
         let workload = if n % 2 == 0 { "register" } else { PROBE };
@@ -82,14 +81,14 @@ fn good() -> Recording {
 }
 
 #[test]
-fn a_run_that_did_something_is_not_vacuous() {
+fn accepts_a_run_with_faults_and_load() {
     let run = good();
     assert_eq!(faults(&run).verdict, Verdict::Passed, "{:?}", faults(&run));
     assert_eq!(load(&run).verdict, Verdict::Passed, "{:?}", load(&run));
 }
 
 #[test]
-fn a_fault_that_never_struck_and_one_that_did_not_bite_are_vacuous() {
+fn flags_a_run_with_missing_or_ineffective_faults() {
     let mut run = good();
     run.windows.clear();
     assert_eq!(faults(&run).verdict, Verdict::Failed);
@@ -105,7 +104,7 @@ fn a_fault_that_never_struck_and_one_that_did_not_bite_are_vacuous() {
 }
 
 #[test]
-fn clients_that_did_not_work_are_vacuous() {
+fn flags_a_run_with_too_little_load() {
     let mut run = good();
     run.operations
         .retain(|operation| operation.invoked > 2 * SECOND);
@@ -120,7 +119,7 @@ fn clients_that_did_not_work_are_vacuous() {
 }
 
 #[test]
-fn a_workload_whose_judge_saw_nothing_proves_nothing() {
+fn flags_a_workload_whose_judge_checked_nothing() {
     let recording = Recording {
         about: About {
             workloads: vec!["bank".to_owned(), "set".to_owned()],

@@ -1,14 +1,14 @@
-//! Leases: a key lives as long as it was promised, and not much longer.
+//! Checks that a leased key lives for its full TTL, and not much longer.
 //!
-//! - *Not early*: while an acknowledged grant or renewal is younger than its time to live, counted from
-//!   the moment it was asked for, the key is there. (Server and client each measure a length of time; no
-//!   clock is compared with another. Where a server's runs too fast, its lengths are so much shorter:
-//!   more is not promised.)
-//! - *Not late*: without a renewal, the key goes within its time to live and [`GRACE`]. A new leader
-//!   gives every lease its whole time again, as etcd does, so time counts from the last change of
-//!   leadership too, and from the end of a fault under which nothing could be decided.
-//! - *Not again*: what was gone, or revoked, does not come back.
-//! - *Expires* ([`expiry`]): the part of "not late" that every store must keep, in a quiet period.
+//! - *Not early*: the key exists for the TTL after an acknowledged grant or renewal was sent. Server and client each
+//!   measure a duration, so their clocks are never compared. A server whose clock runs fast can expire the lease
+//!   proportionally earlier.
+//! - *Not late*: without a renewal, the key is deleted within the TTL plus [`GRACE`]. As in etcd, a new leader resets
+//!   every lease to its full TTL. So time also counts from the last leader change, and from the end of any fault that
+//!   can block commits.
+//! - *Not again*: a key that expired or was revoked never reappears.
+//! - *Expires* ([`expiry`]): a weaker "not late" that every store must meet. It applies only while there are no faults,
+//!   elections or stalls.
 //! - *Outage* ([`outage`]): time without a quorum does not use up a lease.
 
 pub mod expiry;
@@ -33,35 +33,37 @@ const LATE_PROMISE: &str = "A leased key is deleted soon after its lease expires
 const AGAIN_PROMISE: &str = "A key deleted with its lease never reappears.";
 
 const SECOND: u64 = 1_000_000;
-/// Beside the time to live: looking for expired leases, agreeing on each, a busy machine.
+/// Time allowed beyond the TTL, to find expired leases and commit each revoke on a busy machine.
 const GRACE: u64 = 4 * SECOND;
-/// An unanswered renewal may reach the leader so much later than its client gave up.
-const STRAY: u64 = 3 * SECOND;
-/// A longer time without an acknowledged write is a stall. It may have been a lost quorum, which restarts leases.
+/// A renewal without a response can still reach the leader this long after its client gave up.
+const RENEWAL_DELAY_MAX: u64 = 3 * SECOND;
+/// A period without an acknowledged write is a stall if it is longer than this. The cluster may have lost its quorum
+/// during a stall, which resets the TTLs of leases.
 const STALL: u64 = SECOND;
 const SHOWN: usize = 3;
 
 #[derive(Default)]
 struct Lease<'a> {
     key: Option<&'a str>,
-    /// The acknowledged put.
+    /// The acknowledged put: (time completed, operation number).
     put: Option<(u64, usize)>,
     ttl: u64,
-    /// Acknowledged grants and renewals: (asked, answered, number).
+    /// Acknowledged grants and renewals: (time sent, time completed, operation number).
     renewed: Vec<(u64, u64, usize)>,
-    /// Until when one without an answer may still take effect.
-    maybe: u64,
-    /// The revocation: (asked, acknowledged at, number).
+    /// The latest time at which a grant or renewal with an unknown outcome can take effect.
+    maybe_renewed_until: u64,
+    /// The revoke: (time sent, time acknowledged, operation number).
     revoked: Option<(u64, Option<u64>, usize)>,
-    /// Reads of the key: (asked, answered, there, number).
-    looks: Vec<(u64, u64, bool, usize)>,
+    /// Reads of the key: (time sent, time completed, whether it existed, operation number).
+    reads: Vec<(u64, u64, bool, usize)>,
 }
 
 impl Lease<'_> {
-    /// The latest time at which it may have been renewed, and the last acknowledged renewal.
+    /// The latest time at which the lease may have been renewed, and the operation number of the last acknowledged
+    /// renewal.
     fn last_renewal(&self) -> Option<(u64, usize)> {
         let (_, answered, number) = self.renewed.iter().max_by_key(|it| it.1)?;
-        Some((self.maybe.max(*answered), *number))
+        Some((self.maybe_renewed_until.max(*answered), *number))
     }
 }
 
@@ -74,14 +76,14 @@ pub fn judge(case: &Case<'_>) -> Vec<Finding> {
     findings
 }
 
-/// Not early, not late, not again.
+/// Checks the promises "not early", "not late" and "not again".
 fn lifetimes(
     case: &Case<'_>,
     leases: &BTreeMap<i64, Lease<'_>>,
     extensions: &Extensions,
 ) -> Vec<Finding> {
-    let looks: u64 = leases.values().map(|lease| lease.looks.len() as u64).sum();
-    if looks == 0 {
+    let reads: u64 = leases.values().map(|lease| lease.reads.len() as u64).sum();
+    if reads == 0 {
         let why = "no leased key was read";
         return vec![
             Finding::not_applicable(EARLY, EARLY_PROMISE, why),
@@ -96,7 +98,7 @@ fn lifetimes(
             continue;
         };
         let mut gone: Option<(u64, usize)> = None;
-        for (asked, answered, there, number) in &lease.looks {
+        for (asked, answered, there, number) in &lease.reads {
             if *asked <= put_at {
                 continue;
             }
@@ -147,20 +149,20 @@ fn lifetimes(
     }
     let count = leases.len();
     let summary =
-        format!("{count} leases, {looks} reads, {absent} of them after the key was deleted");
+        format!("{count} leases, {reads} reads, {absent} of them after the key was deleted");
     let mut early = Finding::of(EARLY, EARLY_PROMISE, absent, &summary, early);
     if nearest != u64::MAX {
         let ms = nearest / 1000;
         early = early.with_margin(format!("earliest deletion seen {ms} ms after the TTL"));
     }
     let (slowest, grace) = (slowest / 1000, GRACE / 1000);
-    let late = Finding::of(LATE, LATE_PROMISE, looks - absent, &summary, late);
+    let late = Finding::of(LATE, LATE_PROMISE, reads - absent, &summary, late);
     let late = late.with_margin(format!("at most {slowest} of {grace} ms of grace used"));
-    let again = Finding::of(AGAIN, AGAIN_PROMISE, looks - absent, &summary, again);
+    let again = Finding::of(AGAIN, AGAIN_PROMISE, reads - absent, &summary, again);
     vec![early, late, again]
 }
 
-/// A length of time as the fastest clock measures it that some member had between these moments.
+/// The real time in which `length` elapses on the fastest clock that any member had between `from` and `to`.
 fn by_clock(case: &Case<'_>, length: u64, from: u64, to: u64) -> u64 {
     let lasting = case
         .windows()
@@ -172,12 +174,12 @@ fn by_clock(case: &Case<'_>, length: u64, from: u64, to: u64) -> u64 {
     length * 1000 / (1000 + rates.max().unwrap_or(0))
 }
 
-/// When the key must be gone, if it is not renewed after `asked`.
+/// The time by which the key must be deleted, for a read that was sent at `asked`.
 fn deadline(lease: &Lease<'_>, asked: u64, extensions: &Extensions) -> Option<u64> {
     let (mut latest, _) = lease.last_renewal()?;
-    let standing = extensions.standing.iter().chain(&extensions.stalls);
-    for (_, ended) in standing.filter(|(began, _)| *began <= asked) {
-        // Still lasting: nothing can be demanded.
+    let blocking_faults = extensions.blocking_faults.iter().chain(&extensions.stalls);
+    for (_, ended) in blocking_faults.filter(|(began, _)| *began <= asked) {
+        // The fault or stall is still in progress, so there is no deadline.
         if *ended >= asked {
             return None;
         }
@@ -188,21 +190,22 @@ fn deadline(lease: &Lease<'_>, asked: u64, extensions: &Extensions) -> Option<u6
     Some(latest + lease.ttl + GRACE)
 }
 
-/// What gives leases their time again.
+/// The events that can reset a lease to its full TTL.
 struct Extensions {
-    /// When a new term was first seen to be led, or spoken of by an answer.
+    /// When each term first appeared, in a leader's status sample or in a response header.
     elections: Vec<u64>,
-    /// Faults under which the cluster may stand still.
-    standing: Vec<(u64, u64)>,
+    /// Faults during which the cluster is allowed to stall.
+    blocking_faults: Vec<(u64, u64)>,
     /// Periods longer than [`STALL`] in which no write was acknowledged.
     stalls: Vec<(u64, u64)>,
-    /// The recorded one, or more if the TTLs suggest so. etcd grants at least one and a half election timeouts.
+    /// The recorded election timeout, or more if the TTLs imply it. etcd's minimum TTL is 1.5 election timeouts.
     election_timeout: u64,
 }
 
 fn stalls(case: &Case<'_>) -> Vec<(u64, u64)> {
     let operations = case.recording.operations.iter();
-    // etcd acknowledges a renewal without a quorum for a while, so only transactions count.
+    // etcd keeps acknowledging lease renewals for a while after it loses its quorum, so only transactions prove that it
+    // had one.
     let writes =
         operations.filter(|it| matches!(it.call, Call::Txn(_)) && it.is_acknowledged_write());
     let mut times: Vec<u64> = writes.map(|it| it.completed).chain([0, u64::MAX]).collect();
@@ -227,23 +230,23 @@ fn extensions(case: &Case<'_>, leases: &BTreeMap<i64, Lease<'_>>) -> Extensions 
         let seen = first.entry(term).or_insert(at);
         *seen = at.min(*seen);
     }
-    let standing = case.windows().filter(|window| {
+    let blocking_faults = case.windows().filter(|window| {
         nemesis::find(&window.nemesis).is_none_or(|one| one.expects.serves_within.is_none())
     });
-    let patience = case.recording.election_timeout_us() * 3;
+    let recovery = case.recording.election_timeout_us() * 3;
     let ttls = leases.values().map(|lease| lease.ttl);
     let ttl_min = ttls.filter(|ttl| *ttl > 0).min().unwrap_or(0);
     Extensions {
         stalls: stalls(case),
         election_timeout: case.recording.election_timeout_us().max(ttl_min * 2 / 3),
         elections: first.into_values().collect(),
-        standing: standing
-            .map(|window| (window.began, window.ended + patience))
+        blocking_faults: blocking_faults
+            .map(|window| (window.began, window.ended + recovery))
             .collect(),
     }
 }
 
-/// By lease, in the order of ids, so that what is shown is always the same.
+/// The leases by ID. The map is ordered, so that reports are deterministic.
 fn leases<'a>(case: &Case<'a>) -> BTreeMap<i64, Lease<'a>> {
     let mut leases: BTreeMap<i64, Lease<'a>> = BTreeMap::new();
     let mut by_key: FxHashMap<&str, i64> = FxHashMap::default();
@@ -263,7 +266,8 @@ fn leases<'a>(case: &Case<'a>) -> BTreeMap<i64, Lease<'a>> {
             (Call::Grant { id, .. } | Call::KeepAlive { id }, _) => {
                 if matches!(operation.outcome, Outcome::Unknown(_)) {
                     let lease = leases.entry(*id).or_default();
-                    lease.maybe = lease.maybe.max(answered + STRAY);
+                    lease.maybe_renewed_until =
+                        lease.maybe_renewed_until.max(answered + RENEWAL_DELAY_MAX);
                 }
             }
             (Call::Revoke { id }, told) if !matches!(operation.outcome, Outcome::Refused(_)) => {
@@ -287,7 +291,7 @@ fn leases<'a>(case: &Case<'a>) -> BTreeMap<i64, Lease<'a>> {
                     && fresh
                 {
                     lease
-                        .looks
+                        .reads
                         .push((asked, answered, !found.kvs.is_empty(), number));
                 }
             }
@@ -307,8 +311,8 @@ fn violation(
 ) -> Violation {
     let key = lease.key.unwrap_or_default();
     let put = lease.put.map(|(_, put)| put);
-    let look = case.operation(number);
-    let node = look.map_or(0, |look| look.node);
+    let read = case.operation(number);
+    let node = read.map_or(0, |read| read.node);
     Violation {
         title: title.to_owned(),
         explanation: format!("read of {key} on n{node}: {why}"),
@@ -316,7 +320,7 @@ fn violation(
         operations: case.in_order(put.into_iter().chain(by).chain([number]).collect()),
         offender: Some(number),
         key: Some(key.to_owned()),
-        at: look.map(|look| look.completed),
+        at: read.map(|read| read.completed),
         ..Violation::default()
     }
 }
@@ -332,12 +336,13 @@ mod tests {
     use crate::judge::model_store::{ModelStore, finding, header_of};
     use crate::schedule::fault::Who;
 
-    /// A lease of ten seconds, renewed once after three; its end after so many, a look after so many.
-    fn judged(ends: Option<u64>, look: u64, revoke: bool, back: bool) -> Vec<String> {
-        failed_in(&told(ends, look, revoke, back))
+    /// The judges that fail for a 10 s lease that is renewed at 3 s, expires at `ends` and is read at `read`, in
+    /// seconds.
+    fn judged(ends: Option<u64>, read: u64, revoke: bool, back: bool) -> Vec<String> {
+        failed_in(&told(ends, read, revoke, back))
     }
 
-    /// Other clients write every 200 ms.
+    /// Advances the time to `ms`, with a write by another client every 200 ms.
     fn serve_until(store: &mut ModelStore, ms: u64) {
         while store.now < ms * 1000 {
             store.now = (store.now + SECOND / 5).min(ms * 1000);
@@ -380,7 +385,7 @@ mod tests {
         failed.map(|one| one.judge).collect()
     }
 
-    fn told(ends: Option<u64>, look: u64, revoke: bool, back: bool) -> Recording {
+    fn told(ends: Option<u64>, read: u64, revoke: bool, back: bool) -> Recording {
         let mut store = ModelStore::new();
         store.call("lease.0", Call::Grant { id: 7, ttl: 10 });
         let put = |store: &mut ModelStore| {
@@ -422,28 +427,28 @@ mod tests {
                 }),
             );
         }
-        serve_until(&mut store, look * 1000);
+        serve_until(&mut store, read * 1000);
         store.get("lease.0", "lease/a");
         store.put("probe.0", "probe/0", "last");
         store.end()
     }
 
     #[test]
-    fn in_time_passes() {
+    fn accepts_a_lease_that_expires_on_time() {
         assert_eq!(judged(Some(14), 15, false, false), [] as [String; 0]);
         assert_eq!(judged(None, 16, false, false), [] as [String; 0]);
-        // A revocation is an end of its own.
+        // A revoke can end a lease early.
         assert_eq!(judged(None, 4, true, false), [] as [String; 0]);
     }
 
     #[test]
-    fn too_early_fails() {
+    fn flags_a_lease_that_expires_early() {
         assert_eq!(judged(Some(12), 20, false, false), [EARLY]);
     }
 
-    /// Seed 0 of the simulation, 300 s: 42 ms of 2 s, by a leader whose clock ran 42 thousandths too fast.
+    /// A leader whose clock runs fast measures the TTL in less real time, so the judge must allow for that.
     #[test]
-    fn a_fast_clock_ends_a_lease_earlier_by_as_much() {
+    fn accepts_an_early_expiry_that_a_fast_clock_explains() {
         let mut recording = told(Some(12), 20, false, false);
         let mut run_by = |rate_per_mille| {
             let fault = Fault::Clock {
@@ -455,16 +460,20 @@ mod tests {
             failed_in(&recording)
         };
         assert_eq!(run_by(200), [] as [String; 0]);
-        assert_eq!(run_by(50), [EARLY], "not by as much");
+        assert_eq!(
+            run_by(50),
+            [EARLY],
+            "a clock that is 5% fast doesn't explain this expiry"
+        );
         assert_eq!(run_by(-50), [EARLY]);
     }
 
     #[test]
-    fn too_late_fails() {
+    fn flags_a_lease_that_expires_late() {
         assert_eq!(judged(None, 18, false, false), [LATE]);
     }
 
-    /// A lease of 2 s whose key is read every second until `seconds`, and is always there.
+    /// A 2 s lease that never expires. Its key is read every second until `seconds`.
     fn immortal(seconds: u64, stalls_at: Option<u64>) -> Recording {
         let mut store = ModelStore::new();
         grant(&mut store, 2);
@@ -480,10 +489,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_outlives_a_quiet_period_breaks_a_promise_with_its_longest_overrun() {
+    fn overdue_lease_is_flagged_once_with_its_longest_overrun() {
         let found = finding(judge, expiry::EXPIRES, &immortal(10, None));
         assert!(found.is_broken_promise() && Cause::of(&found).is_promise());
-        assert_eq!(found.violations.len(), 1, "one for each lease");
+        assert_eq!(
+            found.violations.len(),
+            1,
+            "each lease has at most one violation"
+        );
         assert!(found.explanation().contains("7999 ms"), "{found:?}");
         let found = finding(judge, expiry::EXPIRES, &immortal(5, None));
         assert_eq!(found.verdict, Verdict::Passed);
@@ -491,7 +504,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stall_a_fault_or_an_election_gives_a_lease_its_time_again() {
+    fn expiry_deadline_restarts_after_any_disruption() {
         let stalled = immortal(10, Some(5));
         let mut faulty = immortal(10, None);
         let pause = Fault::Pause { who: Who::Follower };
@@ -505,8 +518,8 @@ mod tests {
         }
     }
 
-    /// Leases of 2 and 6 s are granted at second 1. Nothing is served from then until second 10, and the lease of `ttl` is
-    /// gone at `gone_ms`.
+    /// The verdict on an outage from second 1 to second 10. Leases of 2 and 6 s are granted just before it, and the
+    /// lease whose TTL is `ttl` is gone at `gone_ms`.
     fn after_outage(who: Who, ttl: i64, gone_ms: u64) -> Verdict {
         let mut store = ModelStore::new();
         serve_until(&mut store, 1000);
@@ -524,26 +537,26 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_is_revoked_when_the_quorum_returns_fails() {
+    fn flags_a_lease_that_is_revoked_as_soon_as_the_quorum_returns() {
         for who in [Who::Followers, Who::All] {
             assert_eq!(after_outage(who, 6, 10_100), Verdict::Failed);
         }
     }
 
     #[test]
-    fn a_lease_can_be_paused_or_restarted_by_an_outage_or_expire_before_it_is_noticed() {
+    fn accepts_a_lease_whose_ttl_was_not_used_up_by_the_outage() {
         for (ttl, gone_ms) in [(6, 15_000), (6, 17_000), (2, 10_100)] {
             assert_eq!(after_outage(Who::Followers, ttl, gone_ms), Verdict::Passed);
         }
     }
 
     #[test]
-    fn a_stall_with_a_live_majority_is_no_outage() {
+    fn stall_with_a_live_majority_is_not_an_outage() {
         assert_eq!(after_outage(Who::One, 6, 10_100), Verdict::NotApplicable);
     }
 
     #[test]
-    fn what_comes_back_fails() {
+    fn flags_a_key_that_reappears_after_its_lease_ended() {
         assert_eq!(judged(Some(14), 15, false, true), [AGAIN]);
         assert_eq!(judged(None, 5, true, true), [AGAIN]);
     }

@@ -1,7 +1,8 @@
 //! A lease must not run out while a majority is down, because its holder cannot renew it then.
 //!
-//! A leader needs some time to notice that it is alone, and a lease can expire until then, in etcd too. Whatever is left
-//! at that point must still be left when the cluster serves again. So a store can pause its leases or restart them.
+//! A leader needs some time to notice that it has lost its quorum. A lease is allowed to expire during that time, as it
+//! can in etcd. Any other lease must have at least as much TTL left when the cluster recovers as it had when the leader
+//! noticed. A store can either pause its leases or restart them.
 
 use super::{Extensions, Lease, SECOND, SHOWN, by_clock, violation};
 use crate::history::timeline::Window;
@@ -34,9 +35,9 @@ pub(super) fn judge(
             let Some(left) = (renewed + lease.ttl).checked_sub(began + notice) else {
                 continue;
             };
-            let mut looks = lease.looks.iter().filter(|it| it.1 > began).peekable();
-            evaluated += u64::from(looks.peek().is_some());
-            let Some((_, gone, _, look)) = looks.find(|(_, _, there, _)| !there) else {
+            let mut reads = lease.reads.iter().filter(|it| it.1 > began).peekable();
+            evaluated += u64::from(reads.peek().is_some());
+            let Some((_, gone, _, read)) = reads.find(|(_, _, there, _)| !there) else {
                 continue;
             };
             let is_revoked = lease.revoked.is_some_and(|(asked, ..)| asked <= *gone);
@@ -48,7 +49,7 @@ pub(super) fn judge(
                     (left + notice) / 1000
                 );
                 let title = "A lease expired while it could not be renewed";
-                violations.push(violation(case, lease, title, &why, Some(*by), *look));
+                violations.push(violation(case, lease, title, &why, Some(*by), *read));
             }
         }
     }
@@ -61,7 +62,8 @@ pub(super) fn judge(
     Finding::of(OUTAGE, PROMISE, evaluated, summary, violations)
 }
 
-/// Combined faults don't count, because another of them can keep a leader from noticing.
+/// Whether the fault kills a majority. Combined faults don't count, because a second fault can keep the leader from
+/// noticing the lost quorum.
 fn kills_majority(window: &Window) -> bool {
     let (Fault::Kill { who } | Fault::PowerCut { who }) = window.fault else {
         return false;
@@ -69,7 +71,8 @@ fn kills_majority(window: &Window) -> bool {
     window.nemesis != COMBINED && matches!(who, Who::Followers | Who::Majority | Who::All)
 }
 
-/// When this fault kept the cluster from serving, if that was long enough to notice. Recovery counts for at most `notice`.
+/// The period in which this fault kept the cluster from serving, if it was long enough for a leader to notice. At most
+/// `notice` of the recovery time is included.
 fn outage(window: &Window, extensions: &Extensions, notice: u64) -> Option<(u64, u64)> {
     let mut stalls = extensions.stalls.iter().map(|(began, ended)| {
         (

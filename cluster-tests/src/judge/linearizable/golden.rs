@@ -1,20 +1,11 @@
-//! The judge's own judge: 102 histories of an etcd register that Jepsen recorded, with known verdicts.
-//! They lie beside the checkout and are not copied into it.
+//! Tests the checker against 102 Jepsen histories of an etcd register, whose verdicts are known.
 
 use super::register::{ABSENT, Step, Values, plain};
 use super::search::{Calls, Outcome, Span, search};
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::process::Command;
 
-fn folder() -> Option<PathBuf> {
-    let named = std::env::var_os("QUORATE_JEPSEN_HISTORIES").map(PathBuf::from);
-    let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..");
-    let beside = ["../shared", "../../shared"].map(|at| root.join(at).join("data/jepsen-etcd"));
-    let mut folders = named.into_iter().chain(beside);
-    folders.find(|folder| folder.join("verdicts.txt").is_file())
-}
-
-/// One line a call or its answer: `INFO  jepsen.util - 4 :ok :cas [1 2]`, with tabs.
+/// Parses a history. Each line is a call or its response, separated by tabs: `INFO  jepsen.util - 4 :ok :cas [1 2]`.
 fn read<'a>(text: &'a str, values: &mut Values<'a>) -> (Vec<Step>, Vec<Span>) {
     let mut steps: Vec<Step> = Vec::new();
     let mut spans: Vec<Span> = Vec::new();
@@ -46,7 +37,7 @@ fn read<'a>(text: &'a str, values: &mut Values<'a>) -> (Vec<Step>, Vec<Span>) {
             values,
         );
     }
-    // What was never answered at all: it may have been done.
+    // A call that never got a response may have taken effect.
     for (call, asked) in open.into_values() {
         if let [from, to] = asked.as_slice() {
             let (from, to) = pair(from, to, values);
@@ -75,7 +66,7 @@ fn finish<'a>(
 ) {
     let known = kind != ":info";
     match (what, asked) {
-        // A read that failed says nothing.
+        // A failed read carries no information.
         (":read", _) if kind != ":ok" => {}
         (":read", _) => {
             let told = told.first().copied().unwrap_or("nil");
@@ -99,13 +90,19 @@ fn finish<'a>(
 }
 
 #[test]
-fn it_agrees_with_all_published_histories() {
-    let Some(folder) = folder() else {
-        println!("SKIPPED: the published histories are not beside the checkout");
-        println!("  (data/jepsen-etcd of the shared folder, or QUORATE_JEPSEN_HISTORIES)");
-        return;
-    };
-    let verdicts = std::fs::read_to_string(folder.join("verdicts.txt")).unwrap();
+fn checker_agrees_with_all_published_verdicts() {
+    let packed = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../tests/data/jepsen-etcd.tar.xz"
+    );
+    let unpacked = tempfile::tempdir().unwrap();
+    let tar = Command::new("tar")
+        .args(["-xJf", packed, "-C"])
+        .arg(unpacked.path())
+        .status();
+    assert!(tar.unwrap().success(), "cannot unpack {packed}");
+    let dir = unpacked.path().join("jepsen-etcd");
+    let verdicts = std::fs::read_to_string(dir.join("verdicts.txt")).unwrap();
     let mut judged = 0;
     for line in verdicts.lines() {
         let mut words = line.split_whitespace();
@@ -114,7 +111,7 @@ fn it_agrees_with_all_published_histories() {
             continue;
         }
         let wanted = words.next().unwrap();
-        let text = std::fs::read_to_string(folder.join(name)).unwrap();
+        let text = std::fs::read_to_string(dir.join(name)).unwrap();
         let mut values = Values::default();
         let (steps, spans) = read(&text, &mut values);
         let apply = |call: usize, state| steps[call].apply(state, &values);

@@ -1,25 +1,24 @@
-//! Linearizable: every key behaves as if its operations happened one at a time, each at some moment
-//! between its question and its answer.
+//! Checks linearizability: each key behaves as if its operations ran one at a time, each at some moment between its
+//! request and its response.
 //!
-//! This judge trusts nothing but requests, answers and clocks: it knows no revisions. Because keys are
-//! independent objects, a history is linearizable exactly if each key's is (Herlihy and Wing's locality;
-//! P-compositionality), so each key is searched for itself. A write whose outcome is not known may take
-//! effect at any moment after it was asked, or never. If no read saw its value, then any order with
-//! it is one without it, and it is left out: such writes are what makes the search explode.
+//! This judge uses only requests, responses and timestamps, and ignores revisions. Keys are independent objects, so a
+//! history is linearizable exactly if each key's history is (Herlihy and Wing's locality, or P-compositionality). Each
+//! key is therefore searched separately.
 //!
-//! Reads of several keys and of older revisions are left to the oracle; leaving out reads causes no false
-//! alarm. A key that was ever written together with another, or through a lease, or under comparisons
-//! of revisions, is not a register, and is left out whole.
+//! A write with an unknown outcome can take effect at any time after it was sent, or never. Such writes make the search
+//! space grow exponentially. So such a write is dropped if no read saw its value, because any valid order is still
+//! valid without it.
 //!
-//! The search has a budget, counted in steps and not in time, so that a judgement can be repeated. Over
-//! budget is *unknown*, and unknown fails the run. What fails is made small before it is shown
-//! ([`shrink`]): a stale read among ten thousand operations comes out as two or three of them.
+//! Reads of several keys or of old revisions are left to the oracle. Dropping a read can't cause a false alarm. A key
+//! isn't a register, and is skipped entirely, if it was ever written together with another key, with a lease, or under
+//! a revision comparison.
 //!
-//! | file | idea |
-//! |---|---|
-//! | [`register`] | what a call is to its key |
-//! | [`search`] | is there an order? Wing, Gong and Lowe |
-//! | [`shrink`] | fewer operations that still have none |
+//! The search budget counts steps rather than time, so the verdict is reproducible. Exceeding it gives *unknown*, which
+//! fails the run. A failing history is minimized before it is reported ([`shrink`]), so a stale read among ten thousand
+//! operations is shown with two or three of them.
+//!
+//! | file | contents | |---|---| | [`register`] | the model: how a call reads and changes its key | | [`search`] | the
+//! search for a valid order, after Wing, Gong and Lowe | | [`shrink`] | minimizes a history that has no valid order |
 
 pub mod register;
 pub mod search;
@@ -39,12 +38,12 @@ pub const NAME: &str = "linearizable";
 const PROMISE: &str =
     "Every read returns the latest value, as if there were a single copy of the data.";
 
-/// Steps of the search for one key, and for all. Ten million take about a second in a release build;
-/// a healthy key takes a few for each operation.
+/// The search budgets in steps: `KEY_BUDGET` for one key, and `BUDGET` for all keys together. Ten million steps take
+/// about a second in a release build. A correct history needs a few steps per operation.
 const KEY_BUDGET: u64 = 20_000_000;
 const BUDGET: u64 = 100_000_000;
 
-/// So many keys are shown.
+/// The maximum number of failing keys to report.
 const SHOWN: usize = 5;
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
@@ -100,21 +99,21 @@ pub struct Register<'a> {
     values: Values<'a>,
     steps: Vec<Step>,
     spans: Vec<Span>,
-    /// By step: its number in the recording.
+    /// Each step's operation number in the recording.
     numbers: Vec<usize>,
 }
 
-/// By key. Steps are in the order of invocation.
+/// The history of each key that is a register. Steps are in invocation order.
 fn registers(operations: &[Operation], ignores_previous: bool) -> BTreeMap<&str, Register<'_>> {
     let mut registers: BTreeMap<&str, Register<'_>> = BTreeMap::new();
-    let mut unfit = Unfit::default();
+    let mut non_registers = NonRegisterKeys::default();
     let mut by_time: Vec<(usize, &Operation)> = operations.iter().enumerate().collect();
     by_time.sort_by_key(|(_, operation)| operation.invoked);
     for (number, operation) in by_time {
         if matches!(operation.outcome, Outcome::Refused(_)) {
             continue;
         }
-        let leases = unfit.note_leases(&operation.call);
+        let leases = non_registers.note_leases(&operation.call);
         let step = register::only_key(&operation.call)
             .filter(|_| !leases)
             .and_then(|key| {
@@ -129,30 +128,30 @@ fn registers(operations: &[Operation], ignores_previous: bool) -> BTreeMap<&str,
                 Some(())
             });
         if step.is_none() {
-            unfit.note(&operation.call);
+            non_registers.note(&operation.call);
         }
     }
     registers.retain(|key, register| {
-        !unfit.covers(key)
+        !non_registers.covers(key)
             && register
                 .steps
                 .iter()
                 .any(|step| step.written().next().is_some())
     });
     for register in registers.values_mut() {
-        register.leave_out_what_nobody_saw();
+        register.drop_unobserved_writes();
     }
     registers
 }
 
-/// Keys that were written in ways that a register does not know.
+/// Keys that were written in ways that the register model doesn't cover.
 #[derive(Default)]
-struct Unfit<'a> {
+struct NonRegisterKeys<'a> {
     keys: FxHashSet<&'a str>,
     ranges: Vec<&'a crate::history::call::Range>,
 }
 
-impl<'a> Unfit<'a> {
+impl<'a> NonRegisterKeys<'a> {
     fn note_leases(&mut self, call: &'a Call) -> bool {
         let Call::Txn(txn) = call else { return false };
         let mut any = false;
@@ -199,7 +198,7 @@ impl Register<'_> {
         search::search(calls, budget)
     }
 
-    /// By step that was not answered: the one before it, of those that ask the same.
+    /// For each step with an unknown outcome, the previous identical step with an unknown outcome.
     fn twins(&self) -> Vec<Option<usize>> {
         let mut last: Vec<usize> = Vec::new();
         let mut twins = vec![None; self.steps.len()];
@@ -219,9 +218,10 @@ impl Register<'_> {
         twins
     }
 
-    /// Unknown writes of values that no answer shows. Safe where every answer that depends on the state
-    /// shows the state: else a comparison may have failed because of one of them.
-    fn leave_out_what_nobody_saw(&mut self) {
+    /// Drops writes with an unknown outcome whose values appear in no response. This is safe only if every response
+    /// that depends on the state also reveals it. Otherwise one of those writes could be the reason why a comparison
+    /// failed.
+    fn drop_unobserved_writes(&mut self) {
         if self.steps.iter().any(Step::is_blind) {
             return;
         }
@@ -251,6 +251,22 @@ impl Register<'_> {
         self.numbers.get(step).copied().unwrap_or_default()
     }
 
+    /// Finds an acknowledged write that proves that `step` saw a stale value. That write began after all earlier writes
+    /// of the stale value had ended, and ended before `step` began.
+    fn overwritten_by(&self, step: usize) -> Option<usize> {
+        let found = self.steps.get(step)?.found()?;
+        let (sent, answered) = *self.spans.get(step)?;
+        let steps = || self.steps.iter().zip(&self.spans).enumerate();
+        let sources = steps().filter(|(_, (other, span))| {
+            span.0 <= answered && other.written().any(|it| it == found)
+        });
+        let written = sources.map(|(_, (_, span))| span.1).max();
+        let written = written.or((found == ABSENT).then_some(0))?;
+        let mut between = steps().filter(|(_, (_, span))| written < span.0 && span.1 < sent);
+        let write = between.find(|(_, (other, _))| other.written().next().is_some());
+        write.map(|(number, _)| number)
+    }
+
     fn violation(&self, case: &Case<'_>, key: &str, longest: &[usize], stuck: usize) -> Violation {
         let few = shrink::shrink(self, stuck);
         let mut state = ABSENT;
@@ -268,18 +284,25 @@ impl Register<'_> {
         let told = told.map(|told| self.values.name(told).unwrap_or("nothing"));
         let who = offender.map_or("", |operation| operation.client.as_str());
         let node = offender.map_or(0, |operation| operation.node);
-        let explanation = match told {
-            Some(told) => format!(
-                "{who} got {told} from n{node}, but no ordering of the operations on {key} that \
-                 respects real time produces that result; only {} of {} can be ordered",
-                longest.len(),
-                self.steps.len()
+        let explanation = match (told, self.overwritten_by(stuck)) {
+            (Some(told), Some(write)) => {
+                let newer = self.steps[write].written().last();
+                let newer = newer.and_then(|it| self.values.name(it));
+                let write_text =
+                    newer.map_or("a deletion".to_owned(), |it| format!("a write of {it}"));
+                let gap_ms = (self.spans[stuck].0 - self.spans[write].1) as f64 / 1000.0;
+                format!(
+                    "{who} got {told} for {key} from n{node}, which was out of date: {write_text} had been \
+                     acknowledged {gap_ms:.2} ms before the request was sent"
+                )
+            }
+            (Some(told), None) => format!(
+                "{who} got {told} for {key} from n{node}, which contradicts the other responses for that key, \
+                 in whatever order the concurrent requests ran"
             ),
-            None => format!(
-                "no ordering of the operations on {key} explains n{node}'s response to {who}; \
-                 only {} of {} can be ordered",
-                longest.len(),
-                self.steps.len()
+            (None, _) => format!(
+                "n{node}'s response to {who} contradicts the other responses for {key}, in whatever order \
+                 the concurrent requests ran"
             ),
         };
         let title = match (offender.map(|operation| operation.call.writes()), told) {

@@ -1,22 +1,21 @@
-//! One key as a register: what each call expects of it, and what it makes of it.
+//! Models one key as a register: the state that each call requires, and the state that it leaves.
 //!
-//! A register is a value or nothing. A step is what a transaction is to one key: comparisons, acts on
-//! either branch, and what the client was told of each. Revisions and versions are not looked at, so
-//! this judge shares nothing with the oracle; a comparison of a revision with 0 is the question whether
-//! the key is there.
+//! A register holds a value or nothing. A step is a transaction on one key: its comparisons, the operations on both
+//! branches, and their results. Revisions and versions are ignored, so this judge is independent of the oracle.
+//! Comparing a revision with 0 is treated as a test for whether the key exists.
 
 use super::search::State;
 use crate::history::call::{Act, Answer, Call, Compare, Done, Found, Pair, Relation, Target};
 use crate::history::operation::{Operation, Outcome};
 use rustc_hash::FxHashMap;
 
-/// Of a key that is not there.
+/// The state of a key that doesn't exist.
 pub const ABSENT: State = 0;
 
-/// Values by number.
+/// Interned values.
 #[derive(Debug, Default)]
 pub struct Values<'a> {
-    /// The store doesn't say reliably what a write replaced.
+    /// Set if the store doesn't reliably report the value that a write replaced.
     pub ignores_previous: bool,
     numbers: FxHashMap<&'a str, State>,
     names: Vec<&'a str>,
@@ -42,14 +41,14 @@ impl<'a> Values<'a> {
     }
 }
 
-/// What a call is to its key.
+/// One call, as an operation on the register.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Step {
     compares: Vec<Test>,
-    /// As the client was told; none: it was not told.
+    /// Whether the comparisons held. `None` if there was no response.
     succeeded: Option<bool>,
-    then: Vec<Micro>,
-    otherwise: Vec<Micro>,
+    then: Vec<MicroOp>,
+    otherwise: Vec<MicroOp>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,15 +58,15 @@ enum Test {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Micro {
-    /// What was there before it, as the client was told.
+struct MicroOp {
+    /// The state before the operation, if the response reported it.
     saw: Option<State>,
-    /// What is there after it.
+    /// The state after the operation, if it writes.
     writes: Option<State>,
 }
 
 impl Step {
-    /// The register after this step; none: it cannot be next.
+    /// The state after this step, or `None` if the step can't run in `state`.
     pub fn apply(&self, state: State, values: &Values<'_>) -> Option<State> {
         let holds = self.compares.iter().all(|test| test.holds(state, values));
         if self.succeeded.is_some_and(|told| told != holds) {
@@ -80,14 +79,14 @@ impl Step {
         })
     }
 
-    /// Whether it makes the same of any state.
+    /// Whether the step overwrites the register without observing it, so that its result is the same in every state.
     pub fn hides(&self) -> bool {
         let first = self.then.first();
         let writes_unseen = first.is_some_and(|act| act.saw.is_none() && act.writes.is_some());
         self.compares.is_empty() && writes_unseen
     }
 
-    /// States that it may leave behind.
+    /// The states that the step can write.
     pub fn written(&self) -> impl Iterator<Item = State> + '_ {
         let otherwise = self.succeeded != Some(true);
         let then = self.succeeded != Some(false);
@@ -96,7 +95,7 @@ impl Step {
         acts.filter_map(|act| act.writes)
     }
 
-    /// What it found before it wrote; none: it did not say.
+    /// The state that the step observed before it wrote, if the response reveals it.
     pub fn found(&self) -> Option<State> {
         let acts = match self.succeeded? {
             true => &self.then,
@@ -113,15 +112,15 @@ impl Step {
         })
     }
 
-    /// The same write by a client that was told nothing: whatever has no order with it has none with the
-    /// step itself.
+    /// Returns the same write without what its response revealed about the previous state. The result is less
+    /// constrained, so a history that has no valid order with it has none with the original step either.
     #[must_use]
-    pub fn blindfolded(&self) -> Self {
+    pub fn without_observations(&self) -> Self {
         let last = self.written().last();
         match (self.succeeded, last) {
             (Some(_), Some(writes)) => Self {
                 succeeded: Some(true),
-                then: vec![Micro {
+                then: vec![MicroOp {
                     saw: None,
                     writes: Some(writes),
                 }],
@@ -131,7 +130,7 @@ impl Step {
         }
     }
 
-    /// Whether it was told something of the state without being told the state.
+    /// Whether the response depends on the state but doesn't reveal it.
     pub fn is_blind(&self) -> bool {
         self.succeeded.is_some() && !self.compares.is_empty() && self.found().is_none()
     }
@@ -156,7 +155,7 @@ impl Test {
     }
 }
 
-/// The one key that a call is about; none: several, or older states, or none.
+/// The single key that a call touches. `None` if it touches several keys or none, or can read an old state.
 pub fn only_key(call: &Call) -> Option<&str> {
     match call {
         Call::Range(range) => {
@@ -188,14 +187,14 @@ pub fn only_key(call: &Call) -> Option<&str> {
     }
 }
 
-/// What an operation on one key is; none: it says nothing about a register of values.
+/// Converts an operation on one key to a step. `None` if the register model doesn't cover it.
 pub fn step<'a>(operation: &'a Operation, values: &mut Values<'a>) -> Option<Step> {
     match (&operation.call, &operation.outcome) {
         (Call::Range(_), Outcome::Ok { answer, .. }) => {
             let Answer::Range(found) = answer else {
                 return None;
             };
-            let saw = Micro {
+            let saw = MicroOp {
                 saw: Some(values.pair(found.kvs.first())),
                 writes: None,
             };
@@ -223,8 +222,8 @@ pub fn step<'a>(operation: &'a Operation, values: &mut Values<'a>) -> Option<Ste
             Some(Step {
                 compares,
                 succeeded: told.map(|(succeeded, _)| succeeded),
-                then: micros(&txn.then, of(true), values),
-                otherwise: micros(&txn.otherwise, of(false), values),
+                then: micro_ops(&txn.then, of(true), values),
+                otherwise: micro_ops(&txn.otherwise, of(false), values),
             })
         }
         _ => None,
@@ -245,9 +244,13 @@ fn test<'a>(compare: &'a Compare, values: &mut Values<'a>) -> Option<Test> {
     }
 }
 
-fn micros<'a>(acts: &'a [Act], done: Option<&'a [Done]>, values: &mut Values<'a>) -> Vec<Micro> {
+fn micro_ops<'a>(
+    acts: &'a [Act],
+    done: Option<&'a [Done]>,
+    values: &mut Values<'a>,
+) -> Vec<MicroOp> {
     let first = |found: &'a Found| found.kvs.first();
-    let mut micros = Vec::with_capacity(acts.len());
+    let mut micro_ops = Vec::with_capacity(acts.len());
     for (at, act) in acts.iter().enumerate() {
         let saw = done
             .and_then(|done| done.get(at))
@@ -262,15 +265,15 @@ fn micros<'a>(acts: &'a [Act], done: Option<&'a [Done]>, values: &mut Values<'a>
             Act::Get(_) => None,
             Act::Delete(_) => Some(ABSENT),
         };
-        micros.push(Micro { saw, writes });
+        micro_ops.push(MicroOp { saw, writes });
     }
-    micros
+    micro_ops
 }
 
-/// Writes, reads and compare-and-sets as the published histories have them, for the judge's own test.
+/// Builds the writes, reads and compare-and-sets of the published histories, for testing the checker.
 #[cfg(test)]
 pub mod plain {
-    use super::{Micro, Relation, State, Step, Test, Values};
+    use super::{MicroOp, Relation, State, Step, Test, Values};
 
     pub fn value<'a>(values: &mut Values<'a>, name: &'a str) -> State {
         values.intern(name)
@@ -279,7 +282,7 @@ pub mod plain {
     pub fn read(saw: State) -> Step {
         Step {
             succeeded: Some(true),
-            then: vec![Micro {
+            then: vec![MicroOp {
                 saw: Some(saw),
                 writes: None,
             }],
@@ -290,7 +293,7 @@ pub mod plain {
     pub fn write(writes: State) -> Step {
         Step {
             succeeded: Some(true),
-            then: vec![Micro {
+            then: vec![MicroOp {
                 saw: None,
                 writes: Some(writes),
             }],

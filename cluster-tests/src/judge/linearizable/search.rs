@@ -1,35 +1,34 @@
-//! The search: is there an order?
+//! The search for a valid order of calls.
 //!
-//! Wing and Gong's algorithm with Lowe's memory, in the shape of porcupine's `checkSingle`. All calls
-//! and returns are a list, by time. Walk it from the front: a call may be next in the order if the
-//! object, in its present state, would have answered so; then it is lifted out with its return, and
-//! the walk begins again at the front. A return whose call is still in the list means that this call
-//! should have been placed by now: take back the last one and try what comes after it. The list is
-//! empty of returns: everything that was answered has its place.
+//! This is Wing and Gong's algorithm with Lowe's memoization, structured like Porcupine's `checkSingle`. All calls and
+//! returns are in one list, in time order, which is scanned from the front. A call can be placed next if the model, in
+//! its current state, gives the recorded response. The call and its return are then removed, and the scan restarts.
+//! Reaching a return means that its call should have been placed already, so the search undoes the last placement and
+//! tries the next candidate. It succeeds when no returns are left.
 //!
-//! Calls without an answer have no return in the list: they may be placed anywhere after they were
-//! asked, or not at all. One that would change nothing is never placed. Of several that ask the same
-//! (*twins*), the one that was asked first is placed first: wherever another may be, it may be too. And none
-//! is placed right before a call that *hides* it, making the same of any state: the order works without.
+//! Calls without a response have no return in the list. They can be placed anywhere after they were sent, or not at
+//! all. Three rules prune them. A call that would change nothing is never placed. Identical calls (*twins*) are placed
+//! in the order in which they were sent, because the earlier one fits wherever a later one does. And a call without a
+//! response is never placed directly before a call that *hides* it by overwriting the state unobserved, because the
+//! order is also valid without it.
 //!
-//! What makes it quick is remembering (which are placed, state): the same set in the same state leads
-//! to nothing new. The set is kept as the exclusive or of one random number of 128 bits for each call
-//! in it instead of as bits: a step then costs the same for a hundred calls and for a hundred
-//! thousand. Two sets that collide would prune a branch wrongly; for a million remembered sets the odds
-//! are below one in 10^26.
+//! The search is fast because it remembers each (set of placed calls, state) and never explores one twice. The set is
+//! stored as the XOR of a random 128-bit number per call instead of as a bitset, so a step costs the same for a hundred
+//! calls as for a hundred thousand. A collision would wrongly prune a branch. For a million remembered sets, the odds
+//! of a collision are below one in 10^26.
 
 use rustc_hash::FxHashSet;
 
-/// Of the object; what a number means is the model's.
+/// The state of the object. The model defines what each number means.
 pub type State = u32;
 
-/// When a call was asked and when its answer was there; `u64::MAX`: never.
+/// When a call was sent and when its response arrived, or `u64::MAX` if it never did.
 pub type Span = (u64, u64);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Legal,
-    /// The longest order that works, and the call that has no place after it.
+    /// The history isn't linearizable. Holds the longest valid order, and the call that can't be placed after it.
     Illegal {
         longest: Vec<usize>,
         stuck: usize,
@@ -37,28 +36,28 @@ pub enum Outcome {
     OverBudget,
 }
 
-/// Calls by number, and the model that judges them.
+/// The calls, by index, and the model to check them against.
 #[derive(Clone, Copy)]
 pub struct Calls<'a> {
     pub spans: &'a [Span],
-    /// Of a call without an answer: which one was asked before it that is the same. May be empty.
+    /// For each call without a response, the previous identical call. Can be empty.
     pub twins: &'a [Option<usize>],
-    /// Whether it makes the same of any state. May be empty.
+    /// For each call, whether its result is the same in every state. Can be empty.
     pub hides: &'a [bool],
     pub initial: State,
-    /// The state after a call; none: it cannot be next in this one.
+    /// The state after a call, or `None` if the call can't run in the given state.
     pub apply: &'a dyn Fn(usize, State) -> Option<State>,
 }
 
-/// Searches an order that the model accepts. Every application takes one from `budget`.
+/// Searches for an order that the model accepts. Each application of a call costs one unit of `budget`.
 pub fn search(calls: Calls<'_>, budget: &mut u64) -> Outcome {
     let mut best = None;
     match run(calls, budget, None, &mut best) {
         Verdict::Legal => Outcome::Legal,
         Verdict::OverBudget => Outcome::OverBudget,
         Verdict::Stuck(_) => {
-            // The longest order is copied once, by walking the same way again: copying at every
-            // improvement would cost the square of its length.
+            // Run the search again, and copy the order when it reaches the best depth. Copying it at every improvement
+            // during the first search would take quadratic time.
             let mut enough = u64::MAX;
             let (depth, stuck) = best.unwrap_or_default();
             let target = Some(depth);
@@ -106,7 +105,7 @@ fn run(
     let mut at = list.first();
     while left > 0 {
         let Some(node) = at else {
-            // Cannot be: an answered call's return is still in the list.
+            // Unreachable: the return of a completed call is still in the list.
             return Verdict::Stuck(Vec::new());
         };
         if let Node::Call(call) = list.node(node) {
@@ -168,13 +167,13 @@ fn mark(is_placed: &mut [bool], call: usize, placed: bool) {
     }
 }
 
-/// Two halves of a random number for each call; always the same, so that a judgement is.
+/// A call's pseudorandom 128-bit number, in two halves. It is deterministic, so that the verdict is too.
 fn token(call: usize) -> (u64, u64) {
     let number = call as u64 * 2;
     (scramble(number), scramble(number + 1))
 }
 
-/// `splitmix64`.
+/// The `splitmix64` mixing function.
 fn scramble(number: u64) -> u64 {
     let mut mixed = (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -189,18 +188,18 @@ enum Node {
     End,
 }
 
-/// Calls and returns by time, doubly linked; node 0 is before the first and after the last.
+/// A doubly linked list of calls and returns in time order. Node 0 is the sentinel.
 struct List {
     nodes: Vec<Node>,
     next: Vec<usize>,
     before: Vec<usize>,
-    /// By call: its node, and that of its return (0: none).
+    /// For each call, its node and the node of its return, or 0 if it has none.
     places: Vec<(usize, usize)>,
 }
 
 impl List {
     fn new(spans: &[Span]) -> Self {
-        // At the same moment a call comes before a return: they may have overlapped.
+        // At equal times a call sorts before a return, because the operations may have overlapped.
         let mut events: Vec<(u64, bool, usize)> = Vec::with_capacity(spans.len() * 2);
         for (call, (asked, answered)) in spans.iter().enumerate() {
             events.push((*asked, false, call));
@@ -259,7 +258,8 @@ impl List {
         }
     }
 
-    /// Undoes the last lift; each node still remembers its neighbours (Knuth's dancing links).
+    /// Puts the most recently removed call back into the list. Its nodes still point to their old neighbors (Knuth's
+    /// dancing links).
     fn unlift(&mut self, call: usize) {
         let (asked, answered) = self.places.get(call).copied().unwrap_or_default();
         if answered != 0 {

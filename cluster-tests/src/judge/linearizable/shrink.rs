@@ -1,21 +1,23 @@
-//! Fewer operations that still have no order.
+//! Minimizes a history that has no valid order.
 //!
-//! Operations are left out ([`crate::shrink`]) while the rest has no order either. That alone would mislead:
-//! without the write of what a read shows, the read alone is "wrong". So a write may be left out only if, in any
-//! order of the whole history, no remaining operation would notice: none saw its value at a moment when it might
-//! have been the newest. Then, had the whole an order, the rest would have one;
-//! and so what is shown proves that the whole has none. What a write says of the value before it binds
-//! each write to the one before; so first that is forgotten, wherever the rest still has no order.
+//! Operations are removed ([`crate::shrink`]) as long as the rest still has no valid order. That rule alone would
+//! mislead, because any read looks wrong without the write of its value. So a write is removed only if no remaining
+//! operation saw its value at a time when that value could have been the latest, in any order of the full history. With
+//! this restriction, the reduced history would have a valid order if the full history had one. The reduced history
+//! therefore proves that the full history has no valid order.
+//!
+//! The previous value in a write's response ties each write to the one before. That information is discarded first,
+//! wherever the history still has no valid order without it.
 
 use super::search::{Calls, Outcome, Span, State, search};
 use super::{ABSENT, Register, Step};
 use crate::shrink::Shrinking;
 
-/// Steps of one search, and how many searches at most.
+/// The maximum number of steps in one search. `TRIES` is the maximum number of searches.
 const TRY_BUDGET: u64 = 200_000;
 const TRIES: usize = 3000;
 
-/// The smallest set found that contains `stuck`, in the order of invocation.
+/// Returns the smallest non-linearizable set of steps that it can find, in invocation order. The set contains `stuck`.
 pub fn shrink(register: &Register<'_>, stuck: usize) -> Vec<usize> {
     let end = register.spans.get(stuck).map_or(u64::MAX, |span| span.1);
     let mut kept: Vec<usize> = (0..register.steps.len())
@@ -26,7 +28,7 @@ pub fn shrink(register: &Register<'_>, stuck: usize) -> Vec<usize> {
     }
     let mut steps = register.steps.clone();
     let mut tries = 0;
-    blindfold(register, &mut steps, &kept, &mut tries);
+    drop_observations(register, &mut steps, &kept, &mut tries);
     let half = kept.len().div_ceil(2);
     let mut shrinking = Shrinking::new(kept, half);
     while let Some(fewer) = shrinking.candidate().filter(|_| tries < TRIES) {
@@ -44,7 +46,12 @@ pub fn shrink(register: &Register<'_>, stuck: usize) -> Vec<usize> {
     shrinking.into_items()
 }
 
-fn blindfold(register: &Register<'_>, steps: &mut Vec<Step>, kept: &[usize], tries: &mut usize) {
+fn drop_observations(
+    register: &Register<'_>,
+    steps: &mut Vec<Step>,
+    kept: &[usize],
+    tries: &mut usize,
+) {
     let mut size = kept.len();
     while size > 0 && *tries < TRIES / 3 {
         for part in kept.chunks(size) {
@@ -52,7 +59,7 @@ fn blindfold(register: &Register<'_>, steps: &mut Vec<Step>, kept: &[usize], tri
             let mut fewer = steps.clone();
             for at in part {
                 if let Some(step) = fewer.get_mut(*at) {
-                    *step = step.blindfolded();
+                    *step = step.without_observations();
                 }
             }
             if fewer != *steps && is_illegal(register, &fewer, kept) {
@@ -103,7 +110,7 @@ fn goes_unnoticed(register: &Register<'_>, steps: &[Step], step: usize, rest: &[
     })
 }
 
-/// Whether some write of `rest` lies wholly between the two, whatever the order.
+/// Whether some write in `rest` starts after `write` ends and ends before `read` starts.
 fn is_overwritten(
     register: &Register<'_>,
     steps: &[Step],

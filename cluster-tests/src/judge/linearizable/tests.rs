@@ -20,7 +20,7 @@ fn judged(recording: &Recording) -> Finding {
     finding(judge, NAME, recording)
 }
 
-/// Many operations of several clients, all answered rightly.
+/// A correct history of `count` operations by several clients.
 fn busy(count: usize) -> ModelStore {
     let mut store = ModelStore::new();
     for turn in 0..count {
@@ -40,27 +40,27 @@ fn busy(count: usize) -> ModelStore {
 }
 
 #[test]
-fn a_right_history_passes() {
+fn accepts_a_correct_history() {
     let found = judged(&busy(3000).end());
     assert_eq!(found.verdict, Verdict::Passed, "{found:#?}");
     assert!(found.evaluated > 2900);
 }
 
 #[test]
-fn calls_that_overlap_may_be_ordered_either_way() {
+fn accepts_overlapping_calls_in_either_order() {
     let mut store = ModelStore::new();
     store.put("register.0", "register/a", "1");
     let read = store.get("register.1", "register/a");
     let write = store.put("register.0", "register/a", "2");
     let mut recording = store.end();
-    // The read lasts into the write, and shows what the write makes.
+    // The read overlaps the write and returns its value.
     recording.operations[read].completed = recording.operations[write].completed;
     found_in(&mut recording, read).kvs[0].value = "2".into();
     assert_eq!(judged(&recording).verdict, Verdict::Passed);
 }
 
 #[test]
-fn a_stale_read_fails_and_is_shown_in_three_operations() {
+fn stale_read_is_reported_with_only_three_operations() {
     let mut store = busy(600);
     store.put("register.0", "register/0", "old");
     let new = store.put("register.1", "register/0", "new");
@@ -80,7 +80,7 @@ fn a_stale_read_fails_and_is_shown_in_three_operations() {
 }
 
 #[test]
-fn a_lost_write_fails() {
+fn flags_a_lost_write() {
     let mut store = ModelStore::new();
     store.put("register.0", "register/a", "1");
     let read = store.get("register.1", "register/a");
@@ -90,7 +90,7 @@ fn a_lost_write_fails() {
 }
 
 #[test]
-fn two_swaps_from_one_value_fail() {
+fn flags_two_successful_swaps_from_the_same_value() {
     let mut store = ModelStore::new();
     store.put("register.0", "register/a", "1");
     let first = store.call("register.0", swap("register/a", "1", "2"));
@@ -106,7 +106,7 @@ fn two_swaps_from_one_value_fail() {
 }
 
 #[test]
-fn a_write_of_unknown_outcome_may_be_seen_late_or_never() {
+fn accepts_an_unacknowledged_write_that_takes_effect_late_or_never() {
     for done in [false, true] {
         let mut store = ModelStore::new();
         store.put("register.0", "register/a", "1");
@@ -119,7 +119,7 @@ fn a_write_of_unknown_outcome_may_be_seen_late_or_never() {
 }
 
 #[test]
-fn a_write_of_unknown_outcome_does_not_happen_twice() {
+fn flags_an_unacknowledged_write_that_takes_effect_twice() {
     let mut store = ModelStore::new();
     let maybe = Call::Txn(Txn::put("register/a", "maybe"));
     store.unknown("register.1", maybe, true);
@@ -132,7 +132,7 @@ fn a_write_of_unknown_outcome_does_not_happen_twice() {
 }
 
 #[test]
-fn over_budget_is_unknown_and_fails_the_run() {
+fn exceeding_the_search_budget_gives_an_unknown_verdict() {
     let recording = busy(300).end();
     let found = find(&Case::new(&recording), 10, 1000);
     assert_eq!(found.verdict, Verdict::Unknown);
@@ -140,7 +140,7 @@ fn over_budget_is_unknown_and_fails_the_run() {
 }
 
 #[test]
-fn keys_that_are_no_registers_are_left_out() {
+fn keys_that_are_not_registers_are_skipped() {
     let mut store = ModelStore::new();
     let txn = Txn {
         then: [Txn::put("bank/1", "5").then, Txn::put("bank/2", "5").then].concat(),
@@ -152,14 +152,14 @@ fn keys_that_are_no_registers_are_left_out() {
 }
 
 #[test]
-fn writes_whose_fate_is_unknown_are_not_tried_one_upon_the_other() {
+fn many_writes_with_unknown_outcomes_do_not_blow_up_the_search() {
     use super::register::plain::{read, value, write};
     let mut values = Values::default();
     let written: Vec<State> = (0..24)
         .map(|number| value(&mut values, NAMES[number]))
         .collect();
     let writes = written.iter().map(|value| (write(*value), (0, u64::MAX)));
-    // Seen long after, the last one first.
+    // The values are read much later, in reverse order.
     let reads = written.iter().rev().zip(1..);
     let reads = reads.map(|(value, turn)| (read(*value), (100 * turn, 100 * turn + 1)));
     let (steps, spans): (Vec<Step>, Vec<Span>) = writes.chain(reads).unzip();

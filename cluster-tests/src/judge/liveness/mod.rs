@@ -1,36 +1,42 @@
-//! Does it serve: while a fault lasts that leaves it able to, and after every fault.
+//! Checks that the cluster serves during faults that leave a working majority, and after every fault.
 //!
 //! | judge | what must hold |
 //! |---|---|
-//! | `liveness-during` | where the catalogue says so, no silence longer than so many election timeouts |
-//! | `liveness-recovery` | after a fault, the first write acknowledged within [`RECOVERS_WITHIN`] |
-//! | `liveness-deposed` | a leader whose disk answers nothing hands over within [`DEPOSED_WITHIN`] |
-//! | `liveness-elections` | where the catalogue says so, no more changes of leadership than so many |
+//! | `liveness-during` | writes don't stall for longer than the nemesis allows, if it sets a limit |
+//! | `liveness-recovery` | after a fault, a write is acknowledged within [`RECOVERS_WITHIN`] |
+//! | `liveness-deposed` | a leader whose disk hangs is replaced within [`DEPOSED_WITHIN`] |
+//! | `liveness-elections` | there are no more leader changes than the nemesis allows, if it sets a limit |
 //!
-//! What serves is what acknowledges a write that was asked after the moment in question: the probes ask
-//! every 40 ms, each member in turn. Bounds are in election timeouts (the longest that a member draws),
-//! as a cluster's operator would reckon; on real machines a process's start is added where there is
-//! one, and everything is generous enough for a busy machine, because a bound that cries wolf is none.
+//! The cluster has recovered from an event once it acknowledges a write that was sent after that event. The probes send
+//! a write every 40 ms, to each member in turn.
+//!
+//! Bounds are in election timeouts (the maximum of the randomized timeout), which is how operators think of them. On
+//! real machines, the startup time of a restarted process is added. Slow disks, links and name servers add the delay
+//! that they would cause in a correct cluster. All bounds are generous enough for a busy machine, to avoid false
+//! alarms.
 
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;
 use crate::history::timeline::Window;
-use crate::schedule::fault::{Fault, Trouble};
+use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
 use crate::schedule::nemesis;
+use crate::workload::client::DEADLINE;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-/// Election timeouts from the end of a fault to the first acknowledged write.
+/// The number of election timeouts allowed between the end of a fault and the first acknowledged write.
 pub const RECOVERS_WITHIN: u64 = 8;
-/// Election timeouts from the moment when a leader's disk hangs to another one that leads: it notices
-/// after one, asks a successor, and if that one does not come, the next is asked after four more.
+/// The number of election timeouts allowed between a leader's disk hanging and another member becoming leader. The
+/// leader notices after one timeout and picks a successor. If that member doesn't take over, the leader picks another
+/// after four more timeouts.
 pub const DEPOSED_WITHIN: u64 = 8;
-/// Microseconds that a killed member may take to be back, where a majority was.
-const START: u64 = 3_000_000;
+/// Microseconds allowed for killed members to restart, if a majority needs them.
+pub(super) const START: u64 = 3_000_000;
 
-/// A write that was acknowledged: (asked, answered).
+/// An acknowledged write: (time sent, time acknowledged).
 pub type Write = (u64, u64);
 
-/// By the time of asking.
+/// The acknowledged writes, sorted by the time they were sent.
 pub fn acknowledged(recording: &Recording) -> Vec<Write> {
     let writes = recording.operations.iter();
     let mut writes: Vec<Write> = writes
@@ -41,8 +47,8 @@ pub fn acknowledged(recording: &Recording) -> Vec<Write> {
     writes
 }
 
-/// How long nothing was acknowledged, at most, of what was asked in a span: from its beginning to the
-/// first answer, between two, and from the last to its end.
+/// The longest time without an acknowledgement between `from` and `to`, including the gaps at both ends. Only writes
+/// that were sent in that period count.
 pub fn longest_silence(writes: &[Write], from: u64, to: u64) -> u64 {
     let start = writes.partition_point(|(asked, _)| *asked < from);
     let mut answers: Vec<u64> = writes
@@ -62,7 +68,7 @@ pub fn longest_silence(writes: &[Write], from: u64, to: u64) -> u64 {
     longest.max(to.saturating_sub(last))
 }
 
-/// From a moment to the first acknowledgement of what was asked since.
+/// The time from `since` to the first acknowledgement of a write that was sent after it.
 pub fn first_acknowledged(writes: &[Write], since: u64) -> Option<u64> {
     let start = writes.partition_point(|(asked, _)| *asked < since);
     let answers = writes.iter().skip(start).map(|(_, answered)| *answered);
@@ -74,11 +80,45 @@ fn happened(recording: &Recording) -> impl Iterator<Item = &Window> {
     windows.filter(|window| window.skipped.is_none() && window.ended > window.began)
 }
 
-/// Whether another fault is there at some time of the span.
+/// Whether no other fault overlaps this one.
 fn is_alone(recording: &Recording, window: &Window) -> bool {
     happened(recording)
         .filter(|other| other.step != window.step)
         .all(|other| other.ended <= window.began || window.ended <= other.began)
+}
+
+/// The time until which this is the only active fault. That is the fault's end, unless its nemesis also kills a member
+/// partway through, in which case it is the time of the kill.
+fn alone_until(recording: &Recording, window: &Window) -> Option<u64> {
+    if !is_half_broken(window) || is_alone(recording, window) {
+        return is_alone(recording, window).then_some(window.ended);
+    }
+    let others = happened(recording).filter(|it| it.step != window.step && window.began < it.ended);
+    others
+        .map(|it| it.began)
+        .min()
+        .filter(|began| window.began < *began)
+}
+
+fn is_half_broken(window: &Window) -> bool {
+    nemesis::find(&window.nemesis).is_some_and(nemesis::Nemesis::is_half_broken)
+}
+
+/// The time that slow disks or links add to a bound. `None` if they are too slow for the probes' deadline.
+fn slowness(window: &Window) -> Option<u64> {
+    let delay = Duration::from_millis(window.fault.delay_ms());
+    match window.fault {
+        _ if !is_half_broken(window) => Some(0),
+        Fault::Disk {
+            who: Who::Follower, ..
+        }
+        | Fault::LargeValues {
+            scope: Scope::Follower,
+            ..
+        } => Some(0),
+        Fault::Disk { who: Who::All, .. } if delay > DEADLINE => None,
+        _ => Some(window.fault.delay_ms() * 1000),
+    }
 }
 
 fn in_timeouts(us: u64, timeout: u64) -> String {
@@ -86,20 +126,20 @@ fn in_timeouts(us: u64, timeout: u64) -> String {
     format!("{}.{} election timeouts", tenths / 10, tenths % 10)
 }
 
-fn seconds(us: u64) -> String {
+pub(super) fn seconds(us: u64) -> String {
     format!("{}.{:02} s", us / 1_000_000, us / 10_000 % 100)
 }
 
-/// How long the cluster may stand still during a window: in election timeouts, and in microseconds with
-/// what else it may take; none: it may stand still.
+/// The longest stall allowed during a window: in election timeouts, and in microseconds including allowances. `None` if
+/// there is no limit.
 fn serves(window: &Window, timeout: u64) -> Option<(u64, u64)> {
     if window.nemesis == nemesis::LAST_ACT {
-        // The majority that is left alone may have been down, and was in trouble a moment ago.
+        // The remaining majority was under a fault just before this window, so its members may need to restart.
         return Some((RECOVERS_WITHIN, RECOVERS_WITHIN * timeout + START));
     }
     let nemesis = nemesis::find(&window.nemesis)?;
     let within = u64::from(nemesis.expects.serves_within?);
-    Some((within, within * timeout))
+    Some((within, within * timeout + slowness(window)?))
 }
 
 pub fn during(recording: &Recording) -> Finding {
@@ -110,11 +150,13 @@ pub fn during(recording: &Recording) -> Finding {
     let mut violations = Vec::new();
     let mut judged = 0;
     let mut worst: Option<(u64, &Window)> = None;
-    for window in happened(recording).filter(|window| is_alone(recording, window)) {
-        let Some((within, bound)) = serves(window, timeout) else {
+    for window in happened(recording) {
+        let (Some((within, bound)), Some(until)) =
+            (serves(window, timeout), alone_until(recording, window))
+        else {
             continue;
         };
-        let silence = longest_silence(&writes, window.began, window.ended);
+        let silence = longest_silence(&writes, window.began, until);
         judged += 1;
         if worst.is_none_or(|(longest, _)| silence > longest) {
             worst = Some((silence, window));
@@ -150,14 +192,20 @@ pub fn during(recording: &Recording) -> Finding {
     Finding::of(JUDGE, PROMISE, judged, summary, violations).with_margin(margin)
 }
 
-/// What a fault's recovery may take, in microseconds.
+/// The time allowed for recovery from a fault, in microseconds.
 pub fn bound(window: &Window, timeout: u64) -> u64 {
     let restarts = window.fault.restarts() || window.nemesis == nemesis::LAST_ACT;
-    RECOVERS_WITHIN * timeout + if restarts { START } else { 0 }
+    let aftermath_ms = if is_half_broken(window) {
+        window.fault.aftermath_ms()
+    } else {
+        0
+    };
+    RECOVERS_WITHIN * timeout + aftermath_ms * 1000 + if restarts { START } else { 0 }
 }
 
-/// From the end of a fault to the first write acknowledged after it, if there is one. Nothing is owed
-/// under another fault, nor if the next fault comes before its time is over, nor when no client asks.
+/// The time from the end of a fault to the next acknowledged write, or `Some(None)` if there was none. Returns `None`
+/// if no recovery is required: another fault is active, the next fault starts within the bound, or the clients have
+/// stopped.
 pub fn recovered(recording: &Recording, writes: &[Write], window: &Window) -> Option<Option<u64>> {
     let others = || happened(recording).filter(|other| other.step != window.step);
     let under_another = others().any(|it| it.began <= window.ended && window.ended < it.ended);
@@ -230,8 +278,8 @@ pub fn recovery(recording: &Recording) -> Finding {
     ))
 }
 
-/// A leader whose disk hangs acknowledges nothing, and yet its heartbeats, which need no disk, would keep
-/// everybody else from leading. That it wakes up harmless is what all other judges hold.
+/// Checks that a leader whose disk hangs is replaced. Such a leader can't acknowledge writes, but it can still send
+/// heartbeats, which would prevent an election. The other judges check that it does no harm when the disk recovers.
 pub fn deposed(recording: &Recording) -> Finding {
     const JUDGE: &str = "liveness-deposed";
     const PROMISE: &str = "A leader whose disk hangs is replaced.";
@@ -243,7 +291,7 @@ pub fn deposed(recording: &Recording) -> Finding {
         let hangs = matches!(
             window.fault,
             Fault::Disk {
-                trouble: Trouble::Hang,
+                trouble: DiskFault::Hang,
                 ..
             }
         );

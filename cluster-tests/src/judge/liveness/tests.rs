@@ -26,7 +26,7 @@ fn window(nemesis: &str, began: u64, ended: u64) -> Window {
     }
 }
 
-/// Acknowledged writes, each asked 5 ms before its answer, at these milliseconds.
+/// A recording with writes acknowledged at `answers_ms`, each 5 ms after it was sent.
 fn recording(windows: Vec<Window>, answers_ms: &[u64]) -> Recording {
     let operations = answers_ms.iter().map(|at| Operation {
         client: "probe".to_owned(),
@@ -61,17 +61,17 @@ fn every(ms: u64, spans: &[(u64, u64)]) -> Vec<u64> {
 }
 
 #[test]
-fn a_silence_is_measured_from_end_to_end() {
+fn longest_silence_includes_the_gaps_at_both_ends() {
     let writes = [(10, 12), (20, 25), (90, 95)];
     assert_eq!(longest_silence(&writes, 0, 100), 70);
     assert_eq!(longest_silence(&writes, 15, 60), 35);
     assert_eq!(longest_silence(&[], 10, 60), 50);
-    // RunArgs before, answered within: that member had it already.
+    // A write that was sent before the period doesn't count, because the member had already received it.
     assert_eq!(longest_silence(&[(5, 30)], 10, 60), 50);
 }
 
 #[test]
-fn an_election_is_no_outage_and_silence_to_the_end_is_one() {
+fn flags_a_long_stall_but_accepts_a_pause_for_an_election() {
     let cut = || vec![window("isolate-leader", 2 * SECOND, 8 * SECOND)];
     let good = recording(cut(), &every(40, &[(1000, 2000), (2800, 12_000)]));
     let finding = during(&good);
@@ -84,20 +84,20 @@ fn an_election_is_no_outage_and_silence_to_the_end_is_one() {
         finding.violations[0].title.contains("6.00 s"),
         "{finding:?}"
     );
-    // Standing still in the middle is as bad as at the beginning.
+    // A stall in the middle of a fault counts as much as one at its start.
     let bad = recording(cut(), &every(40, &[(1000, 4000), (6900, 12_000)]));
     assert_eq!(during(&bad).verdict, Verdict::Failed);
 }
 
 #[test]
-fn where_raft_must_stand_still_it_may() {
+fn fault_that_blocks_raft_is_not_judged() {
     let windows = vec![window("constrained", 2 * SECOND, 8 * SECOND)];
     let finding = during(&recording(windows, &every(40, &[(8100, 12_000)])));
     assert_eq!(finding.verdict, Verdict::NotApplicable);
 }
 
 #[test]
-fn recovery_is_counted_from_the_heal() {
+fn recovery_is_measured_from_the_end_of_the_fault() {
     let cut = || vec![window("constrained", 2 * SECOND, 8 * SECOND)];
     let good = recording(cut(), &every(40, &[(9000, 12_000)]));
     assert_eq!(recovery(&good).verdict, Verdict::Passed);
@@ -110,13 +110,14 @@ fn recovery_is_counted_from_the_heal() {
 }
 
 #[test]
-fn who_is_struck_again_in_the_middle_of_a_recovery_owes_nothing_yet() {
+fn recovery_interrupted_by_another_fault_is_not_judged() {
     let faults = |again| {
         let mut next = window("constrained", again, again + 3 * SECOND);
         next.step = 1;
         vec![window("constrained", 2 * SECOND, 8 * SECOND), next]
     };
-    // 2.4 s are a recovery's time here; after the second fault it serves at once.
+    // Recovery is allowed to take 2.4 s here. The second fault begins sooner than that, so only the recovery from the
+    // second fault is judged.
     let served = every(40, &[(1000, 2000), (15_000, 20_000)]);
     let cut_short = recovery(&recording(faults(9 * SECOND), &served));
     assert_eq!(cut_short.verdict, Verdict::Failed);
@@ -133,7 +134,7 @@ fn who_is_struck_again_in_the_middle_of_a_recovery_owes_nothing_yet() {
 }
 
 #[test]
-fn a_follower_that_flaps_must_not_depose_leaders() {
+fn flags_leader_changes_caused_by_a_flapping_follower() {
     let led = |terms: &[u64]| {
         let windows = vec![window("flapping", 2 * SECOND, 8 * SECOND)];
         let mut recording = recording(windows, &[]);
@@ -153,10 +154,10 @@ fn a_follower_that_flaps_must_not_depose_leaders() {
 }
 
 #[test]
-fn in_the_last_act_a_majority_alone_makes_progress() {
+fn healed_majority_must_make_progress_in_the_final_phase() {
     let act = || vec![window(nemesis::LAST_ACT, 10 * SECOND, 20 * SECOND)];
     let judged = |answers: &[(u64, u64)]| during(&recording(act(), &every(100, answers))).verdict;
-    // It is given the time of a start before its first answer.
+    // The bound includes the time for members to restart.
     assert_eq!(judged(&[(1000, 10_000), (14_000, 30_000)]), Verdict::Passed);
     assert_eq!(judged(&[(1000, 10_000), (20_000, 30_000)]), Verdict::Failed);
 }
@@ -166,7 +167,7 @@ fn a_leader_whose_disk_hangs_must_hand_over() {
     let hung = Window {
         fault: Fault::Disk {
             who: Who::Leader,
-            trouble: Trouble::Hang,
+            trouble: DiskFault::Hang,
         },
         ..window("disk-hang", 10 * SECOND, 20 * SECOND)
     };
@@ -197,4 +198,31 @@ fn a_leader_whose_disk_hangs_must_hand_over() {
         Verdict::Failed
     );
     assert_eq!(told(vec![before, leads(2, 21 * SECOND)]), Verdict::Failed);
+}
+
+#[test]
+fn slow_disks_add_the_time_of_five_syncs_to_the_stall_limit() {
+    let verdict = |ms, resumes_ms| {
+        let trouble = DiskFault::Slow { ms };
+        let slow = Window {
+            fault: Fault::Disk {
+                who: Who::All,
+                trouble,
+            },
+            ..window("slow-sync-all", 2 * SECOND, 30 * SECOND)
+        };
+        let kill = Window {
+            step: 1,
+            fault: Fault::Kill { who: Who::Leader },
+            ..window("slow-sync-all", 15 * SECOND, 25 * SECOND)
+        };
+        during(&recording(
+            vec![slow, kill],
+            &every(100, &[(resumes_ms, 15_000)]),
+        ))
+        .verdict
+    };
+    assert_eq!(verdict(200, 5300), Verdict::Passed);
+    assert_eq!(verdict(200, 5500), Verdict::Failed);
+    assert_eq!(verdict(1000, 14_000), Verdict::NotApplicable);
 }

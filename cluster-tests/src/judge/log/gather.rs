@@ -1,17 +1,18 @@
-//! From the witnesses to the log.
+//! Reconstructs the log from the responses, watch events and final states in a recording.
 
 use super::keys::KeyId;
 use super::{Conflict, Log, Revision, Version};
 use crate::history::call::{Act, Answer, Call, Done, Pair};
 use crate::history::operation::Operation;
 use crate::history::recording::Recording;
-use crate::history::watch::{Event, Kind, Tidings, WatchStream};
+use crate::history::watch::{Event, Kind, ResponseBody, WatchStream};
 use rustc_hash::FxHashSet;
 
-/// Revision 1 is an empty store's.
+/// The revision of an empty store.
 const EMPTY: i64 = 1;
 
-/// A witness who says all of a revision: its changes are a run of the gatherer's.
+/// A report of all the changes in one revision, from its writer or from a watcher of all keys. `changes` is a range in
+/// `Gatherer::changes`.
 struct Claim {
     revision: i64,
     changes: std::ops::Range<usize>,
@@ -24,12 +25,12 @@ struct Gatherer<'a> {
     log: Log<'a>,
     changes: Vec<(KeyId, Version<'a>)>,
     claims: Vec<Claim>,
-    /// Revisions that a watcher over everything was told to their end.
+    /// Revisions that a watcher of all keys has received completely.
     told: FxHashSet<i64>,
 }
 
 impl<'a> Log<'a> {
-    /// The log that a recording claims.
+    /// Reconstructs the store's log of writes from the revisions reported in a recording.
     pub fn gather(recording: &'a Recording) -> Self {
         let mut gatherer = Gatherer::default();
         for (number, operation) in recording.operations.iter().enumerate() {
@@ -97,20 +98,20 @@ impl<'a> Gatherer<'a> {
                     self.changes.push((key, deleted(revision)));
                 }
             }
-            // A read; or an answer to another question, which the oracle holds against the member.
+            // This is either a read, or a response of the wrong type. The oracle reports the latter.
             _ => {}
         }
     }
 
-    /// A watcher over everything says all of a revision once it was told a newer one, or once the
-    /// last response is whole.
+    /// Collects the changes that a stream reports. A watcher of all keys is known to have a whole revision once it
+    /// receives a newer one, or if its last response isn't a fragment.
     fn stream(&mut self, number: usize, stream: &'a WatchStream) {
         let request = &stream.request;
         let everything = request.range.is_all() && !request.no_put && !request.no_delete;
         let mut open: Option<(i64, usize, usize)> = None;
         let mut whole = true;
         for (response, told) in stream.told.iter().enumerate() {
-            let Tidings::Events { events, fragment } = &told.what else {
+            let ResponseBody::Events { events, fragment } = &told.what else {
                 continue;
             };
             whole = !fragment;
@@ -142,8 +143,8 @@ impl<'a> Gatherer<'a> {
         }
     }
 
-    /// What the first such watcher says stands for all of them: the others are compared with it when
-    /// their streams are judged.
+    /// Records the changes that a watcher received for a revision. Only the first watcher to report the revision
+    /// counts. The watch judge compares the other watchers with it.
     fn close(&mut self, revision: i64, start: usize, told: (usize, usize)) {
         if !self.told.insert(revision) {
             self.changes.truncate(start);
@@ -167,7 +168,7 @@ impl<'a> Gatherer<'a> {
 
     fn merge(&mut self) {
         let mut claims = std::mem::take(&mut self.claims);
-        // The answer to the client first: it is the stronger witness.
+        // Sort the writer's response before the watcher's events, because it is the more reliable source.
         claims.sort_by_key(|claim| (claim.revision, claim.told.is_some()));
         self.log.versions.resize(self.log.keys.len(), Vec::new());
         let mut known = EMPTY;
@@ -179,7 +180,8 @@ impl<'a> Gatherer<'a> {
             for other in others {
                 self.compare(first, other);
             }
-            // A key twice in one revision is a fault that the comparison has shown; the first counts.
+            // If a key appears twice in one revision, keep the first change. The comparison above has already reported
+            // the bug.
             for at in first.changes.clone() {
                 let Some((key, version)) = self.changes.get(at).copied() else {
                     continue;
@@ -217,7 +219,7 @@ impl<'a> Gatherer<'a> {
 
     fn compare(&mut self, first: &Claim, other: &Claim) {
         let (mut changes, mut others) = (self.of(first), self.of(other));
-        // Of several, the order is each witness's own.
+        // Witnesses can list the changes in different orders.
         let mut sorted;
         if changes.len() > 1 {
             sorted = (changes.to_vec(), others.to_vec());
@@ -261,7 +263,7 @@ impl<'a> Gatherer<'a> {
         words.collect::<Vec<String>>().join(", ")
     }
 
-    /// Uses partial witnesses for revisions that have no complete one.
+    /// Fills in the revisions that no source reported completely, using sources that show only some of their changes.
     fn fill(&mut self, recording: &'a Recording) {
         let mut parts: Vec<(KeyId, Version<'a>)> = Vec::new();
         for operation in &recording.operations {
@@ -344,7 +346,7 @@ fn deleted(revision: i64) -> Version<'static> {
     }
 }
 
-/// Every pair in an answer.
+/// Every key-value pair in a response.
 pub fn pairs(answer: &Answer) -> Vec<&Pair> {
     match answer {
         Answer::Range(found) => found.kvs.iter().collect(),

@@ -1,16 +1,16 @@
-//! Keys by number: a million operations on a few hundred keys need not compare text.
+//! Interns keys, so that a million operations on a few hundred keys don't have to compare strings.
 
 use crate::history::call::Range;
 use rustc_hash::FxHashMap;
 
 pub type KeyId = usize;
 
-/// Every key that the recording names.
+/// Every key that appears in the recording.
 #[derive(Debug, Default)]
 pub struct Keys<'a> {
     numbers: FxHashMap<&'a str, KeyId>,
     names: Vec<&'a str>,
-    /// Numbers in the order of names; made once all are known.
+    /// The IDs sorted by key. Built once all keys are known.
     sorted: Vec<KeyId>,
 }
 
@@ -48,7 +48,7 @@ impl<'a> Keys<'a> {
         self.names.is_empty()
     }
 
-    /// Keys of the range, by name.
+    /// The keys in `range`, in sorted order.
     pub fn within<'r>(&'r self, range: &'r Range) -> impl Iterator<Item = KeyId> + 'r {
         let one = range.end.is_none();
         let alone = one.then(|| self.find(&range.key)).flatten();

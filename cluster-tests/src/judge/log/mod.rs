@@ -1,16 +1,16 @@
-//! The log that a run claims: which change was made at which revision.
+//! The log of writes according to the store's responses: which change was made at which revision.
 //!
-//! Every etcd answer carries a revision, and every write makes a new one; so the total order of the
-//! writes, which a linearizability checker has to search for, is *claimed*. This module only collects
-//! the claims. Whether they are true is for the judges that read it: the oracle replays them, the
-//! watch judges hold every stream against them.
+//! Every etcd response carries a revision, and every write creates a new one. So the store *claims* the total order of
+//! writes that a linearizability checker would have to search for. This module only collects those claims. The judges
+//! verify them: the oracle replays the log, and the watch judge compares every stream with it.
 //!
-//! Three kinds of witness say what happened at a revision. An acknowledged write says all of it: one
-//! transaction makes one revision. So does a watcher over everything that was told the revision to its
-//! end. A pair in an answer, an event of a watcher over some keys, a member's last state say a part.
-//! Without a complete witness the revision is a *gap*: what was written there (by a request that was never
-//! answered, say) is not known, and neither is any key from there to its next known change. Nothing is
-//! guessed over a gap; what could not be checked is counted.
+//! A *witness* reports what happened at a revision. An acknowledged write is a complete witness, because one
+//! transaction creates one revision. A watcher of all keys that received the whole revision is also a complete witness.
+//! A pair in a response, an event of a narrower watcher and a member's final state are partial witnesses.
+//!
+//! A revision without a complete witness is a *gap*, for example after a write that got no response. Its changes are
+//! unknown, so every key is unknown from there until its next known change. The judges never guess across a gap, and
+//! they count what they couldn't check.
 //!
 //! ```text
 //! revision   2        3          4       5        6
@@ -19,11 +19,11 @@
 //! b          none     none       ?       1 @5     1 @5
 //! ```
 //!
-//! | file | idea |
+//! | file | contents |
 //! |---|---|
-//! | [`gather`] | from the witnesses to the log |
-//! | [`keys`] | keys by number |
-//! | [`state`] | what a key was at a revision |
+//! | [`gather`] | builds the log from the witnesses |
+//! | [`keys`] | interned keys |
+//! | [`state`] | the state of a key at a revision |
 
 pub mod gather;
 pub mod keys;
@@ -31,46 +31,46 @@ pub mod state;
 
 use keys::{KeyId, Keys};
 
-/// The claimed log.
+/// The order of all writes, according to the revisions that the store reported.
 #[derive(Debug, Default)]
 pub struct Log<'a> {
     pub keys: Keys<'a>,
-    /// By key; each by revision.
+    /// The versions of each key, indexed by key ID and sorted by revision.
     versions: Vec<Vec<Version<'a>>>,
-    /// By revision.
+    /// Sorted by revision.
     pub revisions: Vec<Revision>,
-    /// The keys that each changed, one after the other.
+    /// The keys that each revision changed, concatenated.
     changed: Vec<KeyId>,
-    /// Runs of revisions of which not all is known, first and last, by revision.
+    /// The (first, last) revision of each gap, in ascending order.
     pub gaps: Vec<(i64, i64)>,
-    /// The newest revision that anybody spoke of.
+    /// The highest revision that appears in the recording.
     pub last: i64,
-    /// Two witnesses of one revision that say different things.
+    /// Revisions whose witnesses disagree.
     pub conflicts: Vec<Conflict>,
 }
 
-/// A key from a revision on, as a witness said it.
+/// The state of a key from one revision on, as a witness reported it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version<'a> {
     pub revision: i64,
-    /// None: deleted.
+    /// `None` if the key was deleted.
     pub value: Option<&'a str>,
     pub create_revision: i64,
     pub version: i64,
     pub lease: i64,
 }
 
-/// What is known of one revision.
+/// What is known about one revision.
 #[derive(Clone, Debug, Default)]
 pub struct Revision {
     pub revision: i64,
-    /// A run of the log's changed keys.
+    /// A range in `Log::changed`.
     changed: std::ops::Range<usize>,
-    /// Nothing else changed at it.
+    /// Whether all changes of the revision are known, from its writer or from a watcher of all keys.
     pub whole: bool,
-    /// The acknowledged write that was told this revision.
+    /// The write that was acknowledged with this revision.
     pub operation: Option<usize>,
-    /// Where a watcher over everything was first told of it: stream and response.
+    /// The (stream, response) in which a watcher of all keys first received this revision.
     pub told: Option<(usize, usize)>,
 }
 
@@ -105,7 +105,7 @@ impl<'a> Log<'a> {
         self.revisions.get(start..end).unwrap_or_default()
     }
 
-    /// Whether some revision from `from` to `to` is not wholly known.
+    /// Whether any revision from `from` to `to` is not completely known.
     pub fn has_gap(&self, from: i64, to: i64) -> bool {
         if self.gaps.is_empty() || from > to {
             return false;
@@ -114,7 +114,7 @@ impl<'a> Log<'a> {
         self.gaps.get(at).is_some_and(|(first, _)| *first <= to)
     }
 
-    /// How many revisions are not wholly known.
+    /// The number of revisions that are not completely known.
     pub fn unknown_revisions(&self) -> i64 {
         self.gaps.iter().map(|(first, last)| last - first + 1).sum()
     }

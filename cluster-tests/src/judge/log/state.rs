@@ -1,11 +1,11 @@
-//! What a key was at a revision, as far as the log says.
+//! The state of a key at a revision, according to the log.
 
 use super::keys::KeyId;
 use super::{Log, Version};
 use crate::history::call::{Act, Compare, Pair, Range, Relation, Target, Txn};
 use std::fmt;
 
-/// A pair as the log has it.
+/// A key-value pair from the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct View<'a> {
     pub key: &'a str,
@@ -41,18 +41,17 @@ impl fmt::Display for View<'_> {
     }
 }
 
-/// A change of a key: its value and lease from now on; none: it is deleted.
+/// A key with its new value and lease, or with `None` if it is deleted.
 pub type Change<'a> = (&'a str, Option<(&'a str, i64)>);
 
-/// What was written there is unknown.
+/// The state is unknown because of a gap in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Gap;
 
 impl<'a> Log<'a> {
-    /// The key at a revision; none: it is not there.
+    /// The key at a revision, or `None` if it doesn't exist.
     ///
-    /// # Errors
-    /// A gap lies between its last known change and the revision.
+    /// Fails if there is a gap between the key's last known change and the revision.
     pub fn at(&self, key: KeyId, revision: i64) -> Result<Option<View<'a>>, Gap> {
         let versions = self.history(key);
         let newer = versions.partition_point(|version| version.revision <= revision);
@@ -75,10 +74,7 @@ impl<'a> Log<'a> {
         })
     }
 
-    /// A key that the recording may not even name.
-    ///
-    /// # Errors
-    /// As [`Log::at`].
+    /// Like `at`, but by name. The key doesn't have to appear in the recording.
     pub fn at_name(&self, key: &str, revision: i64) -> Result<Option<View<'a>>, Gap> {
         match self.keys.find(key) {
             Some(key) => self.at(key, revision),
@@ -87,10 +83,7 @@ impl<'a> Log<'a> {
         }
     }
 
-    /// The pairs of a range, by key.
-    ///
-    /// # Errors
-    /// A gap leaves one of them unknown.
+    /// The pairs in `range`, sorted by key.
     pub fn within(&self, range: &Range, revision: i64) -> Result<Vec<View<'a>>, Gap> {
         let mut views = Vec::new();
         if range.end.is_none() {
@@ -104,9 +97,6 @@ impl<'a> Log<'a> {
     }
 
     /// Whether all comparisons hold at a revision.
-    ///
-    /// # Errors
-    /// A gap leaves one of the keys unknown.
     pub fn holds(&self, txn: &Txn, revision: i64) -> Result<bool, Gap> {
         for compare in &txn.compares {
             if !holds(compare, self.at_name(&compare.key, revision)?.as_ref()) {
@@ -116,10 +106,7 @@ impl<'a> Log<'a> {
         Ok(true)
     }
 
-    /// What a branch would change, done on the state at `revision`, by key.
-    ///
-    /// # Errors
-    /// A gap leaves one of the keys unknown.
+    /// The changes that a branch would make to the state at `revision`, sorted by key.
     pub fn effects<'t>(&self, acts: &'t [Act], revision: i64) -> Result<Vec<Change<'t>>, Gap>
     where
         'a: 't,
@@ -143,8 +130,8 @@ impl<'a> Log<'a> {
     }
 }
 
-/// etcd's `applyCompare`: the value of a key that is not there equals nothing and differs from
-/// nothing; its numbers are 0.
+/// Mirrors etcd's `applyCompare`. For a missing key, the revisions and the version are 0, and every value comparison
+/// fails.
 pub fn holds(compare: &Compare, found: Option<&View<'_>>) -> bool {
     let order = match &compare.target {
         Target::Value(value) => match found {

@@ -1,4 +1,4 @@
-//! Every answer against the state at its revision.
+//! Compares every response with the state at its revision.
 
 use super::{SHOWN, writer};
 use crate::history::call::{Act, Answer, Call, Done, Found, Pair, Range, Txn};
@@ -7,26 +7,26 @@ use crate::judge::case::Case;
 use crate::judge::finding::Violation;
 use crate::judge::log::state::{Gap, View};
 
-/// What came of it.
+/// The result of the replay.
 #[derive(Debug, Default)]
 pub struct Replay {
     pub checked: u64,
-    /// Over a gap.
+    /// Responses that couldn't be checked because of a gap in the log.
     pub unchecked: u64,
     pub violations: Vec<Violation>,
 }
 
-/// Why an answer is wrong.
+/// Why a response is wrong.
 struct Wrong {
     title: String,
     told: String,
     expected: String,
     key: Option<String>,
-    /// Revisions whose writes are part of the story.
+    /// The revisions whose writes are evidence for the violation.
     revisions: Vec<i64>,
 }
 
-/// Right, wrong, or over a gap.
+/// Whether a response is correct, or `Gap` if the log can't tell.
 type Judgement = Result<Result<(), Box<Wrong>>, Gap>;
 
 pub fn replay(case: &Case<'_>) -> Replay {
@@ -90,7 +90,7 @@ fn wrong(
     })))
 }
 
-/// A change that the transaction itself made before, as later acts of it see it.
+/// A change that the transaction has already made, which its later operations see.
 type Own<'a> = (&'a str, Option<View<'a>>);
 
 fn check_range(
@@ -113,7 +113,7 @@ fn check_range(
         }
         asked => asked,
     };
-    // Most reads are of one key: nothing is allocated for them.
+    // Most reads are for one key, so avoid allocating for them.
     if range.end.is_none()
         && own.is_empty()
         && let [told] = found.kvs.as_slice()
@@ -140,7 +140,7 @@ fn check_range(
         {
             continue;
         }
-        // Of a list, the first pair that differs: the one with the smaller key is the odd one out.
+        // At the first mismatch, the smaller key is the one that is missing or extra.
         let key = match (expected, told) {
             (Some(expected), Some(told)) => expected.key.min(&told.key),
             (Some(expected), None) => expected.key,
@@ -163,7 +163,7 @@ fn check_range(
     Ok(Ok(()))
 }
 
-/// One key: what the log has, and what the answer says.
+/// Reports a mismatch between the log and the response for one key.
 fn differs(key: &str, expected: Option<View<'_>>, told: Option<&Pair>) -> Judgement {
     let revisions: Vec<i64> = expected
         .iter()
@@ -219,7 +219,7 @@ fn check_txn(
         Done::Deleted { previous } => !previous.is_empty(),
         Done::Get(_) => false,
     });
-    // One that wrote stands on the state just before the revision that it made.
+    // A transaction that wrote ran on the state just before the revision that it created.
     let before = if wrote { revision - 1 } else { revision };
     if case.log.holds(txn, before)? != succeeded {
         let keys: Vec<&str> = txn.compares.iter().map(|one| one.key.as_str()).collect();

@@ -1,12 +1,12 @@
-//! Every change was asked for.
+//! Checks that every change was requested, and was applied only once.
 //!
-//! Most revisions were told to the client who made them. Those that were not must have been made by a
-//! request whose outcome is unknown, or by a lease that ended. So each needs a cause of its own: an
-//! unanswered request whose effect, on the state before, is exactly the change (all of it: a
-//! transaction is there whole or not at all), whose comparisons hold there, and which was asked before
-//! any client knew a later revision. No request may be the cause of two: that would be a write that
-//! happened twice. Which cause goes with which revision is a matching (Kuhn's augmenting paths; there are
-//! few of either).
+//! Most revisions were acknowledged to the client that created them. Any other revision must come from a lease that
+//! ended, or from a request with an unknown outcome. Such a request explains a revision if its comparisons hold on the
+//! previous state, its effect is exactly the whole change (transactions are atomic), and it was sent before any client
+//! had seen that revision or a later one.
+//!
+//! No request can explain two revisions, because that would be a write applied twice. Assigning requests to revisions
+//! is a bipartite matching. Both sides are small, so Kuhn's augmenting paths are fast enough.
 
 use super::realtime::Floor;
 use super::{EXACTLY_ONCE, EXACTLY_ONCE_PROMISE, SHOWN};
@@ -20,15 +20,17 @@ use crate::workload::Workload;
 use crate::workload::probe::PROBE;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-/// Requests without an acknowledgement, by what they might have done.
+pub const APPLIED_TWICE: &str = "A write was applied twice";
+
+/// Unacknowledged requests, indexed by the changes that they could have made.
 #[derive(Default)]
-struct Suspects<'a> {
-    /// By key and value of a put.
+struct Candidates<'a> {
+    /// Indexed by the key and value of a put.
     puts: FxHashMap<(&'a str, &'a str), Vec<usize>>,
     deletes: Vec<usize>,
 }
 
-impl<'a> Suspects<'a> {
+impl<'a> Candidates<'a> {
     fn note(&mut self, number: usize, txn: &'a Txn) {
         let mut deletes = false;
         for act in txn.then.iter().chain(&txn.otherwise) {
@@ -58,7 +60,7 @@ impl<'a> Suspects<'a> {
 
 pub fn finding(case: &Case<'_>, floors: &[Floor]) -> Finding {
     let operations = &case.recording.operations;
-    let (mut unknown, mut refused) = (Suspects::default(), Suspects::default());
+    let (mut unknown, mut refused) = (Candidates::default(), Candidates::default());
     for (number, operation) in operations.iter().enumerate() {
         if let Call::Txn(txn) = &operation.call {
             match &operation.outcome {
@@ -69,7 +71,7 @@ pub fn finding(case: &Case<'_>, floors: &[Floor]) -> Finding {
         }
     }
     let leased = leased(case);
-    let mut unmade: Vec<(&Revision, Vec<usize>)> = Vec::new();
+    let mut unacknowledged: Vec<(&Revision, Vec<usize>)> = Vec::new();
     let (mut expired, mut foreign, mut told) = (0, 0, 0);
     for revision in case.log.revisions.iter().filter(|one| one.whole) {
         if revision.operation.is_some() {
@@ -84,18 +86,22 @@ pub fn finding(case: &Case<'_>, floors: &[Floor]) -> Finding {
         } else {
             let may = unknown.of(&changes).iter().copied();
             let may = may.filter(|number| fits(case, floors, *number, revision.revision, &changes));
-            unmade.push((revision, may.collect()));
+            unacknowledged.push((revision, may.collect()));
         }
     }
-    let unmatched = unmatched(&unmade);
+    let unmatched = unmatched(&unacknowledged);
     let mut violations = Vec::new();
     for at in unmatched.iter().take(SHOWN) {
-        if let Some((revision, may)) = unmade.get(*at) {
+        if let Some((revision, may)) = unacknowledged.get(*at) {
             let changes = changes(case, revision);
-            violations.push(violation(case, revision, may, &changes, &refused, &unknown));
+            let original = original(case, floors, revision.revision, &changes);
+            let candidates = (&refused, &unknown);
+            violations.push(violation(
+                case, revision, may, original, &changes, candidates,
+            ));
         }
     }
-    let placed = unmade.len() - unmatched.len();
+    let placed = unacknowledged.len() - unmatched.len();
     let mut summary = format!(
         "{told} acknowledged writes, each at its own revision; {placed} of {} writes with an \
          unknown outcome applied, once each; {expired} leases expired or revoked",
@@ -104,7 +110,7 @@ pub fn finding(case: &Case<'_>, floors: &[Floor]) -> Finding {
     if foreign > 0 {
         summary.push_str(&format!("; {foreign} changes by other clients"));
     }
-    let evaluated = (told + unmade.len() + expired) as u64;
+    let evaluated = (told + unacknowledged.len() + expired) as u64;
     Finding::of(
         EXACTLY_ONCE,
         EXACTLY_ONCE_PROMISE,
@@ -121,7 +127,7 @@ fn unanswered(case: &Case<'_>) -> usize {
         .count()
 }
 
-/// Keys of workloads; others may be in the cluster too.
+/// Whether the key belongs to a workload. Other clients can be using the cluster too.
 fn is_ours(key: &str) -> bool {
     let workload = key.split_once('/').map(|(workload, _)| workload);
     workload.is_some_and(|name| name == PROBE || Workload::ALL.iter().any(|one| one.name() == name))
@@ -157,8 +163,7 @@ fn leased(case: &Case<'_>) -> FxHashMap<i64, FxHashSet<usize>> {
     leased
 }
 
-/// All keys of one lease, and no other, are deleted. Whether its time had come is the lease judge's
-/// matter.
+/// Whether the revision deletes exactly the keys of one lease. The lease judge checks the timing.
 fn is_end_of_a_lease(
     case: &Case<'_>,
     leased: &FxHashMap<i64, FxHashSet<usize>>,
@@ -184,7 +189,7 @@ fn is_end_of_a_lease(
     attached.count() == case.log.changed(revision).len()
 }
 
-/// Whether the request may have made this revision.
+/// Whether the request could have created this revision.
 fn fits(
     case: &Case<'_>,
     floors: &[Floor],
@@ -203,7 +208,7 @@ fn fits(
     let branches: &[&Vec<Act>] = match case.log.holds(txn, before) {
         Ok(true) => &[&txn.then],
         Ok(false) => &[&txn.otherwise],
-        // Over a gap either may be.
+        // Across a gap, either branch is possible.
         Err(_) => &[&txn.then, &txn.otherwise],
     };
     branches.iter().any(|acts| {
@@ -212,27 +217,27 @@ fn fits(
     })
 }
 
-/// Revisions that are left without a cause when as many as possible have one.
-fn unmatched(unmade: &[(&Revision, Vec<usize>)]) -> Vec<usize> {
+/// Matches revisions with the requests that could have created them, and returns the revisions that are left over.
+fn unmatched(unacknowledged: &[(&Revision, Vec<usize>)]) -> Vec<usize> {
     let mut cause_of: FxHashMap<usize, usize> = FxHashMap::default();
     let mut left = Vec::new();
-    for at in 0..unmade.len() {
+    for at in 0..unacknowledged.len() {
         let mut tried = FxHashSet::default();
-        if !augment(unmade, at, &mut cause_of, &mut tried) {
+        if !augment(unacknowledged, at, &mut cause_of, &mut tried) {
             left.push(at);
         }
     }
     left
 }
 
-/// Gives a revision a cause, by way of giving others another one.
+/// Finds a request for a revision, reassigning other revisions if necessary.
 fn augment(
-    unmade: &[(&Revision, Vec<usize>)],
+    unacknowledged: &[(&Revision, Vec<usize>)],
     at: usize,
     cause_of: &mut FxHashMap<usize, usize>,
     tried: &mut FxHashSet<usize>,
 ) -> bool {
-    let Some((_, may)) = unmade.get(at) else {
+    let Some((_, may)) = unacknowledged.get(at) else {
         return false;
     };
     for cause in may {
@@ -241,7 +246,7 @@ fn augment(
         }
         let free = match cause_of.get(cause).copied() {
             None => true,
-            Some(other) => augment(unmade, other, cause_of, tried),
+            Some(other) => augment(unacknowledged, other, cause_of, tried),
         };
         if free {
             cause_of.insert(*cause, at);
@@ -251,13 +256,30 @@ fn augment(
     false
 }
 
+/// If `revision` is a second application of an acknowledged put, returns that put and the revision in its response. The
+/// put must have been sent before any client saw `revision`.
+fn original<'a>(
+    case: &Case<'a>,
+    floors: &[Floor],
+    revision: i64,
+    repeated: &[Change<'a>],
+) -> Option<(usize, i64)> {
+    repeated.iter().find(|(_, put)| put.is_some())?;
+    let acknowledged = case.log.revisions.iter().filter_map(|other| {
+        let write = other.operation?;
+        let was_sent = floors.get(write)?.revision < revision;
+        (was_sent && changes(case, other) == repeated).then_some((write, other.revision))
+    });
+    acknowledged.min_by_key(|(_, other)| other.abs_diff(revision))
+}
+
 fn violation<'a>(
     case: &Case<'a>,
     revision: &Revision,
     may: &[usize],
+    original: Option<(usize, i64)>,
     changes: &[Change<'a>],
-    refused: &Suspects<'a>,
-    unknown: &Suspects<'a>,
+    (refused, unknown): (&Candidates<'a>, &Candidates<'a>),
 ) -> Violation {
     let at = revision.revision;
     let words = changes.iter().map(|(key, put)| match put {
@@ -265,21 +287,29 @@ fn violation<'a>(
         None => format!("{key} deleted"),
     });
     let words = words.collect::<Vec<String>>().join(", ");
-    let guilty = refused.of(changes);
+    let rejected = refused.of(changes);
     let near = unknown.of(changes);
     let (title, explanation, operations) = if !may.is_empty() {
         (
-            "A write was applied twice",
+            APPLIED_TWICE,
             format!(
                 "every request that could explain revision {at} ({words}) had already been applied"
             ),
             may.to_vec(),
         )
-    } else if !guilty.is_empty() {
+    } else if !rejected.is_empty() {
         (
             "A rejected write was applied",
             format!("the only request that could explain revision {at} ({words}) was rejected"),
-            guilty.to_vec(),
+            rejected.to_vec(),
+        )
+    } else if let Some((write, acknowledged)) = original {
+        (
+            APPLIED_TWICE,
+            format!(
+                "a write ({words}) was acknowledged with revision {acknowledged}, and also applied at revision {at}"
+            ),
+            vec![write],
         )
     } else if !near.is_empty() {
         (

@@ -1,23 +1,24 @@
-//! The revision oracle: every answer is the state at the revision that it claims.
+//! The revision oracle: every response must match the state at the revision that it reports.
 //!
-//! etcd promises more than linearizable keys: all writes of the store have one order, and every answer
-//! says where in it it stands. The order is claimed, so it need not be searched for: the claimed log
-//! ([`super::log`]) is replayed, and *every* answer compared with it. The state at the header's revision,
-//! or at the revision that a read asked for; the branch of a transaction, by its comparisons, on the
-//! state just before it; previous pairs, counts, `more`, lists, create revisions, versions, leases. This
-//! decides strict serializability of transactions over many keys, for a million operations in a
-//! moment; the two judges of consistency share no idea, so that one may find the other's faults.
+//! etcd promises more than linearizable keys: all writes have a single order, and every response reports its position
+//! in it. So there is no need to search for the order. The oracle replays the claimed log ([`super::log`]) and compares
+//! *every* response with it. A read must match the state at the header's revision, or at the revision that it
+//! requested. A transaction must take the branch that its comparisons select on the state just before it. Previous
+//! pairs, counts, `more`, lists, create revisions, versions and leases are all compared.
 //!
-//! Three promises come out of it, each a finding:
+//! This decides strict serializability for multi-key transactions, and is fast even for a million operations. The
+//! oracle and the linearizability judge use unrelated methods, so each can catch the other's bugs.
 //!
-//! - `revisions`: every answer is right at its revision ([`answers`]), and the log's own numbers follow
-//!   from each other ([`numbers`]).
-//! - `real-time`: what was asked after an answer was there sees at least that answer's revision; a write
-//!   gets a larger one ([`realtime`]).
-//! - `exactly-once`: every change was asked for; what was refused never happened, what was not answered
-//!   happened once at most, whole, where its comparisons hold ([`explain`]).
+//! The oracle checks three promises, each with its own finding:
 //!
-//! Over a gap of the log nothing is guessed; what was left unchecked is counted in the summary.
+//! - `revisions`: every response is correct at its revision ([`answers`]), and each key's versions and create revisions
+//!   are consistent ([`numbers`]).
+//! - `real-time`: a request sent after a response arrived sees at least that response's revision, and a write gets a
+//!   higher one ([`realtime`]).
+//! - `exactly-once`: every change was requested. A refused write never takes effect. A write with an unknown outcome
+//!   takes effect at most once, atomically, and according to its comparisons ([`explain`]).
+//!
+//! The oracle never guesses across a gap in the log. The summary counts what it couldn't check.
 
 pub mod answers;
 pub mod explain;
@@ -38,7 +39,7 @@ const REAL_TIME_PROMISE: &str =
 const EXACTLY_ONCE_PROMISE: &str =
     "Acknowledged writes apply exactly once, and rejected or unrequested writes never apply.";
 
-/// So many of a kind are shown.
+/// The maximum number of violations of each kind to report.
 pub const SHOWN: usize = 5;
 
 pub fn judge(case: &Case<'_>) -> Vec<Finding> {
@@ -101,7 +102,7 @@ fn revisions(case: &Case<'_>) -> Finding {
     )
 }
 
-/// The write that made a revision, if a client was told of it.
+/// The write that created a revision, if it was acknowledged.
 pub fn writer(case: &Case<'_>, revision: i64) -> Option<usize> {
     case.log.revision(revision)?.operation
 }

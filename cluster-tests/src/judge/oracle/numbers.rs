@@ -1,14 +1,14 @@
-//! The log's own numbers: versions count, creations stay.
+//! Checks the versions and create revisions in the log.
 //!
-//! Each change of a key follows from the one before: a put adds one to the version and keeps the
-//! creation, or begins anew after a deletion; and there is nothing to delete where nothing is.
+//! Each change to a key must follow from the previous one. A put increments the version and keeps the create revision,
+//! or resets both after a deletion. A key that doesn't exist can't be deleted.
 
 use super::{SHOWN, writer};
 use crate::judge::case::Case;
 use crate::judge::finding::Violation;
 use crate::judge::log::Version;
 
-/// How many changes were compared with the one before.
+/// Returns the number of changes that were compared with their predecessors.
 pub fn check(case: &Case<'_>, violations: &mut Vec<Violation>) -> u64 {
     let log = &case.log;
     let mut checked = 0;

@@ -1,11 +1,11 @@
-//! Time and revisions agree.
+//! Checks that revisions respect real time.
 //!
-//! When an answer has come, its revision exists. A read after that must see it, and a write
-//! after that must get a larger one. A sweep over the answers by time finds the *floor* of each
-//! operation: the largest revision that any client had been told when it was asked.
+//! Once a response has arrived, its revision exists. A later read must see it, and a later write must get a higher one.
+//! A sweep over the responses in time order finds each operation's *floor*: a lower bound, which is the highest
+//! revision that any client had received when the operation was sent.
 //!
-//! A serializable read may be old, and so may the header of a renewed lease, which is answered without
-//! the log; both still raise the floor for those who come later, for what they saw did exist.
+//! A serializable read can be stale. The revision in a lease renewal's response can be stale too, because renewals
+//! bypass the log. Both still raise the floor for later operations, because the revision that they report did exist.
 
 use super::{REAL_TIME, REAL_TIME_PROMISE, SHOWN};
 use crate::history::call::{Act, Answer, Call, Done};
@@ -13,15 +13,15 @@ use crate::history::operation::Operation;
 use crate::judge::case::Case;
 use crate::judge::finding::{Finding, Violation};
 
-/// What was known when an operation was asked.
+/// The highest revision that any client had received when an operation was sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Floor {
     pub revision: i64,
-    /// Who had been told.
+    /// The operation that received it.
     pub by: Option<usize>,
 }
 
-/// By operation.
+/// The floor of each operation, indexed by operation number.
 pub fn floors(case: &Case<'_>) -> Vec<Floor> {
     let operations = &case.recording.operations;
     let mut asked: Vec<(u64, usize)> = operations
@@ -58,7 +58,7 @@ pub fn floors(case: &Case<'_>) -> Vec<Floor> {
     floors
 }
 
-/// What time demands of an answer's revision.
+/// How a response's revision must compare with the floor.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Demand {
     Nothing,
@@ -80,7 +80,7 @@ fn demand(operation: &Operation) -> Demand {
             if wrote {
                 Demand::More
             } else if acts.all(|act| matches!(act, Act::Get(range) if range.serializable)) {
-                // etcd answers a transaction of serializable reads as one.
+                // etcd treats a transaction of only serializable reads as a serializable read.
                 Demand::Nothing
             } else {
                 Demand::AtLeast

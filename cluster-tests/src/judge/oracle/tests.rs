@@ -19,10 +19,10 @@ fn transfer(from: (&str, i64, &str), to: (&str, i64, &str)) -> Call {
     })
 }
 
-/// Puts, deletions, transactions over two keys, lists, reads of the past.
+/// A correct history of puts, deletions, two-key transactions, lists and historical reads.
 fn busy(count: usize) -> ModelStore {
     let mut store = ModelStore::new();
-    store.keeps_past = count < 10_000;
+    store.keeps_history = count < 10_000;
     for turn in 0..count {
         let key = format!("register/{}", turn % 11);
         let client = format!("register.{}", turn % 5);
@@ -37,7 +37,7 @@ fn busy(count: usize) -> ModelStore {
                 )
             }
             4 => store.delete("bank.1", "bank/1"),
-            5 if store.keeps_past => {
+            5 if store.keeps_history => {
                 let revision = (store.revision - 3).max(1);
                 let range = Range {
                     revision,
@@ -60,7 +60,7 @@ fn all(recording: &Recording) -> Vec<(String, Verdict)> {
 }
 
 #[test]
-fn a_right_history_passes() {
+fn accepts_a_correct_history() {
     let recording = busy(2000).end();
     for finding in judge(&Case::new(&recording)) {
         assert_eq!(finding.verdict, Verdict::Passed, "{finding:#?}");
@@ -70,7 +70,7 @@ fn a_right_history_passes() {
 }
 
 #[test]
-fn without_a_witness_nothing_is_guessed() {
+fn responses_across_a_gap_are_counted_as_unchecked() {
     let mut store = busy(200);
     store.unknown("set.1", Call::Txn(Txn::put("set/1", "a")), true);
     store.get("set.1", "set/2");
@@ -92,7 +92,7 @@ fn without_a_witness_nothing_is_guessed() {
 }
 
 #[test]
-fn a_stale_read_at_a_new_revision_fails() {
+fn flags_a_stale_value_reported_at_a_new_revision() {
     let mut store = ModelStore::new();
     let old = store.put("register.0", "register/a", "old");
     let new = store.put("register.0", "register/a", "new");
@@ -107,19 +107,19 @@ fn a_stale_read_at_a_new_revision_fails() {
 }
 
 #[test]
-fn a_stale_read_that_admits_it_fails_in_time() {
+fn real_time_check_flags_a_stale_read_at_an_old_revision() {
     let mut store = ModelStore::new();
     let read = store.get("register.1", "register/a");
     let write = store.put("register.0", "register/a", "1");
     let mut recording = store.end();
-    // It claims the old revision, rightly; but it was asked after the write was acknowledged.
+    // The read is correct at its old revision, but was sent after the write was acknowledged.
     recording.operations[read].invoked = recording.operations[write].completed + 1;
     recording.operations[read].completed = recording.operations[write].completed + 2;
     assert_eq!(verdict(judge, REVISIONS, &recording), Verdict::Passed);
     let found = finding(judge, REAL_TIME, &recording);
     assert_eq!(found.verdict, Verdict::Failed);
     assert_eq!(found.violations[0].operations, [write, read]);
-    // Of a serializable read nothing else was promised.
+    // A serializable read is allowed to be stale.
     if let Call::Range(range) = &mut recording.operations[read].call {
         range.serializable = true;
     }
@@ -127,7 +127,7 @@ fn a_stale_read_that_admits_it_fails_in_time() {
 }
 
 #[test]
-fn a_revision_given_twice_fails() {
+fn flags_two_writes_with_the_same_revision() {
     let mut store = ModelStore::new();
     store.put("register.0", "register/a", "1");
     let second = store.put("register.0", "register/b", "1");
@@ -138,7 +138,7 @@ fn a_revision_given_twice_fails() {
 }
 
 #[test]
-fn a_wrong_branch_fails() {
+fn flags_a_transaction_that_took_the_wrong_branch() {
     let mut store = ModelStore::new();
     store.put("bank.0", "bank/1", "5");
     let txn = store.call("bank.0", transfer(("bank/1", 9, "4"), ("bank/2", 0, "1")));
@@ -154,7 +154,7 @@ fn a_wrong_branch_fails() {
 }
 
 #[test]
-fn a_read_that_is_torn_across_a_transfer_fails() {
+fn flags_a_read_that_sees_half_of_a_transfer() {
     let mut store = ModelStore::new();
     store.call("bank.0", transfer(("bank/1", 0, "5"), ("bank/2", 0, "5")));
     store.call("bank.0", transfer(("bank/1", 2, "4"), ("bank/2", 2, "6")));
@@ -166,7 +166,7 @@ fn a_read_that_is_torn_across_a_transfer_fails() {
 }
 
 #[test]
-fn a_wrong_previous_pair_count_or_more_fails() {
+fn flags_a_wrong_prev_kv_or_count_or_more_field() {
     let spoil: [fn(&mut Recording, usize, usize); 3] = [
         |recording, _, put| {
             if let Answer::Txn { done, .. } = answer_of(recording, put) {
@@ -189,7 +189,7 @@ fn a_wrong_previous_pair_count_or_more_fails() {
 }
 
 #[test]
-fn an_event_with_a_wrong_version_fails() {
+fn flags_an_event_with_a_wrong_version() {
     let mut store = ModelStore::new();
     store.unknown("register.0", Call::Txn(Txn::put("register/a", "1")), true);
     let mut recording = store.end();
@@ -205,7 +205,7 @@ fn an_event_with_a_wrong_version_fails() {
 }
 
 #[test]
-fn a_refused_write_that_happened_fails() {
+fn flags_a_refused_write_that_was_applied() {
     let mut store = ModelStore::new();
     let write = store.unknown("register.0", Call::Txn(Txn::put("register/a", "1")), true);
     store.recording.operations[write].outcome =
@@ -217,7 +217,7 @@ fn a_refused_write_that_happened_fails() {
 }
 
 #[test]
-fn an_unanswered_write_that_happened_twice_fails() {
+fn flags_an_unacknowledged_write_that_was_applied_twice() {
     let mut store = ModelStore::new();
     let call = Call::Txn(Txn::put("register/a", "1"));
     store.unknown("register.0", call.clone(), true);
@@ -231,7 +231,7 @@ fn an_unanswered_write_that_happened_twice_fails() {
 }
 
 #[test]
-fn half_a_transaction_fails() {
+fn flags_a_partially_applied_transaction() {
     let mut store = ModelStore::new();
     let call = transfer(("bank/1", 0, "4"), ("bank/2", 0, "6"));
     let txn = store.unknown("bank.0", call, true);
@@ -244,7 +244,7 @@ fn half_a_transaction_fails() {
 }
 
 #[test]
-fn a_change_that_nobody_asked_for_fails_and_the_end_of_a_lease_does_not() {
+fn flags_an_unrequested_change_unless_it_is_a_lease_expiry() {
     let mut store = ModelStore::new();
     let put = Act::Put {
         key: "lease/a".into(),

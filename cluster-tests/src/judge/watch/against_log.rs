@@ -1,14 +1,15 @@
-//! A stream against the log that writers and other watchers claim.
+//! Compares a watch stream with the log that was reconstructed from the writers and the other watchers.
 
 use super::alone::in_words;
 use super::{Check, Stream, Tally};
-use crate::history::watch::{Event, Kind, Tidings};
+use crate::history::watch::{Event, Kind, ResponseBody};
 use crate::judge::case::Case;
 use crate::judge::finding::Violation;
 use crate::judge::log::Version;
 use rustc_hash::FxHashMap;
 
-/// Counts the revisions that no other witness knows completely: what is missing there cannot be told.
+/// Runs the checks on one stream. Returns the number of revisions that aren't completely known, where a missing event
+/// can't be detected.
 pub(super) fn check(
     case: &Case<'_>,
     stream: Stream<'_>,
@@ -43,7 +44,7 @@ pub(super) fn check(
     completeness(case, stream, begins, compactions, tally)
 }
 
-/// The event is what was written, and knows whether it created its key.
+/// Checks that the event matches the write, and correctly reports whether it created its key.
 fn contents(
     case: &Case<'_>,
     stream: Stream<'_>,
@@ -120,7 +121,7 @@ fn full(event: &Event) -> String {
     )
 }
 
-/// A pair that was compacted in the meantime may be missing; etcd reads it when it sends.
+/// Checks `prev_kv`. It can be missing after a compaction, because etcd reads it when it sends the event.
 fn previous(
     case: &Case<'_>,
     stream: Stream<'_>,
@@ -168,7 +169,7 @@ fn cancellations(
     tally: &mut Tally,
 ) {
     for (response, told) in stream.stream.told.iter().enumerate() {
-        let Tidings::Canceled {
+        let ResponseBody::Canceled {
             compact_revision, ..
         } = told.what
         else {
@@ -202,7 +203,7 @@ fn cancellations(
     }
 }
 
-/// Nothing is missing: up to the first event, between events, and before each word of progress.
+/// Checks that no event is missing before the first event, between events, or before a progress notification.
 fn completeness(
     case: &Case<'_>,
     stream: Stream<'_>,
@@ -216,14 +217,14 @@ fn completeness(
         keys.push(&event.kv.key);
     }
     let mut unknown = 0;
-    // All before it is accounted for.
+    // The first revision that hasn't been checked yet.
     let mut next = begins;
     let mut first = true;
     for (response, one) in stream.stream.told.iter().enumerate() {
         let (to, check) = match &one.what {
-            Tidings::Events { events, fragment } => {
+            ResponseBody::Events { events, fragment } => {
                 let last = events.last().map_or(0, |event| event.kv.mod_revision);
-                // The rest of a revision may come in the next part.
+                // The rest of the last revision can arrive in the next fragment.
                 let whole = if *fragment { last - 1 } else { last };
                 let check = if first && stream.stream.request.start_revision > 0 {
                     Check::Resumable
@@ -242,11 +243,11 @@ fn completeness(
                 first = false;
                 (whole, Check::Reliable)
             }
-            Tidings::Progress => {
+            ResponseBody::Progress => {
                 tally.evaluated(Check::Progress, 1);
                 (one.revision, Check::Progress)
             }
-            Tidings::Created | Tidings::Canceled { .. } => continue,
+            ResponseBody::Created | ResponseBody::Canceled { .. } => continue,
         };
         let gap = (next, to, check);
         unknown += missing(case, stream, response, gap, &told, compactions, tally);
@@ -255,7 +256,7 @@ fn completeness(
     unknown
 }
 
-/// Events from one revision to another that were written and asked for, and not told.
+/// Reports the events from `from` to `to` that match the watch but were never delivered.
 fn missing(
     case: &Case<'_>,
     stream: Stream<'_>,
@@ -272,7 +273,7 @@ fn missing(
     for revision in log.between(from, to) {
         unknown += u64::from(!revision.whole);
         let at = revision.revision;
-        let heard = told.get(&at);
+        let delivered = told.get(&at);
         for key in log.changed(revision) {
             let name = log.keys.name(*key);
             let versions = log.history(*key);
@@ -296,11 +297,11 @@ fn missing(
             if edge {
                 tally.evaluated(Check::Edge, 1);
             }
-            if heard.is_some_and(|heard| heard.contains(&name)) {
+            if delivered.is_some_and(|delivered| delivered.contains(&name)) {
                 continue;
             }
-            // Who is told that it is complete, and is not, was told so wrongly: whether the deletion
-            // would have come is not known.
+            // If a progress notification skipped the event, report it under the progress check, even if it is a
+            // deletion at a compaction revision. That deletion might still have arrived later.
             let check = match check {
                 Check::Progress => Check::Progress,
                 _ if edge => Check::Edge,
@@ -327,10 +328,10 @@ fn lost(
     };
     let then = stream.stream.told.get(response).map(|told| &told.what);
     let then = match then {
-        Some(Tidings::Progress) => {
+        Some(ResponseBody::Progress) => {
             "it received a progress notification covering that revision".to_owned()
         }
-        Some(Tidings::Events { events, .. }) => format!(
+        Some(ResponseBody::Events { events, .. }) => format!(
             "it received {} instead",
             events.last().map(in_words).unwrap_or_default()
         ),

@@ -1,11 +1,12 @@
-//! What a stream must not show whatever was written.
+//! Checks that need only the stream itself, not the log.
 
 use super::{Check, Stream, Tally};
-use crate::history::watch::{Event, Kind, Tidings};
+use crate::history::watch::{Event, Kind, ResponseBody};
 use crate::judge::case::Case;
 use rustc_hash::FxHashSet;
 
-/// etcd puts this many revisions in one response. If more are waiting, its header runs ahead.
+/// etcd puts at most this many revisions in one response. If more are waiting, the header's revision is higher than
+/// that of events that haven't been sent yet.
 const ETCD_BATCH_REVISIONS: i64 = 1000;
 
 pub(super) fn check(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
@@ -16,19 +17,20 @@ pub(super) fn check(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
     headers(case, stream, tally);
 }
 
-/// Some clients resume after the header of the last response with events, so it must not cover the next event.
+/// Checks that a response's header revision is lower than the next event's revision. Some clients resume after the
+/// header revision of the last response with events, and would otherwise miss that event.
 fn headers(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
-    // The last event's revision, and the header that a client would resume after.
+    // The last event's revision, and the header revision that a client would resume after.
     let mut reached = stream.begins().unwrap_or(1) - 1;
     let mut resumes_after = None;
     for (response, told) in stream.stream.told.iter().enumerate() {
-        let Tidings::Events { events, fragment } = &told.what else {
+        let ResponseBody::Events { events, fragment } = &told.what else {
             continue;
         };
         let (Some(first), Some(last)) = (events.first(), events.last()) else {
             continue;
         };
-        // A repeated event is for other checks to report.
+        // Other checks report a repeated event.
         if let Some(header) = resumes_after.filter(|_| first.kv.mod_revision > reached) {
             tally.evaluated(Check::Header, 1);
             if first.kv.mod_revision <= header {
@@ -42,7 +44,7 @@ fn headers(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
                 });
             }
         }
-        // Fragments share their header, and nobody can resume between them.
+        // Fragments share their header, and a client can't resume between them.
         resumes_after = None;
         if !fragment {
             let is_near = told.revision.saturating_sub(reached) <= ETCD_BATCH_REVISIONS;
@@ -52,7 +54,7 @@ fn headers(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
     }
 }
 
-/// Filter, and nothing older than the beginning.
+/// Checks that events match the range and filters, and aren't older than the start revision.
 fn filter(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
     let request = &stream.stream.request;
     let begins = stream.begins().unwrap_or(0);
@@ -119,15 +121,15 @@ fn unique(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
     }
 }
 
-/// Atomic, bookmarkable, fragments: how events are put into responses.
+/// Checks how events are grouped into responses: the atomic, bookmarkable and fragments checks.
 fn responses(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
     let mut before: Option<i64> = None;
     let mut in_parts = false;
     let mut bookmark: Option<i64> = None;
     for (response, told) in stream.stream.told.iter().enumerate() {
         let (events, fragment) = match &told.what {
-            Tidings::Events { events, fragment } => (events, *fragment),
-            Tidings::Progress => {
+            ResponseBody::Events { events, fragment } => (events, *fragment),
+            ResponseBody::Progress => {
                 bookmark = Some(told.revision.max(bookmark.unwrap_or(0)));
                 if in_parts {
                     tally.violation(Check::Fragments, || {
@@ -138,7 +140,7 @@ fn responses(case: &Case<'_>, stream: Stream<'_>, tally: &mut Tally) {
                 }
                 continue;
             }
-            Tidings::Created | Tidings::Canceled { .. } => continue,
+            ResponseBody::Created | ResponseBody::Canceled { .. } => continue,
         };
         let (Some(first), Some(last)) = (events.first(), events.last()) else {
             continue;

@@ -1,26 +1,25 @@
-//! What a watcher is promised.
+//! Checks the promises to watchers.
 //!
-//! The nine checks of etcd's robustness tests, by their names, and six of our own. Some read a stream
-//! alone ([`alone`]); the others hold it against the claimed log ([`against_log`]), which other
-//! watchers and the writers have made.
+//! Nine checks come from etcd's robustness tests and keep their names, and six are our own. Some need only the stream
+//! ([`alone`]). The others compare it with the log reconstructed from the writers and other watchers ([`against_log`]).
 //!
-//! | check | what it holds |
+//! | check | what must hold |
 //! |---|---|
-//! | filter | only events that were asked for |
-//! | ordered | revisions do not go back |
+//! | filter | only requested events arrive |
+//! | ordered | revisions never decrease |
 //! | unique | no event twice |
-//! | atomic | what happened at one revision comes in one response (or in its fragments) |
-//! | bookmarkable | after progress up to a revision nothing of it is still to come |
-//! | reliable | nothing is missing between the first event and the last; each is as it was written |
-//! | resumable | a stream that begins at a revision begins with the first event from there |
-//! | prev-kv | the previous pair is what was there just before |
-//! | is-create | an event says it created its key exactly if the key was not there |
+//! | atomic | the events of one revision arrive in one response, or in its fragments |
+//! | bookmarkable | no event arrives after a progress notification that covers it |
+//! | reliable | no event is missing between the first and the last, and each matches its write |
+//! | resumable | a stream with a start revision begins with the first event from that revision on |
+//! | prev-kv | the previous pair is the key's state just before the event |
+//! | is-create | an event reports that it created its key exactly if the key didn't exist |
 //! | progress | progress up to a revision comes after all events up to it |
-//! | compacted | cancelled as compacted only if what is next was compacted; nothing else is a gap |
-//! | future | nothing older than where the stream begins (etcd #20221) |
-//! | fragments | a response in parts comes whole, and only if parts were asked for |
+//! | compacted | a watch is canceled as compacted only if its next revision was compacted |
+//! | future | no event is older than the start revision (etcd #20221) |
+//! | fragments | responses are fragmented only on request, and are never interrupted |
 //! | edge | a deletion at the revision of a compaction is not lost (etcd #19179) |
-//! | header | no event comes after a response whose header covers it, unless the watcher is far behind |
+//! | header | later events have higher revisions than a response's header, unless the watcher is far behind |
 
 mod against_log;
 mod alone;
@@ -29,12 +28,12 @@ use super::case::Case;
 use super::finding::{Finding, Violation};
 use crate::history::call::Call;
 use crate::history::operation::Outcome;
-use crate::history::watch::{Event, Tidings, WatchStream};
+use crate::history::watch::{Event, ResponseBody, WatchStream};
 
-/// So many violations of a check are shown.
+/// The maximum number of violations to report for each check.
 const SHOWN: usize = 3;
 
-/// The checks; their order is the report's.
+/// The checks. `ALL` lists them in report order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     Filter,
@@ -124,7 +123,7 @@ impl Check {
     }
 }
 
-/// What the checks of all streams come to.
+/// The results of the checks, summed over all streams.
 #[derive(Debug, Default)]
 struct Tally {
     evaluated: [u64; Check::ALL.len()],
@@ -160,20 +159,22 @@ impl<'a> Stream<'a> {
         let told = self.stream.told.iter().enumerate();
         told.flat_map(|(response, told)| {
             let events: &[Event] = match &told.what {
-                Tidings::Events { events, .. } => events,
-                Tidings::Created | Tidings::Progress | Tidings::Canceled { .. } => &[],
+                ResponseBody::Events { events, .. } => events,
+                ResponseBody::Created | ResponseBody::Progress | ResponseBody::Canceled { .. } => {
+                    &[]
+                }
             };
             events.iter().map(move |event| (response, event))
         })
     }
 
-    /// The first revision that it is to be told; none: it was never created.
+    /// The first revision that the stream must deliver. `None` if that is unknown because the watch was never created.
     fn begins(self) -> Option<i64> {
         if self.stream.request.start_revision > 0 {
             return Some(self.stream.request.start_revision);
         }
         let mut told = self.stream.told.iter();
-        let created = told.find(|told| matches!(told.what, Tidings::Created))?;
+        let created = told.find(|told| matches!(told.what, ResponseBody::Created))?;
         Some(created.revision + 1)
     }
 
@@ -203,7 +204,7 @@ impl<'a> Stream<'a> {
     }
 }
 
-/// Compactions that may have been done: (revision, when it was asked for).
+/// Compactions that may have taken effect: (revision, time sent).
 fn compactions(case: &Case<'_>) -> Vec<(i64, u64)> {
     let operations = case.recording.operations.iter();
     operations

@@ -1,11 +1,11 @@
 use super::*;
 use crate::history::call::{Range, Txn};
 use crate::history::recording::Recording;
-use crate::history::watch::{Told, WatchRequest};
+use crate::history::watch::{ReceivedResponse, WatchRequest};
 use crate::judge::finding::Verdict;
 use crate::judge::model_store::{ModelStore, events_of, finding};
 
-/// A watcher of everything (0), of a prefix with previous pairs (1), of puts alone (2).
+/// A store with three watchers: 0 watches all keys, 1 a prefix with previous pairs, and 2 only that prefix's puts.
 fn busy() -> ModelStore {
     let mut store = ModelStore::new();
     let prefix = WatchRequest {
@@ -46,19 +46,19 @@ fn failed(recording: &Recording) -> Vec<String> {
     failed.map(|finding| finding.judge).collect()
 }
 
-/// Spoils the watcher of the prefix.
+/// The checks that fail after `spoil` corrupts the recording.
 fn spoiled(spoil: impl FnOnce(&mut Recording)) -> Vec<String> {
     let mut recording = busy().end();
     spoil(&mut recording);
     failed(&recording)
 }
 
-fn told(recording: &mut Recording) -> &mut Vec<Told> {
+fn told(recording: &mut Recording) -> &mut Vec<ReceivedResponse> {
     &mut recording.watches[1].told
 }
 
 #[test]
-fn right_streams_pass() {
+fn accepts_correct_streams() {
     let recording = busy().end();
     for finding in judge(&Case::new(&recording)) {
         assert_ne!(finding.verdict, Verdict::Failed, "{finding:#?}");
@@ -68,14 +68,14 @@ fn right_streams_pass() {
 }
 
 #[test]
-fn a_missing_event_fails() {
+fn flags_a_missing_event() {
     assert_eq!(
         spoiled(|one| {
             told(one).remove(5);
         }),
         ["watch-reliable"]
     );
-    // Of a transaction, one of two.
+    // One of a transaction's two events is missing.
     assert_eq!(
         spoiled(|one| {
             events_of(one, 1, 3).pop();
@@ -91,7 +91,7 @@ fn a_missing_event_fails() {
 }
 
 #[test]
-fn an_event_twice_or_out_of_order_fails() {
+fn flags_a_duplicate_or_reordered_event() {
     let twice = spoiled(|one| {
         let again = told(one)[4].clone();
         told(one).insert(6, again);
@@ -102,16 +102,16 @@ fn an_event_twice_or_out_of_order_fails() {
 }
 
 #[test]
-fn a_transaction_in_two_responses_fails_and_in_two_fragments_does_not() {
+fn flags_a_transaction_split_across_responses_that_are_not_fragments() {
     let split = |fragment: bool| {
         spoiled(|one| {
             let mut second = told(one)[3].clone();
             events_of(one, 1, 3).pop();
-            if let Tidings::Events { events, .. } = &mut second.what {
+            if let ResponseBody::Events { events, .. } = &mut second.what {
                 events.remove(0);
             }
             told(one).insert(4, second);
-            if let Tidings::Events {
+            if let ResponseBody::Events {
                 fragment: first, ..
             } = &mut told(one)[3].what
             {
@@ -124,7 +124,7 @@ fn a_transaction_in_two_responses_fails_and_in_two_fragments_does_not() {
 }
 
 #[test]
-fn what_was_not_asked_for_fails() {
+fn flags_an_unrequested_event() {
     let other = spoiled(|one| {
         let event = events_of(one, 0, 3)[2].clone();
         events_of(one, 1, 3).push(event);
@@ -135,23 +135,23 @@ fn what_was_not_asked_for_fails() {
 }
 
 #[test]
-fn progress_ahead_of_an_event_fails() {
+fn flags_a_progress_notification_that_overtakes_an_event() {
     let ahead = spoiled(|one| {
         let revision = told(one)[6].revision;
-        let progress = Told {
+        let progress = ReceivedResponse {
             at: 0,
             revision,
-            what: Tidings::Progress,
+            what: ResponseBody::Progress,
         };
         told(one).insert(6, progress);
     });
     assert_eq!(ahead, ["watch-bookmarkable"]);
     let never = spoiled(|one| {
         let revision = told(one).pop().unwrap().revision;
-        told(one).push(Told {
+        told(one).push(ReceivedResponse {
             at: 0,
             revision,
-            what: Tidings::Progress,
+            what: ResponseBody::Progress,
         });
     });
     assert_eq!(never, ["watch-progress"]);
@@ -159,10 +159,10 @@ fn progress_ahead_of_an_event_fails() {
         let revision = told(one)[6].revision;
         told(one).insert(
             7,
-            Told {
+            ReceivedResponse {
                 at: 0,
                 revision,
-                what: Tidings::Progress,
+                what: ResponseBody::Progress,
             },
         );
     });
@@ -170,7 +170,7 @@ fn progress_ahead_of_an_event_fails() {
 }
 
 #[test]
-fn a_wrong_previous_pair_or_creation_fails() {
+fn flags_an_event_with_a_wrong_prev_kv_or_create_revision() {
     assert_eq!(
         spoiled(|one| events_of(one, 1, 5)[0].previous = None),
         ["watch-prev-kv"]
@@ -180,19 +180,19 @@ fn a_wrong_previous_pair_or_creation_fails() {
 }
 
 #[test]
-fn a_wrong_value_fails() {
+fn flags_an_event_with_a_wrong_value() {
     let wrong = spoiled(|one| events_of(one, 1, 3)[0].kv.value = "x".into());
     assert_eq!(wrong, ["watch-reliable"]);
 }
 
 #[test]
-fn older_than_the_beginning_fails() {
+fn flags_an_event_older_than_the_start_revision() {
     let old = spoiled(|one| one.watches[1].request.start_revision = 5);
     assert_eq!(old, ["watch-future"]);
 }
 
 #[test]
-fn only_a_compaction_cuts_off() {
+fn flags_a_watch_canceled_as_compacted_without_a_matching_compaction() {
     let cut = |asked: bool, begins: i64| {
         let mut store = busy();
         if asked {
@@ -204,10 +204,10 @@ fn only_a_compaction_cuts_off() {
             ..WatchRequest::default()
         });
         let mut recording = store.end();
-        recording.watches[late].told.push(Told {
+        recording.watches[late].told.push(ReceivedResponse {
             at: u64::MAX,
             revision: 30,
-            what: Tidings::Canceled {
+            what: ResponseBody::Canceled {
                 compact_revision: 20,
                 reason: String::new(),
             },
@@ -220,7 +220,7 @@ fn only_a_compaction_cuts_off() {
 }
 
 #[test]
-fn a_deletion_at_the_edge_of_a_compaction_that_is_lost_fails() {
+fn flags_a_lost_deletion_at_the_compaction_revision() {
     let mut store = busy();
     let events = store.recording.watches[0].events();
     let deletion = events.filter(|(_, event)| event.kind == crate::history::watch::Kind::Delete);
@@ -230,7 +230,7 @@ fn a_deletion_at_the_edge_of_a_compaction_that_is_lost_fails() {
         .unwrap();
     store.call("compaction.0", Call::Compact { revision });
     let mut recording = store.end();
-    // It was told after the compaction.
+    // The events arrive after the compaction.
     for told in &mut recording.watches[1].told {
         told.at = u64::MAX;
     }
@@ -242,7 +242,7 @@ fn a_deletion_at_the_edge_of_a_compaction_that_is_lost_fails() {
 }
 
 #[test]
-fn a_deletion_that_nobody_was_ready_to_tell_is_not_lost_at_an_edge() {
+fn only_the_progress_check_flags_a_deletion_that_progress_skipped() {
     let mut store = busy();
     let events = store.recording.watches[0].events();
     let deletion = events.filter(|(_, event)| event.kind == crate::history::watch::Kind::Delete);
@@ -252,23 +252,23 @@ fn a_deletion_that_nobody_was_ready_to_tell_is_not_lost_at_an_edge() {
         .unwrap();
     store.call("compaction.0", Call::Compact { revision });
     let mut recording = store.end();
-    // Told that it is complete before it was told of anything (etcd #15220).
+    // A progress notification arrives before any of the events (etcd #15220).
     let told = &mut recording.watches[1].told;
     let latest = told.iter().map(|told| told.revision).max().unwrap();
-    told.retain(|told| matches!(told.what, Tidings::Created));
-    told.push(Told {
+    told.retain(|told| matches!(told.what, ResponseBody::Created));
+    told.push(ReceivedResponse {
         at: u64::MAX,
         revision: latest,
-        what: Tidings::Progress,
+        what: ResponseBody::Progress,
     });
     assert_eq!(failed(&recording), ["watch-progress"]);
 }
 
 #[test]
-fn parts_that_were_not_asked_for_fail() {
+fn flags_unrequested_fragments() {
     let parts = spoiled(|one| {
         one.watches[1].request.fragment = false;
-        if let Tidings::Events { fragment, .. } = &mut told(one)[3].what {
+        if let ResponseBody::Events { fragment, .. } = &mut told(one)[3].what {
             *fragment = true;
         }
     });
@@ -276,18 +276,19 @@ fn parts_that_were_not_asked_for_fail() {
 }
 
 #[test]
-fn a_header_that_covers_the_next_event_fails() {
+fn flags_a_header_revision_that_reaches_the_next_event() {
     let with_header = |ahead: i64, fragment: bool| {
         spoiled(|one| {
             told(one)[5].revision = told(one)[6].revision + ahead;
-            if let Tidings::Events { fragment: it, .. } = &mut told(one)[5].what {
+            if let ResponseBody::Events { fragment: it, .. } = &mut told(one)[5].what {
                 *it = fragment;
             }
         })
     };
     assert_eq!(with_header(0, false), ["watch-header"]);
     assert_eq!(with_header(900, false), ["watch-header"]);
-    // Up to just before the next event, between fragments, and as in etcd for a watcher that is far behind.
+    // Three cases are allowed: a header revision just below the next event, a header on a fragment, and the header that
+    // etcd sends to a watcher that is far behind.
     for (ahead, fragment) in [(-1, false), (0, true), (1000, false)] {
         assert_eq!(with_header(ahead, fragment), [] as [String; 0]);
     }

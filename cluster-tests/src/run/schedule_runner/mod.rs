@@ -1,8 +1,8 @@
 //! Begins and ends the faults of a schedule when they are due.
 //!
-//! Every few milliseconds it computes what the present faults do to links and members ([`effect`]), and a
-//! [`FaultApplier`] changes what is different. So faults that overlap add up, and when the last one is over
-//! everything is healed, whatever happened in between.
+//! Every few milliseconds it computes what the active faults do to links and members ([`effect`]), and a
+//! [`FaultApplier`] applies the difference. So overlapping faults add up, and everything is healed when the last one
+//! ends, whatever happened in between.
 
 use super::api_faults::{ApiFault, ApiFaults};
 use super::fault_applier::FaultApplier;
@@ -11,9 +11,9 @@ use super::operator::Operator;
 use super::progress::Progress;
 use super::sampler::{Leadership, Sampler};
 use super::target_cluster::TargetCluster;
-use crate::cluster::local::PATIENCE;
+use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::history::timeline::Window;
-use crate::observe::PATIENCE as ANSWER_PATIENCE;
+use crate::observe::STATUS_TIMEOUT;
 use crate::schedule::effect::{World, effect};
 use crate::schedule::fault::{Change, Fault};
 use crate::schedule::roles::Roles;
@@ -33,24 +33,24 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 
 pub const ENDED_BY_ITSELF: &str = "has ended by itself";
 const TICK: Duration = Duration::from_millis(20);
-/// A fault that is aimed at the leader waits so long for one.
-const LEADER_PATIENCE: Duration = Duration::from_secs(3);
+/// How long a fault waits for a leader to target.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A step under way.
+/// A step in progress.
 struct Active {
     step: Step,
     number: usize,
     roles: Roles,
     begun: Instant,
-    /// Of the recorder's windows.
+    /// The index into the recorder's windows.
     window: usize,
     api_fault: Option<ApiFault>,
-    /// Of a fault that damages: it has.
+    /// Whether a damage fault has already been applied.
     damaged: bool,
 }
 
 impl Active {
-    /// What was begun with the members is finished first.
+    /// A membership change must finish before the step ends.
     fn may_end(&self) -> bool {
         self.api_fault.as_ref().is_none_or(ApiFault::may_end)
     }
@@ -59,7 +59,7 @@ impl Active {
         self.begun.elapsed() >= Duration::from_millis(self.step.for_ms) && self.may_end()
     }
 
-    /// Its time is over, but its calls are not.
+    /// Whether the step's time is up but its API calls are still running.
     fn is_late(&self) -> bool {
         let over = self.begun.elapsed() >= Duration::from_millis(self.step.for_ms);
         over && self.api_fault.as_ref().is_some_and(ApiFault::is_awaited)
@@ -71,7 +71,7 @@ impl Active {
     }
 }
 
-/// The schedule's time, which can stand still.
+/// The schedule's clock, which can be paused.
 struct Clock {
     last: Instant,
     elapsed: Duration,
@@ -85,7 +85,7 @@ impl Clock {
         }
     }
 
-    /// Time of the schedule so far, without what passes while it is held.
+    /// The schedule's elapsed time. If `held` is set, the time since the last call doesn't count.
     fn elapsed(&mut self, held: bool) -> Duration {
         let now = Instant::now();
         if !held {
@@ -97,7 +97,7 @@ impl Clock {
 }
 
 pub struct ScheduleRunner {
-    /// It goes on after the last fault.
+    /// Keeps running after the last fault.
     pub sampler: Sampler,
     target: Arc<TargetCluster>,
     context: ClientContext,
@@ -107,15 +107,15 @@ pub struct ScheduleRunner {
     applier: FaultApplier,
     api_faults: ApiFaults,
     operator: Operator,
-    /// Members whose disk was damaged, by which step and nemesis: one that does not run on is replaced.
+    /// Members whose files were damaged, with the step and fault name. Any of them that exits is replaced.
     damaged: BTreeMap<usize, (usize, String)>,
-    /// Those of them that could read all that they hold.
-    whole: BTreeSet<usize>,
-    trouble: Vec<String>,
+    /// The damaged members that have read all their data without an error.
+    verified: BTreeSet<usize>,
+    errors: Vec<String>,
 }
 
 impl ScheduleRunner {
-    /// `context`: of the watchers of members that join.
+    /// `context` is used for the watchers of members that join.
     pub fn new(
         target: &Arc<TargetCluster>,
         context: &ClientContext,
@@ -133,25 +133,25 @@ impl ScheduleRunner {
             api_faults: ApiFaults::new(target, &context.members),
             operator: Operator::new(&context.members),
             damaged: BTreeMap::new(),
-            whole: BTreeSet::new(),
-            trouble: Vec::new(),
+            verified: BTreeSet::new(),
+            errors: Vec::new(),
         }
     }
 
-    /// What went wrong beside what was meant to.
-    pub fn take_trouble(&mut self) -> Vec<String> {
-        std::mem::take(&mut self.trouble)
+    /// Returns the errors that weren't part of the schedule.
+    pub fn take_errors(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.errors)
     }
 
-    /// A member that ends whenever it is started does so many times a second.
-    fn complain(&mut self, trouble: String) {
-        if !self.trouble.contains(&trouble) {
-            self.trouble.push(trouble);
+    /// Records an error once. A crash-looping member would otherwise report it many times a second.
+    fn record_error(&mut self, error: String) {
+        if !self.errors.contains(&error) {
+            self.errors.push(error);
         }
     }
 
-    /// Goes through the schedule to its end, and leaves the cluster healed. True if `progress`
-    /// interrupted it. Watchers of members that join go to `watchers`.
+    /// Runs the whole schedule and leaves the cluster healed. Returns true if `progress` interrupted it. Watchers for
+    /// new members are added to `watchers`.
     pub async fn run(
         &mut self,
         schedule: &Schedule,
@@ -175,14 +175,14 @@ impl ScheduleRunner {
                     progress.say("interrupted: healing, stopping, judging what there is");
                 }
             }
-            // A change of members wants its time, as an operator would leave it: the clock stands still.
+            // Pause the clock while a membership change runs late, because an operator would wait for it.
             let elapsed = clock.elapsed(self.active.iter().any(Active::is_late));
             while let Some((number, step)) = steps
                 .next_if(|(_, step)| !interrupted && Duration::from_millis(step.at_ms) <= elapsed)
             {
-                self.begin(number, step, LEADER_PATIENCE).await;
-                // Nor does the wait for a leader count: two faults would run into one another, and in a
-                // schedule of kills no member would come back between two.
+                self.begin(number, step, LEADER_TIMEOUT).await;
+                // Also exclude the time spent waiting for a leader. Otherwise faults would overlap, and killed members
+                // would get no time to restart between consecutive kills.
                 clock.elapsed(true);
             }
             let due = |act: &mut &LastAct| Duration::from_millis(act.at_ms) <= elapsed;
@@ -194,12 +194,12 @@ impl ScheduleRunner {
             }
             self.end(|active| active.is_over() || (interrupted && active.may_end()))
                 .await;
-            self.welcome(watchers).await;
+            self.observe_new_members(watchers).await;
             if let Err(error) = self.apply_faults().await {
-                self.complain(format!("{error:#}"));
+                self.record_error(format!("{error:#}"));
             }
             if let Err(error) = self.operator.outcome().await {
-                self.complain(format!("{error:#}"));
+                self.record_error(format!("{error:#}"));
             }
             let done = self.active.is_empty() && !self.operator.is_busy();
             let over = Duration::from_millis(schedule.ends_ms) <= elapsed;
@@ -208,10 +208,11 @@ impl ScheduleRunner {
                 let since: Instant = *done_since.get_or_insert_with(Instant::now);
                 match self.examine().await {
                     Ok(()) => return interrupted,
-                    // It is about to end, and is replaced then.
-                    Err(_) if since.elapsed() < PATIENCE => {}
+                    // The check can fail because a damaged member is about to exit. That member will then be replaced,
+                    // so keep waiting.
+                    Err(_) if since.elapsed() < CLUSTER_TIMEOUT => {}
                     Err(error) => {
-                        self.complain(format!("{error:#}"));
+                        self.record_error(format!("{error:#}"));
                         return interrupted;
                     }
                 }
@@ -219,41 +220,41 @@ impl ScheduleRunner {
         }
     }
 
-    /// Makes damaged members read all that they hold, as an operator would: damage that was not noticed yet is
-    /// noticed while a member that stops because of it can still be replaced.
+    /// Makes damaged members read all their data, as an operator would. This exposes latent damage while a member that
+    /// exits because of it can still be replaced.
     async fn examine(&mut self) -> Result<()> {
         let present = self.target.nodes().await;
         for &node in self.damaged.keys() {
-            // It may have left since, by a change of members.
-            if present.contains(&node) && !self.whole.contains(&node) {
+            // A membership change may have removed it since.
+            if present.contains(&node) && !self.verified.contains(&node) {
                 let mut observer = self.target.observer(node).await?;
-                let look = observer.look(true, ANSWER_PATIENCE).await;
+                let look = observer.observe(true, STATUS_TIMEOUT).await;
                 look.with_context(|| format!("n{node} was damaged, and does not read all"))?;
-                self.whole.insert(node);
+                self.verified.insert(node);
             }
         }
         Ok(())
     }
 
-    /// Members that joined are watched and asked like the others.
-    async fn welcome(&mut self, watchers: &mut JoinSet<()>) {
+    /// Starts a watcher and a sampler for each new member.
+    async fn observe_new_members(&mut self, watchers: &mut JoinSet<()>) {
         while let Some(node) = self.api_faults.next_joined() {
             watchers.spawn(watcher::watch(self.context.clone(), observer(node)));
             if let Err(error) = self.sampler.add(node).await {
-                self.complain(format!("n{node}: {error:#}"));
+                self.record_error(format!("n{node}: {error:#}"));
             }
         }
     }
 
-    async fn begin(&mut self, number: usize, step: &Step, leader_patience: Duration) {
+    async fn begin(&mut self, number: usize, step: &Step, leader_timeout: Duration) {
         let known = self.leader.wait_for(|now| now.leader.is_some());
-        // Without a leader another member has its role.
-        let leader = tokio::time::timeout(leader_patience, known).await;
+        // If no leader appears in time, the fault targets another member instead.
+        let leader = tokio::time::timeout(leader_timeout, known).await;
         let leader = leader.ok().and_then(Result::ok).and_then(|now| now.leader);
         let nodes = self.target.nodes().await;
-        // A damaged member may stop at any time: no majority is to depend on it.
+        // A damaged member may exit at any time, so the majority must not depend on it.
         let roles = Roles::new(leader, &nodes, &mut self.random)
-            .sparing(|node| self.damaged.contains_key(&node));
+            .excluding_from_quorum(|node| self.damaged.contains_key(&node));
         let mut window = self.window(number, step, leader);
         match effect(&step.fault, &roles, 0, step.for_ms) {
             Ok(world) => {
@@ -270,7 +271,7 @@ impl ScheduleRunner {
         }
     }
 
-    /// Now, without anything that it does.
+    /// Creates a window that starts now and has no effects yet.
     fn window(&self, number: usize, step: &Step, leader: Option<usize>) -> Window {
         let now = self.context.recorder.now();
         Window {
@@ -304,7 +305,7 @@ impl ScheduleRunner {
         });
     }
 
-    /// Everything that is under way ends, and in the same moment all but a majority are kept away.
+    /// Ends all active faults and, at the same moment, makes all but a majority of the members unavailable.
     async fn begin_last_act(&mut self, number: usize, act: &LastAct) {
         self.begin(number, &act.as_step(), Duration::ZERO).await;
         self.end(|active| active.number != number).await;
@@ -316,7 +317,7 @@ impl ScheduleRunner {
         }
     }
 
-    /// Ends those; healed first, noted then: a window ends when its fault does.
+    /// Ends the matching steps. Heals before recording the end time, so that a window covers its whole fault.
     async fn end(&mut self, whether: impl Fn(&Active) -> bool) {
         let over: Vec<Active> = self
             .active
@@ -326,14 +327,14 @@ impl ScheduleRunner {
             return;
         }
         if let Err(error) = self.apply_faults().await {
-            self.complain(format!("{error:#}"));
+            self.record_error(format!("{error:#}"));
         }
         for mut active in over {
             if let Some(api_fault) = active.api_fault.take()
                 && let Err(error) = api_fault.end().await
             {
                 let (number, name) = (active.number, &active.step.nemesis);
-                self.complain(format!("step {number}, {name}: {error:#}"));
+                self.record_error(format!("step {number}, {name}: {error:#}"));
             }
             let now = self.context.recorder.now();
             let mut notes = self.context.recorder.notes();
@@ -343,7 +344,7 @@ impl ScheduleRunner {
         }
     }
 
-    /// Changes links and members to what the present faults make of them.
+    /// Applies the combined effect of the active faults.
     async fn apply_faults(&mut self) -> Result<()> {
         let mut world = World::default();
         for active in &self.active {
@@ -356,15 +357,15 @@ impl ScheduleRunner {
         for (node, why) in self.applier.take_ended() {
             match self.damaged.remove(&node) {
                 Some((number, nemesis)) => self.replace(node, number, nemesis, &why),
-                None => self.complain(format!("n{node} {ENDED_BY_ITSELF}; {why}")),
+                None => self.record_error(format!("n{node} {ENDED_BY_ITSELF}; {why}")),
             }
         }
         made?;
-        self.operator.mind(&world.disks);
+        self.operator.update(&world.disks);
         self.damage().await
     }
 
-    /// Of faults that damage: their members are down by now.
+    /// Applies pending damage faults. Their members are down by now.
     async fn damage(&mut self) -> Result<()> {
         for active in self.active.iter_mut().filter(|active| !active.damaged) {
             let Fault::Damage { who, what, how } = active.step.fault else {
@@ -387,7 +388,7 @@ impl ScheduleRunner {
         Ok(())
     }
 
-    /// A member does not run on with what its disk holds now: another one takes its place.
+    /// Replaces a member that exited because its files are damaged.
     fn replace(&mut self, node: usize, number: usize, nemesis: String, why: &str) {
         self.applier.give_up(node);
         self.api_faults.give_up(node);
@@ -403,7 +404,7 @@ impl ScheduleRunner {
         let mut window = self.window(number, &step, leader);
         window.text = format!("n{node} does not run on with its damage and is replaced; {why}");
         window.struck = vec![node];
-        // The one who is lost plays every part.
+        // Give the lost member every role, so that the replacement targets it.
         self.strike(number, &step, Roles::in_order(vec![node]), window);
     }
 }

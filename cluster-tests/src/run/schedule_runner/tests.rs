@@ -7,40 +7,40 @@ use crate::history::timeline::Life;
 use crate::observe::Observer;
 use crate::run::progress::Silent;
 use crate::schedule::effect::Skew;
-use crate::schedule::fault::{Harm, Shape, Store, Trouble, Who};
+use crate::schedule::fault::{Corruption, DiskFault, Shape, Store, Who};
 use crate::workload::client::Members;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use tokio::time::timeout;
 
-/// Members that are nothing but what was said to them.
+/// A mock cluster that records the commands it gets.
 #[derive(Clone, Debug, Default)]
-struct Dolls {
-    said: Arc<Mutex<Vec<String>>>,
+struct MockCluster {
+    commands: Arc<Mutex<Vec<String>>>,
     running: Arc<Mutex<BTreeSet<usize>>>,
-    /// Whoever was damaged does not run again.
+    /// Damaged members, which exit whenever they are started.
     broken: Arc<Mutex<BTreeSet<usize>>>,
 }
 
-impl Dolls {
+impl MockCluster {
     fn three() -> Self {
-        let dolls = Self::default();
-        dolls.running.lock().extend(1..=3);
-        dolls
+        let mock = Self::default();
+        mock.running.lock().extend(1..=3);
+        mock
     }
 
-    fn say(&self, what: impl Into<String>) {
-        self.said.lock().push(what.into());
+    fn record(&self, what: impl Into<String>) {
+        self.commands.lock().push(what.into());
     }
 
-    fn said(&self) -> Vec<String> {
-        std::mem::take(&mut *self.said.lock())
+    fn commands(&self) -> Vec<String> {
+        std::mem::take(&mut *self.commands.lock())
     }
 }
 
-impl ClusterMembers for Dolls {
+impl ClusterMembers for MockCluster {
     fn client_url(&self, node: usize) -> String {
-        // Nobody listens there.
+        // Nothing listens on this port.
         format!("http://127.0.0.{node}:1")
     }
 
@@ -54,9 +54,9 @@ impl ClusterMembers for Dolls {
     }
 }
 
-impl ControlledCluster for Dolls {
+impl ControlledCluster for MockCluster {
     fn program(&self) -> String {
-        "dolls".to_owned()
+        "mock".to_owned()
     }
 
     fn nodes(&self) -> Vec<usize> {
@@ -72,15 +72,15 @@ impl ControlledCluster for Dolls {
     }
 
     fn cannot(&self, fault: &Fault, _: &World) -> Option<String> {
-        matches!(fault, Fault::Clock { .. }).then(|| "dolls have no clock".to_owned())
+        matches!(fault, Fault::Clock { .. }).then(|| "the mock has no clock".to_owned())
     }
 
     fn set_links<'a>(&'a mut self, _: &'a LinkStates) -> BoxFuture<'a, Result<()>> {
         Box::pin(async { Ok(()) })
     }
 
-    fn set_disks(&mut self, disks: &BTreeMap<usize, Trouble>) -> Result<()> {
-        self.say(format!("disks {disks:?}"));
+    fn set_disks(&mut self, disks: &BTreeMap<usize, DiskFault>) -> Result<()> {
+        self.record(format!("disks {disks:?}"));
         Ok(())
     }
 
@@ -88,7 +88,7 @@ impl ControlledCluster for Dolls {
         Ok(())
     }
 
-    fn change_lives<'a>(
+    fn apply_transitions<'a>(
         &'a mut self,
         transitions: &'a [Transition],
         _: &'a mut StdRng,
@@ -96,7 +96,7 @@ impl ControlledCluster for Dolls {
     ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             for transition in transitions {
-                self.say(format!("n{} {:?}", transition.node, transition.is));
+                self.record(format!("n{} {:?}", transition.node, transition.is));
                 if !transition.runs() || self.broken.lock().contains(&transition.node) {
                     self.running.lock().remove(&transition.node);
                 } else {
@@ -112,18 +112,18 @@ impl ControlledCluster for Dolls {
         &'a mut self,
         node: usize,
         what: Store,
-        how: Harm,
+        how: Corruption,
         _: &'a mut StdRng,
     ) -> BoxFuture<'a, Result<String>> {
         self.broken.lock().insert(node);
         Box::pin(async move { Ok(format!("{how} {what}")) })
     }
 
-    fn enlist(&mut self) -> BoxFuture<'_, Result<usize>> {
-        Box::pin(async { anyhow::bail!("three is all") })
+    fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>> {
+        Box::pin(async { anyhow::bail!("the mock has only three members") })
     }
 
-    fn introduce(&mut self, _: usize, _: &[String]) -> Result<()> {
+    fn set_initial_cluster(&mut self, _: usize, _: &[String]) -> Result<()> {
         Ok(())
     }
 
@@ -132,7 +132,7 @@ impl ControlledCluster for Dolls {
     }
 
     fn kill(&mut self, node: usize) -> BoxFuture<'_, Result<()>> {
-        self.say(format!("kill n{node}"));
+        self.record(format!("kill n{node}"));
         Box::pin(async { Ok(()) })
     }
 
@@ -145,8 +145,8 @@ impl ControlledCluster for Dolls {
     }
 }
 
-async fn runner(dolls: &Dolls) -> ScheduleRunner {
-    let target = Arc::new(TargetCluster::of(Box::new(dolls.clone())));
+async fn runner(mock: &MockCluster) -> ScheduleRunner {
+    let target = Arc::new(TargetCluster::of(Box::new(mock.clone())));
     let recorder = Recorder::default();
     let context = ClientContext {
         lacks: Vec::new(),
@@ -154,7 +154,7 @@ async fn runner(dolls: &Dolls) -> ScheduleRunner {
         recorder: recorder.clone(),
         stop: watch::channel(false).1,
         seed: 1,
-        rights: Arc::default(),
+        auth_lock: Arc::default(),
     };
     let sampler = Sampler::start(&target, &recorder).await.unwrap();
     ScheduleRunner::new(&target, &context, sampler, 1)
@@ -170,38 +170,37 @@ fn step(for_ms: u64, nemesis: &str, fault: Fault) -> Step {
 }
 
 #[tokio::test]
-async fn who_ends_by_its_disk_comes_back_when_the_disk_is_well() {
-    let dolls = Dolls::three();
-    let mut runner = runner(&dolls).await;
+async fn member_stopped_by_a_disk_fault_restarts_when_the_fault_ends() {
+    let mock = MockCluster::three();
+    let mut runner = runner(&mock).await;
     let fault = Fault::Disk {
         who: Who::Node(2),
-        trouble: Trouble::SyncError,
+        trouble: DiskFault::SyncError,
     };
     let step = step(60_000, "disk-sync-error", fault);
     runner.begin(0, &step, Duration::ZERO).await;
     runner.apply_faults().await.unwrap();
-    dolls.running.lock().remove(&2);
+    mock.running.lock().remove(&2);
     for _ in 0..3 {
         runner.apply_faults().await.unwrap();
     }
-    assert_eq!(dolls.said(), ["disks {2: SyncError}"]);
+    assert_eq!(mock.commands(), ["disks {2: SyncError}"]);
     runner.end(|_| true).await;
-    assert_eq!(dolls.said(), ["disks {}", "n2 Up"]);
-    assert!(runner.take_trouble().is_empty());
+    assert_eq!(mock.commands(), ["disks {}", "n2 Up"]);
+    assert!(runner.take_errors().is_empty());
     let notes = runner.context.recorder.notes();
     let lives: Vec<Life> = notes.lives.iter().map(|change| change.life).collect();
     assert_eq!(lives, [Life::Down, Life::Up]);
     assert_eq!(notes.windows.first().unwrap().struck, [2]);
 }
 
-/// Seed 4 of 64f7692 in the simulation.
 #[tokio::test(start_paused = true)]
-async fn who_stands_still_while_its_disk_ends_it_ends_later() {
-    let dolls = Dolls::three();
-    let mut runner = runner(&dolls).await;
+async fn late_exit_of_a_paused_member_is_attributed_to_its_disk_fault() {
+    let mock = MockCluster::three();
+    let mut runner = runner(&mock).await;
     let fault = Fault::Disk {
         who: Who::Node(2),
-        trouble: Trouble::WriteError,
+        trouble: DiskFault::WriteError,
     };
     let failed = step(700, "disk-write-error", fault);
     let who = Who::Node(2);
@@ -214,48 +213,48 @@ async fn who_stands_still_while_its_disk_ends_it_ends_later() {
         }
         runner.end(|_| true).await;
     }
-    dolls.running.lock().remove(&2);
+    mock.running.lock().remove(&2);
     runner.apply_faults().await.unwrap();
-    assert!(runner.take_trouble().is_empty());
-    dolls.running.lock().remove(&3);
+    assert!(runner.take_errors().is_empty());
+    mock.running.lock().remove(&3);
     runner.apply_faults().await.unwrap();
-    assert_eq!(runner.take_trouble().len(), 1);
+    assert_eq!(runner.take_errors().len(), 1);
 }
 
 #[tokio::test]
-async fn who_ends_for_no_reason_is_trouble_and_is_started_again() {
-    let dolls = Dolls::three();
-    let mut runner = runner(&dolls).await;
-    dolls.running.lock().remove(&3);
+async fn member_that_exits_unexpectedly_is_reported_and_restarted() {
+    let mock = MockCluster::three();
+    let mut runner = runner(&mock).await;
+    mock.running.lock().remove(&3);
     runner.apply_faults().await.unwrap();
     runner.apply_faults().await.unwrap();
-    assert_eq!(dolls.said(), ["n3 Up"]);
-    let trouble = runner.take_trouble();
-    assert_eq!(trouble, ["n3 has ended by itself; it fell over"]);
+    assert_eq!(mock.commands(), ["n3 Up"]);
+    let errors = runner.take_errors();
+    assert_eq!(errors, ["n3 has ended by itself; it fell over"]);
 }
 
 #[tokio::test]
-async fn who_does_not_run_on_with_its_damage_is_replaced() {
-    let dolls = Dolls::three();
-    let mut runner = runner(&dolls).await;
+async fn damaged_member_that_exits_is_replaced() {
+    let mock = MockCluster::three();
+    let mut runner = runner(&mock).await;
     let fault = Fault::Damage {
         who: Who::Node(1),
         what: Store::Log,
-        how: Harm::Truncate,
+        how: Corruption::Truncate,
     };
     let step = step(60_000, "damage-log", fault);
     runner.begin(7, &step, Duration::ZERO).await;
     runner.apply_faults().await.unwrap();
     runner.apply_faults().await.unwrap();
-    assert_eq!(dolls.said(), ["n1 Down"]);
+    assert_eq!(mock.commands(), ["n1 Down"]);
     runner.end(|_| true).await;
-    // It was started, has ended, and stays down from here on.
+    // The member was restarted, exited, and now stays down.
     for _ in 0..3 {
         runner.apply_faults().await.unwrap();
     }
-    assert_eq!(dolls.said(), ["n1 Up"]);
+    assert_eq!(mock.commands(), ["n1 Up"]);
     tokio::task::yield_now().await;
-    assert_eq!(dolls.said(), ["kill n1"]);
+    assert_eq!(mock.commands(), ["kill n1"]);
     let notes = runner.context.recorder.notes();
     let windows: Vec<(usize, &str)> = notes
         .windows
@@ -266,13 +265,13 @@ async fn who_does_not_run_on_with_its_damage_is_replaced() {
         "n1 is killed, and the end is cut off its log: n1; n1: the end is cut off its log";
     let replaced = "n1 does not run on with its damage and is replaced; it fell over";
     assert_eq!(windows, [(7, damaged), (7, replaced)]);
-    assert!(runner.trouble.is_empty());
+    assert!(runner.errors.is_empty());
 }
 
 #[tokio::test]
-async fn the_last_act_ends_what_is_under_way_and_then_all_is_healed() {
-    let dolls = Dolls::three();
-    let mut runner = runner(&dolls).await;
+async fn final_phase_ends_active_faults_and_is_then_healed() {
+    let mock = MockCluster::three();
+    let mut runner = runner(&mock).await;
     let clock = Fault::Clock {
         who: Who::One,
         offset_ms: 9,
@@ -295,26 +294,29 @@ async fn the_last_act_ends_what_is_under_way_and_then_all_is_healed() {
     let mut silent = Silent;
     let conducted = runner.run(&schedule, &mut watchers, &mut silent);
     let interrupted = timeout(Duration::from_secs(30), conducted).await.unwrap();
-    assert!(!interrupted && runner.take_trouble().is_empty());
-    let said = dolls.said();
-    assert_eq!(said.iter().filter(|it| it.ends_with("Down")).count(), 3);
-    // Two come back at once, the third stands still first.
-    assert_eq!(said.iter().filter(|it| it.ends_with("Paused")).count(), 1);
-    assert_eq!(said.iter().filter(|it| it.ends_with("Up")).count(), 3);
+    assert!(!interrupted && runner.take_errors().is_empty());
+    let commands = mock.commands();
+    assert_eq!(commands.iter().filter(|it| it.ends_with("Down")).count(), 3);
+    // Two members restart immediately. The third is paused first.
+    assert_eq!(
+        commands.iter().filter(|it| it.ends_with("Paused")).count(),
+        1
+    );
+    assert_eq!(commands.iter().filter(|it| it.ends_with("Up")).count(), 3);
     let notes = runner.context.recorder.notes();
     let [killed, skipped, last] = notes.windows.as_slice() else {
-        panic!("three windows: {:?}", notes.windows);
+        panic!("expected three windows: {:?}", notes.windows);
     };
-    assert_eq!(skipped.skipped.as_deref(), Some("dolls have no clock"));
+    assert_eq!(skipped.skipped.as_deref(), Some("the mock has no clock"));
     assert_eq!(last.nemesis, "last-act");
     assert!(killed.ended <= last.began && last.ended - last.began >= 150_000);
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wait_for_a_leader_does_not_eat_the_pause_between_two_faults() {
-    let dolls = Dolls::three();
-    // Nobody ever leads: each fault waits as long as it may.
-    let mut runner = runner(&dolls).await;
+async fn waiting_for_a_leader_keeps_the_gap_between_faults() {
+    let mock = MockCluster::three();
+    // There is never a leader, so each fault waits for the full timeout.
+    let mut runner = runner(&mock).await;
     let kill = |at_ms, node| Step {
         at_ms,
         ..step(
@@ -332,30 +334,30 @@ async fn a_wait_for_a_leader_does_not_eat_the_pause_between_two_faults() {
     };
     let mut watchers = JoinSet::new();
     runner.run(&schedule, &mut watchers, &mut Silent).await;
-    assert_eq!(dolls.said(), ["n1 Down", "n1 Up", "n2 Down", "n2 Up"]);
+    assert_eq!(mock.commands(), ["n1 Down", "n1 Up", "n2 Down", "n2 Up"]);
     let notes = runner.context.recorder.notes();
     let [first, second] = notes.windows.as_slice() else {
-        panic!("two windows: {:?}", notes.windows);
+        panic!("expected two windows: {:?}", notes.windows);
     };
     assert!(first.ended < second.began, "{first:?} {second:?}");
 }
 
 #[tokio::test]
-async fn who_was_damaged_and_left_since_reads_nothing_in_the_end() {
-    let dolls = Dolls::three();
-    let mut runner = runner(&dolls).await;
+async fn removed_damaged_member_is_not_examined() {
+    let mock = MockCluster::three();
+    let mut runner = runner(&mock).await;
     runner.damaged.insert(4, (0, "damage-log".to_owned()));
     runner.examine().await.unwrap();
-    // One that is still there would have to: nobody answers for it here.
+    // A damaged member that is still present is examined, and the mock doesn't respond.
     runner.damaged.insert(3, (0, "damage-log".to_owned()));
     let error = runner.examine().await.unwrap_err();
     assert!(error.to_string().contains("n3 was damaged"), "{error:#}");
 }
 
 #[tokio::test]
-async fn a_shape_of_the_rest_says_whom_it_hits() {
-    let dolls = Dolls::three();
-    let mut runner = runner(&dolls).await;
+async fn partition_that_spares_a_majority_records_the_isolated_member() {
+    let mock = MockCluster::three();
+    let mut runner = runner(&mock).await;
     let fault = Fault::Partition {
         shape: Shape::Rest,
         how: crate::cluster::link_state::Cut::Drop,

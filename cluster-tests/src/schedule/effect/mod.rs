@@ -1,7 +1,6 @@
-//! What a fault makes of the world at a moment: a pure function of its roles and the time since it
-//! struck.
+//! A fault's effect on the world, as a pure function of its roles and the time since it began.
 
-use super::fault::{Fault, Midway, Scope, Shape, Trouble, Who};
+use super::fault::{DiskFault, Fault, Interruption, Scope, Shape, Who};
 use super::roles::Roles;
 use crate::cluster::link_state::{Cut, LinkState, LinkStates};
 use crate::cluster::topology::Topology;
@@ -9,31 +8,31 @@ use crate::history::timeline::Life;
 use anyhow::Result;
 use std::collections::BTreeMap;
 
-/// How long a member of a rolling restart is down.
+/// How long each member is down in a rolling restart.
 const RESTART_DOWN_MS: u64 = 300;
 
-/// The world under faults. Members that are not named are up.
+/// The state of links, members, disks and clocks under faults. Members that aren't listed are up.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct World {
     pub links: LinkStates,
     pub lives: BTreeMap<usize, Life>,
-    /// Disks that are not well, by node.
-    pub disks: BTreeMap<usize, Trouble>,
-    /// Clocks that are not right, by node.
+    /// Faulty disks, by node.
+    pub disks: BTreeMap<usize, DiskFault>,
+    /// Skewed clocks, by node.
     pub clocks: BTreeMap<usize, Skew>,
 }
 
-/// How wrong a clock is.
+/// A clock's error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Skew {
-    /// Ahead by so many milliseconds when the fault struck; negative: behind.
+    /// How far the clock is ahead when the fault begins. Negative means behind.
     pub offset_ms: i64,
-    /// Thousandths that it runs too fast since; negative: too slow.
+    /// How much too fast the clock runs from then on. Negative means too slow.
     pub rate_per_mille: i64,
 }
 
 impl Skew {
-    /// The worse of each.
+    /// Takes the worse offset and the worse rate.
     #[must_use]
     fn and(self, other: Self) -> Self {
         let worse = |a: i64, b: i64| if b.abs() > a.abs() { b } else { a };
@@ -45,12 +44,12 @@ impl Skew {
 }
 
 impl World {
-    /// Under both.
+    /// Combines the effects of two faults.
     #[must_use]
     pub fn and(mut self, other: Self) -> Self {
         self.links = self.links.and(&other.links);
         for (node, life) in other.lives {
-            self.strike(node, life);
+            self.worsen_life(node, life);
         }
         for (node, trouble) in other.disks {
             let worst = self.disks.entry(node).or_insert(trouble);
@@ -63,8 +62,8 @@ impl World {
         self
     }
 
-    /// Gives a node this `life`, unless it is worse off already.
-    fn strike(&mut self, node: usize, life: Life) {
+    /// Sets the node's `life`, unless its current one is worse.
+    fn worsen_life(&mut self, node: usize, life: Life) {
         let worst = self.lives.entry(node).or_insert(life);
         *worst = (*worst).max(life);
     }
@@ -74,10 +73,7 @@ impl World {
     }
 }
 
-/// What `fault` does `elapsed_ms` after it struck, of `length_ms`.
-///
-/// # Errors
-/// A topology that is written out is none.
+/// The effect of `fault` at `elapsed_ms` into its `length_ms`.
 #[expect(clippy::too_many_lines, reason = "one arm for each fault")]
 pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> Result<World> {
     let mut world = World::default();
@@ -99,59 +95,61 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
             }
         }
         Fault::Swizzle => world.links = swizzle(roles, elapsed_ms, length_ms),
-        Fault::Degrade { scope, quality } => world.links = degrade(*scope, quality, roles),
+        Fault::Degrade { scope, quality } | Fault::LargeValues { scope, quality, .. } => {
+            world.links = degrade(*scope, quality, roles);
+        }
         Fault::Kill { who } => {
-            // One follower returns a second early. Together they could elect a new leader, which would hide what the old
-            // one does when its quorum returns.
+            // One follower returns a second early. If all followers returned together, they could elect a new leader,
+            // which would hide what the old leader does when it regains its quorum.
             let returns_early = *who == Who::Followers && elapsed_ms + 1000 >= length_ms;
             for node in roles.who(*who).into_iter().skip(returns_early.into()) {
-                world.strike(node, Life::Down);
+                world.worsen_life(node, Life::Down);
             }
         }
         Fault::CrashLoop { who, every_ms } => {
-            // A third of the time it is down.
+            // The member is down for a third of the time.
             if elapsed_ms % (*every_ms).max(1) < every_ms / 3 {
                 for node in roles.who(*who) {
-                    world.strike(node, Life::Down);
+                    world.worsen_life(node, Life::Down);
                 }
             }
         }
         Fault::PowerCut { who } => {
             for node in roles.who(*who) {
-                world.strike(node, Life::PowerCut);
+                world.worsen_life(node, Life::PowerCut);
             }
         }
         Fault::Pause { who } => {
             for node in roles.who(*who) {
-                world.strike(node, Life::Paused);
+                world.worsen_life(node, Life::Paused);
             }
         }
         Fault::RollingRestart => {
             let turn = (length_ms / roles.members().len() as u64).max(1);
             let at = usize::try_from(elapsed_ms / turn).unwrap_or(usize::MAX);
-            // The leader last, as an operator would.
+            // Restart the leader last, as an operator would.
             let mut order: Vec<usize> = roles.others().to_vec();
             order.push(roles.first());
             if let Some(node) = order.get(at)
                 && elapsed_ms % turn < RESTART_DOWN_MS.min(turn / 2)
             {
-                world.strike(*node, Life::Down);
+                world.worsen_life(*node, Life::Down);
             }
         }
         Fault::CatchUp { .. } => catch_up(fault, roles, elapsed_ms, &mut world),
         Fault::Throttle { who, percent } => {
             for node in roles.who(*who) {
-                world.strike(node, Life::Slowed(*percent));
+                world.worsen_life(node, Life::Slowed(*percent));
             }
         }
         Fault::Disk { who, trouble } => {
-            let troubled = roles.who(*who).into_iter();
-            world.disks = troubled.map(|node| (node, *trouble)).collect();
+            let affected = roles.who(*who).into_iter();
+            world.disks = affected.map(|node| (node, *trouble)).collect();
         }
-        // What is damaged is damaged while the member is down.
+        // Files are damaged while the member is down.
         Fault::Damage { who, .. } => {
             for node in roles.who(*who) {
-                world.strike(node, Life::Down);
+                world.worsen_life(node, Life::Down);
             }
         }
         Fault::Clock {
@@ -169,13 +167,13 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
                 .map(|node| (node, skew))
                 .collect();
         }
-        // Done by calls, not by the world.
+        // These faults are injected through API calls.
         Fault::Members { .. } | Fault::Transfer { .. } | Fault::SlowConsumers { .. } => {}
     }
     Ok(world)
 }
 
-/// The cut directions of a shape.
+/// The link directions that a partition of this shape blocks.
 #[expect(clippy::too_many_lines, reason = "one arm for each shape")]
 fn topology(shape: &Shape, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> Result<Topology> {
     let members = roles.members();
@@ -184,7 +182,7 @@ fn topology(shape: &Shape, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> Re
     let follower = roles.follower();
     let minority = members.len() - roles.majority();
     let others = roles.others();
-    // Only links between members count; nodes that left do not.
+    // Only links between current members count.
     let apart = |a: &[usize], b: &[usize]| {
         let mut cut = Topology::healed();
         for from in a {
@@ -230,7 +228,7 @@ fn topology(shape: &Shape, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> Re
         }
         Shape::Ring => ring(members, roles.majority()),
         Shape::Bridge => {
-            // The bridge is a follower; the leader is on the first side with the first half.
+            // The bridge is a follower. The leader is in the first half.
             let rest: Vec<usize> = members.iter().copied().filter(|n| *n != follower).collect();
             let (one, two) = rest.split_at(rest.len() / 2);
             apart(one, two)
@@ -238,7 +236,7 @@ fn topology(shape: &Shape, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> Re
         Shape::QuorumLoss => star(follower),
         Shape::Constrained => {
             if elapsed_ms < length_ms / 3 {
-                // The hub falls behind.
+                // First isolate the hub, so that its log falls behind.
                 let rest: Vec<usize> = members.iter().copied().filter(|n| *n != follower).collect();
                 apart(&[follower], &rest)
             } else {
@@ -251,10 +249,10 @@ fn topology(shape: &Shape, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> Re
         }
         Shape::Chained => Topology::link_down(leader, follower),
         Shape::Dangling => apart(&[leader], others.get(1..).unwrap_or_default()),
-        Shape::LeaderDeaf => one_way(others, &[leader]),
+        Shape::LeaderDeaf | Shape::LeaderPort => one_way(others, &[leader]),
         Shape::LeaderMute => one_way(&[leader], others),
         Shape::LeaderHalfDeaf => {
-            // It hears so many that with itself they are one short of a majority.
+            // The leader and the members it receives from are one short of a majority.
             let heard = roles.majority().saturating_sub(2);
             one_way(others.get(heard..).unwrap_or_default(), &[leader])
         }
@@ -267,13 +265,13 @@ fn topology(shape: &Shape, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> Re
                 cut
             })
         }
-        Shape::FollowerDeaf => one_way(members, &[follower]),
+        Shape::FollowerDeaf | Shape::FollowerPort => one_way(members, &[follower]),
         Shape::FollowerMute => one_way(&[follower], members),
         Shape::Exactly(text) => Topology::parse(text, nodes)?,
     })
 }
 
-/// Each hears as many neighbours on either side as make a majority with itself, and no more.
+/// Connects each member to just enough neighbors on either side to form a majority with them.
 fn ring(members: &[usize], majority: usize) -> Topology {
     let mut sorted = members.to_vec();
     sorted.sort_unstable();
@@ -291,10 +289,10 @@ fn ring(members: &[usize], majority: usize) -> Topology {
     cut
 }
 
-/// In the first half one after another is cut off, in the second they come back the other way round.
+/// Cuts members off one at a time in the first half of the fault, and reconnects them in the second.
 fn swizzle(roles: &Roles, elapsed_ms: u64, length_ms: u64) -> LinkStates {
     let members = roles.members();
-    // Two at least, and never all.
+    // At least two members, but never all.
     let chosen: Vec<usize> = members
         .iter()
         .copied()
@@ -311,7 +309,7 @@ fn swizzle(roles: &Roles, elapsed_ms: u64, length_ms: u64) -> LinkStates {
     let off: &[usize] = if phase < chosen.len() {
         chosen.get(..=phase).unwrap_or_default()
     } else {
-        // The first to go is the first to come back: another order than that of going last in first out.
+        // Members return in the order in which they were cut off.
         chosen.get(phase - chosen.len() + 1..).unwrap_or_default()
     };
     let mut links = LinkStates::clear();
@@ -324,8 +322,8 @@ fn swizzle(roles: &Roles, elapsed_ms: u64, length_ms: u64) -> LinkStates {
     links
 }
 
-/// One round after another: away, back, struck. What comes after the round in which the time ends is cut
-/// short by that.
+/// Repeats rounds in which a follower is cut off, reconnects and is interrupted while it catches up. The last round
+/// ends early when the fault does.
 fn catch_up(fault: &Fault, roles: &Roles, elapsed_ms: u64, world: &mut World) {
     let Fault::CatchUp {
         away_ms,
@@ -351,7 +349,7 @@ fn catch_up(fault: &Fault, roles: &Roles, elapsed_ms: u64, world: &mut World) {
     };
     let struck = at >= away_ms.saturating_add(back_ms);
     let links = match (at < away_ms, struck, strikes) {
-        (true, ..) | (_, true, Midway::Link) => cut,
+        (true, ..) | (_, true, Interruption::Link) => cut,
         (false, ..) => thin,
     };
     for other in roles.members().iter().filter(|other| **other != follower) {
@@ -359,9 +357,9 @@ fn catch_up(fault: &Fault, roles: &Roles, elapsed_ms: u64, world: &mut World) {
         world.links.worsen(*other, follower, &links);
     }
     match strikes {
-        Midway::Receiver if struck => world.strike(follower, Life::Down),
-        Midway::PowerOfReceiver if struck => world.strike(follower, Life::PowerCut),
-        Midway::Sender if struck => world.strike(leader, Life::Down),
+        Interruption::Receiver if struck => world.worsen_life(follower, Life::Down),
+        Interruption::PowerOfReceiver if struck => world.worsen_life(follower, Life::PowerCut),
+        Interruption::Sender if struck => world.worsen_life(leader, Life::Down),
         _ => {}
     }
 }

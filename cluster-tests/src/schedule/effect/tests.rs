@@ -1,4 +1,4 @@
-use super::super::fault::{Harm, Store, Who};
+use super::super::fault::{Corruption, Store, Who};
 use super::*;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -18,14 +18,14 @@ fn cut(shape: Shape, nodes: usize) -> (Roles, LinkStates) {
     (roles, world.links)
 }
 
-/// Members that `node` hears and that hear it, itself among them.
+/// The number of members that are connected to `node` in both directions, including itself.
 fn reach(links: &LinkStates, roles: &Roles, node: usize) -> usize {
     let both = |other: usize| !links.is_cut(node, other) && !links.is_cut(other, node);
     roles.members().iter().filter(|other| both(**other)).count()
 }
 
 #[test]
-fn a_majority_without_its_leader_and_the_other_way_round() {
+fn partition_shapes_put_the_leader_on_the_expected_side() {
     for nodes in [3, 5] {
         let (roles, links) = cut(Shape::Minority, nodes);
         assert_eq!(reach(&links, &roles, 2), roles.majority());
@@ -37,7 +37,7 @@ fn a_majority_without_its_leader_and_the_other_way_round() {
 }
 
 #[test]
-fn in_a_quorum_loss_the_hub_alone_has_a_quorum() {
+fn quorum_loss_partition_leaves_only_the_hub_connected_to_a_quorum() {
     let (roles, links) = cut(Shape::QuorumLoss, 5);
     let able: Vec<usize> = roles
         .members()
@@ -50,7 +50,7 @@ fn in_a_quorum_loss_the_hub_alone_has_a_quorum() {
 }
 
 #[test]
-fn everybody_in_a_ring_has_a_quorum_and_nobody_hears_all() {
+fn each_ring_member_reaches_a_quorum_but_not_all_members() {
     for (nodes, heard) in [(5, 3), (7, 5)] {
         let (roles, links) = cut(Shape::Ring, nodes);
         for node in 1..=nodes {
@@ -60,7 +60,7 @@ fn everybody_in_a_ring_has_a_quorum_and_nobody_hears_all() {
 }
 
 #[test]
-fn a_half_deaf_leader_is_one_answer_short() {
+fn half_deaf_partition_leaves_the_leader_one_response_short_of_a_quorum() {
     for nodes in [3, 5] {
         let (roles, links) = cut(Shape::LeaderHalfDeaf, nodes);
         let heard = (1..=nodes)
@@ -72,7 +72,7 @@ fn a_half_deaf_leader_is_one_answer_short() {
 }
 
 #[test]
-fn a_constrained_election_begins_with_a_hub_that_lags() {
+fn constrained_partition_isolates_the_hub_before_the_leader() {
     let roles = roles(1, 5);
     let fault = Fault::Partition {
         shape: Shape::Constrained,
@@ -87,7 +87,7 @@ fn a_constrained_election_begins_with_a_hub_that_lags() {
 }
 
 #[test]
-fn a_swizzle_cuts_one_by_one_and_ends_open() {
+fn swizzle_isolates_and_reconnects_members_one_at_a_time() {
     let roles = roles(1, 5);
     let open = |at: u64| {
         let links = effect(&Fault::Swizzle, &roles, at, 8000).unwrap().links;
@@ -97,7 +97,7 @@ fn a_swizzle_cuts_one_by_one_and_ends_open() {
 }
 
 #[test]
-fn two_faults_are_the_worse_of_each() {
+fn overlapping_faults_keep_the_worse_state() {
     let roles = roles(1, 3);
     let pause = Fault::Pause { who: Who::Leader };
     let kill = Fault::Kill { who: Who::Leader };
@@ -108,14 +108,14 @@ fn two_faults_are_the_worse_of_each() {
 }
 
 #[test]
-fn of_two_troubles_with_a_disk_the_worse_and_of_two_clocks_each_worse() {
+fn overlapping_disk_and_clock_faults_keep_the_worse_values() {
     let roles = roles(1, 3);
     let disk = |trouble| {
         let who = Who::Leader;
         effect(&Fault::Disk { who, trouble }, &roles, 0, 100).unwrap()
     };
-    let both = disk(Trouble::Slow { ms: 5 }).and(disk(Trouble::Hang));
-    assert_eq!(both.disks, BTreeMap::from([(1, Trouble::Hang)]));
+    let both = disk(DiskFault::Slow { ms: 5 }).and(disk(DiskFault::Hang));
+    assert_eq!(both.disks, BTreeMap::from([(1, DiskFault::Hang)]));
     let clock = |offset_ms, rate_per_mille| {
         let fault = Fault::Clock {
             who: Who::Leader,
@@ -134,11 +134,11 @@ fn of_two_troubles_with_a_disk_the_worse_and_of_two_clocks_each_worse() {
 }
 
 #[test]
-fn what_is_damaged_is_down() {
+fn member_is_down_while_its_files_are_damaged() {
     let fault = Fault::Damage {
         who: Who::Follower,
         what: Store::Log,
-        how: Harm::Flip,
+        how: Corruption::Flip,
     };
     let roles = roles(1, 3);
     let world = effect(&fault, &roles, 50, 100).unwrap();
@@ -149,7 +149,7 @@ fn what_is_damaged_is_down() {
 }
 
 #[test]
-fn without_the_rest_a_random_majority_hears_itself() {
+fn partition_shape_rest_leaves_only_a_random_majority_connected() {
     let (roles, links) = cut(Shape::Rest, 5);
     for node in roles.quorum() {
         assert_eq!(reach(&links, &roles, *node), 3);
@@ -160,7 +160,7 @@ fn without_the_rest_a_random_majority_hears_itself() {
 }
 
 #[test]
-fn a_rolling_restart_ends_with_the_leader() {
+fn rolling_restart_restarts_the_leader_last() {
     let roles = roles(3, 3);
     let down: Vec<Vec<usize>> = [0, 1500, 3000, 6000]
         .into_iter()
@@ -174,23 +174,23 @@ fn a_rolling_restart_ends_with_the_leader() {
 }
 
 #[test]
-fn a_follower_that_catches_up_is_struck_later_in_every_round() {
+fn catch_up_is_interrupted_later_in_each_round() {
     let roles = roles(2, 3);
     let fault = Fault::CatchUp {
         away_ms: 1000,
         rate: 50_000,
         after_ms: 100,
         down_ms: 400,
-        strikes: Midway::Receiver,
+        strikes: Interruption::Receiver,
     };
     let at = |ms: u64| effect(&fault, &roles, ms, 9000).unwrap();
     let follower = roles.follower();
     assert!(at(0).links.is_cut(2, follower));
     assert!(!at(1050).links.is_cut(2, follower));
-    assert_eq!(at(1050).links.way(2, follower).rate, Some(50_000));
+    assert_eq!(at(1050).links.link(2, follower).rate, Some(50_000));
     assert_eq!(at(1099).life(follower), Life::Up);
     assert_eq!(at(1100).life(follower), Life::Down);
-    // The second round begins after 1500 ms, and leaves it 200 ms.
+    // The second round begins after 1500 ms, and gives the follower 200 ms to catch up.
     assert_eq!(at(1500 + 1199).life(follower), Life::Up);
     assert_eq!(at(1500 + 1200).life(follower), Life::Down);
     assert_eq!(at(1500 + 1200).life(2), Life::Up);

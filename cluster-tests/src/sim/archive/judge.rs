@@ -1,4 +1,4 @@
-//! Restored moments must equal the log that clients and watchers recorded, which knows nothing of the archive.
+//! Checks that states restored from the archive match the history that clients and watchers recorded independently.
 
 use super::restore::Restorer;
 use super::{Ending, SimBucket, successor};
@@ -10,49 +10,51 @@ use crate::judge::finding::{Finding, Violation};
 use crate::sim::world::World;
 use crate::workload::Workload;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
-use quorate::archive::coverage::Stretch;
-use quorate::archive::{Goal, Line, LogName, Point, names};
-use quorate::start::from_archive::first_hole;
+use quorate_server::start::from_archive::first_hole;
+use quorate_store::archive::coverage::Stretch;
+use quorate_store::archive::{ArchiveLine, Goal, LogName, Point, names};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom;
 use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 
 const PROMISE: &str = "Every moment restored from the archive is one that the cluster had.";
-/// Of each line.
+/// How many revisions are restored from each timeline.
 const REVISIONS: usize = 2;
 const TIMES: usize = 2;
 const BEFORE_END_MS: u64 = 100;
-/// The recording's clock and the members' differ by a few ticks.
+/// The tolerance for comparing times, because the recording's clock and the members' clocks differ by a few ticks.
 const TICKS_MS: u64 = 5;
-/// Members note their revision once a second.
+/// The maximum age of a member's last recorded revision. Members record it once a second, and this adds a margin.
 const NOTE_MS: u64 = 1200;
-/// With fewer entries between snapshots, the log can be purged before a new line has been announced.
+/// A running member is sampled at least this often, so a longer gap means that it was paused.
+const AWAKE_MS: usize = 250;
+/// With a snapshot count below this, the log can be purged before a new timeline has been announced.
 const ROOMY_SNAPSHOT_COUNT: u64 = 100;
 
 struct Audit<'a> {
     case: Case<'a>,
     bucket: &'a SimBucket,
     restorer: &'a Restorer,
-    lines: Vec<(Line, Stretch)>,
+    lines: Vec<(ArchiveLine, Stretch)>,
     /// When the recording began.
     started_ms: u64,
     has_true_clocks: bool,
     moments: u64,
     pairs: u64,
     refusals: u64,
-    /// Restored times that could be checked for being too old.
+    /// The number of restores by time that could be checked for returning stale data.
     recent: u64,
 }
 
-/// The first cluster must have stopped.
+/// Restores from the archive and checks the results. The original cluster must already have stopped.
 pub(in crate::sim) fn judge(
     world: &mut World,
     recording: &Recording,
     ending: Ending,
 ) -> Result<Finding> {
     let bucket = world.bucket().context("the run has no archive")?.clone();
-    let restorer = Restorer::new(&bucket, &world.setup().root)?;
+    let restorer = Restorer::new(bucket.objects.clone(), &world.setup().root)?;
     let mut audit = Audit {
         case: Case::new(recording),
         bucket: &bucket,
@@ -83,14 +85,15 @@ pub(in crate::sim) fn judge(
             if restored.is_ok() && matches!(goal, Goal::Revision(_)) {
                 by_revision = Some((line, goal));
             }
-            let restored = restored.with_context(|| format!("{goal} of line {line}"));
+            let restored = restored.with_context(|| format!("{goal} of timeline {line}"));
             note("A restored moment is wrong", restored);
         }
     }
     let summary = audit.summary();
-    // A restored cluster has the same users, and their clients are gone.
+    // Skip this check if the run enabled auth. A restored cluster has the same users, but the clients that hold their
+    // credentials are gone.
     if let Some(moment) = by_revision.filter(|_| !audit.case.ran(Workload::Users)) {
-        let checked = successor::check(world, &bucket, &restorer, moment, audit.has_true_clocks);
+        let checked = successor::check(world, &bucket, &restorer, moment);
         note("A restored cluster's archive is wrong", checked);
     }
     Ok(Finding::of(
@@ -110,7 +113,7 @@ impl Audit<'_> {
         goals
             .extend((0..REVISIONS).map(|_| Goal::Revision(random.random_range(revisions.clone()))));
         goals.extend((0..TIMES).map(|_| Goal::Time(random.random_range(times.clone()))));
-        // The objects of two leaders overlap where a fault ends.
+        // Also restore times just before a fault ends, because the objects that two leaders wrote can overlap there.
         let ends = self
             .case
             .windows()
@@ -124,29 +127,23 @@ impl Audit<'_> {
         goals
     }
 
-    /// Finds the lines that can be restored.
+    /// Finds the timelines that can be restored. Fails if one has a gap.
     fn survey(&mut self) -> Result<()> {
         let (restorer, mut hole) = (self.restorer, None);
         for line in restorer.wait(restorer.bucket.lines())? {
             let survey = restorer.wait(restorer.bucket.survey(line))?;
             let stretch = survey.stretches.first();
             self.lines.extend(stretch.map(|stretch| (line, *stretch)));
-            hole = hole.or(first_hole(&survey).map(|hole| anyhow!("line {line}: {hole}")));
+            hole = hole.or(first_hole(&survey).map(|hole| anyhow!("timeline {line}: {hole}")));
         }
         hole.map_or(Ok(()), Err)
     }
 
     fn has_the_end(&self) -> Result<()> {
         let last = self.case.log.last;
-        let mut lines = self.lines.iter();
-        let newest = match self.has_true_clocks {
-            true => {
-                let chosen = self.restorer.choose(Goal::Newest)?;
-                lines.find(|it| it.0 == chosen)
-            }
-            false => lines.max_by_key(|it| it.1.to),
-        };
-        let end = newest.context("no line has a base")?.1.to;
+        let chosen = self.restorer.choose(None, Goal::Newest)?;
+        let newest = self.lines.iter().find(|it| it.0 == chosen);
+        let end = newest.context("no timeline has a base")?.1.to;
         ensure!(
             end.revision >= last,
             "it ends at {end}, but the cluster reached revision {last}"
@@ -154,7 +151,7 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// The time and the line of every base that was ever written.
+    /// The write time and the timeline of every base snapshot that was ever written.
     fn bases(&self) -> Vec<(u64, String)> {
         let mut written = self.bucket.written();
         let mut seen = BTreeSet::new();
@@ -164,7 +161,8 @@ impl Audit<'_> {
         Vec::from_iter(written.iter().map(|(at, path)| (*at, line(path.as_ref()))))
     }
 
-    /// A new line needs a reason, and retention must leave what `--archive-keep` promises.
+    /// Checks that a new timeline was started only if a member could have lacked part of the log, and that retention
+    /// kept everything that `--archive-keep` promises.
     fn history(&self, snapshot_count: u64) -> Result<()> {
         let bases = self.bases();
         let lines: BTreeSet<_> = bases.iter().map(|it| &it.1).collect();
@@ -173,7 +171,7 @@ impl Audit<'_> {
             lines.len() <= 1
                 || snapshot_count < ROOMY_SNAPSHOT_COUNT
                 || samples.iter().any(|it| it.snapshots_installed > 0),
-            "there are {} lines, although every member had the whole log",
+            "there are {} timelines, although every member had the whole log",
             lines.len()
         );
         if let ([(_, stretch)], Some((first, _)), 1) = (&self.lines[..], bases.first(), lines.len())
@@ -190,10 +188,10 @@ impl Audit<'_> {
         Ok(())
     }
 
-    fn restore(&mut self, line: Line, stretch: Stretch, goal: Goal) -> Result<()> {
+    fn restore(&mut self, line: ArchiveLine, stretch: Stretch, goal: Goal) -> Result<()> {
         let last = self.case.log.last;
         let (reached, pairs) = match self.restorer.read(line, goal, last) {
-            // Only a wrong clock excuses the refusal of a time within a line.
+            // A restore to a time within a timeline may fail only if a member's clock was wrong.
             Err(error) if !self.has_true_clocks && is_about_clocks(goal, &error) => {
                 self.refusals += 1;
                 return Ok(());
@@ -208,11 +206,12 @@ impl Audit<'_> {
             Goal::Time(time) if self.has_true_clocks => {
                 self.is_not_too_new(time, point)?;
                 self.is_not_too_old(time, point)?;
-                let has_time =
-                    |it: &&(Line, Stretch)| (it.1.from.unix_ms..=it.1.to.unix_ms).contains(&time);
+                let has_time = |it: &&(ArchiveLine, Stretch)| {
+                    (it.1.from.unix_ms..=it.1.to.unix_ms).contains(&time)
+                };
                 if self.lines.iter().filter(has_time).count() == 1 {
-                    let chosen = self.restorer.choose(goal)?;
-                    ensure!(chosen == line, "a restore chooses line {chosen}");
+                    let chosen = self.restorer.choose(None, goal)?;
+                    ensure!(chosen == line, "a restore chooses timeline {chosen}");
                 }
             }
             Goal::Time(_) | Goal::Entry(_) => {}
@@ -254,8 +253,9 @@ impl Audit<'_> {
         Ok(())
     }
 
-    /// Checked only if one member led from before that time until the bucket had it. A successor that was down or cut off
-    /// has no notes of that time.
+    /// Checks that the restored state includes the revision that the leader had about a second before `time`. This
+    /// applies only if one member led from before `time` until the bucket covered `time`. A later leader that was down
+    /// or partitioned has no record of that time.
     fn is_not_too_old(&mut self, time: u64, point: Point) -> Result<()> {
         let stored = self.bucket.written().into_iter().find(|(_, path)| {
             let name = path.filename().and_then(|it| LogName::parse(point, it));
@@ -268,10 +268,14 @@ impl Audit<'_> {
         let (Some((stored, _)), Some(before)) = (stored, before) else {
             return Ok(());
         };
-        let mut same = leaders.filter(|it| it.term == before.term);
-        // A paused leader takes no notes either.
-        let was_awake = |it: &Sample| (time - (NOTE_MS - 1000) / 2..time).contains(&at(it));
-        if same.any(was_awake) && same.any(|it| at(it) > stored) {
+        let same = leaders.filter(|it| it.term == before.term);
+        // A paused leader records nothing either. Gaps in its samples reveal the pause.
+        let mut periods = (at(before)..time).step_by(AWAKE_MS);
+        let has_sample = |from: u64| {
+            let period = from..from + AWAKE_MS as u64;
+            same.clone().any(|it| period.contains(&at(it)))
+        };
+        if periods.all(has_sample) && same.clone().any(|it| at(it) > stored) {
             ensure!(
                 point.revision >= before.revision,
                 "it stops at {point}, but the leader had revision {} a second before",
@@ -284,7 +288,7 @@ impl Audit<'_> {
 
     fn summary(&self) -> String {
         format!(
-            "{} moments with {} pairs from {} lines and {} bases; {} times were checked for their age, and {} refused \
+            "{} moments with {} pairs from {} timelines and {} bases; {} times were checked for their age, and {} refused \
              because of a wrong clock",
             self.moments,
             self.pairs,
@@ -296,9 +300,10 @@ impl Audit<'_> {
     }
 }
 
-/// If a clock was ahead when a line began, the times after its correction are before the first chapter.
+/// Whether a wrong clock can explain this restore error. For example, if a clock was ahead when a timeline began, times
+/// just after the clock's correction precede the timeline's first base snapshot.
 fn is_about_clocks(goal: Goal, error: &anyhow::Error) -> bool {
     let error = error.to_string();
-    matches!(goal, Goal::Time(_))
-        && (error.contains("occurs twice") || error.contains("has no base before"))
+    let causes = ["a clock was set back", "doesn't have", "has no base before"];
+    matches!(goal, Goal::Time(_)) && causes.iter().any(|cause| error.contains(cause))
 }

@@ -1,4 +1,4 @@
-//! Once the faults are healed, the archive must catch up and fall silent.
+//! Once the faults are healed, the archive must catch up and then stop writing.
 
 use super::SimBucket;
 use crate::metrics::metric_over;
@@ -9,20 +9,22 @@ use quorate::env::Network;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Longer than the pause after several failed bases.
-const PATIENCE: Duration = Duration::from_secs(90);
-/// Members notice a change within a second.
+/// Longer than the backoff after several failed attempts to upload a base snapshot.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long to wait before reading the lag metric. Members update it within a second of a change.
 pub(super) const NOTICE: Duration = Duration::from_millis(1100);
-const LOOK: Duration = Duration::from_millis(500);
-/// Longer than the pause between two announcements.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The archive counts as idle after this many intervals without a write. That is longer than the pause between two
+/// announcements.
 const SILENT_INTERVALS: u64 = 12;
 
-/// How the archive stood when the run was over, but the members still ran.
+/// The archive's state at the end of the run, while the members are still running.
 #[derive(Debug)]
 pub(in crate::sim) struct Ending {
     /// When the recording ended.
     pub(super) unix_ms: u64,
-    /// The hash and length of the trace until then. The metrics that are read afterward include real memory sizes.
+    /// The hash and length of the trace when the recording ended. Later events are excluded, because the metrics that
+    /// are read then include real memory sizes, which vary between runs.
     pub(in crate::sim) trace: (u64, u64),
     pub(super) caught_up: Result<()>,
 }
@@ -38,9 +40,9 @@ impl Ending {
         bucket.heal_after(0);
         let caught_up = async {
             catch_up(network, nodes).await?;
-            // With a short retention, even an idle cluster writes new bases.
+            // With a short retention, even an idle cluster writes new base snapshots, so check only with the default.
             if bucket.settings.keep_s.is_none() {
-                fall_silent(bucket).await?;
+                wait_for_writes_to_stop(bucket).await?;
             }
             Ok(())
         };
@@ -52,7 +54,7 @@ impl Ending {
     }
 }
 
-/// A member's lag in seconds.
+/// How far the archive is behind, in seconds, according to a member's metrics.
 pub(super) async fn behind(network: &HostNetwork, node: usize) -> Result<f64> {
     let url = client_url(node);
     let address = url.trim_start_matches("http://");
@@ -64,9 +66,9 @@ pub(super) async fn behind(network: &HostNetwork, node: usize) -> Result<f64> {
     read.with_context(|| format!("n{node} doesn't serve its metrics"))?
 }
 
-/// Waits until each member has reported no lag.
+/// Waits until each member has reported an archive lag of zero.
 pub(super) async fn catch_up(network: &HostNetwork, nodes: &[usize]) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT;
     sleep(NOTICE).await;
     for &node in nodes {
         while let seconds = behind(network, node).await?
@@ -76,14 +78,14 @@ pub(super) async fn catch_up(network: &HostNetwork, nodes: &[usize]) -> Result<(
                 Instant::now() < deadline,
                 "n{node} still reports a lag of {seconds:.1} s"
             );
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
     Ok(())
 }
 
-async fn fall_silent(bucket: &SimBucket) -> Result<()> {
-    let deadline = Instant::now() + PATIENCE / 3;
+async fn wait_for_writes_to_stop(bucket: &SimBucket) -> Result<()> {
+    let deadline = Instant::now() + CATCH_UP_TIMEOUT / 3;
     let silence_ms = bucket.settings.interval_ms * SILENT_INTERVALS;
     while let Some((at, path)) = bucket.written().pop()
         && bucket.unix_ms() < at + silence_ms
@@ -92,7 +94,7 @@ async fn fall_silent(bucket: &SimBucket) -> Result<()> {
             Instant::now() < deadline,
             "the idle cluster keeps writing, most recently {path}"
         );
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

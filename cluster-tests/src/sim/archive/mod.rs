@@ -2,40 +2,48 @@
 //!
 //! | file | idea |
 //! |---|---|
-//! | `bucket` | a bucket in memory that is slow, fails, goes away and loses responses |
-//! | `lag` | once the faults are healed, the archive catches up and falls silent |
-//! | `restore` | restores a moment, and reads what it has |
+//! | `bucket` | an in-memory bucket with delays, failures, outages and lost responses |
+//! | `quirks` | what else a bucket does wrong: stalls, short listings and downloads, refused overwrites, 403 for 404 |
+//! | `lag` | once the faults are healed, the archive catches up and stops writing |
+//! | `restore` | restores a moment, and reads its keys |
 //! | `successor` | a cluster that is restored from the archive, and then writes to the same URL |
 //! | `judge` | restored moments must equal the recorded history |
+//! | [`story`] | a run of its own: clusters are lost and restored, one after another |
 
 mod bucket;
 mod judge;
 mod lag;
+mod quirks;
 mod restore;
+pub mod story;
 mod successor;
 
 pub(super) use bucket::SimBucket;
 pub(super) use judge::judge;
 pub(super) use lag::Ending;
 
+use quirks::Quirks;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 
 const URL: &str = "s3://simulated/archive";
 
-/// The archive of one seed.
+/// The archive settings that are drawn for one seed.
 #[derive(Clone, Copy, Debug)]
-pub struct Archiving {
+pub struct ArchiveSettings {
     pub interval_ms: u64,
-    /// Short enough for new chapters and deletions within a run. `None` leaves the default.
+    /// The retention in seconds. It is short, so that new base snapshots and deletions occur within a run. `None` uses
+    /// the default.
     pub keep_s: Option<u64>,
-    /// The share of requests that fail, and also of those whose response is lost.
+    /// The percentage of requests that are lost. The same percentage of responses is lost too.
     pub failures_percent: u32,
+    pub quirks: Quirks,
 }
 
-impl Archiving {
-    /// Has its own random sequence, so that the rest of a seed is the same with and without an archive.
+impl ArchiveSettings {
+    /// Draws the settings from a separate random stream, so that enabling the archive doesn't change the seed's other
+    /// draws.
     pub fn draw(seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed ^ 0x0041_7263_6869_7665);
         let interval_ms = *[100, 200, 500].choose(&mut random).unwrap_or(&100);
@@ -45,7 +53,15 @@ impl Archiving {
                 .random_bool(0.5)
                 .then(|| random.random_range(3..=6).max(interval_ms / 100)),
             failures_percent: random.random_range(0..=5),
+            quirks: Quirks::draw(&mut random),
         }
+    }
+
+    /// The flags and the bucket's faults, for the terminal.
+    pub fn describe(&self) -> String {
+        let (flags, failures) = (self.flags().join(" "), self.failures_percent);
+        let quirks = self.quirks;
+        format!("{flags}; the bucket loses {failures}% of requests and responses{quirks}")
     }
 
     pub fn flags(&self) -> Vec<String> {

@@ -1,15 +1,18 @@
-//! Restores moments with the product's own code. This happens outside of all hosts, while simulated time stands still.
+//! Restores from the archive with Quorate's own code. This runs outside all simulated hosts, while simulated time is
+//! stopped.
 
-use super::{SimBucket, URL};
+use super::URL;
 use crate::history::call::Pair;
 use anyhow::{Result, anyhow};
-use quorate::archive::{Bucket, Goal, Line};
+use object_store::ObjectStore;
 use quorate::config::Config;
 use quorate::env::Env;
-use quorate::start::from_archive::{self, Reached};
-use quorate::start::restore::make;
 use quorate::types::{KeyRange, KeyValue};
+use quorate_server::start::from_archive::{self, Reached};
+use quorate_server::start::restore::make;
+use quorate_store::archive::{ArchiveLine, Bucket, Goal};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use tokio::runtime::{Builder, Runtime};
 
 pub(super) struct Restorer {
@@ -20,13 +23,17 @@ pub(super) struct Restorer {
 }
 
 impl Restorer {
-    pub(super) fn new(bucket: &SimBucket, root: &Path) -> Result<Self> {
-        let env = crate::sim::env::operator(bucket.objects.clone());
+    pub(super) fn new(objects: Arc<dyn ObjectStore>, root: &Path) -> Result<Self> {
+        let env = crate::sim::env::operator(objects);
         let url = URL.parse().map_err(|why| anyhow!("{why}"))?;
+        // The clock is paused, so the bucket's delays and the pauses between retries take no time.
+        let mut runtime = Builder::new_current_thread();
+        let runtime = runtime.enable_time().start_paused(true).build()?;
+        let bucket = runtime.block_on(async { Bucket::open_with(&url, false, [], &env) })?;
         Ok(Self {
-            bucket: Bucket::open_with(&url, false, [], &env)?,
+            bucket: bucket.patient(),
             env,
-            runtime: Builder::new_current_thread().build()?,
+            runtime,
             state: root.join("restored-state"),
         })
     }
@@ -35,15 +42,17 @@ impl Restorer {
         self.runtime.block_on(work)
     }
 
-    /// The line that a restore without `--line` takes.
-    pub(super) fn choose(&self, goal: Goal) -> Result<Line> {
-        Ok(self.wait(from_archive::choose_line(&self.bucket, None, goal))?)
+    /// The timeline that a restore chooses. `named` is the value of `--line`.
+    pub(super) fn choose(&self, named: Option<ArchiveLine>, goal: Goal) -> Result<ArchiveLine> {
+        let choose = from_archive::choose_line(&self.bucket, named, goal);
+        Ok(self.wait(Box::pin(choose))?)
     }
 
-    /// Returns all pairs, but as of `revision_max` if the state is newer. Leases still expire after a recording has ended.
+    /// Restores the state and returns all its key-value pairs. If the state is newer than `revision_max`, reads at that
+    /// revision instead, because leases keep expiring after the recording has ended.
     pub(super) fn read(
         &self,
-        line: Line,
+        line: ArchiveLine,
         goal: Goal,
         revision_max: i64,
     ) -> Result<(Reached, Vec<Pair>)> {
@@ -62,13 +71,19 @@ impl Restorer {
         Ok((reached, pairs.iter().map(pair).collect()))
     }
 
-    /// Makes the data directory of a founder.
-    pub(super) fn found(&self, config: &Config, line: Line, goal: Goal) -> Result<()> {
+    /// Creates the data directory of an initial member.
+    pub(super) fn create_data_dir(
+        &self,
+        config: &Config,
+        line: ArchiveLine,
+        goal: Goal,
+        bump_revision: i64,
+    ) -> Result<()> {
         let fill = |state: &Path| {
             let fill = from_archive::fill(&self.bucket, line, goal, state, &self.env);
             Ok(self.wait(Box::pin(fill))?)
         };
-        make(config, 0, &self.env, fill).map(drop)
+        make(config, bump_revision, &self.env, fill).map(drop)
     }
 }
 

@@ -12,25 +12,25 @@ use std::path::{Path, PathBuf};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
-    /// One bit is turned.
+    /// One bit is flipped.
     FlipBit,
-    /// The end is missing.
+    /// The file is truncated.
     Truncate,
 }
 
-/// Which files.
+/// The files to damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
-    /// Of the segments of the Raft log, where something was written.
+    /// The written part of the Raft log's segments.
     Log,
-    /// Tables and manifest of the current state.
+    /// The tables and manifest of the current state.
     State,
-    /// All of the snapshots', half-received ones among them. Tables are the same files as the
-    /// state's, under another name, as they are on any disk.
+    /// All snapshot files, including partly received ones. Their tables are hard links to the state's, as on a real
+    /// disk.
     Snapshot,
 }
 
-/// A file that can be damaged, and how many bytes from its beginning.
+/// A file, and the length of its prefix that can be damaged.
 struct Target {
     path: PathBuf,
     bytes: u64,
@@ -38,15 +38,15 @@ struct Target {
 }
 
 impl SimDisk {
-    /// Damages one file of a member that does not run: answers what was done to which, or `None` if
-    /// there is none (or it cannot be read).
+    /// Damages one file of a stopped member, and describes the damage. Returns `None` if there is no such file or it
+    /// can't be read.
     pub fn damage(&self, part: Part, damage: Damage, random: &mut StdRng) -> Option<String> {
         let targets = self.targets(part).ok()?;
         let number = random.random_range(0..targets.len().max(1));
         let target = targets.get(number)?;
         let at = random.random_range(0..target.bytes);
         let bit = random.random_range(0..8_u32);
-        self.hurt(target, damage, at, 1 << bit).ok()?;
+        self.apply_damage(target, damage, at, 1 << bit).ok()?;
         let name = target.path.strip_prefix(self.root());
         let name = name.unwrap_or(&target.path).display();
         Some(match damage {
@@ -55,7 +55,7 @@ impl SimDisk {
         })
     }
 
-    fn hurt(&self, target: &Target, damage: Damage, at: u64, bits: u8) -> io::Result<()> {
+    fn apply_damage(&self, target: &Target, damage: Damage, at: u64, bits: u8) -> io::Result<()> {
         let (memory, path) = (&self.inner.memory, target.path.as_path());
         match (damage, target.in_memory) {
             (Damage::FlipBit, true) => memory.flip(path, at, bits),
@@ -96,7 +96,7 @@ impl SimDisk {
             }
             let path = dir.join(name);
             let bytes = memory.bytes(&path)?;
-            // What follows was prepared and never used.
+            // The rest of the segment is preallocated and unused.
             let used = bytes.iter().rposition(|byte| *byte != 0);
             found.push(Target {
                 path,
@@ -120,7 +120,7 @@ impl SimDisk {
     }
 }
 
-/// Those below `dir` whose names are `wanted`.
+/// The files under `dir` whose names are `wanted`.
 fn real_files(dir: &Path, wanted: &dyn Fn(&str) -> bool) -> io::Result<Vec<Target>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {

@@ -1,15 +1,15 @@
-//! An open file of a simulated disk, on either side of it.
+//! An open file on a simulated disk, either in memory or real.
 
 use super::SimDisk;
+use super::faults::Operation;
 use super::syncs::unseen;
-use super::trouble::Operation;
 use quorate::env::DiskFile;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::FileExt;
 
-/// What a trace calls the changes of the memory side.
+/// Tags that identify changes to in-memory files in the trace.
 const WRITE: u64 = 1 << 40;
 const SYNC: u64 = 2 << 40;
 const SET_LEN: u64 = 3 << 40;
@@ -30,10 +30,10 @@ impl SimFile {
         Self { disk, side }
     }
 
-    /// What the kernel would do: with a sync that fails, and one that does not.
+    /// Records the effect of a successful or failed sync, as the kernel would apply it.
     fn sync_real(&self, file: &File, admitted: &io::Result<()>) -> io::Result<()> {
         let metadata = file.metadata()?;
-        // Its name now: it may have moved since it was opened.
+        // Look up the current path, because the file may have moved since it was opened.
         let path = std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?;
         let mut shadow = self.disk.shadow();
         let noted = match admitted {
@@ -41,7 +41,7 @@ impl SimFile {
             Err(_) => shadow.fail_sync(&path, &metadata),
         };
         match noted {
-            // Without a name there is nothing that a power cut could take.
+            // A power cut can't affect a file that has been unlinked.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             noted => noted,
         }
@@ -69,7 +69,7 @@ impl DiskFile for SimFile {
                 let metadata = file.metadata()?;
                 let end = offset.saturating_add(bytes.len() as u64);
                 let grown = end.saturating_sub(metadata.len());
-                self.disk.inner.trouble.spend(grown)?;
+                self.disk.inner.faults.spend(grown)?;
                 unseen(|| file.write_all_at(bytes, offset))
             }
         }
@@ -77,7 +77,7 @@ impl DiskFile for SimFile {
 
     fn sync(&self) -> io::Result<()> {
         self.disk.alive()?;
-        let admitted = self.disk.inner.trouble.strikes(Operation::Sync);
+        let admitted = self.disk.inner.faults.inject(Operation::Sync);
         match &self.side {
             Side::Memory(file) => {
                 if admitted.is_err() {

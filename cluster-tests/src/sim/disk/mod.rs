@@ -1,19 +1,22 @@
 //! The disk of one simulated member.
 //!
-//! It has two sides, because RocksDB, which holds the state, knows only the real file system:
+//! The disk has two sides, because RocksDB, which holds the state, can only use the real file system:
 //!
-//! | side | what lies there | who writes |
+//! | side | contents | written by |
 //! |---|---|---|
 //! | real, below the member's root | `member/state-*`, `member/snapshot` | RocksDB; snapshots through `Disk` |
 //! | memory ([`MemoryDisk`]) | everything else: the log, identity, peers, `state.current` | the member |
 //!
-//! The member sees one disk. `member` itself is on both sides: its list is of both, and its sync makes
-//! the names of both durable. A rename from one side to the other is an error; none is ever asked for.
+//! The member sees a single disk. The directory `member` exists on both sides: listing it merges them, and syncing it
+//! makes the names on both durable. A rename between the sides is an error, and members never attempt one.
 //!
-//! # A crash
+//! A member that restores itself fills `member.restoring`, which has the same two sides, and renames it to `member`.
+//! Power cuts during such a restore aren't modeled.
 //!
-//! Every boot has a root of its own, for the RocksDB of an earlier one may live on in the process and
-//! hold the lock on its path. What persists is handed from boot to boot:
+//! # Crashes
+//!
+//! Every boot has its own root, because RocksDB from an earlier boot may still be alive in the process and hold the
+//! lock on its path. The persistent data is passed from boot to boot:
 //!
 //! ```text
 //! let disk = SimDisk::new(&dir.join("n1.1"), seed, 1, now, trace)?;
@@ -23,36 +26,34 @@
 //! disk.remove_root()?;
 //! ```
 //!
-//! The image is taken *before* the member's runtime is dropped, because RocksDB's destructor flushes
-//! memtables, which a crash does not. From then on the old disk answers errors only, so that no
-//! destructor of the member's reaches the new one.
+//! The image is taken *before* the member's runtime is dropped, because RocksDB's destructor flushes memtables and a
+//! crash doesn't. From then on the old disk returns only errors, so the member's destructors can't affect the new one.
 //!
-//! * **Kill**: all that was written is there. What was not synced is not yet durable, and a power cut
-//!   at the next boot may still take it.
-//! * **Power cut**: on the memory side what [`MemoryDisk`] draws; on the real side the names as of the
-//!   last sync of their directory, each file as long as at its last sync or, by luck, up to what was
-//!   written ([`shadow`]). A `CURRENT` that RocksDB renamed over the old one and did not sync is the
-//!   old one again.
+//! * **Kill**: all writes survive. Unsynced writes are still not durable, so a power cut in the next boot can lose
+//!   them.
+//! * **Power cut**: on the memory side, [`MemoryDisk`] decides what survives. On the real side, directories revert to
+//!   their last sync. Each file keeps its synced length, plus a random part of its unsynced writes ([`shadow`]). If
+//!   RocksDB renamed a new `CURRENT` over the old one without a sync, the old one returns.
 //!
-//! RocksDB's syncs are seen by [`syncs`] if the process has libc's calls come by there, as the
-//! simulator's binary has. What it writes is deterministic because the product waits for every flush
-//! and compaction when it has no threads (`storage::BackgroundWork`).
+//! [`syncs`] sees RocksDB's syncs if the process routes its libc calls there, as the simulator binary does. RocksDB's
+//! output is deterministic, because a member without threads waits for every flush and compaction
+//! (`storage::BackgroundWork`).
 //!
-//! # Trouble and damage
+//! # Faults and damage
 //!
-//! [`Trouble`] is what a driver switches on and off: errors, no room, slowness. [`SimDisk::damage`]
-//! changes the files of a member that is down.
+//! The driver uses [`DiskFaults`] to switch errors, lack of space and latency on and off. [`SimDisk::damage`]
+//! corrupts the files of a member that is down.
 
 mod damage;
+mod faults;
 mod file;
 mod shadow;
 pub mod syncs;
 #[cfg(test)]
 mod tests;
-mod trouble;
 
 pub use damage::{Damage, Part};
-pub use trouble::{Caller, EIO, ENOSPC, Now, Operation, Trouble};
+pub use faults::{Caller, DiskFaults, EIO, ENOSPC, Now, Operation};
 
 use super::trace::Trace;
 use file::{Side, SimFile};
@@ -70,12 +71,13 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use syncs::{Watch, unseen};
 
-/// The directory that lies on both sides.
+/// The directories that exist both in memory and on the real file system.
 const MEMBER: &str = "member";
-/// Free bytes of a disk that has room: more than any member asks for.
+const RESTORING: &str = "member.restoring";
+/// The free space that a healthy disk reports. It is more than any member needs.
 const AMPLE: u64 = 1 << 40;
 
-/// One member's disk during one boot. Clones are the same disk.
+/// One member's disk during one boot. Clones share the same disk.
 #[derive(Clone)]
 pub struct SimDisk {
     inner: Arc<Inner>,
@@ -85,29 +87,26 @@ struct Inner {
     root: PathBuf,
     memory: MemoryDisk,
     shadow: Arc<Mutex<Shadow>>,
-    trouble: Arc<Trouble>,
+    faults: Arc<DiskFaults>,
     trace: Trace,
     now: Now,
     number: u64,
-    /// None: the contents are another disk's now.
+    /// `None` after a crash has passed the contents to the next boot's disk.
     watch: Mutex<Option<Watch>>,
 }
 
-/// Where a path leads.
+/// Which side of the disk a path is on.
 enum Place {
     /// Relative to the root.
     Memory(PathBuf),
     Real(PathBuf),
-    /// A directory above the root: it is there, and that is all.
+    /// An ancestor of the root. It exists, but can't be read or changed.
     Above,
 }
 
 impl SimDisk {
-    /// The empty disk of a member that starts for the first time, with `root` for its data directory.
-    /// A directory beside it, `.ROOT-durable`, holds what a power cut could bring back.
-    ///
-    /// # Errors
-    /// `root` is there already and not empty, or cannot be made.
+    /// Creates an empty disk for a member's first start. `root` is its data directory, and must be empty or missing. A
+    /// sibling directory, `.ROOT-durable`, holds the files that a power cut could bring back.
     pub fn new(root: &Path, seed: u64, number: u64, now: Now, trace: Trace) -> io::Result<Self> {
         fs::create_dir_all(root)?;
         if fs::read_dir(root)?.next().is_some() {
@@ -121,7 +120,7 @@ impl SimDisk {
             root,
             memory: MemoryDisk::default(),
             shadow: Arc::new(Mutex::new(shadow)),
-            trouble: Arc::new(Trouble::new(seed)),
+            faults: Arc::new(DiskFaults::new(seed)),
             trace,
             now,
             number,
@@ -130,7 +129,7 @@ impl SimDisk {
     }
 
     fn boot(mut inner: Inner) -> Self {
-        let watch = Watch::begin(&inner.root, &inner.shadow, &inner.trouble);
+        let watch = Watch::begin(&inner.root, &inner.shadow, &inner.faults);
         inner.watch = Mutex::new(Some(watch));
         Self {
             inner: Arc::new(inner),
@@ -142,33 +141,30 @@ impl SimDisk {
         &self.inner.root
     }
 
-    /// How long a job would take that begins now.
+    /// The latency of a job that starts now.
     pub fn pause(&self) -> Duration {
-        self.inner.trouble.pause()
+        self.inner.faults.pause()
     }
 
-    pub fn trouble(&self) -> &Trouble {
-        &self.inner.trouble
+    pub fn faults(&self) -> &DiskFaults {
+        &self.inner.faults
     }
 
-    /// From now on there is room for so many bytes more, for each side; `None`: for all that comes.
-    pub fn set_room(&self, bytes: Option<u64>) {
+    /// Allows `bytes` of further writes in memory, and as many again on the real file system. `None` removes the limit.
+    pub fn set_free_space(&self, bytes: Option<u64>) {
         let memory = &self.inner.memory;
-        memory.set_room(bytes.map(|bytes| memory.used().saturating_add(bytes)));
-        self.inner.trouble.set_engine_room(bytes);
+        memory.set_capacity(bytes.map(|bytes| memory.used().saturating_add(bytes)));
+        self.inner.faults.set_engine_space(bytes);
     }
 
-    /// The disk is well again: no errors, room, no hanging. Its latency stays.
+    /// Clears errors, space limits and hangs. The latency is unchanged.
     pub fn heal(&self) {
-        self.inner.trouble.end();
-        self.inner.memory.set_room(None);
+        self.inner.faults.end();
+        self.inner.memory.set_capacity(None);
     }
 
-    /// The process dies here and now, by a kill, a panic or an orderly end: the disk of the next boot,
-    /// whose data directory is `next_root`.
-    ///
-    /// # Errors
-    /// The files cannot be copied, or there was a crash before.
+    /// Simulates the end of the process by a kill, a panic or a clean exit. Returns the next boot's disk, whose data
+    /// directory is `next_root`. Fails if this boot has already ended.
     pub fn kill(&self, next_root: &Path) -> io::Result<Self> {
         self.crash(next_root, |shadow, memory, root| {
             shadow.follow(root)?;
@@ -176,15 +172,14 @@ impl SimDisk {
         })
     }
 
-    /// The power goes here and now: the disk of the next boot, whose data directory is `next_root`.
+    /// Simulates a power cut. Returns the next boot's disk, whose data directory is `next_root`.
     ///
-    /// # Errors
-    /// As [`Self::kill`].
+    /// Fails if this boot has already ended.
     pub fn power_cut(&self, next_root: &Path, random: &mut StdRng) -> io::Result<Self> {
         self.crash(next_root, |shadow, memory, root| {
             let memory = memory.after_cut(random);
             shadow.cut(root, random.random())?;
-            // The directory that holds all was never durable itself.
+            // If the `member` directory itself never became durable, the real files in it are lost too.
             if !memory.exists(Path::new(MEMBER))? {
                 fs::remove_dir_all(root.join(MEMBER))?;
                 fs::create_dir(root.join(MEMBER))?;
@@ -211,7 +206,7 @@ impl SimDisk {
             root,
             memory,
             shadow: inner.shadow.clone(),
-            trouble: inner.trouble.clone(),
+            faults: inner.faults.clone(),
             trace: inner.trace.clone(),
             now: inner.now.clone(),
             number: inner.number,
@@ -219,10 +214,9 @@ impl SimDisk {
         }))
     }
 
-    /// Removes the real files of a boot that is over: when the member's runtime has been dropped.
+    /// Removes the real files of a finished boot. Call this after dropping the member's runtime.
     ///
-    /// # Errors
-    /// They resist, or this boot is not over.
+    /// Fails with `ResourceBusy` if the boot is still running.
     pub fn remove_root(&self) -> io::Result<()> {
         if self.alive().is_ok() {
             return Err(io::ErrorKind::ResourceBusy.into());
@@ -235,7 +229,7 @@ impl SimDisk {
         shadow.lock()
     }
 
-    /// An error for code that outlives the process that had this disk.
+    /// Fails if the process that used this disk has died.
     fn alive(&self) -> io::Result<()> {
         let watch = &self.inner.watch;
         let watch = watch.lock();
@@ -245,10 +239,10 @@ impl SimDisk {
         }
     }
 
-    /// Whether an operation may go on.
+    /// Fails if the process has died, or a fault hits this operation.
     fn admit(&self, operation: Operation) -> io::Result<()> {
         self.alive()?;
-        self.inner.trouble.strikes(operation)
+        self.inner.faults.inject(operation)
     }
 
     fn place(&self, path: &Path) -> io::Result<Place> {
@@ -262,7 +256,7 @@ impl SimDisk {
         let inner = path.strip_prefix(&self.inner.root).map_err(outside)?;
         let mut parts = inner.components().map(|part| part.as_os_str());
         let (first, second) = (parts.next(), parts.next());
-        let is_real = first.is_some_and(|first| first == MEMBER)
+        let is_real = first.is_some_and(|first| first == MEMBER || first == RESTORING)
             && second.is_some_and(|second| {
                 let second = second.to_string_lossy();
                 second == "snapshot" || second.starts_with("state-")
@@ -274,7 +268,7 @@ impl SimDisk {
         })
     }
 
-    /// Something was done on the memory side: folded into the trace.
+    /// Adds a change to the in-memory files to the trace.
     fn trace(&self, what: u64, bytes: &[u8]) {
         let now = self.inner.now.load(Ordering::Relaxed);
         self.inner
@@ -319,7 +313,14 @@ impl Disk for SimDisk {
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.admit(Operation::Write)?;
         match (self.place(from)?, self.place(to)?) {
-            (Place::Memory(from), Place::Memory(to)) => self.inner.memory.rename(&from, &to),
+            (Place::Memory(inner_from), Place::Memory(inner_to)) => {
+                self.inner.memory.rename(&inner_from, &inner_to)?;
+                if inner_from == Path::new(RESTORING) && from.exists() {
+                    fs::rename(from, to)?;
+                    self.shadow().sync_dir(self.root())?;
+                }
+                Ok(())
+            }
             (Place::Real(from), Place::Real(to)) => fs::rename(from, to),
             _ => Err(io::ErrorKind::CrossesDevices.into()),
         }
@@ -339,7 +340,12 @@ impl Disk for SimDisk {
         match self.place(path)? {
             // A running member's directory is not removed.
             Place::Memory(path) if Path::new(MEMBER).starts_with(&path) => Err(above()),
-            Place::Memory(path) => self.inner.memory.remove_dir_all(&path),
+            Place::Memory(inner) => {
+                if inner == Path::new(RESTORING) && path.exists() {
+                    fs::remove_dir_all(path)?;
+                }
+                self.inner.memory.remove_dir_all(&inner)
+            }
             Place::Real(path) => fs::remove_dir_all(path),
             Place::Above => Err(above()),
         }
@@ -350,7 +356,9 @@ impl Disk for SimDisk {
         match self.place(path)? {
             Place::Memory(path) => self.inner.memory.create_dir_all(&path),
             Place::Real(path) => {
-                self.inner.memory.create_dir_all(Path::new(MEMBER))?;
+                let is_restoring = path.starts_with(self.root().join(RESTORING));
+                let top = if is_restoring { RESTORING } else { MEMBER };
+                self.inner.memory.create_dir_all(Path::new(top))?;
                 fs::create_dir_all(path)
             }
             Place::Above => Ok(()),
@@ -369,7 +377,7 @@ impl Disk for SimDisk {
         let mut names = match self.place(dir)? {
             Place::Memory(inner) => {
                 let mut names = self.inner.memory.list(&inner)?;
-                if inner == Path::new(MEMBER) {
+                if inner == Path::new(MEMBER) || inner == Path::new(RESTORING) && dir.exists() {
                     names.extend(real(dir)?);
                 }
                 names
@@ -417,7 +425,7 @@ impl Disk for SimDisk {
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.admit(Operation::Read)?;
         let memory = self.inner.memory.free_bytes(path)?;
-        let engine = self.inner.trouble.engine_room().unwrap_or(u64::MAX);
+        let engine = self.inner.faults.engine_space().unwrap_or(u64::MAX);
         Ok(memory.min(engine).min(AMPLE))
     }
 }

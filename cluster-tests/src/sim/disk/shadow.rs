@@ -1,13 +1,11 @@
-//! What of the real files is durable.
+//! Tracks which parts of the real files are durable.
 //!
-//! A tree of inodes: for each directory the names that were there when it was last synced, for each
-//! file how long it was when it was last synced. A file that is in the tree, or was synced, has a
-//! second name in a directory of our own, the *pool*, by its inode's number; so it is there when
-//! RocksDB has long removed it or renamed another over it, and no other file gets its number.
-//! Directories cannot be held like that; on a tmpfs their numbers are not used twice.
+//! The shadow is a tree of inodes. It records each directory's names and each file's length as of their last sync.
+//! Every file that is in the tree or was synced gets a hard link in a private directory, the *pool*, named after its
+//! inode number. That keeps the file available after RocksDB removes or replaces it, and keeps its number from being
+//! reused. Directories can't be linked, but a tmpfs doesn't reuse their numbers.
 //!
-//! Lengths suffice, since RocksDB and the receiver of snapshots write every file from its beginning
-//! to its end.
+//! Lengths are enough, because RocksDB and the snapshot receiver write every file sequentially.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -25,12 +23,11 @@ enum Node {
     Dir(Inode),
 }
 
-/// Of a file's bytes.
+/// The durable part of a file.
 #[derive(Clone, Debug, Default)]
 struct Synced {
     length: u64,
-    /// A sync failed when these were to be written: they read as zeros after a power cut, although
-    /// later syncs said that all was well.
+    /// The ranges whose sync failed. They read as zeros after a power cut, even if later syncs succeeded.
     lost: Vec<Range<u64>>,
 }
 
@@ -42,11 +39,11 @@ pub(super) struct Shadow {
     pinned: BTreeSet<Inode>,
     synced: BTreeMap<Inode, Synced>,
     dirs: BTreeMap<Inode, BTreeMap<String, Node>>,
-    /// Why it is not to be trusted.
+    /// The first error in tracking a sync. After one, the recorded durable state is unreliable.
     broken: Option<String>,
 }
 
-/// What became of the inodes when a tree was copied.
+/// Maps old inodes to new ones after a tree is copied.
 #[derive(Default)]
 struct Copied {
     dirs: BTreeMap<Inode, Inode>,
@@ -55,7 +52,7 @@ struct Copied {
 }
 
 impl Shadow {
-    /// Of what is below `root`, all of it durable. The pool is created if need be, and emptied.
+    /// Treats everything under `root` as durable. Creates or empties the pool.
     pub(super) fn new(root: &Path, pool: &Path) -> io::Result<Self> {
         if pool.exists() {
             fs::remove_dir_all(pool)?;
@@ -84,14 +81,14 @@ impl Shadow {
         self.sync_dir(dir)
     }
 
-    /// The bytes of the file at `path` are durable, as many as there are.
+    /// Marks the current contents of the file at `path` as durable.
     pub(super) fn sync_file(&mut self, path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
         self.pin(path, metadata.ino())?;
         self.synced.entry(metadata.ino()).or_default().length = metadata.len();
         Ok(())
     }
 
-    /// A sync of the file failed: what was written since the last one is lost.
+    /// Records a failed sync, which loses the writes since the previous sync.
     pub(super) fn fail_sync(&mut self, path: &Path, metadata: &fs::Metadata) -> io::Result<()> {
         self.pin(path, metadata.ino())?;
         let synced = self.synced.entry(metadata.ino()).or_default();
@@ -101,7 +98,7 @@ impl Shadow {
         Ok(())
     }
 
-    /// The names in the directory at `path` are durable.
+    /// Marks the names in the directory at `path` as durable.
     pub(super) fn sync_dir(&mut self, path: &Path) -> io::Result<()> {
         let dir = fs::metadata(path)?.ino();
         let mut names = BTreeMap::new();
@@ -124,9 +121,9 @@ impl Shadow {
         Ok(())
     }
 
-    /// For one who cannot answer an error: the next image will.
+    /// Saves an error for a caller that can't return it. The next simulated kill or power cut reports it.
     pub(super) fn note(&mut self, done: io::Result<()>) {
-        // Gone before we came to it: it was removed meanwhile by another thread.
+        // A missing file is fine: another thread removed it in the meantime.
         if let Err(error) = done
             && error.kind() != io::ErrorKind::NotFound
         {
@@ -155,7 +152,7 @@ impl Shadow {
         Ok(())
     }
 
-    /// Lets go of what is neither there nor could come back.
+    /// Releases the inodes that no longer exist and that a power cut couldn't bring back.
     fn forget(&mut self) -> io::Result<()> {
         let mut known = BTreeSet::new();
         let mut open = vec![fs::metadata(&self.root)?.ino()];
@@ -189,8 +186,8 @@ impl Shadow {
         Ok(())
     }
 
-    /// The process dies and the kernel lives: puts all that is there below `next`, and goes on there.
-    /// The old tree may then change, as it does when RocksDB's destructor runs.
+    /// Simulates a process crash: copies the whole tree to `next`, and tracks the copy from now on. The old tree is
+    /// then free to change, as it does when RocksDB's destructor runs.
     pub(super) fn follow(&mut self, next: &Path) -> io::Result<()> {
         self.check()?;
         let mut copied = Copied::default();
@@ -222,8 +219,8 @@ impl Shadow {
         Ok(())
     }
 
-    /// The power goes: puts what is durable below `next`, of files perhaps more, as `luck` has it, and
-    /// goes on there.
+    /// Simulates a power cut: writes the durable data to `next`, and tracks that tree from now on. The seed determines
+    /// how much unsynced file data also survives.
     pub(super) fn cut(&mut self, next: &Path, luck: u64) -> io::Result<()> {
         self.check()?;
         fs::create_dir_all(next)?;
@@ -277,7 +274,7 @@ impl Copied {
         self.dirs.get(&old).copied().unwrap_or(old)
     }
 
-    /// Tables are linked, for they do not change; all else is copied, once for each inode.
+    /// Hard-links tables, because they never change. Copies all other files, once per inode.
     fn tree(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         fs::create_dir_all(to)?;
         let (old, new) = (fs::metadata(from)?.ino(), fs::metadata(to)?.ino());
@@ -300,8 +297,8 @@ impl Copied {
     }
 }
 
-/// How many of `unsynced` bytes reach the disk all the same: none, all, or a part. It depends on
-/// nothing but the file's name, so that no thread of RocksDB's can change it.
+/// How many of the `unsynced` bytes reach the disk anyway: none, all or some. This depends only on the seed and the
+/// file's name, so RocksDB's threads can't affect it.
 fn share(unsynced: u64, luck: u64, path: &Path) -> u64 {
     let drawn = xxh3_64_with_seed(name_of(path).as_bytes(), luck);
     match drawn % 4 {
@@ -311,7 +308,7 @@ fn share(unsynced: u64, luck: u64, path: &Path) -> u64 {
     }
 }
 
-/// Whether RocksDB writes such a file once and then no more.
+/// Whether RocksDB never modifies this file after writing it.
 fn is_unchanging(path: &Path) -> bool {
     path.extension().is_some_and(|extension| extension == "sst")
 }
@@ -321,7 +318,7 @@ fn name_of(path: &Path) -> String {
     name.to_string_lossy().into_owned()
 }
 
-/// What is in a directory, sorted by name, without what vanishes meanwhile.
+/// A directory's entries, sorted by name. Skips entries that disappear during the listing.
 fn entries(dir: &Path) -> io::Result<Vec<(PathBuf, fs::Metadata)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {

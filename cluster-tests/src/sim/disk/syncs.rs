@@ -1,11 +1,11 @@
-//! What RocksDB asks of the kernel, seen from below: the simulator's binary has libc's calls come by
-//! here (`bin/quorate-sim/shim.rs`), with the number of the open file and before the kernel is asked.
+//! Hooks for RocksDB's system calls. The simulator binary (`bin/quorate-sim/shim.rs`) calls them with the file
+//! descriptor before it calls the kernel.
 //!
-//! It is called on any thread, RocksDB's own among them, so it takes no randomness (not even a hash
-//! map's) and never panics. Until there is a disk to watch it costs one load of an atomic.
+//! They run on any thread, including RocksDB's, so they never panic and use no randomness, not even a hash map's. While
+//! no disk is watched, they cost one atomic load.
 
+use super::faults::{DiskFaults, Operation};
 use super::shadow::Shadow;
-use super::trouble::{Operation, Trouble};
 use parking_lot::{Mutex, RwLock};
 use std::cell::Cell;
 use std::fs;
@@ -13,34 +13,38 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// Disks that are watched.
+/// The number of watched disks.
 static WATCHED: AtomicUsize = AtomicUsize::new(0);
-/// Whether any disk ever had trouble: until then reads and writes are let pass unseen.
+/// Whether a fault was ever injected into any disk. While this is false, reads and writes aren't inspected.
 static ARMED: AtomicBool = AtomicBool::new(false);
 static DISKS: RwLock<Vec<Watched>> = RwLock::new(Vec::new());
 
 thread_local! {
-    /// Whether this thread's calls are the simulated disk's own, which has seen to all itself.
+    /// Set while the simulated disk makes its own calls, which it has already accounted for.
     static IS_OURS: Cell<bool> = const { Cell::new(false) };
 }
 
 #[derive(Clone)]
 struct Watched {
-    /// As the kernel calls it.
+    /// The canonical path.
     root: PathBuf,
     shadow: Arc<Mutex<Shadow>>,
-    trouble: Arc<Trouble>,
+    faults: Arc<DiskFaults>,
 }
 
-/// As long as it lives, calls below its root are seen.
+/// Calls on files under this root are intercepted until the guard is dropped.
 pub(super) struct Watch(PathBuf);
 
 impl Watch {
-    pub(super) fn begin(root: &Path, shadow: &Arc<Mutex<Shadow>>, trouble: &Arc<Trouble>) -> Self {
+    pub(super) fn begin(
+        root: &Path,
+        shadow: &Arc<Mutex<Shadow>>,
+        faults: &Arc<DiskFaults>,
+    ) -> Self {
         let watched = Watched {
             root: root.to_owned(),
             shadow: shadow.clone(),
-            trouble: trouble.clone(),
+            faults: faults.clone(),
         };
         let mut disks = DISKS.write();
         disks.push(watched);
@@ -61,7 +65,7 @@ pub(super) fn arm() {
     ARMED.store(true, Ordering::Release);
 }
 
-/// Calls from within `work` pass unseen.
+/// Runs `work` without intercepting its calls.
 pub(super) fn unseen<T>(work: impl FnOnce() -> T) -> T {
     struct Before(bool);
     impl Drop for Before {
@@ -73,8 +77,8 @@ pub(super) fn unseen<T>(work: impl FnOnce() -> T) -> T {
     work()
 }
 
-/// `fsync` or `fdatasync` of the open file or directory `fd`. `Err` is the `errno` with which it is to
-/// fail; the kernel need not be asked then.
+/// Handles `fsync` or `fdatasync` of the file or directory `fd`. On `Err`, the call must fail with that `errno`, and
+/// the kernel can be skipped.
 pub fn sync(fd: i32) -> Result<(), i32> {
     let Some((disk, path)) = watched(fd) else {
         return Ok(());
@@ -82,28 +86,28 @@ pub fn sync(fd: i32) -> Result<(), i32> {
     let Ok(metadata) = fs::metadata(proc_path(fd)) else {
         return Ok(());
     };
-    let strikes = if ARMED.load(Ordering::Acquire) {
-        disk.strikes(Operation::Sync, &path, 0)
+    let result = if ARMED.load(Ordering::Acquire) {
+        disk.inject(Operation::Sync, &path, 0)
     } else {
         Ok(())
     };
     let mut shadow = disk.shadow.lock();
-    let noted = match (metadata.is_dir(), strikes) {
+    let noted = match (metadata.is_dir(), result) {
         (true, Ok(())) => shadow.sync_dir(&path),
         (true, Err(_)) => Ok(()),
         (false, Ok(())) => shadow.sync_file(&path, &metadata),
         (false, Err(_)) => shadow.fail_sync(&path, &metadata),
     };
     shadow.note(noted);
-    strikes
+    result
 }
 
-/// A read of `fd`: as [`sync`].
+/// Handles a read of `fd`. The result is as for [`sync`].
 pub fn read(fd: i32) -> Result<(), i32> {
     access(Operation::Read, fd, 0)
 }
 
-/// A write of `bytes` bytes to `fd`: as [`sync`].
+/// Handles a write of `bytes` bytes to `fd`. The result is as for [`sync`].
 pub fn write(fd: i32, bytes: usize) -> Result<(), i32> {
     access(Operation::Write, fd, bytes as u64)
 }
@@ -113,16 +117,16 @@ fn access(operation: Operation, fd: i32, bytes: u64) -> Result<(), i32> {
         return Ok(());
     }
     match watched(fd) {
-        Some((disk, path)) => disk.strikes(operation, &path, bytes),
+        Some((disk, path)) => disk.inject(operation, &path, bytes),
         None => Ok(()),
     }
 }
 
 impl Watched {
-    fn strikes(&self, operation: Operation, path: &Path, bytes: u64) -> Result<(), i32> {
+    fn inject(&self, operation: Operation, path: &Path, bytes: u64) -> Result<(), i32> {
         let inner = path.strip_prefix(&self.root).unwrap_or(path);
         let name = inner.to_string_lossy();
-        self.trouble.strikes_engine(operation, &name, bytes)
+        self.faults.inject_engine(operation, &name, bytes)
     }
 }
 
@@ -130,7 +134,7 @@ fn proc_path(fd: i32) -> String {
     format!("/proc/self/fd/{fd}")
 }
 
-/// The disk on which `fd` lies, and its path now.
+/// The disk that holds `fd`, and the file's current path.
 fn watched(fd: i32) -> Option<(Watched, PathBuf)> {
     if WATCHED.load(Ordering::Acquire) == 0 || IS_OURS.get() {
         return None;

@@ -1,7 +1,7 @@
-//! All connections of all hosts.
+//! The network: every connection and listener of every host.
 
-use super::handshake::{Knock, Listener};
-use super::pipe::{Freight, Pipe};
+use super::handshake::{Listener, PendingConnect};
+use super::pipe::{Payload, Pipe};
 use super::stream::{End, Listening};
 use crate::cluster::link_state::{Cut, LinkState, LinkStates};
 use crate::sim::trace::Trace;
@@ -16,19 +16,19 @@ use std::sync::Arc;
 use std::task::Waker;
 use tokio::sync::oneshot;
 
-/// How late a piece is that others overtook on another path.
+/// The extra delay of a chunk of data that is reordered.
 const OVERTAKEN_US: RangeInclusive<u64> = 1000..=100_000;
 
-/// How a host goes.
+/// How a host goes down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Parting {
-    /// The process dies; its kernel resets its connections.
+pub enum HostCrash {
+    /// The process dies, and its kernel resets its connections.
     Process,
-    /// The machine is off: its peers hear nothing.
+    /// The machine loses power, and its peers receive nothing.
     Machine,
 }
 
-/// A handle; clones are one network.
+/// A handle to the network. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct Fabric(Arc<Mutex<State>>);
 
@@ -37,22 +37,26 @@ pub(super) struct State {
     pub(super) now: u64,
     pub(super) links: LinkStates,
     latency_us: RangeInclusive<u64>,
-    /// The most bytes that one write takes.
+    /// The most bytes that one write accepts.
     piece_bytes_max: usize,
     random: StdRng,
     trace: Trace,
+    /// Whether the trace includes the bytes that the test harness receives.
+    traces_responses: bool,
     pub(super) next: u64,
     pub(super) pipes: BTreeMap<u64, Pipe>,
-    /// Pipes on which something is under way.
+    /// The pipes that have data in flight.
     busy: BTreeSet<u64>,
-    pub(super) knocks: Vec<Knock>,
+    /// The time until which each rate-limited link (from, to) is busy with the packets of all its connections.
+    free_at: BTreeMap<(usize, usize), u64>,
+    pub(super) pending_connects: Vec<PendingConnect>,
     pub(super) listeners: BTreeMap<String, Listener>,
-    /// Machines that are off.
+    /// The machines that are powered off.
     pub(super) off: BTreeSet<usize>,
 }
 
 impl Fabric {
-    /// `latency_us`: what every piece takes at least, and at most on a clear link.
+    /// `latency_us` is the range of latencies on a healthy link.
     pub fn new(seed: u64, latency_us: RangeInclusive<u64>, trace: Trace) -> Self {
         Self(Arc::new(Mutex::new(State {
             now: 0,
@@ -61,26 +65,32 @@ impl Fabric {
             piece_bytes_max: usize::MAX,
             random: StdRng::seed_from_u64(seed),
             trace,
+            traces_responses: true,
             next: 0,
             pipes: BTreeMap::new(),
             busy: BTreeSet::new(),
-            knocks: Vec::new(),
+            free_at: BTreeMap::new(),
+            pending_connects: Vec::new(),
             listeners: BTreeMap::new(),
             off: BTreeSet::new(),
         })))
     }
 
-    /// From now on a write takes at most so many bytes, as a socket may: what is sent at once arrives in
-    /// pieces.
+    /// Limits how many bytes one write accepts. As on a real socket, a large write is then split into pieces.
     pub fn set_piece_bytes_max(&self, bytes: usize) {
         self.lock().piece_bytes_max = bytes.max(1);
+    }
+
+    /// From now on, traces only when the test harness gets a response, and neither its bytes nor its length.
+    pub fn trace_only_times_of_responses(&self) {
+        self.lock().traces_responses = false;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
 
-    /// Runs with the network, and wakes afterwards whom the change concerns: a waker may run anything.
+    /// Runs `change` under the lock, and wakes the affected tasks after releasing it, because a waker can run any code.
     fn change<T>(&self, change: impl FnOnce(&mut State, &mut Vec<Waker>) -> T) -> T {
         let mut wakers = Vec::new();
         let answer = change(&mut self.lock(), &mut wakers);
@@ -88,14 +98,14 @@ impl Fabric {
         answer
     }
 
-    /// From now on.
+    /// Applies new link states, and resets the connections on links whose partition is of the reset kind.
     pub fn set_links(&self, links: &LinkStates) {
         self.change(|state, wakers| {
             state.links = links.clone();
             let reset: Vec<u64> = state
                 .pipes
                 .iter()
-                .filter(|(_, pipe)| state.links.way(pipe.from, pipe.to).cut == Some(Cut::Reset))
+                .filter(|(_, pipe)| state.links.link(pipe.from, pipe.to).cut == Some(Cut::Reset))
                 .map(|(number, _)| *number)
                 .collect();
             for number in reset {
@@ -104,24 +114,24 @@ impl Fabric {
         });
     }
 
-    /// Time is `now`: what is due arrives.
+    /// Advances time to `now`, and delivers everything that is due.
     pub fn tick(&self, now: u64) {
         let fabric = self.clone();
         let opened = self.change(|state, wakers| {
             state.now = now;
             state.deliver(wakers);
-            state.knock(&fabric, wakers)
+            state.advance_connects(&fabric, wakers)
         });
         for (waiting, end) in opened {
-            // The dialling side may have given up; the end that is dropped says so to the other.
+            // The dialer may have given up. Dropping its end then notifies the other side.
             drop(waiting.send(end));
         }
     }
 
-    /// A host goes. Called before what runs on it is dropped.
-    pub fn parts(&self, host: usize, parting: Parting) {
+    /// Takes a host down. Call this before dropping the software that runs on it.
+    pub fn crash_host(&self, host: usize, crash_kind: HostCrash) {
         let dropped = self.change(|state, wakers| {
-            if parting == Parting::Machine {
+            if crash_kind == HostCrash::Machine {
                 state.off.insert(host);
             }
             let theirs = |pipe: &Pipe| pipe.from == host || pipe.to == host;
@@ -132,9 +142,11 @@ impl Fabric {
                 .map(|(number, _)| *number)
                 .collect();
             for number in numbers {
-                state.leave(number, host, parting, wakers);
+                state.leave(number, host, crash_kind, wakers);
             }
-            state.knocks.retain(|knock| knock.from != host);
+            state
+                .pending_connects
+                .retain(|attempt| attempt.from != host);
             let gone: Vec<String> = state
                 .listeners
                 .iter()
@@ -147,8 +159,8 @@ impl Fabric {
         drop(dropped);
     }
 
-    /// A machine is on again.
-    pub fn returns(&self, host: usize) {
+    /// Marks a machine as powered on.
+    pub fn power_on(&self, host: usize) {
         self.lock().off.remove(&host);
     }
 
@@ -190,8 +202,9 @@ impl Fabric {
     ) -> oneshot::Receiver<io::Result<End>> {
         let (waiting, answer) = oneshot::channel();
         let mut state = self.lock();
-        let due = state.now + state.delay(from, to);
-        state.knocks.push(Knock {
+        let lookup = state.links.link(from, to).lookup_ms * 1000;
+        let due = state.now + lookup + state.delay(from, to);
+        state.pending_connects.push(PendingConnect {
             from,
             to,
             address: address.to_owned(),
@@ -203,7 +216,7 @@ impl Fabric {
         answer
     }
 
-    /// Takes what it can of `bytes`; none: it must wait.
+    /// Accepts as much of `bytes` as fits. `None` means that the writer must wait.
     pub(super) fn write(
         &self,
         number: u64,
@@ -218,21 +231,23 @@ impl Fabric {
         if let Some(kind) = pipe.broken {
             return Some(Err(kind.into()));
         }
-        let count = bytes.len().min(pipe.room()).min(state.piece_bytes_max);
+        let count = bytes.len().min(pipe.window()).min(state.piece_bytes_max);
         if count == 0 && !bytes.is_empty() {
             pipe.writer = Some(waker.clone());
             return None;
         }
         let bytes = bytes.get(..count).unwrap_or_default();
-        // Between members travel tables, which hold the random name that RocksDB gave itself; what the
-        // log and the clients get of it all is in the trace byte for byte.
+        // For traffic between members, trace only the length. That traffic includes tables with RocksDB's random
+        // database ID, which differs between runs. The Raft log and client traffic are traced byte for byte.
         let among_members = pipe.from != 0 && pipe.to != 0;
-        let seen = if among_members { &[][..] } else { bytes };
-        let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
+        let is_hidden = pipe.to == 0 && !state.traces_responses;
+        let traced = if is_hidden { &[][..] } else { bytes };
+        let seen = if among_members { &[][..] } else { traced };
+        let length = u64::try_from(traced.len()).unwrap_or(u64::MAX);
         state
             .trace
             .bytes(state.now, number ^ length.rotate_left(32), seen);
-        state.send(number, Freight::Bytes(Bytes::copy_from_slice(bytes)));
+        state.send(number, Payload::Bytes(Bytes::copy_from_slice(bytes)));
         Some(Ok(count))
     }
 
@@ -249,14 +264,14 @@ impl Fabric {
             let answer = pipe.read(buffer);
             if answer.is_none() {
                 pipe.reader = Some(waker.clone());
-            } else if pipe.room() > 0 {
+            } else if pipe.window() > 0 {
                 wakers.extend(pipe.writer.take());
             }
             answer
         })
     }
 
-    /// Nothing more will be sent.
+    /// Shuts down the sending side of a pipe.
     pub(super) fn finish(&self, number: u64) {
         let mut state = self.lock();
         let state = &mut *state;
@@ -265,12 +280,12 @@ impl Fabric {
         {
             pipe.sender_gone = true;
             if pipe.broken.is_none() {
-                state.send(number, Freight::Fin);
+                state.send(number, Payload::Fin);
             }
         }
     }
 
-    /// An end is dropped: it sends no more, and reads no more.
+    /// Closes both directions of a connection when one of its endpoints is dropped.
     pub(super) fn close(&self, writes: u64, reads: u64) {
         self.finish(writes);
         let mut state = self.lock();
@@ -284,49 +299,58 @@ impl Fabric {
 }
 
 impl State {
-    /// What a piece takes on this way now.
+    /// Draws the delay of one chunk of data on this link.
     pub(super) fn delay(&mut self, from: usize, to: usize) -> u64 {
         let base = self.random.random_range(self.latency_us.clone());
-        let way = self.links.way(from, to);
-        base + self.extra(&way)
+        let link = self.links.link(from, to);
+        base + self.extra(&link)
     }
 
-    /// What the state of the link adds.
-    fn extra(&mut self, way: &LinkState) -> u64 {
-        let mut extra = way.delay_ms * 1000;
-        if way.jitter_ms > 0 {
-            extra += self.random.random_range(0..=way.jitter_ms * 1000);
+    /// The additional delay that the link's faults cause.
+    fn extra(&mut self, link: &LinkState) -> u64 {
+        let mut extra = link.delay_ms * 1000;
+        if link.jitter_ms > 0 {
+            extra += self.random.random_range(0..=link.jitter_ms * 1000);
         }
-        // What it was overtaken by waits for it in the receiver's kernel: no other order is seen, but
-        // everything behind it is late.
-        let overtaken = way.reorder_per_mille;
+        // Reordering is modeled as a delay, because the receiver's kernel holds back the chunks that overtook this one.
+        // The application sees no reordering, but all later chunks are delayed too.
+        let overtaken = link.reorder_per_mille;
         if overtaken > 0 && self.random.random_range(0..1000) < overtaken {
             extra += self.random.random_range(OVERTAKEN_US);
         }
         extra
     }
 
-    /// Whether a piece of so many bytes is lost.
-    pub(super) fn loses(&mut self, way: &LinkState, bytes: usize) -> bool {
-        way.cut == Some(Cut::Drop)
-            || way.largest.is_some_and(|largest| bytes > largest)
-            || (way.loss_per_mille > 0 && self.random.random_range(0..1000) < way.loss_per_mille)
+    /// Whether a chunk of this size is lost.
+    pub(super) fn loses(&mut self, link: &LinkState, bytes: usize) -> bool {
+        link.cut == Some(Cut::Drop)
+            || link.largest.is_some_and(|largest| bytes > largest)
+            || (link.loss_per_mille > 0 && self.random.random_range(0..1000) < link.loss_per_mille)
     }
 
-    pub(super) fn send(&mut self, number: u64, freight: Freight) {
+    pub(super) fn send(&mut self, number: u64, payload: Payload) {
         let Some((from, to)) = self.pipes.get(&number).map(|pipe| (pipe.from, pipe.to)) else {
             return;
         };
         let delay = self.delay(from, to);
-        let rate = self.links.way(from, to).rate;
         if let Some(pipe) = self.pipes.get_mut(&number) {
-            pipe.send(self.now, delay, rate, freight);
+            pipe.send(delay, payload);
             self.busy.insert(number);
+        }
+        self.transmit(number);
+    }
+
+    fn transmit(&mut self, number: u64) {
+        if let Some(pipe) = self.pipes.get_mut(&number) {
+            let rate = self.links.link(pipe.from, pipe.to).rate;
+            let free_at = self.free_at.entry((pipe.from, pipe.to)).or_default();
+            pipe.transmit(self.now, rate, free_at);
         }
     }
 
     fn deliver(&mut self, wakers: &mut Vec<Waker>) {
         for number in self.busy.clone() {
+            self.transmit(number);
             self.deliver_one(number, wakers);
         }
     }
@@ -335,12 +359,13 @@ impl State {
         let now = self.now;
         while let Some(pipe) = self.pipes.get(&number) {
             let (from, to) = (pipe.from, pipe.to);
-            let Some(bytes) = pipe.due(now).map(Freight::len) else {
+            let Some(bytes) = pipe.due(now).map(Payload::len) else {
                 break;
             };
-            let (way, back) = (self.links.way(from, to), self.links.way(to, from));
+            let link = self.links.link_for_connection(from, to, pipe.dialler);
+            let back = self.links.link_for_connection(to, from, pipe.dialler);
             let silent = self.off.contains(&to) || self.off.contains(&from);
-            let lost = silent || self.loses(&way, bytes);
+            let lost = silent || self.loses(&link, bytes);
             let heard = back.cut != Some(Cut::Drop);
             let Some(pipe) = self.pipes.get_mut(&number) else {
                 break;
@@ -350,17 +375,17 @@ impl State {
                 break;
             }
             if pipe.forgotten {
-                // The machine is back, and knows of no such connection.
+                // The receiver has restarted, and no longer knows this connection.
                 self.sever(number, wakers);
                 break;
             }
             pipe.arrive(heard);
             wakers.extend(pipe.reader.take());
-            if pipe.room() > 0 {
+            if pipe.window() > 0 {
                 wakers.extend(pipe.writer.take());
             }
             if let Some(kind) = pipe.broken {
-                // A reset tells both ends.
+                // A reset breaks both directions.
                 let back = pipe.back;
                 if let Some(back) = self.pipes.get_mut(&back) {
                     back.sever(kind);
@@ -372,7 +397,11 @@ impl State {
             self.busy.remove(&number);
             return;
         };
-        if pipe.lags() && self.links.way(pipe.to, pipe.from).cut != Some(Cut::Drop) {
+        let back = || {
+            self.links
+                .link_for_connection(pipe.to, pipe.from, pipe.dialler)
+        };
+        if pipe.lags() && back().cut != Some(Cut::Drop) {
             pipe.acknowledge();
             wakers.extend(pipe.writer.take());
         }
@@ -382,7 +411,7 @@ impl State {
         self.tidy(number);
     }
 
-    /// Both directions of a connection end at once.
+    /// Resets both directions of a connection at once.
     fn sever(&mut self, number: u64, wakers: &mut Vec<Waker>) {
         let back = self.pipes.get(&number).map(|pipe| pipe.back);
         for number in [Some(number), back].into_iter().flatten() {
@@ -394,19 +423,19 @@ impl State {
         }
     }
 
-    /// A direction of which one end is at a host that goes.
-    fn leave(&mut self, number: u64, host: usize, parting: Parting, wakers: &mut Vec<Waker>) {
+    /// Updates a pipe that has one end on a host that goes down.
+    fn leave(&mut self, number: u64, host: usize, crash_kind: HostCrash, wakers: &mut Vec<Waker>) {
         let Some(pipe) = self.pipes.get_mut(&number) else {
             return;
         };
         if pipe.from == host {
             let alive = !pipe.sender_gone && pipe.broken.is_none();
             pipe.sender_gone = true;
-            match parting {
-                // What was sent arrives before the reset, if nothing is lost.
-                Parting::Process if alive => self.send(number, Freight::Reset),
-                Parting::Process => {}
-                Parting::Machine => pipe.vanish(),
+            match crash_kind {
+                // Data that was already sent arrives before the reset, unless it is lost.
+                HostCrash::Process if alive => self.send(number, Payload::Reset),
+                HostCrash::Process => {}
+                HostCrash::Machine => pipe.vanish(),
             }
         } else {
             pipe.receiver_gone = true;

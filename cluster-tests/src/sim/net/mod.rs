@@ -1,21 +1,21 @@
-//! The simulated network: connections as TCP makes them, on links that can be cut, slow or lossy.
+//! The simulated network: TCP-like connections over links that can be cut, slow or lossy.
 //!
-//! turmoil runs the hosts; its TCP is not used, because it lies where it matters most: it never
-//! retransmits, a connection is made over a link that is cut one way, and a host that cannot be reached
-//! refuses at once. Here a piece that does not arrive is sent again later and
-//! later, as Linux does, so that a link that heals goes on by itself after a while, or not before a
-//! keep-alive gives it up; a connection needs both ways, and waits without an answer as long as one is
-//! cut; what a dead process leaves is a reset, what a dead machine leaves is silence, until it is back and
-//! knows nothing.
+//! turmoil runs the hosts, but its TCP is unrealistic where it matters most. It never retransmits, it connects over a
+//! link that is cut one way, and an unreachable host refuses at once. This network behaves like Linux instead:
+//!
+//! * Lost data is retransmitted with exponential backoff. After a link heals, a connection resumes by itself some time
+//!   later, unless a keep-alive closes it first.
+//! * A handshake needs both directions, and hangs while either is cut.
+//! * A crashed process resets its connections. A crashed machine is silent, and forgets them when it restarts.
 //!
 //! | file | idea |
 //! |---|---|
-//! | [`fabric`] | hosts, listeners, connections; what a tick delivers; what the state of a link does |
-//! | [`handshake`] | how a connection is made |
+//! | [`fabric`] | hosts, listeners and connections; delivery on each tick; the effects of link faults |
+//! | [`handshake`] | how a connection is established |
 //! | [`pipe`] | one direction of a connection |
-//! | [`stream`] | an end of it, as a stream of bytes; listening and connecting |
+//! | [`stream`] | one end of a connection as a byte stream; listening and connecting |
 //!
-//! Time is the driver's: a piece arrives in the first tick after it is due. Nothing here depends on the
+//! The driver controls time, and a piece of data arrives in the first tick after it is due. Nothing here depends on the
 //! order of a hash map, and every choice comes from the seed.
 
 mod fabric;
@@ -23,5 +23,5 @@ mod handshake;
 mod pipe;
 mod stream;
 
-pub use fabric::{Fabric, Parting};
+pub use fabric::{Fabric, HostCrash};
 pub use stream::HostNetwork;

@@ -1,4 +1,4 @@
-//! Ends of connections, and how a host makes them.
+//! Connection endpoints, and a host's interface for connecting and listening.
 
 use super::fabric::Fabric;
 use quorate::env::network::BoxFuture;
@@ -110,7 +110,7 @@ pub struct HostNetwork {
 }
 
 impl HostNetwork {
-    /// Host 0 is the laboratory, others are the members by their numbers.
+    /// Host 0 runs the test harness. Each member's host has its node number.
     pub fn new(fabric: &Fabric, host: usize) -> Self {
         Self {
             fabric: fabric.clone(),

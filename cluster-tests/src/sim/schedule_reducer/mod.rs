@@ -1,10 +1,10 @@
-//! The smallest schedule that still fails in the same way.
+//! Finds the smallest schedule that still fails in the same way.
 //!
-//! A schedule is data and a run is exact, so a failing one can be made smaller by trying: faults are left out
-//! ([`crate::shrink`]), the end comes earlier, members and workloads are left out, faults become shorter and move
-//! together. A smaller schedule that still fails replaces the larger, until a whole round changes nothing.
+//! Schedules are data and runs are deterministic, so a failing schedule can be shrunk by trial. The reducer removes
+//! faults ([`crate::shrink`]), ends the run earlier, removes members and workloads, shortens faults and closes the gaps
+//! between them. A smaller schedule that still fails replaces the larger one, until a whole round changes nothing.
 //!
-//! This file only decides what to try; [`super::minimize`] runs simulators.
+//! This module only chooses the candidates. [`super::minimize`] runs them.
 
 use crate::report::text::counted;
 use crate::schedule::nemesis;
@@ -14,17 +14,17 @@ use crate::workload::Workload;
 use anyhow::Result;
 use std::fmt;
 
-/// Before the first fault there are clients at work.
+/// The time that clients get before the first fault.
 const CALM_MS: u64 = 2000;
-/// Of a fault that is made shorter.
+/// The minimum length of a shortened fault.
 const FAULT_MS_MIN: u64 = 500;
-/// Less is not worth a try.
+/// The smallest reduction in a schedule's length that is worth another simulator run.
 const WORTH_MS: u64 = 500;
-/// After the last fault: as much as schedules leave for recovery.
+/// The time after the last fault that generated schedules leave for recovery.
 pub const RECOVERY_MS: u64 = 6000;
 const SMALLER_CLUSTERS: [usize; 2] = [3, 5];
 
-/// What is made smaller.
+/// The input that is shrunk.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Case {
     pub schedule: Schedule,
@@ -46,11 +46,11 @@ impl fmt::Display for Case {
     }
 }
 
-/// How far it may go.
+/// The limits of shrinking.
 #[derive(Clone, Copy, Debug)]
 pub struct Reducer {
-    /// So much is left after the last fault: a run that ends as it heals has not recovered, which is no
-    /// finding.
+    /// The time to keep after the last fault. If a run ended as soon as its faults were healed, the cluster would have
+    /// no time to recover, and the run would fail for that reason alone.
     pub recovery_ms: u64,
 }
 
@@ -81,7 +81,7 @@ impl Case {
         case
     }
 
-    /// All that is not before the step moves towards the beginning.
+    /// Moves this step, and everything after it, earlier by `by_ms`.
     fn moved(&self, step: usize, by_ms: u64) -> Self {
         let mut case = self.clone();
         let schedule = &mut case.schedule;
@@ -97,11 +97,8 @@ impl Case {
 }
 
 impl Reducer {
-    /// The smallest that was found of what `fails`, which `case` does. Once `fails` says no to everything,
-    /// because its time is over, for one, it ends soon.
-    ///
-    /// # Errors
-    /// Those of `fails`.
+    /// Returns the smallest case found for which `fails` is true. It must be true for `case`. The search ends soon once
+    /// `fails` rejects every candidate, for example because its budget is spent.
     pub async fn reduce(
         &self,
         mut case: Case,
@@ -110,7 +107,7 @@ impl Reducer {
         loop {
             let before = case.clone();
             case = fewer_faults(case, fails).await?;
-            // What makes every further try cheaper comes first.
+            // Start with the reductions that make all further runs cheaper.
             case = self.sooner(case, fails).await?;
             case = fewer_members(case, fails).await?;
             case = fewer_workloads(case, fails).await?;
@@ -122,7 +119,7 @@ impl Reducer {
         }
     }
 
-    /// The run ends earlier.
+    /// Tries to end the run earlier.
     async fn sooner(
         &self,
         mut case: Case,
@@ -137,7 +134,7 @@ impl Reducer {
                 case = sooner;
                 break;
             }
-            // Too early: half of the way to where it is known to be late enough.
+            // The failure didn't reproduce with this end time. Move halfway toward the end time that is known to fail.
             ends_ms = (ends_ms + case.schedule.ends_ms).div_ceil(2);
         }
         Ok(case)
@@ -164,7 +161,7 @@ async fn fewer_workloads(
         ..case.clone()
     };
     let workloads = shrink(case.workloads.clone(), async |some: &[Workload]| {
-        // None at all means that the seed's are wanted.
+        // An empty list would select the seed's own workloads.
         Ok(!some.is_empty() && fails(&with(some)).await?)
     });
     let workloads = workloads.await?;
@@ -191,7 +188,7 @@ async fn fewer_members(
     Ok(case)
 }
 
-/// Each fault lasts half as long, and again, while that is enough.
+/// Halves each fault's length for as long as the case still fails.
 async fn shorter(
     mut case: Case,
     fails: &mut impl AsyncFnMut(&Case) -> Result<bool>,
@@ -212,7 +209,7 @@ async fn shorter(
     Ok(case)
 }
 
-/// Time in which nothing happens is left out.
+/// Removes idle time between faults.
 async fn together(
     mut case: Case,
     fails: &mut impl AsyncFnMut(&Case) -> Result<bool>,
@@ -221,7 +218,7 @@ async fn together(
         let steps = &case.schedule.steps;
         let earlier = steps.iter().take(at).map(Step::ends_ms).max().unwrap_or(0);
         let Some(step) = steps.get(at) else { break };
-        // All of it, or half, or half of that: something may need the time.
+        // Try the whole gap, then ever smaller parts of it, because the failure may need some of that time.
         let mut idle = step.at_ms.saturating_sub(earlier.max(CALM_MS));
         while idle >= WORTH_MS {
             let moved = case.moved(at, idle);

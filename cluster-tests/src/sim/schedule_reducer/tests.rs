@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 const REDUCER: Reducer = Reducer { recovery_ms: 1000 };
 
-/// Of as many faults, ten seconds each; `at_ms` says which is which.
+/// A case with `faults` faults, ten seconds apart. Each has a unique name.
 fn case(faults: u64, nodes: usize) -> Case {
     let step = |number: u64| Step {
         at_ms: 5000 + number * 10_000,
@@ -37,7 +37,7 @@ fn names(case: &Case) -> BTreeSet<String> {
     case.schedule.names().into_iter().collect()
 }
 
-/// All that can be left out of a case, one at a time.
+/// Every case that has exactly one part less than `case`.
 fn without_one(case: &Case) -> Vec<Case> {
     let parts = case.parts();
     let fewer = (0..parts.len()).map(|at| {
@@ -49,7 +49,7 @@ fn without_one(case: &Case) -> Vec<Case> {
 }
 
 #[tokio::test]
-async fn what_matters_stays() {
+async fn shrinking_keeps_only_the_faults_and_workloads_that_cause_the_failure() {
     let mut tries = 0;
     let mut fails = async |case: &Case| {
         tries += 1;
@@ -64,7 +64,7 @@ async fn what_matters_stays() {
     assert_eq!(smallest.schedule.last_act, None);
     assert_eq!(smallest.workloads, [Workload::Bank]);
     assert_eq!(smallest.schedule.nodes, 3);
-    // The faults are as short and as early as they may be, one after the other.
+    // The faults are as short and as early as possible, and back to back.
     let times = smallest.schedule.steps.iter().map(|s| (s.at_ms, s.for_ms));
     let times: Vec<(u64, u64)> = times.collect();
     assert_eq!(times, [(CALM_MS, 500), (CALM_MS + 500, 500)]);
@@ -75,7 +75,7 @@ async fn what_matters_stays() {
 }
 
 #[tokio::test]
-async fn a_fault_may_matter_by_its_length_and_a_run_by_its_end() {
+async fn shrinking_keeps_the_durations_that_the_failure_needs() {
     let mut fails = async |case: &Case| {
         let long = case.schedule.steps.iter().any(|step| step.for_ms >= 3000);
         Ok(long && case.schedule.ends_ms >= 33_333)
@@ -88,7 +88,7 @@ async fn a_fault_may_matter_by_its_length_and_a_run_by_its_end() {
 }
 
 #[tokio::test]
-async fn nothing_at_all_may_be_enough() {
+async fn unconditional_failure_shrinks_to_no_faults() {
     let smallest = REDUCER
         .reduce(case(9, 3), &mut async |_: &Case| Ok(true))
         .await
@@ -99,7 +99,7 @@ async fn nothing_at_all_may_be_enough() {
 }
 
 #[tokio::test]
-async fn when_time_is_over_it_is_what_it_is() {
+async fn shrinking_stops_when_the_budget_ends() {
     let mut left = 3;
     let mut fails = async |_: &Case| {
         left -= 1;
@@ -111,7 +111,7 @@ async fn when_time_is_over_it_is_what_it_is() {
     assert_eq!(REDUCER.reduce(case(9, 3), never).await.unwrap(), case(9, 3));
 }
 
-/// What fails: any of these sets of faults together, unless one of those that hide it is there.
+/// Fails if a case contains any of these sets of faults, unless one of the `hidden_by` faults masks the failure.
 #[derive(Debug)]
 struct Oracle {
     any_of: Vec<BTreeSet<String>>,
@@ -138,10 +138,10 @@ impl Oracle {
     }
 }
 
-/// Whatever it is that fails, and be it that more faults hide it: what is left fails, is a part of what
-/// there was, and needs each of its faults.
+/// For any oracle, even one in which extra faults hide the failure, the result must fail, be a subset of the original
+/// and need each of its faults.
 #[tokio::test]
-async fn no_single_fault_can_be_left_out() {
+async fn every_fault_in_a_shrunk_schedule_is_needed_for_the_failure() {
     let (mut checked, mut faults) = (0, 0);
     for seed in 0..400 {
         let mut random = StdRng::seed_from_u64(seed);
@@ -163,9 +163,9 @@ async fn no_single_fault_can_be_left_out() {
     assert!(checked > 150 && faults > checked, "{checked}, {faults}");
 }
 
-/// A schedule that comes out can be run: by time, and with an end behind all.
+/// A reduced schedule must be runnable: its steps are sorted by time, and it ends after all of them.
 #[tokio::test]
-async fn what_comes_out_is_a_schedule() {
+async fn reduced_schedule_is_valid() {
     for seed in 0..50 {
         let names = ["bridge", "kill-leader", "disk-hang", "minority"].map(str::to_owned);
         let schedule = generate(seed, 5, 60_000, &names).unwrap();

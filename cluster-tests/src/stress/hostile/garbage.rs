@@ -1,4 +1,4 @@
-//! What is thrown at a port below gRPC: bytes that are not HTTP/2, or not all of it.
+//! Malformed input below the gRPC layer: bytes that aren't valid or complete HTTP/2.
 
 use super::messages::noise;
 use anyhow::{Context, Result};
@@ -12,18 +12,18 @@ use tokio::time::timeout;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// An empty SETTINGS frame: length 0, type 4.
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
-/// How a member's connection begins that brings a snapshot's files; a ticket of 8 bytes follows.
+/// The preface of a peer connection for snapshot files. An 8-byte ticket follows it.
 const FILES: &[u8] = b"\0FILES 1";
 
-/// A named piece of nonsense.
+/// A named sample of malformed input.
 pub struct Piece {
     pub name: &'static str,
     bytes: Vec<u8>,
-    /// The connection stays open and silent afterwards.
+    /// Whether the connection stays open and idle afterward.
     held: bool,
 }
 
-/// Every kind once; the random ones from `random`.
+/// One sample of each kind. Random contents are drawn from `random`.
 pub fn pieces(random: &mut StdRng) -> Vec<Piece> {
     let length = random.random_range(1..100_000);
     let noise = noise(random, length);
@@ -62,7 +62,7 @@ pub fn pieces(random: &mut StdRng) -> Vec<Piece> {
     thrown.chain(held.into_iter().map(piece(true))).collect()
 }
 
-/// Plausible headers of random type, flags and stream, each with random content.
+/// Frames with well-formed headers, but random types, flags, streams and contents.
 fn frames(random: &mut StdRng) -> Vec<u8> {
     let mut frames = Vec::new();
     for _ in 0..200 {
@@ -75,12 +75,12 @@ fn frames(random: &mut StdRng) -> Vec<u8> {
 }
 
 impl Piece {
-    /// A connection to be held is returned; of the others all that the server says is read until it hangs
-    /// up, or for a moment.
-    pub async fn throw_at(&self, address: &str) -> Result<Option<TcpStream>> {
+    /// Sends the sample, and returns the connection if it should stay open. Otherwise reads the response until the
+    /// server closes the connection or a short timeout expires.
+    pub async fn send_to(&self, address: &str) -> Result<Option<TcpStream>> {
         let stream = TcpStream::connect(address).await;
         let mut stream = stream.context("the port is closed")?;
-        // The server may hang up in the middle: its right.
+        // The server is allowed to close the connection before it has read everything.
         drop(stream.write_all(&self.bytes).await);
         if self.held {
             return Ok(Some(stream));

@@ -1,7 +1,7 @@
-//! Calls on the clients' port that no generated client would send, and the answer to each: etcd 3.4's.
+//! Calls to the client port that no generated client would send, with the responses that etcd 3.4 gives.
 
 use crate::cluster::program::Program;
-use crate::raw::{field, is_said, number};
+use crate::raw::{field, is_from_server, number};
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use rand::RngCore;
@@ -14,7 +14,7 @@ const DELETE: &str = "/etcdserverpb.KV/DeleteRange";
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const COMPACT: &str = "/etcdserverpb.KV/Compact";
 
-/// `--max-request-bytes` and 512 KiB.
+/// `--max-request-bytes` plus 512 KiB.
 const MESSAGE_MAX: usize = 2_097_152;
 
 /// One call.
@@ -25,25 +25,23 @@ pub struct Message {
     pub expected: Expected,
 }
 
-/// What an answer must be.
+/// The expected response.
 #[derive(Clone)]
 pub enum Expected {
-    /// An answer that ends with these bytes.
+    /// A response that ends with these bytes.
     Answer(Vec<u8>),
-    /// This error.
+    /// An error with this code and message.
     Refusal(Code, String),
-    /// An error of this code.
+    /// An error with this code.
     Code(Code),
-    /// Some error.
+    /// Any error.
     Error,
 }
 
 impl Expected {
-    /// # Errors
-    /// It is another answer, or none.
     pub fn check(&self, answer: &Result<Bytes, Status>) -> Result<()> {
         if let Err(status) = answer {
-            ensure!(is_said(status), "no answer at all");
+            ensure!(is_from_server(status), "the server didn't respond");
         }
         let fine = match (self, answer) {
             (Self::Answer(end), Ok(answer)) => answer.ends_with(end),
@@ -54,12 +52,12 @@ impl Expected {
             (Self::Error, Err(_)) => true,
             _ => false,
         };
-        ensure!(fine, "not the answer that it must be");
+        ensure!(fine, "unexpected response");
         Ok(())
     }
 }
 
-/// All of them, for this program.
+/// All messages that apply to this program.
 #[expect(clippy::too_many_lines, reason = "a table")]
 pub fn all(program: Program, random: &mut StdRng) -> Vec<Message> {
     let fine = Expected::Answer(Vec::new());
@@ -111,7 +109,7 @@ pub fn all(program: Program, random: &mut StdRng) -> Vec<Message> {
     let huge = compare(u64::MAX, u64::MAX);
     add("a compare with huge enums", TXN, huge, &fine);
     if program == Program::Quorate {
-        // etcd 3.4 ends its process on the first of these.
+        // etcd 3.4 crashes on the first of these.
         let no_order = refused("etcdserver: invalid sort option");
         add("an unknown sort target", RANGE, sorted(1, 99), &no_order);
         add("an unknown sort order", RANGE, sorted(99, 0), &no_order);
@@ -137,8 +135,8 @@ pub fn all(program: Program, random: &mut StdRng) -> Vec<Message> {
     add("129 operations", TXN, operations, &too_many);
     add("nesting of 200", TXN, nested_txn(200), &too_many);
     add("nesting of 10,000", TXN, nested_txn(10_000), &error);
-    // Each level takes one from the budget of 128, but for the innermost, which is empty; a put there
-    // takes one more.
+    // Each level uses one of the 128 allowed operations, except the innermost, which is empty. A put there uses one
+    // more.
     let innermost = field(2, &field(2, &put(1)));
     for depth in 126..=131 {
         let within = |budget, answer| {
@@ -158,13 +156,12 @@ pub fn all(program: Program, random: &mut StdRng) -> Vec<Message> {
     all
 }
 
-/// A transaction in a transaction in a transaction …: `TxnRequest.success` is field 2,
-/// `RequestOp.request_txn` field 4.
+/// Transactions nested `depth` deep. `TxnRequest.success` is field 2, and `RequestOp.request_txn` is field 4.
 pub fn nested_txn(depth: usize) -> Vec<u8> {
     nested(depth, Vec::new())
 }
 
-/// The same around `message`.
+/// Wraps `message` in `depth` nested transactions.
 fn nested(depth: usize, mut message: Vec<u8>) -> Vec<u8> {
     for _ in 0..depth {
         message = field(2, &field(4, &message));
@@ -172,8 +169,8 @@ fn nested(depth: usize, mut message: Vec<u8>) -> Vec<u8> {
     message
 }
 
-/// The responses in the answer to [`nested_txn`]. A `TxnResponse` inside another has an empty header
-/// (field 1), `succeeded` (2) and `responses` (3); `ResponseOp.response_txn` is field 4.
+/// The `responses` that [`nested_txn`] should get. A nested `TxnResponse` has an empty header (field 1), `succeeded`
+/// (2) and `responses` (3). `ResponseOp.response_txn` is field 4.
 fn nested_answer(depth: usize) -> Vec<u8> {
     let mut answer = Vec::new();
     for _ in 0..depth {

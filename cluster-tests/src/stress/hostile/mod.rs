@@ -1,21 +1,21 @@
-//! Hostile input on the clients' and the peers' port: the sender gets an error, and the member goes on, the
-//! same process as before. Where etcd's answer is known it must be that one.
+//! Hostile input on the client and peer ports. The sender must get an error, and the member must keep running without a
+//! restart. Where etcd's response is known, the member must give the same one.
 //!
-//! [`garbage`] is what is no gRPC, [`messages`] are calls that no generated client would send.
+//! [`garbage`] has input that isn't gRPC, and [`messages`] has calls that no generated client would send.
 
 pub mod garbage;
 pub mod messages;
 
 use super::Plan;
-use crate::cluster::local::{Cluster, PATIENCE};
+use crate::cluster::local::{CLUSTER_TIMEOUT, Cluster};
 use crate::cluster::program::Program;
-use crate::raw::{call, call_as, dial, is_said};
+use crate::raw::{call, call_as, dial, is_from_server};
 use anyhow::{Context as _, Result, ensure};
 use messages::{nested_txn, noise};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
-/// Calls on the peers' port that carry no proof of who calls.
+/// The peer calls that are sent without a valid caller identity.
 const PEER_CALLS: &[&str] = &[
     "/quorate.peer.v1.Peer/Append",
     "/quorate.peer.v1.Peer/Heartbeat",
@@ -28,9 +28,8 @@ const PEER_CALLS: &[&str] = &[
     "/quorate.peer.v1.Peer/Hello",
 ];
 
-/// # Errors
-/// A wrong answer, or a member that did not go on.
-pub async fn tell(plan: &Plan) -> Result<String> {
+/// Checks that members survive garbage and malformed requests, and respond to them correctly.
+pub async fn run(plan: &Plan) -> Result<String> {
     let mut random = StdRng::seed_from_u64(plan.seed);
     let mut cluster = plan.cluster(3).await?;
     let all: Vec<usize> = cluster.nodes().collect();
@@ -40,11 +39,11 @@ pub async fn tell(plan: &Plan) -> Result<String> {
     for &node in &all {
         for address in [cluster.client_address(node), cluster.peer_address(node)] {
             for piece in garbage::pieces(&mut random) {
-                let stream = piece.throw_at(&address).await;
+                let stream = piece.send_to(&address).await;
                 held.extend(stream.with_context(|| format!("{} at {address}", piece.name))?);
                 thrown += 1;
-                let goes_on = goes_on(&cluster, node, thrown).await;
-                goes_on.with_context(|| format!("n{node} after {}", piece.name))?;
+                let still_serves = still_serves(&cluster, node, thrown).await;
+                still_serves.with_context(|| format!("n{node} after {}", piece.name))?;
             }
         }
     }
@@ -57,35 +56,35 @@ pub async fn tell(plan: &Plan) -> Result<String> {
             let context = || format!("{} to n{node}: {answer:?}", message.name);
             message.expected.check(&answer).with_context(context)?;
             asked += 1;
-            goes_on(&cluster, node, thrown + asked)
+            still_serves(&cluster, node, thrown + asked)
                 .await
                 .with_context(context)?;
         }
     }
     if plan.program == Program::Quorate {
-        asked += strangers(&cluster, &mut random).await?;
-        goes_on(&cluster, 1, thrown + asked).await?;
+        asked += call_as_unknown_peers(&cluster, &mut random).await?;
+        still_serves(&cluster, 1, thrown + asked).await?;
     }
     drop(held);
 
-    cluster.wait_same_state(&all, PATIENCE).await?;
+    cluster.wait_same_state(&all, CLUSTER_TIMEOUT).await?;
     ensure!(
         self::processes(&mut cluster)? == processes,
-        "a member is not the process it was"
+        "a member has restarted"
     );
-    nobody_panicked(&mut cluster)?;
+    check_no_panics(&mut cluster)?;
     Ok(format!(
         "{thrown} pieces of garbage and {asked} hostile messages; the same processes go on"
     ))
 }
 
-/// The member serves a new client.
-async fn goes_on(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
-    let mut door = cluster.door(node, PATIENCE)?;
+/// Checks that the member serves a new client.
+async fn still_serves(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
+    let mut client = cluster.client(node, CLUSTER_TIMEOUT)?;
     let value = count.to_string();
-    door.put("alive", value.clone()).await.context("put")?;
-    let (_, found) = door.get("alive").await.context("get")?;
-    ensure!(found.is_some_and(|kv| kv.value == value), "an old value");
+    client.put("alive", value.clone()).await.context("put")?;
+    let (_, found) = client.get("alive").await.context("get")?;
+    ensure!(found.is_some_and(|kv| kv.value == value), "stale read");
     Ok(())
 }
 
@@ -95,8 +94,8 @@ fn processes(cluster: &mut Cluster) -> Result<Vec<u32>> {
     nodes.map(pid).collect()
 }
 
-/// A panic that some task swallowed shows in the log alone.
-fn nobody_panicked(cluster: &mut Cluster) -> Result<()> {
+/// Searches the logs, because a panic that a task swallowed shows up only there.
+fn check_no_panics(cluster: &mut Cluster) -> Result<()> {
     for node in cluster.nodes() {
         let log = std::fs::read(cluster.member(node)?.log()).context("read a member's log")?;
         let log = String::from_utf8_lossy(&log);
@@ -106,10 +105,11 @@ fn nobody_panicked(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Calls on the first member's port for peers by those who are none, or belong to somebody else; how many.
-async fn strangers(cluster: &Cluster, random: &mut StdRng) -> Result<usize> {
+/// Calls the first member's peer port with missing or wrong identities, and expects rejections. Returns the number of
+/// calls.
+async fn call_as_unknown_peers(cluster: &Cluster, random: &mut StdRng) -> Result<usize> {
     let header = async |node| {
-        let status = cluster.door(node, PATIENCE)?.status().await?;
+        let status = cluster.client(node, CLUSTER_TIMEOUT)?.status().await?;
         status.header.context("a status without a header")
     };
     let (me, peer) = (header(1).await?, header(2).await?.member_id);
@@ -136,7 +136,7 @@ async fn strangers(cluster: &Cluster, random: &mut StdRng) -> Result<usize> {
             for introduction in &introductions {
                 let channel = dial(&cluster.peer_address(1)).await?;
                 let answer = call_as(channel, path, message.clone().into(), introduction).await;
-                let refused = answer.as_ref().is_err_and(is_said);
+                let refused = answer.as_ref().is_err_and(is_from_server);
                 ensure!(refused, "{path}, {introduction:?}: {answer:?}");
                 asked += 1;
             }

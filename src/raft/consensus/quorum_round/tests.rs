@@ -1,10 +1,8 @@
 use super::*;
-use crate::env::network_memory::MemoryNetwork;
-use crate::env::{Env, Network, Worker};
-use crate::raft::peer::address_book::AddressBook;
-use crate::raft::peer::identity::{Pins, SelfIdentity};
-use crate::raft::peer::links::LinkTimes;
-use crate::raft::type_config::{MemberNode, vote_of};
+use crate::peer::address_book::AddressBook;
+use crate::peer::identity::{Pins, SelfIdentity};
+use crate::peer::link_times::LinkTimes;
+use crate::type_config::{MemberNode, vote_of};
 use bytes::{BufMut, Bytes, BytesMut};
 use http_body::{Body, Frame};
 use http_body_util::StreamBody;
@@ -14,15 +12,17 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use peer::append_response::Answer;
 use prost::Message;
+use quorate_base::env::network_memory::MemoryNetwork;
+use quorate_base::env::{Env, Network, Worker};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-const PATIENCE: Duration = Duration::from_secs(30);
-/// A head start longer than any test: a voter asked after it would hang the test.
-const FOR_EVER: Duration = Duration::from_secs(3600);
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// A delay before asking the remaining voters that is longer than any test, so a test that relies on it expiring hangs.
+const FOREVER: Duration = Duration::from_secs(3600);
 
 #[test]
 fn a_quorum_is_a_majority_of_every_configuration() {
@@ -38,31 +38,31 @@ fn a_quorum_is_a_majority_of_every_configuration() {
     let even = [set(&[1, 2, 3, 4])];
     assert!(!is_quorum(&even, &set(&[1, 2])));
     let joint = [set(&[1, 2, 3]), set(&[3, 4, 5])];
-    assert!(!is_quorum(&joint, &set(&[1, 2, 3])), "only the old one");
+    assert!(!is_quorum(&joint, &set(&[1, 2, 3])), "old voters only");
     assert!(is_quorum(&joint, &set(&[2, 3, 4])));
     let removed_leader = [set(&[2, 3])];
     assert!(!is_quorum(&removed_leader, &set(&[1, 2])));
 }
 
 #[test]
-fn as_few_are_asked_as_make_a_quorum_with_those_who_follow() {
-    let split = |followers: &[NodeId], quickest: &[NodeId]| {
+fn asks_just_enough_voters_to_complete_a_quorum() {
+    let split = |followers: &[NodeId], fastest: &[NodeId]| {
         let followers = followers.iter().copied().collect();
-        round_among(5).split(&followers, quickest)
+        round_among(5).split(&followers, fastest)
     };
     assert_eq!(split(&[1], &[]), (vec![2, 3, 4, 5], vec![]));
     assert_eq!(split(&[1], &[4]), (vec![2, 3, 4, 5], vec![]), "too few");
     assert_eq!(split(&[1], &[5, 3]), (vec![3, 5], vec![2, 4]));
-    // The member that wants to read is not asked, and one more is enough.
+    // The member that requested the read isn't asked, so one more voter is enough.
     assert_eq!(split(&[1, 2], &[5, 3]), (vec![5], vec![3, 4]));
     assert_eq!(split(&[1, 5], &[5, 3]), (vec![3], vec![2, 4]));
     assert_eq!(split(&[1], &[9, 5, 3]), (vec![3, 5], vec![2, 4]), "9 left");
 }
 
-/// A question that has reached a voter; the test decides when and what it answers.
+/// A request that has reached a voter. The test decides when and how the voter responds.
 type Question = oneshot::Sender<Answer>;
 
-/// A voter that leaves every answer to the test.
+/// A mock voter whose responses the test controls.
 async fn voter(network: &MemoryNetwork, node: NodeId) -> mpsc::UnboundedReceiver<Question> {
     let (questions, asked) = mpsc::unbounded_channel();
     let mut listener = network.listen(&address(node)).await.unwrap();
@@ -82,10 +82,11 @@ async fn voter(network: &MemoryNetwork, node: NodeId) -> mpsc::UnboundedReceiver
     asked
 }
 
-/// As gRPC has it: the framed message, then the trailers.
+/// A gRPC response: the framed message, then the trailers.
 fn answered(answer: Answer) -> http::Response<impl Body<Data = Bytes, Error = Infallible>> {
     let message = peer::AppendResponse {
         answer: Some(answer),
+        report: None,
     }
     .encode_to_vec();
     let mut framed = BytesMut::new();
@@ -110,7 +111,7 @@ fn links(network: &MemoryNetwork) -> Links {
         node: 1,
         incarnation: 1,
     };
-    let times = LinkTimes::from_election_timeout(PATIENCE);
+    let times = LinkTimes::from_election_timeout(TIMEOUT);
     let (disk, nowhere) = (Env::real().disk, "/nonexistent/peers.json".into());
     let pins = Pins::open(me, [].into(), disk, nowhere, Worker::inline()).unwrap();
     Links::new(
@@ -121,7 +122,7 @@ fn links(network: &MemoryNetwork) -> Links {
     )
 }
 
-/// Member 1 leads 1, 2 and 3 in term 5.
+/// A round in which member 1 leads members 1, 2 and 3 in term 5.
 fn round() -> QuorumRound {
     round_among(3)
 }
@@ -142,8 +143,8 @@ fn round_among(members: NodeId) -> QuorumRound {
         vote: vote_of(5, 1, true),
         membership: Membership::new(vec![voters], nodes).unwrap(),
         asker: None,
-        head_start: FOR_EVER,
-        deadline: PATIENCE,
+        head_start: FOREVER,
+        deadline: TIMEOUT,
     }
 }
 
@@ -151,7 +152,7 @@ fn follows() -> Answer {
     Answer::Matched(peer::Matched { last: None })
 }
 
-/// It has voted for member 3 meanwhile.
+/// The response of a voter that has since voted for member 3.
 fn follows_another() -> Answer {
     Answer::HigherVote(peer::Vote {
         term: 6,
@@ -160,18 +161,18 @@ fn follows_another() -> Answer {
     })
 }
 
-/// The order that openraft's clock gets wrong: an answer that was given before the read, and comes
-/// after it, says nothing about the read.
+/// The case that openraft gets wrong: a response that was sent before a read began, but arrives later, must not confirm
+/// that read.
 #[tokio::test]
-async fn an_answer_to_an_older_question_confirms_no_later_read() {
+async fn response_to_an_earlier_round_does_not_confirm_a_later_read() {
     let network = MemoryNetwork::default();
     let links = links(&network);
     let (mut second, mut third) = (voter(&network, 2).await, voter(&network, 3).await);
-    // An order of its own each: both voters are asked at once.
+    // Each round gets a new `AskingOrder`, so it asks both voters at once.
     let asks = |round| begin(round, &links, &Arc::default());
     let before = asks(round());
     let older = [second.recv().await.unwrap(), third.recv().await.unwrap()];
-    // Both voters then follow another leader, and only now the read begins.
+    // Both voters then follow another leader, and only after that does the read begin.
     let read = asks(round());
     let newer = [second.recv().await.unwrap(), third.recv().await.unwrap()];
     for question in older {
@@ -179,23 +180,23 @@ async fn an_answer_to_an_older_question_confirms_no_later_read() {
     }
     assert!(
         before.await.unwrap(),
-        "its own answers confirm the older round"
+        "the responses confirm the earlier round"
     );
-    assert!(!read.is_finished(), "they are no answers to the read");
+    assert!(!read.is_finished(), "they do not confirm the read");
     for question in newer {
         question.send(follows_another()).ok().unwrap();
     }
     assert!(!read.await.unwrap(), "the voters follow another leader");
 }
 
-/// A round in the background.
+/// Starts a round in the background.
 fn begin(round: QuorumRound, links: &Links, order: &Arc<AskingOrder>) -> JoinHandle<bool> {
     let (links, order) = (links.clone(), order.clone());
     tokio::spawn(async move { round.confirmed(&links, &order).await })
 }
 
 #[tokio::test]
-async fn one_voter_of_two_is_enough_and_the_first_to_answer_ends_the_round() {
+async fn round_among_three_members_ends_when_either_follower_responds() {
     let network = MemoryNetwork::default();
     let (mut second, mut third) = (voter(&network, 2).await, voter(&network, 3).await);
     let read = begin(round(), &links(&network), &Arc::default());
@@ -205,7 +206,7 @@ async fn one_voter_of_two_is_enough_and_the_first_to_answer_ends_the_round() {
     drop(silent);
 }
 
-/// Two voters, and rounds that know the third for the quicker one.
+/// Two voters, and an `AskingOrder` that has learned that member 3 is the faster one.
 struct Rounds {
     second: mpsc::UnboundedReceiver<Question>,
     third: mpsc::UnboundedReceiver<Question>,
@@ -222,7 +223,7 @@ impl Rounds {
             links: links(&network),
             order: Arc::default(),
         };
-        let first = rounds.begin(FOR_EVER);
+        let first = rounds.begin(FOREVER);
         let slower = rounds.second.recv().await.unwrap();
         rounds.third.recv().await.unwrap().send(follows()).ok();
         assert!(first.await.unwrap());
@@ -240,22 +241,22 @@ impl Rounds {
 }
 
 #[tokio::test]
-async fn only_the_quicker_voter_is_asked() {
+async fn only_the_faster_voter_is_asked() {
     let mut rounds = Rounds::after_a_first_one().await;
     for _ in 1..ROUNDS_PER_TRIAL {
-        let round = rounds.begin(FOR_EVER);
+        let round = rounds.begin(FOREVER);
         let third = rounds.third.recv().await.unwrap();
         third.send(follows()).ok().unwrap();
         assert!(round.await.unwrap());
     }
     assert!(rounds.second.is_empty(), "the other voter was not asked");
-    // Once in a while both are: the other one may have become the quicker.
-    let round = rounds.begin(FOR_EVER);
+    // An occasional round asks both, because the other voter may have become faster.
+    let round = rounds.begin(FOREVER);
     let slower = rounds.third.recv().await.unwrap();
     rounds.second.recv().await.unwrap().send(follows()).ok();
     assert!(round.await.unwrap());
     drop(slower);
-    let round = rounds.begin(FOR_EVER);
+    let round = rounds.begin(FOREVER);
     rounds.second.recv().await.unwrap().send(follows()).ok();
     assert!(round.await.unwrap());
     assert!(rounds.third.is_empty());
@@ -269,16 +270,16 @@ async fn a_silent_voter_delays_one_round_only() {
     rounds.second.recv().await.unwrap().send(follows()).ok();
     assert!(round.await.unwrap());
     drop(silent);
-    let next = rounds.begin(FOR_EVER);
+    let next = rounds.begin(FOREVER);
     rounds.second.recv().await.unwrap().send(follows()).ok();
     assert!(next.await.unwrap());
-    assert!(rounds.third.is_empty(), "the silent one is asked no more");
+    assert!(rounds.third.is_empty(), "the silent voter is skipped");
 }
 
 #[tokio::test]
 async fn a_voter_that_follows_another_leader_is_not_waited_for() {
     let mut rounds = Rounds::after_a_first_one().await;
-    let round = rounds.begin(FOR_EVER);
+    let round = rounds.begin(FOREVER);
     let third = rounds.third.recv().await.unwrap();
     third.send(follows_another()).ok().unwrap();
     rounds.second.recv().await.unwrap().send(follows()).ok();
@@ -286,7 +287,7 @@ async fn a_voter_that_follows_another_leader_is_not_waited_for() {
 }
 
 #[tokio::test]
-async fn a_voter_that_wants_to_read_and_follows_is_not_asked() {
+async fn follower_that_requested_the_read_is_not_asked() {
     let rounds = Rounds::after_a_first_one().await;
     let asked_by = |asker| QuorumRound {
         asker: Some(asker),
@@ -303,44 +304,45 @@ async fn a_voter_that_wants_to_read_and_follows_is_not_asked() {
 }
 
 #[tokio::test]
-async fn the_question_to_a_slower_voter_is_not_given_up() {
+async fn request_to_a_slower_voter_is_not_canceled() {
     let network = MemoryNetwork::default();
     let links = links(&network);
     let (mut second, mut third) = (voter(&network, 2).await, voter(&network, 3).await);
     let order = Arc::new(AskingOrder::default());
     let mut slow = Vec::new();
-    // More than a connection survives if they are given up. All rounds ask all, as where all are slow.
+    // Make so many calls that canceling them all would close the HTTP/2 connection. Every round asks all voters, as
+    // happens when all of them are slow.
     for _ in 0..1100 {
         order.inner.lock().rounds = 0;
         let read = begin(round(), &links, &order);
         slow.push(second.recv().await.unwrap());
         third.recv().await.unwrap().send(follows()).ok().unwrap();
         assert!(read.await.unwrap());
-        if slow.len() == UNANSWERED_MAX {
+        if slow.len() == OUTSTANDING_MAX {
             for question in slow.drain(..) {
-                question.send(follows()).expect("somebody waits for it");
+                question.send(follows()).expect("the call is still open");
             }
             eventually_free(&order).await;
         }
     }
 }
 
-/// Waits until all questions are answered.
+/// Waits until member 2 has no outstanding requests.
 async fn eventually_free(order: &AskingOrder) {
-    let places = order.inner.lock().places[&2].clone();
-    let all = u32::try_from(UNANSWERED_MAX).unwrap();
-    let free = timeout(PATIENCE, places.acquire_many(all)).await;
+    let permits = order.inner.lock().permits[&2].clone();
+    let all = u32::try_from(OUTSTANDING_MAX).unwrap();
+    let free = timeout(TIMEOUT, permits.acquire_many(all)).await;
     drop(free.unwrap().unwrap());
 }
 
 #[tokio::test]
-async fn a_voter_that_answers_nothing_is_asked_no_more() {
+async fn requests_to_an_unresponsive_voter_are_capped() {
     let network = MemoryNetwork::default();
     let links = links(&network);
     let (mut second, mut third) = (voter(&network, 2).await, voter(&network, 3).await);
     let order = Arc::new(AskingOrder::default());
     let mut silent = Vec::new();
-    for _ in 0..=UNANSWERED_MAX {
+    for _ in 0..=OUTSTANDING_MAX {
         order.inner.lock().rounds = 0;
         let read = begin(round(), &links, &order);
         third.recv().await.unwrap().send(follows()).ok().unwrap();
@@ -349,7 +351,7 @@ async fn a_voter_that_answers_nothing_is_asked_no_more() {
             silent.push(question);
         }
     }
-    let places = order.inner.lock().places[&2].clone();
-    assert_eq!(places.available_permits(), 0);
-    assert!(silent.len() <= UNANSWERED_MAX);
+    let permits = order.inner.lock().permits[&2].clone();
+    assert_eq!(permits.available_permits(), 0);
+    assert!(silent.len() <= OUTSTANDING_MAX);
 }

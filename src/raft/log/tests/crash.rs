@@ -1,22 +1,22 @@
-//! The crash suite: random scripts, the power cut at every change of the disk, and again while the
-//! log recovers.
+//! Crash tests. They run random operations and cut the power at every disk change, and again during
+//! recovery.
 //!
-//! The judge knows every state the log went through, record by record. After a cut the log must
-//! hold exactly one of them: none older than the last operation whose callback said `Ok`, none that
-//! was never reached. That one comparison covers acknowledged entries and votes, entries that were
-//! never written, holes, and truncated entries that come back.
+//! The checker knows every state that the log went through, record by record. After a power cut,
+//! the log must be in one of those states, and no older than the last operation whose callback
+//! reported `Ok`. This one comparison catches lost entries and votes that were acknowledged,
+//! entries that were never written, holes, and truncated entries that reappear.
 
 use super::{at, entry, open, open_threaded};
-use crate::env::disk_memory::MemoryDisk;
-use crate::raft::log::{LogEntry, LogError, LogState, SegmentedLog, Vote};
-use crate::types::Position;
+use crate::log::{LogEntry, LogError, LogState, SegmentedLog, Vote};
+use quorate_base::env::disk_memory::MemoryDisk;
+use quorate_base::types::Position;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-/// The log as it should be.
+/// The expected content of the log.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {
     state: LogState,
@@ -64,11 +64,11 @@ impl Model {
     }
 }
 
-/// Every state from the last that is known to be durable to the newest.
+/// Tracks the log's states, and checks that recovery finds one that is allowed.
 struct Judge {
-    /// One per record queued, oldest first; the first is the state after recovery.
+    /// The state after recovery, followed by the state after each queued record.
     states: Mutex<Vec<Model>>,
-    /// Index of the newest state that a callback vouched for.
+    /// Index of the newest state that a callback reported as durable.
     durable: AtomicUsize,
     term: Mutex<u64>,
 }
@@ -86,7 +86,8 @@ impl Judge {
         self.states.lock().unwrap().last().unwrap().clone()
     }
 
-    /// Draws a step that Raft could ask for in the newest state, and notes the states it leads to.
+    /// Picks a random step that Raft could request in the newest state, and records the resulting
+    /// states.
     fn draw(&self, rng: &mut StdRng) -> Step {
         let model = self.newest();
         let mut term = self.term.lock().unwrap();
@@ -158,14 +159,14 @@ impl Judge {
         step
     }
 
-    /// Queues a step. Its callback vouches for every state up to here.
+    /// Queues a step. Its callback marks every state so far as durable.
     fn submit(self: &Arc<Self>, log: &SegmentedLog, step: Step) -> io::Result<()> {
         let reached = self.states.lock().unwrap().len() - 1;
         let judge = self.clone();
         let done = Box::new(move |result: io::Result<()>| {
             if result.is_ok() {
                 let before = judge.durable.fetch_max(reached, Ordering::SeqCst);
-                assert!(before < reached, "callbacks come in queue order");
+                assert!(before < reached, "callbacks must run in queue order");
             }
         });
         match step {
@@ -176,12 +177,12 @@ impl Judge {
         }
     }
 
-    fn judge(&self, found: &Model, story: &str) {
+    fn judge(&self, found: &Model, scenario: &str) {
         let states = self.states.lock().unwrap();
         let durable = self.durable.load(Ordering::SeqCst);
         assert!(
             states[durable..].contains(found),
-            "{story}: recovered {:?} with {} entries; durable was {:?}, newest {:?}",
+            "{scenario}: recovered {:?} with {} entries; durable was {:?}, newest {:?}",
             found.state,
             found.entries.len(),
             states[durable].state,
@@ -190,14 +191,14 @@ impl Judge {
     }
 }
 
-/// Runs a script until its end or until the power goes.
+/// Runs `steps` random steps, or fewer if the power fails.
 fn run(log: &SegmentedLog, judge: &Arc<Judge>, rng: &mut StdRng, steps: usize) -> io::Result<()> {
     let mut left = steps;
     while left > 0 {
         let together = rng.random_range(1..6).min(left);
         left -= together;
         let first = judge.draw(rng);
-        // What a callback queues while the writer is busy becomes one group.
+        // Operations that a callback queues while the writer is busy form one group.
         let reached = judge.states.lock().unwrap().len() - 1;
         if let (Step::Append(entries), true) = (&first, together > 1) {
             let (inner, noted, seed) = (log.clone(), judge.clone(), rng.random());
@@ -221,33 +222,35 @@ fn run(log: &SegmentedLog, judge: &Arc<Judge>, rng: &mut StdRng, steps: usize) -
         assert_eq!(
             log.state(),
             judge.newest().state,
-            "readers see what is queued"
+            "readers must see queued operations"
         );
     }
     Ok(())
 }
 
-/// One life of a member: open, judge, work. `Err` if the power went.
+/// Simulates one run of a member: opens the log, checks it, and writes. Returns `Err` if the power
+/// failed.
 fn live(
     disk: &MemoryDisk,
     judge: &mut Arc<Judge>,
     rng: &mut StdRng,
     steps: usize,
-    story: &str,
+    scenario: &str,
 ) -> io::Result<()> {
     let log = match open(disk) {
         Ok(log) => log,
         Err(error @ LogError::Io { .. }) => return Err(error.into()),
-        Err(error) => panic!("{story}: {error}"),
+        Err(error) => panic!("{scenario}: {error}"),
     };
     let found = Model::of(&log);
-    judge.judge(&found, story);
+    judge.judge(&found, scenario);
     let term = *judge.term.lock().unwrap();
     *judge = Judge::new(found, term + 1);
     run(&log, judge, rng, steps)
 }
 
-/// Lives of `steps` steps each, the power cut in each of them, the first at change `cut`.
+/// Simulates several runs of `steps` steps, each ending in a power cut. The first cut is at disk
+/// change `cut`.
 fn lives(seed: u64, cut: u64, steps: usize) {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut chance = StdRng::seed_from_u64(seed ^ (cut << 32));
@@ -255,19 +258,19 @@ fn lives(seed: u64, cut: u64, steps: usize) {
     let mut judge = Judge::new(Model::default(), 1);
     let mut cut = cut;
     for life in 0..4 {
-        let story = format!("seed {seed}, life {life}, power cut at change {cut}");
+        let scenario = format!("seed {seed}, life {life}, power cut at change {cut}");
         disk.cut_at(cut);
-        live(&disk, &mut judge, &mut rng, steps, &story).ok();
+        live(&disk, &mut judge, &mut rng, steps, &scenario).ok();
         disk = disk.after_cut(&mut chance);
-        // Often during the recovery that follows, or just after it.
+        // The next cut often hits the recovery, or comes just after it.
         let reach = if chance.random_bool(0.5) { 12 } else { 120 };
         cut = chance.random_range(1..reach);
     }
-    let story = format!("seed {seed}, last life");
-    live(&disk, &mut judge, &mut rng, steps, &story).unwrap();
+    let scenario = format!("seed {seed}, last life");
+    live(&disk, &mut judge, &mut rng, steps, &scenario).unwrap();
 }
 
-/// How many changes a life without a power cut makes.
+/// Counts the disk changes in a run without a power cut.
 fn changes(seed: u64, steps: usize) -> u64 {
     let disk = MemoryDisk::default();
     let mut judge = Judge::new(Model::default(), 1);
@@ -277,7 +280,7 @@ fn changes(seed: u64, steps: usize) -> u64 {
     assert_eq!(
         Model::of(&log),
         judge.newest(),
-        "seed {seed}: a clean start finds everything"
+        "seed {seed}: a clean restart must recover everything"
     );
     disk.changes()
 }
@@ -293,19 +296,19 @@ fn nothing_acknowledged_is_lost_wherever_the_power_is_cut() {
     }
     assert!(
         cuts > 3000,
-        "only {cuts} cuts: the scripts became too short to mean anything"
+        "only {cuts} cuts: the runs are too short to be meaningful"
     );
 }
 
 #[test]
-fn nothing_acknowledged_is_lost_when_threads_write() {
+fn nothing_acknowledged_is_lost_with_background_threads() {
     for seed in 0..60 {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut disk = MemoryDisk::default();
         let mut judge = Judge::new(Model::default(), 1);
         for life in 0..4 {
             disk.cut_at(rng.random_range(1..400));
-            // A background thread may lose power before anything was asked of the log.
+            // The power can fail in a background thread before the log gets its first operation.
             if let Ok(log) = open_threaded(&disk)
                 && let Ok(found) = Model::try_of(&log)
             {

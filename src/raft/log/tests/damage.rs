@@ -1,13 +1,18 @@
-//! A torn tail is cut; damage below it is refused; a format of the future is left alone.
+//! Recovery discards a torn tail, rejects corruption before the tail, and doesn't touch a newer
+//! format.
 
-use super::{DIR, append, at, entries, entry, open, read_all, save_vote, segment_names};
-use crate::env::Disk;
-use crate::env::disk_memory::MemoryDisk;
-use crate::raft::log::segment::RECORDS_AT;
-use crate::raft::log::{LogError, Vote};
+use super::{
+    DIR, Inline, SMALL, append, at, entries, entry, open, read_all, save_vote, segment_names,
+    shared, threads,
+};
+use crate::log::record::HEADER_BYTES;
+use crate::log::segment::RECORDS_AT;
+use crate::log::{LogError, LogOptions, SegmentedLog, Vote};
+use quorate_base::env::Disk;
+use quorate_base::env::disk_memory::MemoryDisk;
 use std::path::{Path, PathBuf};
 
-/// A log of three entries in three groups of one segment; its disk and that segment.
+/// Writes three entries as three groups of one segment. Returns the disk and the segment's path.
 fn three_groups() -> (MemoryDisk, PathBuf) {
     let disk = MemoryDisk::default();
     let log = open(&disk).unwrap();
@@ -20,9 +25,9 @@ fn three_groups() -> (MemoryDisk, PathBuf) {
 }
 
 #[test]
-fn a_flipped_byte_below_a_valid_later_group_is_refused_and_named() {
+fn corruption_before_a_valid_group_is_reported_with_file_and_offset() {
     let (whole, path) = three_groups();
-    // State record (104 bytes), then three records of 344.
+    // The state record takes 104 bytes, and each entry 344.
     let second = RECORDS_AT + 104 + 344;
     for at in [
         RECORDS_AT,
@@ -45,13 +50,42 @@ fn a_flipped_byte_below_a_valid_later_group_is_refused_and_named() {
             }
             other => panic!("flipped {at}: {other:?}"),
         }
-        // Nothing but the sync of the parent directory.
-        assert_eq!(disk.changes(), before + 1, "nothing was touched");
+        // The only change is the sync of the parent directory.
+        assert_eq!(disk.changes(), before + 1, "the log must not be modified");
     }
 }
 
 #[test]
-fn a_torn_last_group_is_cut_off_for_ever() {
+fn zeroed_record_before_a_valid_group_is_rejected() {
+    let options = LogOptions {
+        segment_bytes: 1 << 20,
+        ..SMALL
+    };
+    let open = |disk: &MemoryDisk| {
+        SegmentedLog::open(Path::new(DIR), &shared(disk), &threads(Inline), options)
+    };
+    // Put the later record before, at and after the boundaries of the chunks that the scan skips.
+    for record_bytes in (4040..4160)
+        .chain(8140..8240)
+        .filter(|bytes| bytes % 8 == 0)
+    {
+        let disk = MemoryDisk::default();
+        let log = open(&disk).unwrap();
+        append(&log, vec![entry(1, 0, record_bytes - HEADER_BYTES)]).unwrap();
+        append(&log, vec![entry(1, 1, 300)]).unwrap();
+        let (disk, first) = (disk.copy(), RECORDS_AT + 104);
+        let file = disk.open(&Path::new(DIR).join(&segment_names(&disk)[0]));
+        file.unwrap()
+            .write_all_at(&vec![0; record_bytes], first)
+            .unwrap();
+        let error = open(&disk).map(|_| ()).unwrap_err().to_string();
+        let later = format!("follows at offset {}", first + record_bytes as u64);
+        assert!(error.contains(&later), "{record_bytes}: {error}");
+    }
+}
+
+#[test]
+fn torn_last_group_is_discarded_permanently() {
     let (whole, path) = three_groups();
     let third = RECORDS_AT + 104 + 2 * 344;
     for at in [third, third + 20, third + 300] {
@@ -68,11 +102,11 @@ fn a_torn_last_group_is_cut_off_for_ever() {
 }
 
 #[test]
-fn a_last_segment_whose_end_is_missing_is_refused() {
+fn truncated_last_segment_is_rejected() {
     let (whole, path) = three_groups();
     let third = RECORDS_AT + 104 + 2 * 344;
     let made = whole.bytes(&path).unwrap().len() as u64;
-    // Between groups, too: nothing else would show that there was one more.
+    // Also cut between groups, where only the file's length shows that a group is missing.
     for length in [RECORDS_AT, third - 344, third, third + 100, made - 1] {
         let disk = whole.copy();
         disk.truncate(&path, length).unwrap();
@@ -83,15 +117,15 @@ fn a_last_segment_whose_end_is_missing_is_refused() {
             }
             other => panic!("{length}: {other:?}"),
         }
-        assert_eq!(disk.changes(), before + 1, "nothing was touched");
+        assert_eq!(disk.changes(), before + 1, "the log must not be modified");
     }
 }
 
 #[test]
-fn damage_in_an_older_segment_is_refused() {
+fn corruption_in_a_sealed_segment_is_rejected() {
     let (disk, path) = three_groups();
     drop(open(&disk).unwrap());
-    // The restart sealed the segment: now even its last record must be there.
+    // The restart sealed the segment, so even its last record must be valid now.
     disk.flip(&path, RECORDS_AT + 104 + 2 * 344 + 50, 0x40)
         .unwrap();
     match open(&disk).map(|_| ()) {
@@ -121,7 +155,7 @@ fn a_missing_segment_is_refused() {
     }
 }
 
-/// A log whose vote and end stand in the state record of its active segment and nowhere else.
+/// Creates a log whose vote and last position are stored only in the active segment's state record.
 fn one_state_record() -> (MemoryDisk, Vec<PathBuf>) {
     let disk = MemoryDisk::default();
     let log = open(&disk).unwrap();
@@ -136,13 +170,13 @@ fn one_state_record() -> (MemoryDisk, Vec<PathBuf>) {
     drop(log);
     assert_eq!(open(&disk).unwrap().state().vote, Some(vote));
     let names = segment_names(&disk);
-    assert_eq!(names.len(), 2, "the active one and the one that is ready");
+    assert_eq!(names.len(), 2, "expected the active and the ready segment");
     let paths = names.iter().map(|name| Path::new(DIR).join(name));
     (disk, paths.collect())
 }
 
 #[test]
-fn a_log_that_lost_its_active_segment_is_not_an_empty_one() {
+fn missing_active_segment_is_not_mistaken_for_an_empty_log() {
     let (disk, paths) = one_state_record();
     disk.remove_file(&paths[0]).unwrap();
     match open(&disk).map(|log| log.state()) {
@@ -152,7 +186,7 @@ fn a_log_that_lost_its_active_segment_is_not_an_empty_one() {
 }
 
 #[test]
-fn a_log_whose_only_state_record_rots_is_not_an_empty_one() {
+fn corrupt_state_record_is_not_mistaken_for_an_empty_log() {
     let (whole, paths) = one_state_record();
     for at in [0, 21, 39, 40, 103] {
         let disk = whole.copy();
@@ -177,9 +211,9 @@ fn a_damaged_segment_header_is_refused() {
 }
 
 #[test]
-fn a_newer_format_is_refused_in_plain_words_and_left_alone() {
+fn newer_format_is_rejected_with_a_clear_error_and_not_modified() {
     let (disk, path) = three_groups();
-    // The version's second byte: 0x4001.
+    // Changing the version's second byte makes it 0x4001.
     disk.flip(&path, 9, 0x40).unwrap();
     let bytes = disk.bytes(&path).unwrap();
     let before = disk.changes();
@@ -200,11 +234,11 @@ fn a_newer_format_is_refused_in_plain_words_and_left_alone() {
         "{error}"
     );
     assert_eq!(disk.bytes(&path).unwrap(), bytes);
-    assert_eq!(disk.changes(), before + 1, "nothing was touched");
+    assert_eq!(disk.changes(), before + 1, "the log must not be modified");
 }
 
 #[test]
-fn an_entry_that_rots_while_the_log_is_open_is_not_handed_out() {
+fn reading_an_entry_corrupted_after_open_fails() {
     let disk = MemoryDisk::default();
     let log = open(&disk).unwrap();
     append(&log, entries(1, 0..20)).unwrap();

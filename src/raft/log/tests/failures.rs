@@ -1,20 +1,20 @@
-//! A disk that fails or is full: a clear stop, nothing acknowledged lost, and a start when it is
-//! well again.
+//! On a failing or full disk, the log stops with a clear error and loses nothing that it
+//! acknowledged. It opens again once the disk has recovered.
 
 use super::{
     DIR, SMALL, append, at, entries, entry, open, open_threaded, read_all, segment_names, shared,
     threads,
 };
-use crate::env::disk_memory::MemoryDisk;
-use crate::env::threads::RealThreads;
-use crate::raft::log::{LogError, LogOptions, SegmentedLog};
+use crate::log::{LogError, LogOptions, SegmentedLog};
+use quorate_base::env::disk_memory::MemoryDisk;
+use quorate_base::env::threads::RealThreads;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 use std::io;
 use std::path::Path;
 
 #[test]
-fn what_a_failed_sync_left_in_memory_counts_only_when_it_is_written_again() {
+fn records_recovered_after_a_failed_sync_survive_a_power_cut() {
     for seed in 0..40 {
         let disk = MemoryDisk::default();
         let log = open(&disk).unwrap();
@@ -22,8 +22,8 @@ fn what_a_failed_sync_left_in_memory_counts_only_when_it_is_written_again() {
         disk.fail_sync_after(1);
         assert!(append(&log, entries(1, 2..4)).is_err());
         drop(log);
-        // The process alone was restarted: what was not durable is still to be read. It may count,
-        // but then for good.
+        // Only the process restarted, so the unsynced records are still readable. Recovery may keep
+        // them, but then it must make them durable.
         let log = open(&disk).unwrap();
         let found = read_all(&log);
         append(&log, entries(2, found.len() as u64..10)).unwrap();
@@ -35,40 +35,41 @@ fn what_a_failed_sync_left_in_memory_counts_only_when_it_is_written_again() {
     }
 }
 
-/// Appends until the log stops; answers how many entries were acknowledged, and the error.
+/// Appends until the log fails. Returns the number of acknowledged entries, and the error.
 fn append_until_it_stops(log: &SegmentedLog, from: u64) -> (u64, io::Error) {
     for index in from..from + 1000 {
         if let Err(error) = append(log, vec![entry(1, index, 300)]) {
             return (index, error);
         }
     }
-    panic!("there is no room for all that");
+    panic!("the disk should have filled up");
 }
 
 #[test]
-fn a_full_disk_stops_the_log_clearly_and_a_start_with_room_goes_on() {
+fn full_disk_stops_the_log_until_it_is_reopened_with_free_space() {
     for open in [open, open_threaded] {
         let disk = MemoryDisk::default();
         let log = open(&disk).unwrap();
         append(&log, entries(1, 0..1)).unwrap();
-        // Room for what is there and half of another segment.
-        disk.set_room(Some(disk.used() + (8 << 10)));
+        // Leave space for the existing files plus half a segment.
+        disk.set_capacity(Some(disk.used() + (8 << 10)));
         let (acknowledged, error) = append_until_it_stops(&log, 1);
         assert_eq!(error.kind(), io::ErrorKind::StorageFull, "{error}");
         assert!(
             acknowledged > 30,
-            "the segment is used to its end: {acknowledged} entries"
+            "the segment must be used up, but only {acknowledged} entries were acknowledged"
         );
-        // Nothing more is taken, not even when there is room again: the process has to stop.
-        disk.set_room(None);
+        // The log rejects appends even after space is freed, because the process has to stop.
+        disk.set_capacity(None);
         assert!(append(&log, vec![entry(1, acknowledged, 300)]).is_err());
         assert!(log.close().is_err());
         drop(log);
 
-        // A start without room says so and loses nothing. One may find room in a segment that was begun in vain.
+        // Opening without free space reports the error and loses nothing. One attempt may succeed
+        // by reusing a segment that was prepared but never used.
         let mut refused = 0;
         for _ in 0..4 {
-            disk.set_room(Some(disk.used()));
+            disk.set_capacity(Some(disk.used()));
             match open(&disk) {
                 Ok(log) => drop(log.close()),
                 Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::StorageFull => {
@@ -78,7 +79,7 @@ fn a_full_disk_stops_the_log_clearly_and_a_start_with_room_goes_on() {
             }
         }
         assert!(refused >= 3, "{refused}");
-        disk.set_room(None);
+        disk.set_capacity(None);
         let log = open(&disk).unwrap();
         let found = read_all(&log);
         let least = usize::try_from(acknowledged).unwrap();
@@ -89,16 +90,20 @@ fn a_full_disk_stops_the_log_clearly_and_a_start_with_room_goes_on() {
         log.close().unwrap();
         let log = open(&disk).unwrap();
         assert_eq!(read_all(&log), entries(1, 0..next + 100));
-        // What was begun in vain is gone.
+        // Files from the failed attempts have been removed.
         let bytes: usize = segment_names(&disk)
             .iter()
             .map(|name| disk.bytes(&Path::new(DIR).join(name)).unwrap().len())
             .sum();
-        assert!(disk.used() - bytes as u64 <= 16 << 10, "a spare at most");
+        assert!(
+            disk.used() - bytes as u64 <= 16 << 10,
+            "at most one spare may remain"
+        );
     }
 }
 
-/// With segments of some pieces of zeros, so that a short log leaves the next one half filled.
+/// Opens a log whose segments take several writes to fill, so that a short log leaves the next
+/// segment partly filled.
 fn open_large(disk: &MemoryDisk) -> SegmentedLog {
     let options = LogOptions {
         segment_bytes: 1 << 20,
@@ -109,7 +114,7 @@ fn open_large(disk: &MemoryDisk) -> SegmentedLog {
 }
 
 #[test]
-fn a_log_ends_while_its_next_segment_is_half_filled() {
+fn log_closes_while_the_next_segment_is_partly_filled() {
     let disk = MemoryDisk::default();
     for times in 1..=3 {
         let log = open_large(&disk);
@@ -122,16 +127,17 @@ fn a_log_ends_while_its_next_segment_is_half_filled() {
 }
 
 #[test]
-fn purged_segments_go_while_the_next_one_is_half_filled() {
+fn purged_segments_are_removed_while_the_next_one_is_partly_filled() {
     let disk = MemoryDisk::default();
     let log = open_large(&disk);
-    // Three fit into a segment; the fourth is not enough for all zeros of the next to be due.
+    // Three entries fit into a segment. The fourth starts a new one, but doesn't write enough for the paced
+    // zero-filling of the next segment to finish.
     for index in 0..4 {
         append(&log, vec![entry(1, index, 300_000)]).unwrap();
     }
     assert_eq!(segment_names(&disk).len(), 2);
     log.purge(at(1, 2)).unwrap();
-    // Nothing more is written that would wake the filling thread.
+    // No further write wakes the filling thread, so the purge has to.
     while segment_names(&disk).len() > 1 {
         std::thread::yield_now();
     }

@@ -1,10 +1,10 @@
-//! The bytes of every record, as `docs/storage-format.md` shows them. A change here is a new format
-//! version.
+//! Checks the encoding of every record against `docs/storage-format.md`. Changing it requires a new
+//! format version.
 
 use super::at;
-use crate::raft::log::Vote;
-use crate::raft::log::record::{Link, Record, SegmentStart, close_group, encode};
-use crate::raft::log::segment::SegmentHeader;
+use crate::log::Vote;
+use crate::log::record::{Link, Record, SegmentStart, close_group, encode};
+use crate::log::segment::SegmentHeader;
 
 const HEADER: SegmentHeader = SegmentHeader {
     sequence: 3,
@@ -34,7 +34,7 @@ fn example(record: &Record, payload: &[u8], is_last: bool) -> String {
 }
 
 #[test]
-fn the_bytes_on_disk_are_the_documented_ones() {
+fn encoding_matches_the_documented_examples() {
     let vote = Vote {
         term: 7,
         node: 2,

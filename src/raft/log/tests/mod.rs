@@ -1,25 +1,25 @@
-//! The log under test: stories on a disk in memory, power cuts, damage.
+//! Tests of the log, mostly on an in-memory disk: normal operation, power cuts and corruption.
 
 mod crash;
 mod damage;
 mod failures;
 mod format;
-mod stories;
+mod scenarios;
 
 use super::{Done, LogEntry, LogError, LogOptions, SegmentedLog};
-use crate::env::disk_memory::MemoryDisk;
-use crate::env::network::BoxFuture;
-use crate::env::threads::{Joiner, RealThreads, Worker};
-use crate::env::{Disk, Threads};
-use crate::types::Position;
 use bytes::Bytes;
+use quorate_base::env::disk_memory::MemoryDisk;
+use quorate_base::env::network::BoxFuture;
+use quorate_base::env::threads::{Joiner, RealThreads, Worker};
+use quorate_base::env::{Disk, Threads};
+use quorate_base::types::Position;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 
-/// No second thread, as in the simulator: every operation is durable when the call returns, and
-/// everything a callback queues becomes one group.
+/// Runs everything on the caller's thread, like the simulator. Every operation is durable when its
+/// call returns, and everything that a callback queues forms one group.
 struct Inline;
 
 impl Threads for Inline {
@@ -33,13 +33,13 @@ impl Threads for Inline {
 
     fn spawn(&self, name: &str, _: Box<dyn FnOnce() + Send>) -> io::Result<Joiner> {
         Err(io::Error::other(format!(
-            "there are no threads here, yet {name} was asked for"
+            "unexpected request for thread {name}"
         )))
     }
 
     fn runtime(&self, name: &str, _: BoxFuture<'static, ()>) -> io::Result<()> {
         Err(io::Error::other(format!(
-            "the log needs no runtime, yet {name} asked for one"
+            "unexpected request for runtime {name}"
         )))
     }
 }
@@ -70,7 +70,7 @@ fn at(term: u64, index: u64) -> Position {
     Position { term, index }
 }
 
-/// A payload that tells its own position, so that a wrong one shows.
+/// An entry whose payload encodes its position, so that tests notice a mix-up.
 fn entry(term: u64, index: u64, bytes: usize) -> LogEntry {
     let mut payload = format!("{term}.{index} ").into_bytes();
     let fill = (term.wrapping_mul(31).wrapping_add(index) % 251).to_le_bytes()[0];
@@ -85,13 +85,13 @@ fn entries(term: u64, indices: std::ops::Range<u64>) -> Vec<LogEntry> {
     indices.map(|index| entry(term, index, 300)).collect()
 }
 
-/// A callback and where its answer can be waited for.
+/// A callback, and a channel that receives its result.
 fn waiter() -> (Done, Receiver<io::Result<()>>) {
     let (sender, receiver) = channel();
     (Box::new(move |result| drop(sender.send(result))), receiver)
 }
 
-/// Appends and waits until it is durable.
+/// Appends entries and waits until they are durable.
 fn append(log: &SegmentedLog, entries: Vec<LogEntry>) -> io::Result<()> {
     let (done, answer) = waiter();
     log.append(entries, done)?;
@@ -108,7 +108,7 @@ fn read_all(log: &SegmentedLog) -> Vec<LogEntry> {
     log.read(0, u64::MAX, usize::MAX).unwrap()
 }
 
-/// Segments there are, by their names.
+/// The file names of all segments.
 fn segment_names(disk: &MemoryDisk) -> Vec<String> {
     let names = disk.list(Path::new(DIR)).unwrap();
     names

@@ -1,41 +1,41 @@
-//! Remembers what each peer has acknowledged to this leader, to notice a peer that lost a part of
-//! its log.
+//! Tracks what each peer has acknowledged to this leader, to detect a peer that has lost part of its log.
 //!
-//! Damage to the last group of a log looks like a torn write. The member cuts it off and starts,
-//! and has lost entries that it had acknowledged, and perhaps its last vote. Raft has no answer to
-//! that: such a member may help to elect a leader that lacks committed entries, so it must never
-//! vote again. Only the leader that got the acknowledgement can tell.
+//! Damage to the last group in a log looks like a torn write, so the member truncates that group and starts. It has
+//! then lost entries that it had acknowledged, and possibly its last vote. Raft doesn't tolerate this: such a member
+//! could help elect a leader that lacks committed entries, so it must never vote again. Only the leader that received
+//! the acknowledgment can detect the loss.
 //!
-//! So every append tells the peer how far it has acknowledged this leader's entries. A peer whose
-//! log is shorter stops for good ([`crate::raft::peer::service`]), as etcd's does ("was the raft
-//! log corrupted, truncated, or lost?"), and must be removed and added again. If a peer
-//! nevertheless answers that it lacks an acknowledged entry, the answer is not passed on.
-//! The leader must keep running: it is healthy and may be the last member with that entry.
+//! So every append includes the last entry that the peer has acknowledged to this leader. A peer whose log is shorter
+//! stops permanently ([`crate::peer::service`]), as in etcd ("was the raft log corrupted, truncated, or lost?"), and
+//! must be removed and added again. If a peer still responds that it lacks an acknowledged entry, the response is not
+//! passed to openraft. The leader must keep running, because it is healthy and might be the last member with that
+//! entry.
 
-use crate::raft::type_config::{LogId, TypeConfig, Vote};
-use crate::types::NodeId;
+use crate::type_config::{LogId, TypeConfig, Vote};
 use openraft::raft::StreamAppendError;
 use parking_lot::Mutex;
+use quorate_base::types::NodeId;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 /// One record per peer. Clones share them.
 #[derive(Clone, Default)]
-pub(in crate::raft::peer) struct AcknowledgedByPeer {
+pub(in crate::peer) struct AcknowledgedByPeer {
     peers: Arc<Mutex<HashMap<NodeId, Acknowledged>>>,
 }
 
 impl AcknowledgedByPeer {
-    pub(in crate::raft::peer) fn of(&self, node: NodeId) -> Acknowledged {
+    pub(in crate::peer) fn of(&self, node: NodeId) -> Acknowledged {
         self.peers.lock().entry(node).or_default().clone()
     }
 }
 
 /// What one peer has acknowledged. Clones share it.
 #[derive(Clone, Default)]
-pub(in crate::raft::peer) struct Acknowledged(Arc<Mutex<InTerm>>);
+pub(in crate::peer) struct Acknowledged(Arc<Mutex<InTerm>>);
 
-/// Counts for one term only: the log of another leader may lack the entries of this one's.
+/// A peer's acknowledgments in one term. They don't carry over, because another leader's log might lack this leader's
+/// entries.
 #[derive(Default)]
 struct InTerm {
     term: u64,
@@ -48,7 +48,7 @@ struct InTerm {
     "its log differs at entry {conflict}, although it had acknowledged entries up to \
      {acknowledged}; remove it from the cluster and add it again with an empty data directory"
 )]
-pub(in crate::raft::peer) struct LostEntries {
+pub(in crate::peer) struct LostEntries {
     conflict: u64,
     acknowledged: u64,
 }
@@ -59,17 +59,14 @@ impl Acknowledged {
         self.in_term(vote, |record| record.last)?
     }
 
-    /// Takes note that the peer has everything up to `last`.
-    pub(in crate::raft::peer) fn matched(&self, vote: &Vote, last: Option<LogId>) {
+    /// Records that the peer has every entry up to `last`.
+    pub(in crate::peer) fn matched(&self, vote: &Vote, last: Option<LogId>) {
         self.in_term(vote, |record| {
             record.last = record.last.max(last);
         });
     }
 
-    /// Takes note of an answer to an append.
-    ///
-    /// # Errors
-    /// It contradicts an earlier one.
+    /// Records the response to an append. Fails if it contradicts an earlier response.
     pub(super) fn answered(
         &self,
         vote: &Vote,
@@ -90,7 +87,7 @@ impl Acknowledged {
         Ok(())
     }
 
-    /// `None` for a term that has passed.
+    /// Returns `None` for a past term.
     fn in_term<T>(&self, vote: &Vote, work: impl FnOnce(&mut InTerm) -> T) -> Option<T> {
         let mut record = self.0.lock();
         let term = vote.leader_id.term;
@@ -104,15 +101,15 @@ impl Acknowledged {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::type_config::{log_id_of, vote_of};
-    use crate::types::Position;
+    use crate::type_config::{log_id_of, vote_of};
+    use quorate_base::types::Position;
 
     fn at(term: u64, index: u64) -> LogId {
         log_id_of(Position { term, index })
     }
 
     #[test]
-    fn a_peer_that_lacks_what_it_acknowledged_has_lost_it() {
+    fn conflict_at_an_acknowledged_entry_reports_lost_entries() {
         let acknowledged = AcknowledgedByPeer::default().of(2);
         let vote = vote_of(4, 1, true);
         let conflict = |index| Err(StreamAppendError::Conflict(at(3, index)));
@@ -126,19 +123,19 @@ mod tests {
             acknowledged: 50,
         };
         assert_eq!(acknowledged.answered(&vote, &conflict(50)), Err(lost));
-        // An older answer that arrives late changes nothing.
+        // An older response that arrives late has no effect.
         assert_eq!(acknowledged.answered(&vote, &Ok(Some(at(3, 7)))), Ok(()));
         assert_eq!(acknowledged.last(&vote), Some(at(3, 50)));
     }
 
     #[test]
-    fn every_term_has_its_own_record() {
+    fn acknowledgments_do_not_carry_over_to_a_new_term() {
         let acknowledged = AcknowledgedByPeer::default().of(2);
         let (old, new) = (vote_of(4, 1, true), vote_of(6, 1, true));
         acknowledged.matched(&old, Some(at(4, 50)));
-        assert_eq!(acknowledged.last(&new), None, "another leader, another log");
+        assert_eq!(acknowledged.last(&new), None, "a new term starts empty");
         acknowledged.matched(&old, Some(at(4, 60)));
-        assert_eq!(acknowledged.last(&old), None, "it leads no longer");
+        assert_eq!(acknowledged.last(&old), None, "the old term is over");
         assert_eq!(acknowledged.last(&new), None);
         acknowledged.matched(&new, Some(at(6, 40)));
         assert_eq!(acknowledged.last(&new), Some(at(6, 40)));

@@ -1,15 +1,14 @@
-//! Leaves out commit notices that the next append makes redundant.
+//! Drops commit notices that the next append makes redundant.
 //!
-//! Half of all appends carry no entry. They only tell a follower that the commit index has moved,
-//! and cost two messages and four wake-ups per put on an otherwise idle cluster. So such a notice
-//! is held back for a moment: the next append carries the same commit index or a higher one, and
-//! replaces it. openraft matches answers to requests by log position, not by count, so the answer
-//! to the next append covers the notice too.
+//! Half of all appends carry no entry. They only report a new commit index to a follower, and cost two messages and
+//! four wakeups per put on an otherwise idle cluster. So such a notice is delayed briefly, and the next append replaces
+//! it, because that carries the same or a higher commit index. openraft matches responses to requests by log position,
+//! not by count, so the response to the next append covers the notice too.
 //!
-//! The price: a follower applies entries up to [`HOLD`] later. A linearizable read on a follower
-//! does not wait for that, because the leader's answer to it carries the commit index.
+//! As a result, a follower applies entries up to [`HOLD`] later. A linearizable read on a follower isn't delayed,
+//! because the leader's read index response carries the commit index.
 
-use crate::raft::type_config::TypeConfig;
+use crate::type_config::TypeConfig;
 use futures_util::stream::Fuse;
 use futures_util::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
@@ -26,12 +25,12 @@ type Request = AppendEntriesRequest<TypeConfig>;
 
 /// A stream of appends without redundant notices.
 pub(super) struct NoticeFilter<S> {
-    /// Fused, because it is polled again after its end if a notice was still held then.
+    /// Fused, because the input is polled again after it ends if a notice was still pending.
     input: Fuse<S>,
     /// A notice, and when it must be sent.
     held: Option<(Request, Instant)>,
-    /// Keeps running when its notice is replaced, as most are: setting a timer costs two system
-    /// calls.
+    /// The timer keeps running when an append replaces the held notice, which is the usual case, because setting a
+    /// timer costs two system calls.
     timer: Pin<Box<Sleep>>,
 }
 
@@ -52,8 +51,7 @@ impl<S: Stream<Item = Request> + Unpin> Stream for NoticeFilter<S> {
         loop {
             match self.input.poll_next_unpin(context) {
                 Poll::Ready(Some(request)) if request.entries.is_empty() => {
-                    // The time of the first notice counts, so that a row of them is not held for
-                    // ever.
+                    // Keep the first notice's deadline, so that a series of notices isn't delayed forever.
                     let due = match self.held {
                         Some((_, due)) => due,
                         None => Instant::now() + HOLD,
@@ -85,10 +83,10 @@ impl<S: Stream<Item = Request> + Unpin> Stream for NoticeFilter<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::type_config::{Entry, log_id_of, vote_of};
-    use crate::types::Position;
+    use crate::type_config::{Entry, log_id_of, vote_of};
     use futures_util::stream;
     use openraft::EntryPayload;
+    use quorate_base::types::Position;
     use tokio_stream::wrappers::ReceiverStream;
 
     fn request(commit: u64, entry: Option<u64>) -> Request {
@@ -113,7 +111,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_notice_is_dropped_only_if_an_append_follows() {
+    async fn commit_notice_is_dropped_only_if_an_append_follows() {
         let input = [
             request(1, Some(2)),
             request(2, None),
@@ -124,14 +122,14 @@ mod tests {
         assert_eq!(
             commits(&sent),
             [1, 2, 3],
-            "the notice of 2 went with entry 3"
+            "entry 3 replaced the notice for index 2"
         );
         assert!(sent[2].entries.is_empty(), "the last notice is not lost");
     }
 
     #[tokio::test]
-    async fn a_notice_held_at_the_end_is_the_last() {
-        // As openraft's: it panics when it is asked beyond its end.
+    async fn pending_notice_is_sent_when_the_input_ends() {
+        // Like openraft's stream, this one panics if it is polled after it ends.
         let input = stream::unfold(Some(request(5, None)), async |next| Some((next?, None)));
         let mut sent = NoticeFilter::new(Box::pin(input));
         assert_eq!(commits(&[sent.next().await.unwrap()]), [5]);
@@ -140,7 +138,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_notice_that_nothing_follows_is_sent_after_a_moment() {
+    async fn commit_notice_is_sent_after_a_delay_if_no_append_follows() {
         let (sender, receiver) = tokio::sync::mpsc::channel(4);
         let mut sent = NoticeFilter::new(ReceiverStream::new(receiver));
         sender.send(request(7, None)).await.unwrap();

@@ -1,10 +1,9 @@
 //! A stream that its owner can take back from the task that reads it.
 //!
-//! HTTP/2 keeps the body of a request until all of it is sent. A peer that stopped reading thus
-//! holds the body for as long as its connection lives, even after the caller gave up. But
-//! openraft's stream of requests holds a lock that the next session needs, so it must end with the
-//! session, not with the body. Dropping the [`Revoker`] drops the inner stream at once; the body
-//! sees an orderly end.
+//! HTTP/2 keeps a request's body until all of it is sent. If a peer stops reading, the body therefore lives as long as
+//! the connection, even after the caller has given up. But openraft's request stream holds a lock that the next session
+//! needs, so it must be dropped with the session, not with the body. Dropping the [`Revoker`] drops the inner stream
+//! immediately, and the body sees a normal end of stream.
 
 use futures_util::{Stream, StreamExt};
 use parking_lot::Mutex;
@@ -77,18 +76,18 @@ mod tests {
     use tokio::sync::Mutex as AsyncMutex;
 
     #[tokio::test]
-    async fn revoking_wakes_a_reader_that_waits() {
+    async fn revoking_a_stream_wakes_its_waiting_reader() {
         let (revoker, mut revocable_stream) = revocable(stream::iter([1]).chain(stream::pending()));
         assert_eq!(revocable_stream.next().await, Some(1));
         let reader = tokio::spawn(async move { revocable_stream.next().await });
-        // Whether the reader waits already or comes later, it sees the end.
+        // The reader sees the end whether it is already waiting or starts later.
         tokio::task::yield_now().await;
         drop(revoker);
         assert_eq!(reader.await.unwrap(), None);
     }
 
     #[tokio::test]
-    async fn revoking_frees_what_the_stream_holds_even_without_a_reader() {
+    async fn revoking_drops_the_stream_even_without_a_reader() {
         let lock = Arc::new(AsyncMutex::new(()));
         let held = lock.clone();
         let inner = Box::pin(stream::once(async move {
@@ -98,8 +97,8 @@ mod tests {
         let (revoker, mut revocable_stream) = revocable(inner);
         let polled = futures_util::poll!(revocable_stream.next());
         assert!(polled.is_pending());
-        assert!(lock.try_lock().is_err(), "the stream holds it");
+        assert!(lock.try_lock().is_err(), "the stream holds the lock");
         drop(revoker);
-        assert!(lock.try_lock().is_ok(), "and it is gone, unread");
+        assert!(lock.try_lock().is_ok(), "revoking releases the lock");
     }
 }

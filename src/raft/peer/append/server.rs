@@ -1,30 +1,45 @@
-//! The follower's side: hands a leader's stream of entries, and its single requests, to openraft
-//! and answers them. The stream is read no faster than its entries are applied.
+//! The follower's side: passes a leader's stream of entries to openraft and returns the responses. The stream is read
+//! no faster than its entries are applied.
 
-use crate::proto::peer;
-use crate::raft::consensus::facade::Consensus;
-use crate::raft::consensus::room::Room;
-use crate::raft::peer::service::stopped;
-use crate::raft::type_config::TypeConfig;
-use crate::raft::wire;
+use crate::consensus::disk_space::DiskSpace;
+use crate::consensus::facade::Consensus;
+use crate::consensus::log_store::READ_BYTES_MAX;
+use crate::peer::service::stopped;
+use crate::type_config::TypeConfig;
+use crate::wire;
 use futures_util::stream::BoxStream;
-use futures_util::{Stream, StreamExt, stream};
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use futures_util::{FutureExt, Stream, StreamExt, stream};
+use openraft::EntryPayload;
+use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use quorate_proto::peer;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
-/// This member stops reading entries from its leader while so many are not applied yet. Heartbeats
-/// and votes go on; without this limit a slow state machine would block openraft's core.
+/// This member stops reading entries from its leader while this many are unapplied. Heartbeats and votes continue.
+/// Without this limit, a slow state machine would block openraft's core.
 const APPLY_LAG_MAX: u64 = 2048;
 
-/// Hands a stream of requests to openraft, each decoded by `read`, and returns the answers in
-/// order. A request that cannot be decoded ends the stream with the reason.
-pub(in crate::raft::peer) fn append_stream(
+/// A leader sends this header if it accepts a single response to several requests. Leaders running an older release
+/// expect one response per request.
+pub(in crate::peer) const MERGE_ANSWERS: &str = "quorate-merge-answers";
+/// Requests are merged while a log write has been waiting for this long. openraft takes only 64 requests per write, so a
+/// slow disk would otherwise fall further and further behind.
+const MERGE_AFTER: Duration = Duration::from_millis(10);
+/// A merged request grows no further once it has this many entries, or [`READ_BYTES_MAX`].
+const MERGED_ENTRIES_MAX: usize = 1024;
+
+type Request = AppendEntriesRequest<TypeConfig>;
+/// The next request of a stream, or its end.
+type Received = Result<Option<Request>, Status>;
+
+/// Decodes each request with `read`, passes it to openraft, and returns the responses in order. A request that cannot
+/// be decoded ends the stream with an error.
+pub(in crate::peer) fn append_stream(
     consensus: &Consensus,
     requests: Streaming<peer::AppendRequest>,
+    may_merge: bool,
     read: impl Fn(peer::AppendRequest) -> Result<AppendEntriesRequest<TypeConfig>, Status>
     + Send
     + 'static,
@@ -35,58 +50,24 @@ pub(in crate::raft::peer) fn append_stream(
         consensus: consensus.clone(),
         read,
         requests,
+        may_merge,
+        read_ahead: None,
         error: error.clone(),
     };
     let entries = Box::pin(stream::unfold(entries, Entries::next).fuse());
     answers(consensus.raft().stream_append(entries), error)
 }
 
-/// Answers a leader's question whether this member still follows it (`consensus/quorum_round`). A
-/// yes does not wake up openraft.
-pub(in crate::raft::peer) async fn confirm_leader(
-    consensus: &Consensus,
-    question: AppendEntriesRequest<TypeConfig>,
-) -> Result<StreamAppendResult<TypeConfig>, Status> {
-    if consensus.last_vote().as_ref() == Some(&question.vote) {
-        consensus.heard_leader();
-        return Ok(Ok(None));
-    }
-    append(consensus, question).await
-}
-
-/// Hands openraft a single request, and answers it like one of a stream.
-pub(in crate::raft::peer) async fn append(
-    consensus: &Consensus,
-    request: AppendEntriesRequest<TypeConfig>,
-) -> Result<StreamAppendResult<TypeConfig>, Status> {
-    let previous = request.prev_log_id;
-    let last = request.entries.last().map(|entry| entry.log_id);
-    let last = last.or(previous);
-    let answer = consensus.raft().append_entries(request).await;
-    let answer = match answer.map_err(stopped)? {
-        AppendEntriesResponse::Success => Ok(last),
-        AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
-        AppendEntriesResponse::HigherVote(vote) => {
-            return Ok(Err(StreamAppendError::HigherVote(vote)));
-        }
-        AppendEntriesResponse::Conflict => {
-            let previous = previous.ok_or_else(|| {
-                Status::internal("conflict reported for a request without a previous entry")
-            })?;
-            Err(StreamAppendError::Conflict(previous))
-        }
-    };
-    consensus.heard_leader();
-    Ok(answer)
-}
-
-/// The requests of a stream, decoded, as openraft wants them.
+/// The decoded requests of a stream, in the form that openraft takes.
 struct Entries<R> {
     limit: ApplyLagLimit,
     consensus: Consensus,
     read: R,
     requests: Streaming<peer::AppendRequest>,
-    /// Why the stream ended; the leader gets it as the last answer.
+    may_merge: bool,
+    /// A request that was read but couldn't be merged, or the end of the stream.
+    read_ahead: Option<Received>,
+    /// The error that ended the stream. The leader gets it as the last response.
     error: Arc<OnceLock<Status>>,
 }
 
@@ -106,22 +87,67 @@ where
         }
     }
 
-    async fn next_request(&mut self) -> Result<Option<AppendEntriesRequest<TypeConfig>>, Status> {
-        let Some(request) = self.requests.message().await? else {
+    async fn receive(&mut self) -> Received {
+        let request = self.requests.message().await?;
+        request.map(&self.read).transpose()
+    }
+
+    /// Merges into `request` any requests that have already arrived and whose entries directly follow it.
+    fn merge_into(&mut self, request: &mut Request) {
+        let mut bytes = payload_bytes(request);
+        while bytes < READ_BYTES_MAX
+            && request.entries.len() < MERGED_ENTRIES_MAX
+            && let Some(received) = self.receive().now_or_never()
+        {
+            match received {
+                Ok(Some(next)) if continues(request, &next) => {
+                    bytes += payload_bytes(&next);
+                    request.leader_commit = request.leader_commit.max(next.leader_commit);
+                    request.entries.extend(next.entries);
+                }
+                other => {
+                    self.read_ahead = Some(other);
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn next_request(&mut self) -> Received {
+        let received = match self.read_ahead.take() {
+            Some(received) => received,
+            None => self.receive().await,
+        };
+        let Some(mut request) = received? else {
             return Ok(None);
         };
-        let request = (self.read)(request)?;
+        if self.may_merge && self.consensus.log().oldest_pending() > Some(MERGE_AFTER) {
+            self.merge_into(&mut request);
+        }
         let last = request.entries.last().map(|entry| entry.log_id.index);
-        if last.is_some() && self.consensus.room() == Room::StandsBy {
+        if last.is_some() && self.consensus.disk_space() == DiskSpace::Standby {
             return Err(Status::resource_exhausted(
                 "no space left on this member's disk",
             ));
         }
         let committed = request.leader_commit.as_ref().map(|at| at.index);
         self.limit.wait(last, committed).await?;
-        self.consensus.heard_leader();
+        self.consensus.election().renew(&request.vote);
         Ok(Some(request))
     }
+}
+
+fn continues(request: &Request, next: &Request) -> bool {
+    let last = request.entries.last().map(|entry| entry.log_id);
+    next.vote == request.vote && next.prev_log_id == last.or(request.prev_log_id)
+}
+
+fn payload_bytes(request: &Request) -> usize {
+    let sizes = request.entries.iter().map(|entry| match &entry.payload {
+        EntryPayload::Normal(batch) => batch.0.len(),
+        EntryPayload::Blank | EntryPayload::Membership(_) => 0,
+    });
+    sizes.sum()
 }
 
 /// Holds back entries that are too far ahead of the state machine.
@@ -142,8 +168,8 @@ impl ApplyLagLimit {
     /// Waits until a message with this last entry and commit index may be handed to openraft.
     async fn wait(&mut self, last: Option<u64>, committed: Option<u64>) -> Result<(), Status> {
         if let Some(last) = last {
-            // Only entries that earlier messages committed can be applied by now. Waiting for more
-            // would mean waiting for this very message.
+            // Wait only for entries that earlier messages marked as committed. Later entries can't be applied until
+            // this message is delivered, so waiting for them would deadlock.
             let target = last.saturating_sub(APPLY_LAG_MAX).min(self.committed);
             self.applied
                 .wait_for(|applied| *applied >= target)
@@ -181,16 +207,16 @@ mod tests {
         let mut may_pass = |last, committed| limit.wait(last, committed).now_or_never().is_some();
         assert!(may_pass(Some(100 + APPLY_LAG_MAX), Some(5_000)));
         assert!(!may_pass(Some(101 + APPLY_LAG_MAX), Some(5_000)));
-        assert!(may_pass(None, Some(6_000)), "a notice carries nothing");
+        assert!(may_pass(None, Some(6_000)), "a notice has no entries");
         applied.send_replace(101);
         assert!(may_pass(Some(101 + APPLY_LAG_MAX), Some(6_000)));
     }
 
     #[test]
-    fn a_message_does_not_wait_for_what_it_commits_itself() {
+    fn message_does_not_wait_for_entries_that_it_commits() {
         let (_applied, following) = watch::channel(100);
         let mut limit = ApplyLagLimit::new(following);
-        // A follower that was away: it knows of no committed entry after 100 yet.
+        // A follower that was offline doesn't know of any committed entry after 100 yet.
         let mut may_pass = |last, committed| limit.wait(last, committed).now_or_never().is_some();
         assert!(may_pass(None, Some(100)));
         assert!(may_pass(Some(90_000), Some(90_000)));

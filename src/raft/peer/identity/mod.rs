@@ -1,27 +1,33 @@
-//! Checks who calls on the peer port, so that no member id ever votes from two data directories.
+//! Checks the identity of callers on the peer port, so that no member ID ever votes from two data
+//! directories.
 //!
-//! openraft assumes that a node id always comes back with its disk. A member whose directory was
-//! wiped could vote twice in a term. So each data directory has a random number, its *incarnation*,
-//! which is sent with every call. The receiver *pins* the first incarnation that it sees of a node
-//! (durably, before it answers) and refuses any other. Calls of another cluster, for another member
-//! or of another protocol are refused here too.
+//! openraft assumes that a node always restarts with its persistent state. A member whose data
+//! directory was wiped could vote twice in one term. So each data directory has a random number,
+//! its *incarnation*, which is sent with every call. The receiver *pins* the first incarnation that
+//! it sees for a node, makes the pin durable before it responds, and rejects any other incarnation.
+//! It also rejects calls from another cluster, for another member, or with another protocol
+//! version.
 //!
-//! Each member has its own pins. All agree on the *claims*: a claim is a log entry that binds a
-//! member's id to one incarnation for ever, the first that claims it ([`MemberRegistry`]). A member
-//! added to a running cluster claims its id before it starts, a founding member once it runs. A
-//! claim takes precedence over a pin. Also,
+//! Pins are local to each member, whereas *claims* are replicated. A claim is a log entry that
+//! permanently binds a member ID to an incarnation, and the first claim wins ([`MemberRegistry`]).
+//! A member that is added to a running cluster claims its ID before it starts. An initial member
+//! claims its ID once it is running. A claim takes precedence over a pin.
 //!
-//! * a caller names the incarnation that it expects of the receiver. So a wrong directory refuses
-//!   to answer by itself, whatever id it believes to have;
-//! * an unknown caller is let in if it names the receiver's incarnation. A member that was away
-//!   while another was added does not know the new one, and cannot learn of it if the new one
-//!   leads. But that random number stands only in the replicated log and state, so the caller was
-//!   let in before by members that know both. A wiped directory does not know the number.
+//! There are two more rules:
+//!
+//! * A caller sends the incarnation that it expects the receiver to have, if it knows one. So a
+//!   receiver with the wrong data directory rejects the call itself, whatever ID it believes it
+//!   has.
+//! * An unknown caller is accepted if it sends the receiver's incarnation. This is needed because a
+//!   member that was down while another was added doesn't know the new member, and couldn't learn
+//!   about it if the new member is the leader. It is safe because the caller can only have got that
+//!   random number from the replicated log or state, so members that know both nodes have already
+//!   accepted it. A member with a wiped directory doesn't know the number.
 
-use crate::env::disk::{read_file, write_file_durably};
-use crate::env::{Disk, Worker};
-use crate::types::{ClusterId, HexId, NodeId};
 use parking_lot::Mutex;
+use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::env::{Disk, Worker};
+use quorate_base::types::{ClusterId, HexId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -30,17 +36,17 @@ use std::sync::{Arc, OnceLock};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Request, Status};
 
-/// What etcd answers to a removed member, and logs there.
+/// The error that etcd returns to a removed member, which then logs it.
 pub const REMOVED: &str = "the member has been permanently removed from the cluster";
 
-/// Raised when peers of two builds can no longer talk.
+/// Incremented when a change makes the peer protocol incompatible.
 const PEER_PROTOCOL: u64 = 1;
 
 const CLUSTER: &str = "quorate-cluster";
 const FROM: &str = "quorate-from";
 const TO: &str = "quorate-to";
 const INCARNATION: &str = "quorate-incarnation";
-/// The incarnation that the caller expects at the other end.
+/// The incarnation that the caller expects the receiver to have.
 const TO_INCARNATION: &str = "quorate-to-incarnation";
 const PROTOCOL: &str = "quorate-protocol";
 const PROCESS: &str = "quorate-process";
@@ -48,17 +54,17 @@ const PROCESS: &str = "quorate-process";
 const MOVED_TO: &str = "quorate-moved-to-bin";
 const MOVED_URLS_MAX: usize = 16;
 
-/// What this member says of itself in every call.
+/// The identity that this member sends with every call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SelfIdentity {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Random, made with the data directory; never 0.
+    /// A random number, generated when the data directory is created. Never 0.
     pub incarnation: u64,
 }
 
-/// Adds the caller's identity to every call to one peer, and the incarnation that it expects there,
-/// if it knows.
+/// Adds this member's identity to every call to one peer, along with the peer's incarnation if
+/// known.
 #[derive(Clone)]
 pub struct IdentityHeaders {
     headers: Arc<[(&'static str, MetadataValue<Ascii>); 6]>,
@@ -105,7 +111,7 @@ impl tonic::service::Interceptor for IdentityHeaders {
 
 /// Where a call comes from, for the [`locator`](super::locator).
 pub(super) struct Source {
-    /// 0 for older releases.
+    /// Identifies the caller's process. 0 for older releases.
     pub process: u64,
     /// Empty unless the caller has moved.
     pub moved_to: Vec<String>,
@@ -129,7 +135,7 @@ impl Source {
 
 const DUPLICATE: &str = "a copy of this data directory is already running";
 
-/// The response to a second process with a member's data directory.
+/// The error for a second process that runs with a copy of a member's data directory.
 pub(super) fn duplicate(node: NodeId, running_at: &[String]) -> Status {
     Status::failed_precondition(format!(
         "{DUPLICATE} as member {} at {}; two copies could vote twice, so delete this one and add a \
@@ -139,36 +145,36 @@ pub(super) fn duplicate(node: NodeId, running_at: &[String]) -> Status {
     ))
 }
 
-/// Whether a peer answered that another process is running as this member.
-pub fn tells_duplicate(status: &Status) -> bool {
+/// Whether a peer responded that another process is running as this member.
+pub fn is_duplicate_error(status: &Status) -> bool {
     status.code() == tonic::Code::FailedPrecondition && status.message().starts_with(DUPLICATE)
 }
 
-/// Whether a peer answered that this member was removed from the cluster. The message must match,
-/// not just the code: a proxy may deny permission too, and a member that believes it was removed
-/// never starts again.
-pub fn tells_removal(status: &Status) -> bool {
+/// Whether a peer responded that this member was removed from the cluster. The message must match
+/// as well as the code, because a proxy can deny permission too, and a member that believes it was
+/// removed never starts again.
+pub fn is_removal_error(status: &Status) -> bool {
     status.code() == tonic::Code::PermissionDenied && status.message() == REMOVED
 }
 
-/// What a peer answers to a caller of another cluster.
+/// Prefix of the error for a caller from another cluster.
 const OTHER_CLUSTER: &str = "cluster ID mismatch";
 
-/// Whether a peer answered that it is of another cluster than the caller.
+/// Whether a peer responded that it belongs to a different cluster.
 pub fn is_of_another_cluster(status: &Status) -> bool {
     status.code() == tonic::Code::FailedPrecondition && status.message().starts_with(OTHER_CLUSTER)
 }
 
-/// The caller, after the checks.
+/// A caller that has passed the checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Caller {
+pub struct CallingPeer {
     pub node: NodeId,
     pub incarnation: u64,
-    /// The incarnation that was known of it before this call.
+    /// The caller's claimed or pinned incarnation before this call, if any.
     pub known: Option<u64>,
 }
 
-/// The incarnations that this member has seen of each peer, in a small durable file.
+/// The first incarnation that this member saw for each peer, stored durably in a small file.
 #[derive(Clone)]
 pub struct Pins {
     inner: Arc<Inner>,
@@ -176,8 +182,8 @@ pub struct Pins {
 
 struct Inner {
     me: SelfIdentity,
-    founders: BTreeSet<NodeId>,
-    /// Set once consensus runs, which is after the port opens.
+    initial_members: BTreeSet<NodeId>,
+    /// Set once Raft is running, which is after the port opens.
     registry: OnceLock<Box<dyn MemberRegistry>>,
     origin: OnceLock<u64>,
     process: OnceLock<u64>,
@@ -188,13 +194,13 @@ struct Inner {
     worker: Worker,
 }
 
-/// The replicated facts about members.
+/// Access to the replicated membership data.
 pub trait MemberRegistry: Send + Sync {
-    /// Whether the membership in force names a node.
+    /// Whether a node is in the current membership.
     fn is_member(&self, node: NodeId) -> bool;
-    /// Whether a node was removed. Its id never comes back.
+    /// Whether a node was removed. Its ID is never reused.
     fn is_removed(&self, node: NodeId) -> bool;
-    /// The incarnation that a node's id is bound to.
+    /// The incarnation that has claimed a node's ID.
     fn claim(&self, node: NodeId) -> Option<u64>;
 }
 
@@ -210,7 +216,7 @@ impl Pins {
     /// Reads the pins of a data directory; a missing file is an empty table.
     pub fn open(
         me: SelfIdentity,
-        founders: BTreeSet<NodeId>,
+        initial_members: BTreeSet<NodeId>,
         disk: Arc<dyn Disk>,
         path: PathBuf,
         worker: Worker,
@@ -234,7 +240,7 @@ impl Pins {
         Ok(Self {
             inner: Arc::new(Inner {
                 me,
-                founders,
+                initial_members,
                 registry: OnceLock::new(),
                 origin: OnceLock::new(),
                 process: OnceLock::new(),
@@ -251,24 +257,25 @@ impl Pins {
         self.inner.me
     }
 
-    /// From now on the replicated facts take precedence over the pins.
+    /// Sets the registry, whose claims take precedence over the pins from now on.
     pub fn set_registry(&self, registry: impl MemberRegistry + 'static) {
         // Called once; a second call would change nothing.
         self.inner.registry.set(Box::new(registry)).ok();
     }
 
-    /// The backup from which this member restored the state that it founds its cluster with.
+    /// Records which backup this member restored before it bootstrapped its cluster.
     pub fn set_origin(&self, origin: u64) {
         // Called once; a second call would change nothing.
         self.inner.origin.set(origin).ok();
     }
 
-    /// [`Self::set_origin`]; 0 without a backup.
+    /// The value from [`Self::set_origin`], or 0 if no backup was restored.
     pub fn origin(&self) -> u64 {
         self.inner.origin.get().copied().unwrap_or(0)
     }
 
-    /// Sets the random number that tells this process from one with a copy of its directory. Only the first call counts.
+    /// Sets the random number that distinguishes this process from one that runs with a copy of its
+    /// data directory. Only the first call has an effect.
     pub fn set_process(&self, process: u64) {
         self.inner.process.set(process).ok();
     }
@@ -277,7 +284,7 @@ impl Pins {
         self.inner.process.get().copied().unwrap_or(0)
     }
 
-    /// Announces these peer URLs with every call from now on. Only the first call counts.
+    /// Announces these peer URLs with every call from now on. Only the first call has an effect.
     pub(super) fn set_moved_to(&self, urls: &[String]) {
         self.inner.moved_to.set(urls.to_vec()).ok();
     }
@@ -287,15 +294,15 @@ impl Pins {
         self.inner.moved_to.get().map_or(&[], Vec::as_slice)
     }
 
-    /// An unknown node must neither make the file grow nor take the id of a later member.
+    /// Whether a node is an initial or current member. An unknown node isn't pinned, because that would grow the pin
+    /// file and could pin an ID that a member added later needs.
     fn may_be_pinned(&self, node: NodeId) -> bool {
         let registry = self.inner.registry.get();
-        self.inner.founders.contains(&node)
+        self.inner.initial_members.contains(&node)
             || registry.is_some_and(|registry| registry.is_member(node))
     }
 
-    /// The known incarnation of a node: the claimed one, which is the same for all members, or else
-    /// the pinned one.
+    /// A node's claimed incarnation, which is the same on all members, or else its pinned one.
     pub fn known(&self, node: NodeId) -> Option<u64> {
         let registry = self.inner.registry.get();
         registry
@@ -307,12 +314,12 @@ impl Pins {
         self.inner.table.lock().get(&node).copied()
     }
 
-    /// Pins the incarnation of a peer. `Err` if another one is known.
+    /// Pins a peer's incarnation, and returns the one known before. Fails if the two differ.
     pub async fn pin(&self, node: NodeId, incarnation: u64) -> Result<Option<u64>, Status> {
         self.admit(node, incarnation, false).await
     }
 
-    /// [`Self::pin`]; a caller that is `vouched_for` need not be known as a member.
+    /// Like [`Self::pin`], but if `vouched_for` is set, the caller doesn't have to be a known member.
     async fn admit(
         &self,
         node: NodeId,
@@ -345,14 +352,15 @@ impl Pins {
         }
     }
 
-    /// Pins durably. If another call has pinned an incarnation meanwhile, returns that one.
+    /// Writes a pin durably. If another call has pinned an incarnation in the meantime, returns
+    /// that one instead.
     async fn store(&self, node: NodeId, incarnation: u64) -> io::Result<Option<u64>> {
         let inner = self.inner.clone();
         self.inner
             .worker
             .run(move || {
-                // The lock is held during the write: two pins must not overwrite each other's file,
-                // and of two directories of one node only the first may be pinned.
+                // Hold the lock during the write. Concurrent pins must not overwrite each other's
+                // file, and only the first of a node's two incarnations may be pinned.
                 let mut table = inner.table.lock();
                 if let Some(known) = table.get(&node) {
                     return Ok(Some(*known));
@@ -373,9 +381,8 @@ impl Pins {
 
     /// Checks the headers of a call, and pins the caller's incarnation.
     ///
-    /// # Errors
-    /// `FAILED_PRECONDITION` with what is wrong; `PERMISSION_DENIED` to a removed member.
-    pub async fn check(&self, metadata: &MetadataMap) -> Result<Caller, Status> {
+    /// A removed member gets `PERMISSION_DENIED`. Missing or mismatched headers get `FAILED_PRECONDITION`.
+    pub async fn check(&self, metadata: &MetadataMap) -> Result<CallingPeer, Status> {
         let me = self.inner.me;
         let number = |key: &'static str| -> Result<u64, Status> {
             let value = metadata.get(key).and_then(|value| value.to_str().ok());
@@ -426,7 +433,7 @@ impl Pins {
             return Err(Status::permission_denied(REMOVED));
         }
         let known = self.admit(node, incarnation, expected.is_some()).await?;
-        Ok(Caller {
+        Ok(CallingPeer {
             node,
             incarnation,
             known,

@@ -1,7 +1,7 @@
-//! Which callers the peer port lets in.
+//! Tests of which callers the peer port accepts.
 
 use super::*;
-use crate::env::Env;
+use quorate_base::env::Env;
 use tonic::service::Interceptor;
 
 const ME: SelfIdentity = SelfIdentity {
@@ -15,7 +15,7 @@ fn pins(dir: &std::path::Path, worker: Worker) -> Pins {
     Pins::open(ME, [1, 2, 3].into(), disk, dir.join("peers.json"), worker).unwrap()
 }
 
-/// The headers of a call from this peer to a node.
+/// The headers of a call from `peer` to node `to`.
 fn headers(peer: SelfIdentity, to: NodeId) -> MetadataMap {
     let dir = tempfile::tempdir().unwrap();
     let disk = Env::real().disk;
@@ -42,7 +42,7 @@ async fn refusal(pins: &Pins, metadata: &MetadataMap) -> String {
 }
 
 #[tokio::test]
-async fn a_wrong_call_is_refused_before_anything_is_pinned() {
+async fn invalid_call_is_rejected_before_anything_is_pinned() {
     let dir = tempfile::tempdir().unwrap();
     let pins = pins(dir.path(), Worker::inline());
     let mut foreign = peer(2, 22);
@@ -68,7 +68,7 @@ async fn a_wrong_call_is_refused_before_anything_is_pinned() {
 }
 
 #[tokio::test]
-async fn a_node_comes_back_with_its_directory_or_not_at_all() {
+async fn pin_survives_a_restart_and_rejects_another_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let first = pins(dir.path(), Worker::inline());
     let caller = first.check(&headers(peer(2, 22), 1)).await.unwrap();
@@ -81,7 +81,7 @@ async fn a_node_comes_back_with_its_directory_or_not_at_all() {
 }
 
 #[tokio::test]
-async fn a_later_member_is_known_by_the_membership() {
+async fn member_added_after_bootstrap_is_accepted_once_it_is_in_the_membership() {
     let dir = tempfile::tempdir().unwrap();
     let pins = pins(dir.path(), Worker::inline());
     pins.set_registry(Registry);
@@ -89,7 +89,7 @@ async fn a_later_member_is_known_by_the_membership() {
     refusal(&pins, &headers(peer(5, 55), 1)).await;
 }
 
-/// Members 4, without a claim, and 6; member 8 was removed.
+/// Member 4 has no claim, member 6 has one, and member 8 was removed.
 struct Registry;
 
 impl MemberRegistry for Registry {
@@ -106,7 +106,7 @@ impl MemberRegistry for Registry {
     }
 }
 
-/// The same, from a peer that expects this incarnation of the receiver.
+/// The headers of a call from `peer` that expects the receiver to have this incarnation.
 fn expecting(peer: SelfIdentity, incarnation: u64) -> MetadataMap {
     let mut metadata = headers(peer, 1);
     metadata.insert(TO_INCARNATION, MetadataValue::from(incarnation));
@@ -114,25 +114,25 @@ fn expecting(peer: SelfIdentity, incarnation: u64) -> MetadataMap {
 }
 
 #[tokio::test]
-async fn a_claim_takes_precedence_over_a_pin_and_a_removed_member_is_told() {
+async fn callers_are_checked_against_replicated_claims_and_removals() {
     let dir = tempfile::tempdir().unwrap();
     let pins = pins(dir.path(), Worker::inline());
     pins.set_registry(Registry);
     let caller = pins.check(&headers(peer(6, 66), 1)).await.unwrap();
     assert_eq!(caller.known, Some(66));
     refusal(&pins, &headers(peer(6, 67), 1)).await;
-    // Even if it knows the receiver's incarnation.
+    // A caller with the wrong incarnation is rejected even if it knows the receiver's incarnation.
     refusal(&pins, &expecting(peer(6, 67), ME.incarnation)).await;
     let removed = pins.check(&headers(peer(8, 88), 1)).await.unwrap_err();
-    assert!(tells_removal(&removed));
-    assert!(!tells_removal(&Status::permission_denied(
+    assert!(is_removal_error(&removed));
+    assert!(!is_removal_error(&Status::permission_denied(
         "RBAC: access denied"
     )));
     assert_eq!(removed.message(), REMOVED);
 }
 
 #[tokio::test]
-async fn an_unknown_caller_that_knows_this_incarnation_is_let_in() {
+async fn unknown_caller_is_accepted_if_it_knows_the_receivers_incarnation() {
     let dir = tempfile::tempdir().unwrap();
     let pins = pins(dir.path(), Worker::inline());
     refusal(&pins, &headers(peer(5, 55), 1)).await;
@@ -145,7 +145,7 @@ async fn an_unknown_caller_that_knows_this_incarnation_is_let_in() {
 }
 
 #[tokio::test]
-async fn a_call_for_another_directory_is_refused_here() {
+async fn call_for_another_incarnation_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let pins = pins(dir.path(), Worker::inline());
     let reason = refusal(&pins, &expecting(peer(2, 22), 12)).await;
@@ -153,7 +153,7 @@ async fn a_call_for_another_directory_is_refused_here() {
 }
 
 #[tokio::test]
-async fn of_two_directories_at_once_one_is_let_in() {
+async fn only_the_first_of_two_concurrent_incarnations_is_accepted() {
     let dir = tempfile::tempdir().unwrap();
     let worker = Env::real().threads.worker("test").unwrap();
     let (release, held) = std::sync::mpsc::channel::<()>();
@@ -161,7 +161,7 @@ async fn of_two_directories_at_once_one_is_let_in() {
         held.recv().ok();
     });
     let pins = pins(dir.path(), worker);
-    // Both have seen that nothing is pinned when the disk gets to the first.
+    // Both calls see no pin before the worker writes the first one.
     let (old, wiped) = (headers(peer(2, 22), 1), headers(peer(2, 23), 1));
     let (mut old, mut wiped) = (Box::pin(pins.check(&old)), Box::pin(pins.check(&wiped)));
     assert!(futures_util::poll!(&mut old).is_pending());

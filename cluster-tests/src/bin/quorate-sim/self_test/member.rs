@@ -1,5 +1,4 @@
-//! A whole member on a simulated disk, alone and in one thread: what it acknowledged is there after
-//! every crash.
+//! Runs a single member on a simulated disk, on one thread. Its acknowledged writes must survive every crash.
 
 use super::Lab;
 use anyhow::{Context, Result, ensure};
@@ -22,7 +21,7 @@ use tokio::time::{sleep, timeout};
 
 const CLIENTS: &str = "http://10.0.0.1:2379";
 const PEERS: &str = "http://10.0.0.1:2380";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn config(lab: &Lab) -> Result<Config> {
     let words = [
@@ -41,7 +40,7 @@ fn config(lab: &Lab) -> Result<Config> {
     }
 }
 
-/// No second thread: an image is then of one moment.
+/// Runs everything on one thread, so that a disk image captures a single moment.
 struct Inline;
 
 impl Threads for Inline {
@@ -62,7 +61,7 @@ impl Threads for Inline {
     }
 }
 
-/// A member that runs, and all that it runs on.
+/// A running member, with its runtime and a client.
 struct Boot {
     runtime: Runtime,
     client: Client,
@@ -84,7 +83,7 @@ fn boot(lab: &Lab) -> Result<Boot> {
     let (stop, stopping) = watch::channel(false);
     let served = runtime.spawn(quorate::server::serve(config(lab)?, env, stopping));
     let address = CLIENTS.trim_start_matches("http://").to_owned();
-    let client = Client::new(&network, &[address], PATIENCE, PATIENCE);
+    let client = Client::new(&network, &[address], TIMEOUT, TIMEOUT);
     Ok(Boot {
         runtime,
         client,
@@ -94,9 +93,9 @@ fn boot(lab: &Lab) -> Result<Boot> {
 }
 
 impl Boot {
-    /// The runtime has one thread, this one: the member goes on while it waits.
+    /// Runs `call` with a timeout. The runtime is single-threaded, so the member makes progress while this blocks.
     fn within<T>(&self, call: impl Future<Output = T>) -> Result<T> {
-        let call = async { timeout(PATIENCE, call).await };
+        let call = async { timeout(TIMEOUT, call).await };
         Ok(self.runtime.block_on(call)?)
     }
 
@@ -117,7 +116,7 @@ impl Boot {
             count_only: true,
             ..RangeRequest::default()
         };
-        // Before it has founded its cluster it refuses.
+        // The member rejects requests until it has bootstrapped its cluster.
         let served = async {
             loop {
                 match self.client.range(all.clone()).await {
@@ -129,11 +128,11 @@ impl Boot {
         self.within(served)
     }
 
-    /// Why it ended by itself.
+    /// Waits for the member to exit, and returns its error.
     fn end(self) -> Result<String> {
-        let served = async { timeout(PATIENCE, self.served).await };
+        let served = async { timeout(TIMEOUT, self.served).await };
         let ended = self.runtime.block_on(served)??;
-        let error = ended.err().context("it ended without a reason")?;
+        let error = ended.err().context("the member exited without an error")?;
         Ok(format!("{error:#}"))
     }
 }
@@ -154,20 +153,20 @@ pub(super) fn run() -> Result<()> {
         }
         lab.crash((seed % 3 != 0).then_some(seed), member)?;
     }
-    // A log that cannot be synced ends the member; what it acknowledged is there.
+    // A failed log sync stops the member, and its acknowledged writes survive.
     let member = boot(&lab)?;
     ensure!(member.count()? == acknowledged);
-    let trouble = lab.disk.trouble();
-    trouble.fail_next(Caller::Member, Operation::Sync, 1);
-    ensure!(member.put(0).is_err(), "a put that was not synced");
+    let faults = lab.disk.faults();
+    faults.fail_next(Caller::Member, Operation::Sync, 1);
+    ensure!(member.put(0).is_err(), "an unsynced put was acknowledged");
     let why = member.end()?;
     lab.crash(Some(7), ())?;
     let member = boot(&lab)?;
     ensure!(member.count()? == acknowledged, "after it ended: {why}");
-    // A bit that turned is found.
+    // Check that the damage injector can find a log file and flip a bit in it.
     lab.crash(Some(8), member)?;
     let mut random = StdRng::seed_from_u64(1);
     let what = lab.disk.damage(Part::Log, Damage::FlipBit, &mut random);
-    what.context("there is a log")?;
+    what.context("no log file to damage")?;
     Ok(())
 }

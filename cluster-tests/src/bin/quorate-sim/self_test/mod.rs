@@ -1,4 +1,4 @@
-//! That libc's calls are really the simulation's, all the way down to RocksDB: `quorate-sim self-test`.
+//! `quorate-sim self-test`: checks that the simulation intercepts libc calls, including those of RocksDB.
 
 mod member;
 
@@ -8,7 +8,7 @@ use cluster_tests::sim::disk::{Caller, Now, Operation, SimDisk};
 use cluster_tests::sim::env::EPOCH_S;
 use cluster_tests::sim::trace::Trace;
 use quorate::env::Disk;
-use quorate::storage::{BackgroundWork, Engine, EngineOptions, Family};
+use quorate_store::storage::{BackgroundWork, Engine, EngineOptions, Family};
 use rand::rngs::{OsRng, StdRng};
 use rand::{SeedableRng, TryRngCore};
 use std::collections::BTreeMap;
@@ -20,10 +20,10 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const STATE: &str = "member/state-000001";
 
-/// A promise and what shows that it is kept.
+/// A property and the function that checks it.
 type Test = (&'static str, fn() -> Result<()>);
-/// How a disk is ill, and how that begins.
-type Ill = (&'static str, fn(&SimDisk));
+/// The name of a disk fault, and a function that injects it.
+type FaultCase = (&'static str, fn(&SimDisk));
 
 pub(crate) fn run() -> Result<()> {
     let tests: [Test; 6] = [
@@ -44,7 +44,7 @@ pub(crate) fn run() -> Result<()> {
     Ok(())
 }
 
-/// Words from the kernel's randomness, as `rand` and as a hash map take them.
+/// Two values from the kernel's randomness: one through `rand`, and one through a hash map's keys.
 fn words() -> Result<(u64, u64)> {
     let drawn = thread::spawn(|| (OsRng.try_next_u64(), RandomState::new().hash_one(1)));
     let Ok((word, hash)) = drawn.join() else {
@@ -56,11 +56,11 @@ fn words() -> Result<(u64, u64)> {
 fn randomness() -> Result<()> {
     ensure!(
         words()? != words()?,
-        "before there is a seed it is the kernel's"
+        "randomness must come from the kernel until a seed is set"
     );
     shim::seed(5);
     let first = words()?;
-    ensure!(words()? == first, "every thread has the seed's stream");
+    ensure!(words()? == first, "every thread must get the seeded stream");
     shim::seed(6);
     let second = words()?;
     ensure!(second.0 != first.0 && second.1 != first.1, "another seed");
@@ -80,12 +80,15 @@ fn clocks() -> Result<()> {
     let Ok(elsewhere) = elsewhere else {
         bail!("a thread panicked");
     };
-    ensure!(elsewhere == epoch + Duration::new(6, 7), "every thread's");
-    ensure!(SystemTime::now() < epoch, "afterwards it is real");
+    ensure!(
+        elsewhere == epoch + Duration::new(6, 7),
+        "other threads must see it"
+    );
+    ensure!(SystemTime::now() < epoch, "the clock must be real again");
     Ok(())
 }
 
-/// A member's disk, and where its next boots are.
+/// A member's disk, and the directory that holds the data of each boot.
 struct Lab {
     dir: PathBuf,
     disk: SimDisk,
@@ -118,7 +121,8 @@ impl Lab {
         self.disk.root().join(STATE)
     }
 
-    /// A crash of whoever has `software`: dropped only when the image is taken.
+    /// Simulates a kill, or a power cut with the seed `power`. `software` is dropped only after the disk image is
+    /// taken.
     fn crash<T>(&mut self, power: Option<u64>, software: T) -> Result<()> {
         self.boots += 1;
         let root = self.dir.join(format!("n1.{}", self.boots));
@@ -141,7 +145,7 @@ impl Drop for Lab {
     }
 }
 
-/// What RocksDB does with its `CURRENT`, by the calls that it does it with.
+/// Replaces a `CURRENT` file with the same calls that RocksDB uses.
 fn power_cut() -> Result<()> {
     let mut lab = Lab::new()?;
     fs::create_dir(lab.state())?;
@@ -163,7 +167,7 @@ fn power_cut() -> Result<()> {
     replace(&lab, "new")?;
     File::open(lab.state())?.sync_all()?;
     lab.crash(Some(2), ())?;
-    ensure!(current(&lab)? == "new", "it was durable");
+    ensure!(current(&lab)? == "new", "a synced rename was lost");
     Ok(())
 }
 
@@ -189,9 +193,9 @@ fn has(engine: &Engine, key: &str) -> Result<bool> {
         .is_some())
 }
 
-/// Every crash in turn, each after a flush and a write that is not flushed. Answers the names and
-/// lengths of the files that the last one left.
-fn engine_life() -> Result<BTreeMap<String, u64>> {
+/// Alternates power cuts and kills, each after a flush and an unflushed write. Returns the names and lengths of the
+/// files left by the last crash.
+fn crash_repeatedly() -> Result<BTreeMap<String, u64>> {
     let mut lab = Lab::new()?;
     for round in 0..8 {
         let engine = open(&lab)?;
@@ -223,15 +227,15 @@ fn engine_life() -> Result<BTreeMap<String, u64>> {
             entry.metadata()?.len(),
         );
     }
-    // RocksDB's own diary has the kernel's time in it.
+    // RocksDB's info log contains real timestamps.
     found.retain(|name, _| !name.starts_with("LOG"));
     Ok(found)
 }
 
 fn engine() -> Result<()> {
-    let first = engine_life()?;
+    let first = crash_repeatedly()?;
     ensure!(first.keys().any(|name| name.ends_with(".sst")), "{first:?}");
-    let again = engine_life()?;
+    let again = crash_repeatedly()?;
     ensure!(first == again, "{first:?} and then {again:?}");
     Ok(())
 }
@@ -242,37 +246,40 @@ fn errors() -> Result<()> {
     put(&engine, "safe")?;
     engine.flush()?;
     lab.crash(None, engine)?;
-    let ills: [Ill; 4] = [
+    let cases: [FaultCase; 4] = [
         ("writes fail", |disk| {
-            disk.trouble()
+            disk.faults()
                 .fail_often(Caller::Engine, Operation::Write, 1.0);
         }),
         ("a sync fails once", |disk| {
-            disk.trouble().fail_next(Caller::Engine, Operation::Sync, 1);
+            disk.faults().fail_next(Caller::Engine, Operation::Sync, 1);
         }),
         ("syncs fail", |disk| {
-            disk.trouble()
+            disk.faults()
                 .fail_often(Caller::Engine, Operation::Sync, 1.0);
         }),
-        ("the disk is full", |disk| disk.set_room(Some(500))),
+        ("the disk is full", |disk| disk.set_free_space(Some(500))),
     ];
-    for (number, (ill, begin)) in ills.into_iter().enumerate() {
+    for (number, (fault, begin)) in cases.into_iter().enumerate() {
         let engine = open(&lab)?;
-        ensure!(has(&engine, "safe")?, "before {ill}");
-        put(&engine, ill)?;
+        ensure!(has(&engine, "safe")?, "before {fault}");
+        put(&engine, fault)?;
         begin(&lab.disk);
-        ensure!(engine.flush().is_err(), "{ill}, and nobody hears of it");
+        ensure!(engine.flush().is_err(), "{fault}, but the flush succeeds");
         lab.crash((number % 2 == 0).then_some(number as u64), engine)?;
         lab.disk.heal();
     }
     lab.disk
-        .trouble()
+        .faults()
         .fail_often(Caller::Engine, Operation::Read, 1.0);
     ensure!(
         open(&lab).is_err() || has(&open(&lab)?, "safe").is_err(),
-        "a read that fails"
+        "a read error went unreported"
     );
     lab.disk.heal();
-    ensure!(has(&open(&lab)?, "safe")?, "after all");
+    ensure!(
+        has(&open(&lab)?, "safe")?,
+        "data is missing after the faults"
+    );
     Ok(())
 }

@@ -1,19 +1,19 @@
-//! Lives of the engine's side drawn by lot, and what a power cut leaves of each.
+//! Random operations on the real files that RocksDB uses, checked against a model after a power cut.
 
 use super::*;
 use std::collections::BTreeMap;
 
-/// The engine's side as it should be.
+/// The expected state of RocksDB's files.
 #[derive(Default)]
 struct Model {
     names: BTreeMap<String, usize>,
     durable: BTreeMap<String, usize>,
-    /// What was written, and how much of it was synced.
+    /// Each file's contents and synced length.
     files: Vec<(Vec<u8>, usize)>,
 }
 
-/// Writes, syncs, renames, removals and kills in any order, then a power cut: each name that was
-/// durable is there and no other, with all that was synced and nothing that was not written.
+/// Runs random writes, syncs, renames, removals and kills, then cuts the power. Exactly the durable names must exist,
+/// with all synced data and nothing that wasn't written.
 fn engine_life(seed: u64) -> (BTreeMap<String, Vec<u8>>, u64) {
     let mut lab = Lab::new();
     lab.state();
@@ -61,7 +61,7 @@ fn engine_life(seed: u64) -> (BTreeMap<String, Vec<u8>>, u64) {
             _ => lab.kill(),
         }
     }
-    // The other side has its own model: here only that it is the same for the same seed.
+    // The in-memory disk has its own model test. Here it only has to be deterministic.
     let log = lab.disk.create(&lab.at("member/log/1.log")).unwrap();
     log.write_all_at(&[1; 5000], 0).unwrap();
     lab.power_cut(seed);
@@ -85,7 +85,7 @@ fn engine_life(seed: u64) -> (BTreeMap<String, Vec<u8>>, u64) {
     if let Some(log) = read_file(&lab.disk, &lab.at("member/log/1.log")).unwrap() {
         found.insert("log".to_owned(), log);
     }
-    // What is there now is durable: another cut takes nothing.
+    // The remaining data is durable, so a second power cut loses nothing.
     lab.power_cut(seed + 1);
     for (name, bytes) in &found {
         if name != "log" {
@@ -99,7 +99,7 @@ fn engine_life(seed: u64) -> (BTreeMap<String, Vec<u8>>, u64) {
 }
 
 #[test]
-fn a_power_cut_leaves_what_was_synced_and_at_most_what_was_written() {
+fn power_cut_leaves_a_prefix_of_each_file_that_includes_all_synced_data() {
     let mut torn = 0;
     for seed in 0..200 {
         let (found, trace) = engine_life(seed);
@@ -110,5 +110,5 @@ fn a_power_cut_leaves_what_was_synced_and_at_most_what_was_written() {
         );
         torn += found.values().filter(|bytes| bytes.len() % 7 != 0).count();
     }
-    assert!(torn > 20, "files are torn too");
+    assert!(torn > 20, "too few files were torn");
 }

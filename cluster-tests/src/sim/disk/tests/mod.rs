@@ -1,6 +1,5 @@
-//! Crashes, trouble and damage. What RocksDB would do is done here by hand: libc's calls are not ours
-//! in a library's test, so its syncs are told to [`syncs`]. The real RocksDB has its turn in
-//! `quorate-sim self-test`.
+//! Tests of crashes, faults and damage. Library tests can't intercept libc, so they imitate RocksDB's file operations
+//! and call [`syncs`] directly. `quorate-sim self-test` covers the real RocksDB.
 
 mod life;
 
@@ -68,7 +67,7 @@ impl Lab {
             .unwrap();
     }
 
-    /// As RocksDB does it.
+    /// Appends through the real file system, as RocksDB does.
     fn engine_append(&self, name: &str, bytes: &[u8]) -> File {
         let mut options = OpenOptions::new();
         let file = options.append(true).create(true).open(self.at(name));
@@ -101,7 +100,7 @@ impl Lab {
 }
 
 #[test]
-fn the_member_sees_one_disk() {
+fn in_memory_and_real_files_appear_as_one_disk() {
     let lab = Lab::new();
     let disk = &lab.disk;
     write_file_durably(disk, &lab.at("member/identity.json"), b"{}").unwrap();
@@ -109,8 +108,11 @@ fn the_member_sees_one_disk() {
     disk.create_dir_all(&data).unwrap();
     let file = disk.create(&data.join("1.sst")).unwrap();
     file.write_all_at(b"12", 0).unwrap();
-    assert!(data.join("1.sst").is_file(), "where RocksDB finds it");
-    assert!(!lab.at("member/identity.json").exists(), "nor this");
+    assert!(data.join("1.sst").is_file(), "must be a real file");
+    assert!(
+        !lab.at("member/identity.json").exists(),
+        "must be in memory"
+    );
     assert_eq!(
         disk.list(&lab.at("member")).unwrap(),
         ["identity.json", "log", "snapshot"]
@@ -127,7 +129,7 @@ fn the_member_sees_one_disk() {
 }
 
 #[test]
-fn a_kill_leaves_all_that_was_written_and_the_dead_reach_nothing() {
+fn kill_keeps_exactly_the_writes_made_before_it() {
     let mut lab = Lab::new();
     lab.state();
     let log = lab.disk.create(&lab.at("member/log/1.log")).unwrap();
@@ -142,7 +144,7 @@ fn a_kill_leaves_all_that_was_written_and_the_dead_reach_nothing() {
     let old = lab.disk.clone();
     let root = lab.next_root();
     lab.disk = old.kill(&root).unwrap();
-    // RocksDB's destructor, and the member's.
+    // Imitate the destructors of RocksDB and of the member.
     fs::write(
         old.root().join("member/state-000001/MANIFEST-1"),
         "more and more",
@@ -164,7 +166,7 @@ fn a_kill_leaves_all_that_was_written_and_the_dead_reach_nothing() {
         b"more"
     );
     assert_eq!(table(&lab), before, "tables are linked");
-    // None of it was synced, and it still can be lost.
+    // None of this was synced, so it can still be lost.
     let mut lengths = BTreeSet::new();
     for seed in 0..16 {
         lab.engine_append("member/state-000001/MANIFEST-1", b"!!!");
@@ -179,7 +181,7 @@ fn a_kill_leaves_all_that_was_written_and_the_dead_reach_nothing() {
 }
 
 #[test]
-fn a_rename_that_was_not_synced_comes_back_as_the_old_file() {
+fn power_cut_undoes_an_unsynced_rename() {
     let mut lab = Lab::new();
     lab.state();
     let rename = |lab: &Lab, text: &[u8]| {
@@ -190,7 +192,7 @@ fn a_rename_that_was_not_synced_comes_back_as_the_old_file() {
     };
     for crash in 0..4 {
         rename(&lab, b"new");
-        // What is only killed does not forget what it was.
+        // A kill keeps the rename, but doesn't make it durable.
         for _ in 0..crash {
             lab.kill();
             assert_eq!(
@@ -211,7 +213,7 @@ fn a_rename_that_was_not_synced_comes_back_as_the_old_file() {
         lab.engine_read("member/state-000001/CURRENT").unwrap(),
         b"new"
     );
-    // Names that were not synced are gone, and what was removed is back.
+    // Unsynced names disappear, and removed files return.
     lab.engine_append("member/state-000001/2.sst", b"2");
     lab.engine_sync("member/state-000001/2.sst");
     fs::remove_file(lab.at("member/state-000001/1.sst")).unwrap();
@@ -224,7 +226,7 @@ fn a_rename_that_was_not_synced_comes_back_as_the_old_file() {
 }
 
 #[test]
-fn a_directory_that_moves_keeps_what_is_durable_in_it() {
+fn renamed_directory_keeps_its_durable_contents() {
     let mut lab = Lab::new();
     let data = lab.at("member/snapshot/inst-x/data");
     lab.disk.create_dir_all(&data).unwrap();
@@ -255,13 +257,13 @@ fn a_directory_that_moves_keeps_what_is_durable_in_it() {
 }
 
 #[test]
-fn a_sync_that_fails_loses_what_it_was_to_save() {
+fn failed_sync_loses_the_pending_writes() {
     let mut lab = Lab::new();
     lab.state();
     let name = "member/state-000001/MANIFEST-1";
     lab.engine_append(name, b"23");
     lab.disk
-        .trouble()
+        .faults()
         .fail_next(Caller::Engine, Operation::Sync, 1);
     let file = File::open(lab.at(name)).unwrap();
     assert_eq!(syncs::sync(file.as_raw_fd()), Err(EIO));
@@ -270,7 +272,7 @@ fn a_sync_that_fails_loses_what_it_was_to_save() {
     let log = lab.disk.create(&lab.at("member/log/1.log")).unwrap();
     lab.disk.sync_dir(&lab.at("member/log")).unwrap();
     lab.disk
-        .trouble()
+        .faults()
         .fail_next(Caller::Member, Operation::Sync, 1);
     log.write_all_at(b"23", 0).unwrap();
     assert_eq!(log.sync().unwrap_err().raw_os_error(), Some(EIO));
@@ -285,20 +287,20 @@ fn a_sync_that_fails_loses_what_it_was_to_save() {
 }
 
 #[test]
-fn trouble_comes_and_goes() {
+fn disk_faults_persist_across_restarts_until_healed() {
     let mut lab = Lab::new();
     lab.state();
     let log = lab.disk.create(&lab.at("member/log/1.log")).unwrap();
-    let trouble = lab.disk.trouble();
-    trouble.fail_next(Caller::Member, Operation::Write, 2);
+    let faults = lab.disk.faults();
+    faults.fail_next(Caller::Member, Operation::Write, 2);
     for _ in 0..2 {
         let failed = log.write_all_at(b"1", 0).unwrap_err();
         assert_eq!(failed.raw_os_error(), Some(EIO));
     }
     log.write_all_at(b"1", 0).unwrap();
-    lab.disk.set_room(Some(10));
+    lab.disk.set_free_space(Some(10));
     assert_eq!(lab.disk.free_bytes(&lab.at("")).unwrap(), 10);
-    trouble.fail_often(Caller::Member, Operation::Read, 0.5);
+    faults.fail_often(Caller::Member, Operation::Read, 0.5);
     let failed = (0..100).filter(|_| log.read_exact_at(&mut [0], 0).is_err());
     assert!((20..80).contains(&failed.count()));
     let full = log.write_all_at(&[1; 20], 0).unwrap_err();
@@ -306,14 +308,14 @@ fn trouble_comes_and_goes() {
     let file = lab.engine_append("member/state-000001/MANIFEST-1", b"");
     assert_eq!(syncs::write(file.as_raw_fd(), 8), Ok(()));
     assert_eq!(syncs::write(file.as_raw_fd(), 8), Err(ENOSPC));
-    trouble.fail_often(Caller::Engine, Operation::Read, 1.0);
+    faults.fail_often(Caller::Engine, Operation::Read, 1.0);
     assert_eq!(syncs::read(file.as_raw_fd()), Err(EIO));
-    // It is the disk that is ill.
+    // Faults belong to the disk, so they survive a restart.
     drop((log, file));
     lab.kill();
     let log = lab.at("member/log/1.log");
     lab.disk
-        .trouble()
+        .faults()
         .fail_often(Caller::Member, Operation::Read, 1.0);
     assert!(read_file(&lab.disk, &log).is_err());
     lab.disk.heal();
@@ -324,11 +326,11 @@ fn trouble_comes_and_goes() {
 }
 
 #[test]
-fn a_disk_takes_its_time_and_hangs() {
+fn disk_simulates_latency_and_hangs() {
     let lab = Lab::new();
     assert_eq!(lab.disk.pause(), Duration::ZERO);
     let (base, jitter) = (Duration::from_millis(1), Duration::from_millis(4));
-    lab.disk.trouble().set_latency(base, jitter);
+    lab.disk.faults().set_latency(base, jitter);
     let pauses: BTreeSet<_> = (0..50).map(|_| lab.disk.pause()).collect();
     assert!(pauses.len() > 10);
     assert!(
@@ -336,16 +338,16 @@ fn a_disk_takes_its_time_and_hangs() {
             .iter()
             .all(|pause| (base..=base + jitter).contains(pause))
     );
-    lab.disk.trouble().set_latency(base, Duration::ZERO);
-    lab.disk.trouble().hang();
-    assert!(lab.disk.trouble().hangs());
+    lab.disk.faults().set_latency(base, Duration::ZERO);
+    lab.disk.faults().hang();
+    assert!(lab.disk.faults().hangs());
     lab.disk.heal();
-    assert!(!lab.disk.trouble().hangs());
+    assert!(!lab.disk.faults().hangs());
     assert_eq!(lab.disk.pause(), base);
 }
 
 #[test]
-fn damage_hits_what_it_says() {
+fn damage_report_names_the_file_that_was_corrupted() {
     let lab = Lab::new();
     let mut random = StdRng::seed_from_u64(1);
     for part in [Part::Log, Part::State, Part::Snapshot] {
@@ -358,24 +360,24 @@ fn damage_hits_what_it_says() {
     let file = lab.disk.create(&log).unwrap();
     file.write_all_at(&[1; 10], 0).unwrap();
     file.write_all_at(&[0; 5000], 10).unwrap();
-    let story = lab
+    let report = lab
         .disk
         .damage(Part::Log, Damage::FlipBit, &mut random)
         .unwrap();
-    assert!(story.contains("member/log/1.log"), "{story}");
+    assert!(report.contains("member/log/1.log"), "{report}");
     let bytes = read_file(&lab.disk, &log).unwrap().unwrap();
     let turned: u32 = bytes[..10].iter().map(|byte| (byte ^ 1).count_ones()).sum();
-    assert_eq!(turned, 1, "{story}");
-    let story = lab
+    assert_eq!(turned, 1, "{report}");
+    let report = lab
         .disk
         .damage(Part::Log, Damage::Truncate, &mut random)
         .unwrap();
-    assert!(file.len().unwrap() < 10, "{story}");
+    assert!(file.len().unwrap() < 10, "{report}");
 
     let mut hit = BTreeSet::new();
     for _ in 0..20 {
-        let story = lab.disk.damage(Part::State, Damage::FlipBit, &mut random);
-        let (_, name) = story.as_deref().unwrap().split_once("member/").unwrap();
+        let report = lab.disk.damage(Part::State, Damage::FlipBit, &mut random);
+        let (_, name) = report.as_deref().unwrap().split_once("member/").unwrap();
         hit.insert(name.to_owned());
     }
     assert_eq!(hit.len(), 2, "{hit:?}");
@@ -383,11 +385,11 @@ fn damage_hits_what_it_says() {
         .create_dir_all(&lab.at("member/snapshot/a/data"))
         .unwrap();
     lab.engine_append("member/snapshot/a/data/1.sst", b"12345");
-    let story = lab
+    let report = lab
         .disk
         .damage(Part::Snapshot, Damage::Truncate, &mut random);
     assert!(
-        story
+        report
             .unwrap()
             .starts_with("member/snapshot/a/data/1.sst cut off")
     );
@@ -397,4 +399,22 @@ fn damage_hits_what_it_says() {
             .len()
             < 5
     );
+}
+
+#[test]
+fn a_restored_directory_is_installed_with_both_of_its_sides() {
+    let mut lab = Lab::new();
+    let root = lab.next_root();
+    lab.disk = SimDisk::new(&root, 7, 1, Now::default(), lab.trace.clone()).unwrap();
+    let (disk, restoring) = (&lab.disk, lab.at("member.restoring"));
+    disk.create_dir_all(&restoring.join("state-1")).unwrap();
+    write_file_durably(disk, &restoring.join("identity.json"), b"{}").unwrap();
+    lab.engine_append("member.restoring/state-1/1.sst", b"table");
+    assert_eq!(disk.list(&restoring).unwrap(), ["identity.json", "state-1"]);
+    disk.rename(&restoring, &lab.at("member")).unwrap();
+    lab.kill();
+    assert_eq!(lab.disk.list(&lab.at("")).unwrap(), ["member"]);
+    let names = lab.disk.list(&lab.at("member")).unwrap();
+    assert_eq!(names, ["identity.json", "state-1"]);
+    assert_eq!(lab.engine_read("member/state-1/1.sst").unwrap(), b"table");
 }

@@ -1,0 +1,50 @@
+//! What a client that knows all endpoints saw: the outcome of each request after all of its retries.
+
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+
+/// The time limit for a request, including its retries.
+pub const DEADLINE: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub struct Request {
+    pub kind: Kind,
+    /// Microseconds since the run began.
+    pub invoked: u64,
+    pub completed: u64,
+    /// The members that the request was sent to, without duplicates and with the most recent last. Empty if the client
+    /// had no connection.
+    pub asked: Vec<usize>,
+    /// The cluster's members at the time.
+    pub members: Vec<usize>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kind {
+    Put,
+    /// A linearizable read.
+    Get,
+    /// The time that a watch waits for the event of an acknowledged put.
+    Event,
+    /// The time from one renewal of a lease to the next. An error means that the lease is lost.
+    Lease,
+    /// A watch that has ended permanently. The time counts from its last response.
+    Watch,
+}
+
+impl Kind {
+    /// What an error means to the application.
+    pub fn failure(self) -> &'static str {
+        match self {
+            Self::Put => "A put failed",
+            Self::Get => "A get failed",
+            Self::Event => "A watch fell behind",
+            Self::Lease => "A lease was lost",
+            Self::Watch => "A watch was ended",
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Exemptions from the client availability check: periods in which client failures are allowed. Times are in
+//! microseconds.
+
+use crate::cluster::link_state::Cut;
+use crate::history::recording::Recording;
+use crate::history::request::{DEADLINE, Kind, Request};
+use crate::history::timeline::{Life, Window};
+use crate::judge::liveness;
+use crate::schedule::fault::{DiskFault, Fault, Scope, Who};
+use crate::schedule::nemesis;
+use std::collections::BTreeSet;
+
+const SECOND: u64 = 1_000_000;
+/// How long requests can fail after a change if only one member is faulty. The limit is [`SETTLING_TIMEOUTS`] election
+/// timeouts if that is longer.
+const SETTLING: u64 = 2 * SECOND;
+const SETTLING_TIMEOUTS: u64 = 4;
+/// The longest delay that a fault can add without making requests miss their deadline. One second of the deadline is
+/// reserved for normal latency.
+const DELAY_MAX: u64 = (DEADLINE.as_secs() - 1) * SECOND;
+/// etcd cancels watches that require a leader once the member has had no leader for this long.
+const LEADERLESS_MAX: u64 = 3 * SECOND;
+
+pub(super) struct Excuse {
+    from: u64,
+    to: u64,
+    /// Whether lost leases and ended watches are allowed in this period, in addition to failed requests.
+    is_total: bool,
+}
+
+impl Excuse {
+    fn total(from: u64, to: u64) -> Self {
+        Self {
+            from,
+            to,
+            is_total: true,
+        }
+    }
+
+    fn of_requests(from: u64, to: u64) -> Self {
+        Self {
+            from,
+            to,
+            is_total: false,
+        }
+    }
+
+    pub(super) fn covers(&self, request: &Request) -> bool {
+        let applies = self.is_total || !matches!(request.kind, Kind::Lease | Kind::Watch);
+        applies && self.from <= request.completed && request.invoked <= self.to
+    }
+}
+
+pub(super) fn all(recording: &Recording) -> Vec<Excuse> {
+    let mut excuses = Vec::new();
+    for window in happened(recording) {
+        if nemesis::find(&window.nemesis).is_some_and(|it| it.expects.keeps_clients) {
+            excuses.extend(large_puts(recording, window));
+            excuses.extend(slow_failover(recording, window));
+        } else {
+            let recovery = liveness::bound(window, recording.election_timeout_us());
+            excuses.push(Excuse::total(window.began, window.ended + recovery));
+        }
+    }
+    let windows = happened(recording).flat_map(|it| [it.began, it.ended]);
+    let links = recording.links.iter().map(|it| it.at);
+    let lives = recording.lives.iter().map(|it| it.at);
+    let changes: BTreeSet<u64> = windows.chain(links).chain(lives).collect();
+    let ends = changes
+        .iter()
+        .copied()
+        .skip(1)
+        .chain([recording.about.stopped]);
+    for (from, to) in changes.iter().copied().zip(ends) {
+        excuses.push(Excuse::of_requests(from, from + settling(recording, from)));
+        match majority_delay(recording, from) {
+            None => {
+                // After the fault, members may need time to restart and to resolve each other's names.
+                let aftermath = lasting(recording, to).map(|it| it.fault.aftermath_ms() * 1000);
+                let recovery =
+                    settling(recording, to) + liveness::START + aftermath.max().unwrap_or(0);
+                excuses.push(Excuse::total(from, to + recovery));
+            }
+            Some(delay) if delay > DELAY_MAX => excuses.push(Excuse::of_requests(from, to + delay)),
+            Some(_) => {}
+        }
+    }
+    excuses
+}
+
+pub(super) fn happened(recording: &Recording) -> impl Iterator<Item = &Window> {
+    recording.windows.iter().filter(|it| it.skipped.is_none())
+}
+
+fn lasting(recording: &Recording, at: u64) -> impl Iterator<Item = &Window> {
+    happened(recording).filter(move |it| (it.began..=it.ended).contains(&at))
+}
+
+pub(super) fn life(recording: &Recording, node: usize, at: u64) -> Life {
+    let change = recording
+        .lives
+        .iter()
+        .rfind(|it| it.node == node && it.at <= at);
+    change.map_or(Life::Up, |it| it.life)
+}
+
+fn delay(window: &Window) -> u64 {
+    window.fault.delay_ms() * 1000
+}
+
+/// How long requests are allowed to fail after the set of faults changes at time `at`.
+fn settling(recording: &Recording, at: u64) -> u64 {
+    let usual = SETTLING.max(SETTLING_TIMEOUTS * recording.election_timeout_us());
+    let hits_several = |window: &Window| match window.fault {
+        Fault::Degrade { scope, .. } | Fault::LargeValues { scope, .. } => scope == Scope::All,
+        Fault::Disk { who, .. } => who == Who::All,
+        _ => window.struck.len() > 1,
+    };
+    if lasting(recording, at).count() <= 1 && !lasting(recording, at).any(hits_several) {
+        return usual;
+    }
+    // Only disks add delay here. A low-bandwidth link delays requests only while it carries a large value, and that
+    // period is exempted separately.
+    let disks = lasting(recording, at).filter(|it| matches!(it.fault, Fault::Disk { .. }));
+    2 * usual + disks.map(delay).max().unwrap_or(0)
+}
+
+/// The periods in which a large value crosses a low-bandwidth link and delays the log entries behind it. The cluster
+/// can avoid that delay only if the slow link belongs to a follower.
+fn large_puts(recording: &Recording, window: &Window) -> Vec<Excuse> {
+    let Fault::LargeValues { scope, quality, .. } = &window.fault else {
+        return Vec::new();
+    };
+    let times = window
+        .fault
+        .large_puts_ms()
+        .map(|ms| window.began + ms * 1000);
+    let times = times.take_while(|at| *at < window.ended);
+    if quality.rate.is_none() {
+        // A link that drops large packets works normally until the first large value is sent.
+        return times
+            .take(1)
+            .map(|at| Excuse::of_requests(at, at + settling(recording, at)))
+            .collect();
+    }
+    let too_slow = times.filter(|_| delay(window) > DELAY_MAX).map(|at| {
+        let arrived = (at + delay(window)).min(window.ended);
+        let is_alone = happened(recording)
+            .all(|it| it.step == window.step || it.ended < at || arrived < it.began);
+        let until = if *scope == Scope::Follower && is_alone {
+            at
+        } else {
+            arrived
+        };
+        Excuse::of_requests(at, until + settling(recording, at))
+    });
+    too_slow.collect()
+}
+
+fn slow_failover(recording: &Recording, window: &Window) -> Option<Excuse> {
+    let kills_leader = matches!(window.fault, Fault::Kill { .. })
+        && window.leader.is_none_or(|it| window.struck.contains(&it));
+    // Evaluate the delay at the middle of the window, because the member is recorded as down by then.
+    let disks = majority_delay(recording, window.began.midpoint(window.ended))?;
+    let is_slow = disks + 2 * recording.election_timeout_us() > LEADERLESS_MAX;
+    let settled = window.began + settling(recording, window.began);
+    (kills_leader && is_slow).then(|| Excuse::total(window.began, settled))
+}
+
+/// The delay that slow disks add for the fastest majority whose members are connected and can write. `None` if there is
+/// no such majority.
+fn majority_delay(recording: &Recording, at: u64) -> Option<u64> {
+    let requests = &recording.requests;
+    let request = requests
+        .iter()
+        .find(|it| it.completed >= at)
+        .or(requests.last())?;
+    let able = request
+        .members
+        .iter()
+        .filter_map(|node| Some((*node, member_delay(recording, *node, at)?)));
+    let able: Vec<(usize, u64)> = able.collect();
+    let links = recording.links.iter().rfind(|it| it.at <= at);
+    let broken = links.iter().flat_map(|it| &it.ways).filter(|(.., way)| {
+        way.largest.is_some() || matches!(way.cut, Some(Cut::Drop | Cut::Reset | Cut::Closed))
+    });
+    let broken: Vec<(usize, usize)> = broken.map(|(from, to, _)| (*from, *to)).collect();
+    let delays = (0..1_usize << able.len()).filter_map(|set| {
+        let chosen = || {
+            able.iter()
+                .enumerate()
+                .filter(|(bit, _)| set >> bit & 1 == 1)
+                .map(|it| it.1)
+        };
+        let has = |node: usize| chosen().any(|it| it.0 == node);
+        let is_majority = chosen().count() > request.members.len() / 2;
+        let is_connected = !broken.iter().any(|(from, to)| has(*from) && has(*to));
+        chosen()
+            .map(|it| it.1)
+            .max()
+            .filter(|_| is_majority && is_connected)
+    });
+    delays.min()
+}
+
+/// The delay that a member's disk causes, if the member runs and can write.
+fn member_delay(recording: &Recording, node: usize, at: u64) -> Option<u64> {
+    let mut slowest = 0;
+    for window in lasting(recording, at).filter(|it| at < it.ended && it.struck.contains(&node)) {
+        match window.fault {
+            Fault::Disk {
+                trouble: DiskFault::Slow { .. },
+                ..
+            } => slowest = slowest.max(delay(window)),
+            Fault::Disk { .. } => return None,
+            _ => {}
+        }
+    }
+    matches!(life(recording, node, at), Life::Up | Life::Slowed(_)).then_some(slowest)
+}

@@ -1,0 +1,123 @@
+//! Checks availability for a client that knows all endpoints. While a majority of the members are connected and can
+//! write, the client must keep its leases and watches. After a short settling time, none of its requests may fail.
+//!
+//! Only simulations record such a client, because the bounds are too tight for a shared machine. A failure is allowed
+//! only in these cases:
+//!
+//! | condition | what is allowed to fail |
+//! |---|---|
+//! | the fault's nemesis lacks `keeps_clients`, or the cluster is recovering from such a fault | everything |
+//! | no majority is running, connected in both directions, and able to write | everything |
+//! | the disks are so slow that a failover outlasts the time for which a watch waits for a leader | everything |
+//! | the cluster is settling after a change: 2 s, or longer if several members are at fault | requests |
+//! | the disks or links that a majority needs are too slow for the deadline | requests |
+//! | the request was sent to a member that was paused or down | requests and leases |
+
+mod excuses;
+
+use super::finding::{Finding, Violation};
+use super::liveness::seconds;
+use crate::history::recording::Recording;
+use crate::history::request::{Kind, Request};
+use crate::history::timeline::{Life, Window};
+use std::collections::BTreeMap;
+
+const JUDGE: &str = "liveness-clients";
+const PROMISE: &str = "While a majority can write, a client that knows all endpoints keeps its leases and watches, and its requests succeed.";
+/// A connection to a machine that lost power stays silent until TCP's next retransmission, even if the machine is back.
+const RETRANSMISSION_MAX: u64 = 10_000_000;
+
+pub fn judge(recording: &Recording) -> Finding {
+    if recording.requests.is_empty() {
+        let why = "only the simulation checks this, and only under some faults";
+        return Finding::not_applicable(JUDGE, PROMISE, why);
+    }
+    let excuses = excuses::all(recording);
+    let (mut judged, mut excused_failures) = (0, 0);
+    // Group failures by the most recent fault, so that one outage produces only one violation of each kind.
+    let mut failures: BTreeMap<(Option<usize>, Kind), Vec<&Request>> = BTreeMap::new();
+    for request in &recording.requests {
+        if excuses.iter().any(|it| it.covers(request)) || was_unreachable(recording, request) {
+            excused_failures += u64::from(request.error.is_some());
+            continue;
+        }
+        judged += 1;
+        if request.error.is_some() {
+            let step = latest_fault(recording, request).map(|window| window.step);
+            failures
+                .entry((step, request.kind))
+                .or_default()
+                .push(request);
+        }
+    }
+    let violations = failures.values().filter_map(|it| violation(recording, it));
+    let mut violations: Vec<Violation> = violations.collect();
+    violations.sort_by_key(|violation| violation.at);
+    let summary = format!(
+        "{judged} of {} requests and renewals had to succeed; {excused_failures} of the others failed",
+        recording.requests.len()
+    );
+    Finding::of(JUDGE, PROMISE, judged, summary, violations)
+}
+
+/// Whether the request waited for a member that couldn't respond. This never applies to a watch, because a watch ends
+/// only when a member responds with a cancellation or an error.
+fn was_unreachable(recording: &Recording, request: &Request) -> bool {
+    let was = |node: usize, life: Life, before: u64| {
+        let from = request.invoked.saturating_sub(before);
+        let changes = recording.lives.iter().filter(|it| it.node == node);
+        let mut during = changes.filter(|it| (from..=request.completed).contains(&it.at));
+        excuses::life(recording, node, from) == life || during.any(|it| it.life == life)
+    };
+    // Connections to a killed member are reset immediately, so the client has time to retry on another member. That
+    // retry must succeed.
+    let is_silent = |node: &usize| {
+        was(*node, Life::Paused, 0) || was(*node, Life::PowerCut, RETRANSMISSION_MAX)
+    };
+    let is_dead = |node: &usize| was(*node, Life::Down, 0) || was(*node, Life::Gone, 0);
+    match request.kind {
+        Kind::Watch => false,
+        Kind::Lease | Kind::Event => request.asked.iter().any(is_silent),
+        Kind::Put | Kind::Get => {
+            request.asked.iter().any(is_silent) || request.asked.last().is_some_and(is_dead)
+        }
+    }
+}
+
+fn latest_fault<'a>(recording: &'a Recording, request: &Request) -> Option<&'a Window> {
+    let begun = excuses::happened(recording).filter(|it| it.began <= request.completed);
+    begun.max_by_key(|it| (it.ended >= request.invoked, it.began))
+}
+
+/// Describes the first of several failures of one kind.
+fn violation(recording: &Recording, failures: &[&Request]) -> Option<Violation> {
+    let (first, last) = (failures.first()?, failures.last()?);
+    let member = first
+        .asked
+        .last()
+        .map_or("no member".to_owned(), |node| format!("n{node}"));
+    let fault = latest_fault(recording, first).map_or("there had been no fault".to_owned(), |it| {
+        let (began, ended) = (seconds(it.began), seconds(it.ended));
+        format!("{} lasted from {began} to {ended}: {}", it.nemesis, it.text)
+    });
+    Some(Violation {
+        title: format!(
+            "{} at {} on {member}: {}",
+            first.kind.failure(),
+            seconds(first.completed),
+            first.error.as_deref()?
+        ),
+        explanation: format!(
+            "it began at {}; failures of this kind: {}, the last at {}; {fault}",
+            seconds(first.invoked),
+            failures.len(),
+            seconds(last.completed)
+        ),
+        contradicts: "a majority could talk to each other and write".to_owned(),
+        at: Some(first.completed),
+        ..Violation::default()
+    })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,198 @@
+use super::*;
+use crate::cluster::link_state::{Cut, LinkState};
+use crate::history::recording::About;
+use crate::history::timeline::{LifeChange, LinkChange};
+use crate::judge::finding::Verdict;
+use crate::schedule::fault::{DiskFault, Fault, Scope, Shape, Who};
+
+const SECOND: u64 = 1_000_000;
+
+/// Three members with n1 as the leader, and a fault from 10 to 50 s.
+fn under(nemesis: &str, fault: Fault, struck: &[usize]) -> Recording {
+    let window = Window {
+        step: 0,
+        nemesis: nemesis.to_owned(),
+        fault,
+        text: "the fault".to_owned(),
+        began: 10 * SECOND,
+        ended: 50 * SECOND,
+        leader: Some(1),
+        struck: struck.to_vec(),
+        skipped: None,
+    };
+    Recording {
+        about: About {
+            election_timeout_ms: 300,
+            stopped: 100 * SECOND,
+            ..About::default()
+        },
+        windows: vec![window],
+        ..Recording::default()
+    }
+}
+
+fn set_life(recording: &mut Recording, node: usize, life: Life, from_s: u64, to_s: u64) {
+    for (at, life) in [(from_s * SECOND, life), (to_s * SECOND, Life::Up)] {
+        recording.lives.push(LifeChange { at, node, life });
+    }
+}
+
+/// Adds a fault in which `node` is down from 25 to 35 s.
+fn with_kill(mut recording: Recording, node: usize) -> Recording {
+    recording.windows.push(Window {
+        step: 1,
+        fault: Fault::Kill {
+            who: Who::Node(node),
+        },
+        began: 25 * SECOND,
+        ended: 35 * SECOND,
+        struck: vec![node],
+        ..recording.windows[0].clone()
+    });
+    set_life(&mut recording, node, Life::Down, 25, 35);
+    recording
+}
+
+fn closed_port() -> Recording {
+    let (shape, how) = (Shape::LeaderPort, Cut::Closed);
+    let mut recording = under("closed-port-leader", Fault::Partition { shape, how }, &[]);
+    let closed = [2, 3].map(|from| (from, 1, LinkState::cut(how))).to_vec();
+    for (at, ways) in [(10 * SECOND, closed), (50 * SECOND, Vec::new())] {
+        recording.links.push(LinkChange { at, ways });
+    }
+    recording
+}
+
+fn disk(who: Who, trouble: DiskFault) -> Recording {
+    let struck: &[usize] = if who == Who::All { &[1, 2, 3] } else { &[1] };
+    under("slow-sync-all", Fault::Disk { who, trouble }, struck)
+}
+
+/// The finding if one request, which begins at `at_s` and takes half a second, fails on `node`.
+fn finding(recording: &Recording, kind: Kind, node: usize, at_s: u64) -> Finding {
+    let request = Request {
+        kind,
+        invoked: at_s * SECOND + 1,
+        completed: at_s * SECOND + SECOND / 2,
+        asked: vec![node],
+        members: vec![1, 2, 3],
+        error: Some("timed out".to_owned()),
+    };
+    judge(&Recording {
+        requests: vec![request],
+        ..recording.clone()
+    })
+}
+
+fn rejects(recording: &Recording, kind: Kind, node: usize, at_s: u64) -> bool {
+    finding(recording, kind, node, at_s).verdict == Verdict::Failed
+}
+
+#[test]
+fn violation_message_describes_the_failed_request() {
+    let finding = finding(&closed_port(), Kind::Put, 2, 15);
+    assert_eq!(finding.title(), "A put failed at 15.50 s on n2: timed out");
+    assert!(finding.explanation().contains("closed-port-leader"));
+}
+
+#[test]
+fn settling_time_exempts_requests_but_not_leases_or_watches() {
+    let recording = closed_port();
+    for kind in [Kind::Put, Kind::Get, Kind::Event] {
+        let rejected = [5, 11, 12, 51, 52].map(|at| rejects(&recording, kind, 2, at));
+        assert_eq!(rejected, [true, false, true, false, true]);
+    }
+    assert!(rejects(&recording, Kind::Lease, 2, 11));
+    assert!(rejects(&recording, Kind::Watch, 2, 11));
+}
+
+#[test]
+fn accepts_failures_while_there_is_no_connected_majority() {
+    assert!(!rejects(&with_kill(closed_port(), 3), Kind::Lease, 2, 32));
+    assert!(rejects(&with_kill(closed_port(), 3), Kind::Put, 2, 45));
+    assert!(rejects(&with_kill(closed_port(), 1), Kind::Put, 2, 32));
+}
+
+#[test]
+fn paused_member_exempts_requests_and_leases_but_not_watches() {
+    let mut recording = under("freeze-follower", Fault::Pause { who: Who::Follower }, &[2]);
+    set_life(&mut recording, 2, Life::Paused, 10, 50);
+    assert!(!rejects(&recording, Kind::Put, 2, 20));
+    assert!(!rejects(&recording, Kind::Lease, 2, 20));
+    assert!(rejects(&recording, Kind::Put, 3, 20));
+    assert!(rejects(&recording, Kind::Watch, 2, 49));
+}
+
+#[test]
+fn a_machine_that_lost_power_is_unreachable_until_the_next_retransmission() {
+    let mut recording = under(
+        "freeze-follower",
+        Fault::PowerCut { who: Who::Follower },
+        &[2],
+    );
+    set_life(&mut recording, 2, Life::PowerCut, 10, 50);
+    let rejected = [58, 61].map(|at| rejects(&recording, Kind::Put, 2, at));
+    assert_eq!(rejected, [false, true]);
+}
+
+#[test]
+fn slow_disks_exempt_requests_only_if_every_majority_is_too_slow() {
+    let slow = |who, ms| disk(who, DiskFault::Slow { ms });
+    assert!(rejects(&slow(Who::All, 200), Kind::Put, 2, 20));
+    assert!(!rejects(&slow(Who::All, 1000), Kind::Put, 2, 30));
+    assert!(rejects(&slow(Who::All, 1000), Kind::Lease, 2, 30));
+    assert!(rejects(&slow(Who::Leader, 2000), Kind::Put, 1, 13));
+    assert!(!rejects(
+        &with_kill(slow(Who::Leader, 2000), 3),
+        Kind::Put,
+        2,
+        33
+    ));
+}
+
+#[test]
+fn accepts_an_ended_watch_only_during_a_slow_failover() {
+    let killed = |ms, node| with_kill(disk(Who::All, DiskFault::Slow { ms }), node);
+    assert!(!rejects(&killed(1000, 1), Kind::Watch, 2, 28));
+    assert!(rejects(&killed(1000, 3), Kind::Watch, 2, 28));
+    assert!(rejects(&killed(100, 1), Kind::Watch, 2, 28));
+}
+
+#[test]
+fn writes_must_resume_when_a_majority_has_space_again() {
+    let recording = with_kill(disk(Who::Leader, DiskFault::NearlyFull { free_mib: 50 }), 2);
+    let rejected = [20, 33, 44].map(|at| rejects(&recording, Kind::Put, 3, at));
+    assert_eq!(rejected, [true, false, true]);
+}
+
+#[test]
+fn large_value_exempts_requests_only_while_it_blocks_a_needed_link() {
+    let thin = |scope, rate| {
+        let quality = LinkState {
+            rate: Some(rate),
+            ..LinkState::default()
+        };
+        let bytes = 1_000_000;
+        under(
+            "thin-link-all",
+            Fault::LargeValues {
+                scope,
+                quality,
+                bytes,
+            },
+            &[],
+        )
+    };
+    assert!(!rejects(&thin(Scope::All, 250_000), Kind::Put, 2, 20));
+    assert!(rejects(&thin(Scope::All, 250_000), Kind::Put, 2, 30));
+    assert!(rejects(&thin(Scope::All, 2_500_000), Kind::Put, 2, 20));
+    assert!(rejects(&thin(Scope::Follower, 250_000), Kind::Put, 2, 20));
+}
+
+#[test]
+fn check_applies_only_to_opted_in_faults_and_recorded_requests() {
+    let recording = under(crate::schedule::nemesis::COMBINED, Fault::Swizzle, &[]);
+    assert!(!rejects(&recording, Kind::Lease, 2, 20));
+    assert!(rejects(&recording, Kind::Lease, 2, 60));
+    assert_eq!(judge(&recording).verdict, Verdict::NotApplicable);
+}

@@ -1,0 +1,215 @@
+//! Disk faults: errors, lack of space and latency. The driver switches them on and off. They belong to the disk, so
+//! they survive a restart.
+
+use parking_lot::{Mutex, MutexGuard};
+use rand::rngs::StdRng;
+use rand::{Rng, SeedableRng};
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::Duration;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+/// Simulated microseconds since the run began. The driver advances it.
+pub type Now = Arc<AtomicU64>;
+
+/// Linux error numbers.
+pub const EIO: i32 = 5;
+pub const ENOSPC: i32 = 28;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Operation {
+    /// Reading a file or directory.
+    Read,
+    /// Writing a file or changing a name.
+    Write,
+    /// Syncing a file or directory.
+    Sync,
+}
+
+/// The source of the calls that a fault affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Caller {
+    /// Calls through `quorate::env::Disk`: the log, small files and snapshots.
+    Member,
+    /// RocksDB. Its calls are affected only in the simulator binary, which intercepts libc.
+    Engine,
+}
+
+#[derive(Debug, Default)]
+struct Failing {
+    /// The number of upcoming calls that fail.
+    next: u64,
+    /// The probability that any other call fails.
+    chance: f64,
+}
+
+/// The faults of one disk.
+#[derive(Debug)]
+pub struct DiskFaults {
+    seed: u64,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    random: StdRng,
+    failing: BTreeMap<(Caller, Operation), Failing>,
+    /// RocksDB's call count for each file name. Counting per file keeps faults deterministic: calls on one file are
+    /// sequential, but threads reach different files in any order.
+    calls: BTreeMap<String, u64>,
+    /// How many more bytes the engine can write. `None` means no limit.
+    engine_space: Option<u64>,
+    base: Duration,
+    jitter: Duration,
+    hangs: bool,
+}
+
+impl DiskFaults {
+    /// Starts without faults.
+    pub fn new(seed: u64) -> Self {
+        Self {
+            seed,
+            state: Mutex::new(State {
+                random: StdRng::seed_from_u64(seed),
+                failing: BTreeMap::new(),
+                calls: BTreeMap::new(),
+                engine_space: None,
+                base: Duration::ZERO,
+                jitter: Duration::ZERO,
+                hangs: false,
+            }),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock()
+    }
+
+    /// Makes the next `times` calls of this kind fail with `EIO`. As on Linux, a failed sync loses the unsynced data,
+    /// and the next sync succeeds.
+    ///
+    /// When two compactions run at once, the order of the engine's calls can depend on its threads. Use
+    /// [`Self::fail_often`] if the run must be repeatable.
+    pub fn fail_next(&self, caller: Caller, operation: Operation, times: u64) {
+        super::syncs::arm();
+        let mut state = self.lock();
+        state.failing.entry((caller, operation)).or_default().next = times;
+    }
+
+    /// Each call of this kind fails with `EIO`, with a probability `chance` in 0..=1.
+    pub fn fail_often(&self, caller: Caller, operation: Operation, chance: f64) {
+        super::syncs::arm();
+        let mut state = self.lock();
+        let failing = state.failing.entry((caller, operation)).or_default();
+        failing.chance = chance.clamp(0.0, 1.0);
+    }
+
+    /// Sets how many more bytes the engine can write before it gets `ENOSPC`. Removing files frees no space. Only
+    /// another call to this method does.
+    pub(super) fn set_engine_space(&self, bytes: Option<u64>) {
+        super::syncs::arm();
+        self.lock().engine_space = bytes;
+    }
+
+    /// Uses up `bytes` of the free space for real files.
+    pub(super) fn spend(&self, bytes: u64) -> io::Result<()> {
+        let spent = self.lock().spend(bytes);
+        spent.map_err(io::Error::from_raw_os_error)
+    }
+
+    pub(super) fn engine_space(&self) -> Option<u64> {
+        self.lock().engine_space
+    }
+
+    /// From now on every job takes `base` and up to `jitter` more.
+    pub fn set_latency(&self, base: Duration, jitter: Duration) {
+        let mut state = self.lock();
+        (state.base, state.jitter) = (base, jitter);
+    }
+
+    /// Blocks all operations until the disk is healed.
+    pub fn hang(&self) {
+        self.lock().hangs = true;
+    }
+
+    pub fn hangs(&self) -> bool {
+        self.lock().hangs
+    }
+
+    /// Clears errors, the space limit and hangs. The latency is unchanged.
+    pub fn end(&self) {
+        let mut state = self.lock();
+        state.failing.clear();
+        state.engine_space = None;
+        state.hangs = false;
+    }
+
+    /// The latency of a job that starts now, ignoring hangs.
+    pub fn pause(&self) -> Duration {
+        let mut state = self.lock();
+        let jitter_us = u64::try_from(state.jitter.as_micros()).unwrap_or(u64::MAX);
+        let jitter = match jitter_us {
+            0 => 0,
+            most => state.random.random_range(0..=most),
+        };
+        state.base + Duration::from_micros(jitter)
+    }
+
+    /// Decides whether a call by the member fails.
+    pub(super) fn inject(&self, operation: Operation) -> io::Result<()> {
+        let state = &mut *self.lock();
+        let Some(failing) = state.failing.get_mut(&(Caller::Member, operation)) else {
+            return Ok(());
+        };
+        let fails =
+            failing.takes_one() || failing.chance > 0.0 && state.random.random_bool(failing.chance);
+        if fails {
+            return Err(io::Error::from_raw_os_error(EIO));
+        }
+        Ok(())
+    }
+
+    /// Decides whether the engine's call on the file `name` fails, and returns the `errno` if so. `bytes` is the size
+    /// of a write.
+    pub(super) fn inject_engine(
+        &self,
+        operation: Operation,
+        name: &str,
+        bytes: u64,
+    ) -> Result<(), i32> {
+        let state = &mut *self.lock();
+        if let Some(failing) = state.failing.get_mut(&(Caller::Engine, operation)) {
+            if failing.takes_one() {
+                return Err(EIO);
+            }
+            if failing.chance > 0.0 {
+                let calls = state.calls.entry(name.to_owned()).or_default();
+                *calls += 1;
+                let drawn = xxh3_64_with_seed(name.as_bytes(), self.seed ^ calls.rotate_left(20));
+                if StdRng::seed_from_u64(drawn).random_bool(failing.chance) {
+                    return Err(EIO);
+                }
+            }
+        }
+        state.spend(bytes)
+    }
+}
+
+impl State {
+    fn spend(&mut self, bytes: u64) -> Result<(), i32> {
+        if let Some(space) = &mut self.engine_space {
+            *space = space.checked_sub(bytes).ok_or(ENOSPC)?;
+        }
+        Ok(())
+    }
+}
+
+impl Failing {
+    fn takes_one(&mut self) -> bool {
+        let takes = self.next > 0;
+        self.next = self.next.saturating_sub(1);
+        takes
+    }
+}

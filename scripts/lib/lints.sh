@@ -1,0 +1,76 @@
+# Sourced by scripts/test: the linters and type checkers. Those of the web page are in ui.sh.
+# shellcheck shell=bash
+
+lint_rust() {
+    cargo clippy --locked --workspace --all-targets --features quorate/canaries -- -D warnings
+    # What ships has no planted bugs, and quorate-lab ships without the product.
+    cargo clippy --locked --workspace --no-default-features --bin quorate --bin quorate-lab -- -D warnings
+    # The comments at the top of modules link to private items.
+    RUSTDOCFLAGS="-D warnings -A rustdoc::private-intra-doc-links" \
+        cargo doc --locked --workspace --no-deps --document-private-items
+}
+
+# dependencies CARGO_OPTION...: one line for each third-party crate, with its features.
+dependencies() {
+    cargo tree --locked --prefix none --format '{p} {f}' "$@" | sed -E '/^$| \(\//d; s/ \(\*\)$//' | LC_ALL=C sort -u
+}
+
+lint_dependencies() {
+    local client all own crate different
+    client="$(dependencies --package quorate-client --edges normal,build)"
+    if grep -E 'rocksdb|openraft' <<< "$client"; then
+        die "quorate-client must build without RocksDB and openraft"
+    fi
+    all="$(dependencies --workspace)"
+    for crate in . cluster-tests src/*/; do
+        grep -qs '^quorate-features' "$crate/Cargo.toml" || continue
+        own="$(dependencies --manifest-path "$crate/Cargo.toml")"
+        different="$(LC_ALL=C comm -13 <(printf '%s\n' "$all") <(printf '%s\n' "$own"))"
+        [ -z "$different" ] || die "testing only $crate would compile these again, with fewer features. Give them the" \
+            "features that \`cargo tree --workspace --format '{p} {f}'\` shows, in src/features/Cargo.toml:"$'\n'"$different"
+    done
+}
+
+# Checks every shell script, except those that are older than this check.
+lint_shell() {
+    local files file scripts=()
+    need shellcheck
+    files="$(git ls-files --cached --others --exclude-standard | grep -vxFf scripts/lib/unlinted.txt)"
+    while read -r file; do
+        [ -f "$file" ] || continue
+        if [[ "$file" = *.sh ]] || head -n 1 "$file" | grep -qaE '^#!.*[/ ](ba)?sh\b'; then
+            scripts+=("$file")
+        fi
+    done <<< "$files"
+    shellcheck --external-sources --source-path=SCRIPTDIR "${scripts[@]}"
+}
+
+# The Go programs that load a cluster. The other Go code is built with Kubernetes, which takes minutes.
+lint_go() (
+    local unformatted
+    cd cluster-tests/clients/go || exit
+    unformatted="$(gofmt -l .)"
+    [ -z "$unformatted" ] || die "run gofmt on: $unformatted"
+    go vet ./...
+)
+
+# The Python packages of tests/chart/requirements.txt. Helm is installed there too.
+CHART_TOOLS="$QUORATE_CACHE/chart-tools"
+setup_python_tools() {
+    local list="$ROOT/tests/chart/requirements.txt"
+    ! cmp -s "$list" "$CHART_TOOLS/requirements.txt" || return 0
+    need_python
+    python3 -m venv "$CHART_TOOLS"
+    "$CHART_TOOLS/bin/pip" install -q --disable-pip-version-check --retries 2 -r "$list"
+    cp "$list" "$CHART_TOOLS/"
+}
+
+lint_python() (
+    setup_python_tools
+    cd tests/chart || exit
+    for directory in "$ROOT"/{tests/chart,packaging,cluster-tests/control-plane,cluster-tests/applications,cluster-tests/nodes}; do
+        "$CHART_TOOLS/bin/ruff" format --config pyproject.toml --check "$directory"
+        "$CHART_TOOLS/bin/ruff" check --config pyproject.toml --config "src = ['$directory']" "$directory"
+        "$CHART_TOOLS/bin/mypy" "$directory"
+    done
+)

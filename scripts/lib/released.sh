@@ -1,0 +1,44 @@
+# Sourced by scripts/test: the programs of released commits, for the upgrade tests.
+# shellcheck shell=bash
+
+# shellcheck disable=SC2034 # parts.sh reads it.
+RELEASED_COMMITS=(d5ad30e 3b66a21 e75ffdd)
+RELEASED="$QUORATE_CACHE/released-d5ad30e"
+
+# setup_released [COMMIT]: puts that commit's program at $RELEASED. It unpacks the published one if that is beside the
+# checkout, and builds it otherwise.
+setup_released() {
+    local commit="${1:-d5ad30e}" packed
+    RELEASED="$QUORATE_CACHE/released-$commit"
+    [ ! -x "$RELEASED" ] || return 0
+    packed="$ROOT/../shared/data/released/$commit/quorate-$(uname -m).xz"
+    mkdir -p "$QUORATE_CACHE"
+    if [ -f "$packed" ]; then
+        need xz xz-utils
+        xz -dc "$packed" > "$RELEASED.part"
+        chmod +x "$RELEASED.part"
+    else
+        build_released "$commit" "$RELEASED.part"
+    fi
+    mv "$RELEASED.part" "$RELEASED"
+}
+
+# build_released COMMIT FILE
+build_released() {
+    local commit="$1" work="$QUORATE_CACHE/released-build" rocksdb
+    git cat-file -e "$commit^{commit}" || skip "this clone lacks the commit $commit; run git fetch --unshallow"
+    say "building the released commit $commit, once"
+    rm -rf "$work/source"
+    mkdir -p "$work/source"
+    # The commits share their compiled dependencies. With the files' old dates, Cargo would also reuse the wrong Quorate.
+    git archive "$commit" | tar --extract --touch --directory "$work/source"
+    (
+        cd "$work/source" || exit
+        # That commit's version of RocksDB, which is usually the current one and already compiled.
+        compile_rocksdb
+        rocksdb="$(rocksdb_library)"
+        ROCKSDB_LIB_DIR="$rocksdb" ROCKSDB_STATIC=1 CARGO_TARGET_DIR="$work/target" CARGO_INCREMENTAL=0 \
+            CARGO_PROFILE_DEV_DEBUG=false cargo build --locked --bin quorate
+    )
+    strip -o "$2" "$work/target/debug/quorate"
+}

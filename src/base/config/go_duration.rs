@@ -1,0 +1,96 @@
+//! Durations as Go reads and writes them.
+
+use std::time::Duration;
+
+/// Go's `time.ParseDuration`, for non-negative durations: `1m30s`, `500ms`, `1.5s`.
+pub fn parse_duration(text: &str) -> Result<Duration, String> {
+    let invalid = || format!("time: invalid duration {text:?}");
+    let mut rest = text.strip_prefix('+').unwrap_or(text);
+    match rest {
+        "" => return Err(invalid()),
+        "0" => return Ok(Duration::ZERO),
+        _ => {}
+    }
+    let mut seconds = 0.0;
+    while !rest.is_empty() {
+        let digits = rest
+            .find(|c: char| !c.is_ascii_digit() && c != '.')
+            .unwrap_or(rest.len());
+        let (number, behind) = rest.split_at(digits);
+        let number: f64 = number.parse().map_err(|_| invalid())?;
+        let letters = behind
+            .find(|c: char| c.is_ascii_digit() || c == '.')
+            .unwrap_or(behind.len());
+        let (unit, behind) = behind.split_at(letters);
+        seconds += number
+            * match unit {
+                "ns" => 1e-9,
+                "us" | "µs" | "μs" => 1e-6,
+                "ms" => 1e-3,
+                "s" => 1.0,
+                "m" => 60.0,
+                "h" => 3600.0,
+                "" => return Err(format!("time: missing unit in duration {text:?}")),
+                _ => return Err(format!("time: unknown unit {unit:?} in duration {text:?}")),
+            };
+        rest = behind;
+    }
+    Duration::try_from_secs_f64(seconds).map_err(|_| invalid())
+}
+
+/// Go's `Duration.String`: `1.909156ms`, `1.0009262s`, `1m30s`, `2h0m0.5s`.
+pub fn duration_text(duration: Duration) -> String {
+    let nanos = duration.as_nanos();
+    let fraction = |unit: u128, digits: usize| {
+        let (whole, part) = (nanos % 60_000_000_000 / unit, nanos % unit);
+        let part = format!("{part:0digits$}");
+        let part = part.trim_end_matches('0');
+        if part.is_empty() {
+            whole.to_string()
+        } else {
+            format!("{whole}.{part}")
+        }
+    };
+    match nanos {
+        0 => "0s".to_owned(),
+        1..1_000 => format!("{nanos}ns"),
+        1_000..1_000_000 => format!("{}µs", fraction(1_000, 3)),
+        1_000_000..1_000_000_000 => format!("{}ms", fraction(1_000_000, 6)),
+        1_000_000_000..60_000_000_000 => format!("{}s", fraction(1_000_000_000, 9)),
+        _ => {
+            let (minutes, seconds) = (duration.as_secs() / 60, fraction(1_000_000_000, 9));
+            match minutes / 60 {
+                0 => format!("{minutes}m{seconds}s"),
+                hours => format!("{hours}h{}m{seconds}s", minutes % 60),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn durations_are_parsed_as_in_go() {
+        assert_eq!(parse_duration("1m30s").unwrap(), Duration::from_secs(90));
+        assert_eq!(parse_duration("1.5s").unwrap(), Duration::from_millis(1500));
+        assert_eq!(
+            parse_duration("1").unwrap_err(),
+            "time: missing unit in duration \"1\""
+        );
+        assert!(parse_duration("").is_err());
+        assert!(parse_duration("1x").is_err());
+    }
+
+    #[test]
+    fn durations_are_formatted_as_in_go() {
+        let text = |nanos| duration_text(Duration::from_nanos(nanos));
+        assert_eq!(text(1_909_156), "1.909156ms");
+        assert_eq!(text(1_000_926_200), "1.0009262s");
+        assert_eq!(text(850), "850ns");
+        assert_eq!(text(1_500), "1.5µs");
+        assert_eq!(text(90_000_000_000), "1m30s");
+        assert_eq!(text(7_200_500_000_000), "2h0m0.5s");
+    }
+}

@@ -1,0 +1,98 @@
+//! Writes that bypass the page cache, including durable ones.
+//!
+//! A durable write is one call with `O_DIRECT` and `O_DSYNC`, instead of a write and an `fdatasync`. The kernel then
+//! doesn't copy the data into its pages or search for dirty ones. In return, whole blocks must be written, from aligned
+//! memory. So the partial last block of each write is kept for the next write to complete.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "env is the one home of the real file system"
+)]
+
+use super::aligned_buffer::BLOCK;
+use parking_lot::Mutex;
+use rustix::fs::OFlags;
+use std::fs::{File, OpenOptions};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+
+/// The largest buffer that an open file keeps between writes.
+const KEPT_BYTES_MAX: usize = 64 * 1024;
+
+/// Opens a second handle to a file, whose writes bypass the page cache. Fails if the file system doesn't support that.
+pub(super) fn reopen(file: &File, flags: OFlags) -> io::Result<File> {
+    OpenOptions::new()
+        .write(true)
+        .custom_flags((OFlags::DIRECT | flags).bits().cast_signed())
+        // Open it through /proc, because the file may have been renamed since it was opened.
+        .open(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+/// A second handle to an append-only file. Its writes are durable when they return.
+pub(super) struct DirectFile {
+    file: File,
+    staged: Mutex<Staged>,
+}
+
+/// The last write.
+#[derive(Default)]
+struct Staged {
+    /// Whole blocks, starting at the first aligned address.
+    buffer: Vec<u8>,
+    /// The offset at which the write ended, and the contents of its last block up to that offset.
+    end: u64,
+    tail: Vec<u8>,
+}
+
+impl DirectFile {
+    /// Fails if the file system doesn't support direct I/O.
+    pub(super) fn of(file: &File) -> io::Result<Self> {
+        Ok(Self {
+            file: reopen(file, OFlags::DSYNC)?,
+            staged: Mutex::default(),
+        })
+    }
+
+    /// Invalidates the cached last block, because the file was changed through another handle.
+    pub(super) fn forget(&self) {
+        self.staged.lock().end = 0;
+    }
+
+    /// Writes `bytes` at `offset`, padded with zeros to the end of the block. The start of the first block is read
+    /// through `by`, unless this write continues the previous one.
+    pub(super) fn write(&self, by: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+        let mut staged = self.staged.lock();
+        let before = usize::try_from(offset % BLOCK as u64).map_err(io::Error::other)?;
+        let start = offset - before as u64;
+        if staged.end != offset || staged.tail.len() != before {
+            staged.tail.resize(before, 0);
+            by.read_exact_at(&mut staged.tail, start)?;
+        }
+        let length = (before + bytes.len()).next_multiple_of(BLOCK);
+        let Staged { buffer, end, tail } = &mut *staged;
+        if buffer.len() < length + BLOCK {
+            // Allocate instead of resizing: the old contents aren't needed, and the allocator provides zeroed memory
+            // without writing to it.
+            *buffer = vec![0; length.next_power_of_two() + BLOCK];
+        }
+        let aligned = buffer.as_ptr().align_offset(BLOCK);
+        let blocks = buffer
+            .get_mut(aligned..aligned + length)
+            .ok_or_else(|| io::Error::other("cannot allocate aligned memory"))?;
+        let (head, rest) = blocks.split_at_mut(before);
+        let (middle, behind) = rest.split_at_mut(bytes.len());
+        head.copy_from_slice(tail);
+        middle.copy_from_slice(bytes);
+        behind.fill(0);
+        // Invalidate the cached last block until the write has succeeded.
+        *end = 0;
+        self.file.write_all_at(blocks, start)?;
+        *end = offset + bytes.len() as u64;
+        let whole = (before + bytes.len()) / BLOCK * BLOCK;
+        tail.clear();
+        tail.extend_from_slice(&blocks[whole..before + bytes.len()]);
+        buffer.truncate(KEPT_BYTES_MAX);
+        buffer.shrink_to(KEPT_BYTES_MAX);
+        Ok(())
+    }
+}

@@ -1,0 +1,85 @@
+//! Interfaces to the outside world: network, disk, clock, randomness and threads.
+//!
+//! No other code in this crate opens a socket, reads the wall clock, draws a random number, starts a thread or touches
+//! a file (invariant 10, enforced by clippy's `disallowed-methods` and by `tidy`). Production uses [`Env::real`], and
+//! the simulator passes its own. Elapsed time comes from tokio, whose clock the simulator can pause and advance.
+//!
+//! | production | |
+//! |---|---|
+//! | [`network_dns`] | name lookups, without the C library |
+//! | `race` | tries several addresses or name servers, the next one after a short wait |
+//! | [`network`] [`network_tcp`] `network_unix` | connect and listen; streams are boxed so that TLS or a simulated link fits |
+//! | [`Traffic`] | bytes sent and received |
+//! | [`write_buffer`] | combines a connection's writes from one poll into one system call |
+//! | [`disk`] [`disk_real`] | the file system operations that the Raft log needs |
+//! | `disk_direct` [`AlignedBuffer`] | direct I/O, and aligned memory for it |
+//! | [`clock`] [`process`] | wall-clock time and randomness; the process's resource usage |
+//! | [`local_members`] | finds the members that run on this machine |
+//! | [`supervisor`] | status notifications to systemd |
+//! | [`user`] | the user that the process runs as |
+//! | `log_file` | log files and their rotation |
+//! | `settings_file` | reads configuration and certificate files |
+//! | [`threads`] | threads that run blocking jobs in order, and the runtimes |
+//!
+//! | tests and the laboratory | |
+//! |---|---|
+//! | [`network_memory`] | a network inside one process |
+//! | [`disk_memory`] | a disk in memory whose power can be cut |
+
+mod aligned_buffer;
+pub mod clock;
+pub mod disk;
+mod disk_direct;
+pub mod disk_memory;
+pub mod disk_real;
+pub mod local_members;
+pub mod log_file;
+pub mod network;
+pub mod network_dns;
+pub mod network_memory;
+pub mod network_tcp;
+mod network_unix;
+pub mod process;
+mod race;
+pub mod settings_file;
+pub mod supervisor;
+pub mod threads;
+mod traffic;
+pub mod user;
+pub mod write_buffer;
+
+pub use aligned_buffer::AlignedBuffer;
+pub use clock::{Clock, Randomness};
+pub use disk::{Disk, DiskFile};
+pub use network::{Listener, Network, Stream};
+pub use supervisor::Supervisor;
+pub use threads::{Threads, Worker};
+pub use traffic::{ConnectionTraffic, Traffic};
+
+use std::sync::Arc;
+
+/// One member's interfaces to the outside world.
+#[derive(Clone)]
+pub struct Env {
+    pub network: Arc<dyn Network>,
+    pub disk: Arc<dyn Disk>,
+    pub clock: Arc<dyn Clock>,
+    pub randomness: Arc<dyn Randomness>,
+    pub threads: Arc<dyn Threads>,
+    /// If set, this object store is used instead of the bucket that `--archive` names.
+    pub bucket: Option<Arc<dyn object_store::ObjectStore>>,
+}
+
+impl Env {
+    /// TCP, the local file system, the system's clock and random source, real threads.
+    pub fn real() -> Self {
+        Self {
+            network: Arc::new(network_tcp::Tcp),
+            disk: Arc::new(disk_real::RealDisk),
+            clock: Arc::new(clock::SystemClock),
+            randomness: Arc::new(clock::SystemRandomness),
+            threads: Arc::new(threads::RealThreads),
+            bucket: None,
+        }
+    }
+}

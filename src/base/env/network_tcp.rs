@@ -1,0 +1,313 @@
+//! TCP, and Unix sockets for `unix:` addresses. Nagle's algorithm is off at both ends, because it makes a put wait for
+//! a delayed acknowledgment, and throughput falls more than tenfold.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "env is the one home of real sockets"
+)]
+#![allow(
+    clippy::disallowed_types,
+    reason = "env is the one home of real sockets"
+)]
+
+use super::network::{BoxFuture, Listener, Network, Stream};
+use super::race::first_success;
+use super::{DiskFile, Worker, network_dns, network_unix, process};
+use rustix::fs::sendfile;
+use rustix::net::sockopt;
+use std::io;
+use std::net::{Ipv6Addr, SocketAddr};
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::io::Interest;
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::time::timeout;
+
+#[derive(Debug, Clone, Copy)]
+pub struct Tcp;
+
+impl Network for Tcp {
+    fn listen_for_owner<'a>(
+        &'a self,
+        path: &'a std::path::Path,
+    ) -> BoxFuture<'a, io::Result<Option<Box<dyn Listener>>>> {
+        Box::pin(async { network_unix::listen_for_owner(path).await.map(Some) })
+    }
+
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async move {
+            if let Some(path) = network_unix::path_of(address) {
+                return network_unix::connect(path).await;
+            }
+            let stream = connect_any(resolve(address).await?).await?;
+            stream.set_nodelay(true)?;
+            Ok(Stream::tcp(stream, address.to_owned()))
+        })
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        Box::pin(async move {
+            if let Some(path) = network_unix::path_of(address) {
+                return network_unix::listen(path).await;
+            }
+            // Bind only the first address. If its port is in use, falling back to the other family would hide the
+            // conflict.
+            let first = resolve(address).await?[0];
+            let listener = bind(first).await?;
+            let address = listener.local_addr()?.to_string();
+            Ok(Box::new(Accept { listener, address }) as Box<dyn Listener>)
+        })
+    }
+}
+
+async fn connect_any(mut addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+    // Try an IPv6 address second, however many IPv4 addresses there are.
+    if let Some(at @ 2..) = addresses.iter().position(SocketAddr::is_ipv6) {
+        addresses[1..=at].rotate_right(1);
+    }
+    first_success(addresses.into_iter().map(TcpStream::connect).collect()).await
+}
+
+/// As in Go, `0.0.0.0` and `[::]` both mean every address of both families. If IPv6 is unavailable,
+/// the address is bound as it is.
+async fn bind(address: SocketAddr) -> io::Result<TcpListener> {
+    if address.ip().is_unspecified() {
+        match bind_both_families(address.port()) {
+            Ok(listener) => return Ok(listener),
+            Err(error) => tracing::info!(%address, %error, "cannot listen on both IPv4 and IPv6"),
+        }
+    }
+    TcpListener::bind(address).await
+}
+
+fn bind_both_families(port: u16) -> io::Result<TcpListener> {
+    let socket = TcpSocket::new_v6()?;
+    sockopt::set_ipv6_v6only(&socket, false)?;
+    socket.set_reuseaddr(true)?;
+    socket.bind((Ipv6Addr::UNSPECIFIED, port).into())?;
+    // The kernel lowers the backlog to `net.core.somaxconn`.
+    socket.listen(u16::MAX.into())
+}
+
+/// The addresses of a `host:port`, at least one. IPv4 comes first, so that servers and clients agree
+/// on what `localhost` means.
+pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(numeric) = address.parse() {
+        return Ok(vec![numeric]);
+    }
+    let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "expected host:port");
+    let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
+    let port = port.parse().map_err(|_| invalid())?;
+    let found = Box::pin(network_dns::addresses_of(host)).await?;
+    let mut found: Vec<_> = found
+        .into_iter()
+        .map(|ip| SocketAddr::new(ip, port))
+        .collect();
+    found.sort_by_key(SocketAddr::is_ipv6);
+    Ok(found)
+}
+
+/// A blocking [`resolve`], for checking flags. It uses its own thread because runtimes can't nest.
+pub(crate) fn resolve_now(address: &str) -> io::Result<Vec<SocketAddr>> {
+    let address = address.to_owned();
+    let lookup = std::thread::Builder::new().spawn(move || {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        runtime.block_on(resolve(&address))
+    })?;
+    lookup
+        .join()
+        .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// The minimum number of file descriptors reserved for the member itself, as in etcd. The storage engine keeps its SST
+/// files open, so the reserve grows to a quarter of the open file limit. A large state can need more, so the reserve is
+/// also at least twice the number of files that are open when the member starts accepting clients.
+const RESERVED_FILES_MIN: u64 = 150;
+
+/// How many connections a listener may have open.
+pub(super) fn connections_max() -> usize {
+    let open = process::open_files().unwrap_or(0);
+    connections_of(process::open_files_max(), open)
+}
+
+fn connections_of(files_max: Option<u64>, open: u64) -> usize {
+    let Some(files) = files_max else {
+        return usize::MAX;
+    };
+    let reserved = RESERVED_FILES_MIN
+        .max(files / 4)
+        .max(open.saturating_mul(2));
+    let left = files.saturating_sub(reserved);
+    usize::try_from(left).unwrap_or(usize::MAX).max(1)
+}
+
+/// The idle time before TCP keepalive probes start, and the interval between them (Go's default).
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// How long the kernel waits for a client that neither responds nor reads. Longer than a client is allowed to pause
+/// while reading a backup.
+const DEAD_AFTER: Duration = Duration::from_secs(360);
+
+/// Enables TCP keepalive. HTTP/2 has its own pings, but they don't cover HTTP/1 or a connection that is closing.
+fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    let milliseconds = u32::try_from(DEAD_AFTER.as_millis()).map_err(io::Error::other)?;
+    Ok(sockopt::set_tcp_user_timeout(stream, milliseconds)?)
+}
+
+/// Sends part of a file with `sendfile`. Returns the range that it couldn't send, because the file is simulated or its
+/// file system doesn't support the call.
+pub(super) async fn send_file(
+    mut socket: TcpStream,
+    file: &Arc<dyn DiskFile>,
+    mut range: Range<u64>,
+    (worker, stall_timeout): (&Worker, Duration),
+) -> io::Result<(TcpStream, Range<u64>)> {
+    while !range.is_empty() && file.descriptor().is_some() {
+        timeout(stall_timeout, socket.writable()).await??;
+        let (file, part) = (file.clone(), range.clone());
+        // Use the worker because the disk can hang. The socket never blocks.
+        let job = move || {
+            let sent = socket.try_io(Interest::WRITABLE, || send_some(&socket, &*file, part));
+            (socket, sent)
+        };
+        let sent;
+        (socket, sent) = worker.run(job).await?;
+        match sent {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(sent) => range.start += sent as u64,
+            Err(error) => match error.kind() {
+                io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted => {}
+                io::ErrorKind::InvalidInput | io::ErrorKind::Unsupported => break,
+                _ => return Err(error),
+            },
+        }
+    }
+    Ok((socket, range))
+}
+
+/// Sends as much as fits in the socket's buffer.
+fn send_some(socket: &TcpStream, file: &dyn DiskFile, part: Range<u64>) -> io::Result<usize> {
+    let file = file.descriptor().ok_or(io::ErrorKind::Unsupported)?;
+    let (mut from, bytes) = (part.start, part.end - part.start);
+    let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+    Ok(sendfile(socket, file, Some(&mut from), bytes)?)
+}
+
+struct Accept {
+    listener: TcpListener,
+    address: String,
+}
+
+impl Listener for Accept {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
+        Box::pin(async move {
+            let (stream, mut peer) = self.listener.accept().await?;
+            // Logs, the audit log and login throttling should see 10.0.0.1, not ::ffff:10.0.0.1.
+            peer.set_ip(peer.ip().to_canonical());
+            stream.set_nodelay(true)?;
+            enable_keepalive(&stream)?;
+            Ok(Stream::tcp(stream, peer.to_string()))
+        })
+    }
+
+    fn local_address(&self) -> String {
+        self.address.clone()
+    }
+
+    fn connections_max(&self) -> usize {
+        connections_max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::Disk;
+    use crate::env::disk_real::RealDisk;
+    use crate::env::threads::{RealThreads, Threads};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    #[test]
+    fn connection_limit_reserves_file_descriptors_for_the_member() {
+        assert_eq!(connections_of(None, 5000), usize::MAX);
+        assert_eq!(connections_of(Some(100), 40), 1);
+        assert_eq!(connections_of(Some(256), 40), 106);
+        assert_eq!(connections_of(Some(1024), 40), 768);
+        assert_eq!(connections_of(Some(1024), 400), 224, "a large state");
+    }
+
+    /// Sends a file to a client that reads either all of it or nothing.
+    async fn sent(bytes: &[u8], range: Range<u64>, reads: bool) -> io::Result<Vec<u8>> {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk.create(&dir.path().join("file")).unwrap();
+        file.write_all_at(bytes, 0).unwrap();
+        let file = Arc::from(file);
+        let mut listener = Tcp.listen("127.0.0.1:0").await.unwrap();
+        let address = listener.local_address();
+        let (near, far) = tokio::join!(Tcp.connect(&address), listener.accept());
+        let (near, mut far) = (near.unwrap(), far.unwrap());
+        let worker = RealThreads.worker("test").unwrap();
+        let stall_timeout = Duration::from_millis(if reads { 10_000 } else { 50 });
+        let sends = async {
+            let mut near = near
+                .send_file(&file, range, (&worker, stall_timeout))
+                .await?;
+            near.shutdown().await
+        };
+        let mut received = Vec::new();
+        let reads = async {
+            match reads {
+                true => far.read_to_end(&mut received).await,
+                false => Ok(0),
+            }
+        };
+        tokio::try_join!(sends, reads)?;
+        Ok(received)
+    }
+
+    #[tokio::test]
+    async fn send_file_delivers_the_whole_range_or_fails() {
+        // More than any socket buffer holds.
+        let bytes: Vec<u8> = (0..8_000_000_u32).flat_map(u32::to_le_bytes).collect();
+        let length = bytes.len() as u64;
+        let received = sent(&bytes, 7..length - 7, true).await.unwrap();
+        assert!(received == bytes[7..bytes.len() - 7]);
+        let short = sent(&bytes[..100], 0..101, true).await.unwrap_err();
+        assert_eq!(short.kind(), io::ErrorKind::UnexpectedEof);
+        let ignored = sent(&bytes, 0..length, false).await.unwrap_err();
+        assert_eq!(ignored.kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[test]
+    fn localhost_resolves_to_ipv4_first() {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_io()
+            .build()
+            .unwrap();
+        runtime.block_on(async {
+            let found = resolve("localhost:0").await.unwrap();
+            assert!(found.is_sorted_by_key(SocketAddr::is_ipv6), "{found:?}");
+            let listener = Tcp.listen("localhost:0").await.unwrap();
+            let address: SocketAddr = listener.local_address().parse().unwrap();
+            assert_eq!(address.ip(), found[0].ip());
+        });
+    }
+
+    #[tokio::test]
+    async fn unresponsive_address_does_not_block_connecting_to_the_next_one() {
+        // The kernel ignores new connections to a listener whose backlog is full.
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let full = socket.listen(0).unwrap();
+        let silent = full.local_addr().unwrap();
+        let _queued = TcpStream::connect(silent).await.unwrap();
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let open = listener.local_addr().unwrap();
+        let stream = timeout(Duration::from_secs(60), connect_any(vec![silent, open])).await;
+        assert_eq!(stream.unwrap().unwrap().peer_addr().unwrap(), open);
+    }
+}

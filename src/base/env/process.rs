@@ -1,0 +1,181 @@
+//! This process's resource usage, open file limit, parent and children.
+#![allow(clippy::disallowed_methods, reason = "env is the one home of files")]
+
+use rustix::process::{
+    Resource, Rlimit, Signal, getpid, getppid, getrlimit, set_child_subreaper,
+    set_parent_process_death_signal, setrlimit,
+};
+use std::fs;
+use std::io;
+
+const STAT: &str = "/proc/self/stat";
+const OPEN_FILES: &str = "/proc/self/fd";
+const MACHINE: &str = "/proc/stat";
+
+/// The values that Prometheus's process collectors report.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct ProcessUsage {
+    /// User plus system time.
+    pub cpu_seconds: f64,
+    pub open_files: u64,
+    /// `None` where there is no limit.
+    pub open_files_max: Option<u64>,
+    pub resident_bytes: u64,
+    pub virtual_bytes: u64,
+    /// Seconds since 1970.
+    pub start_time_seconds: f64,
+}
+
+/// Raises the soft limit on open files to the hard limit, as every Go program does at startup. The soft limit is
+/// usually 1024, for the sake of programs that use `select(2)`.
+pub fn raise_open_files_max() -> io::Result<()> {
+    let limit = getrlimit(Resource::Nofile);
+    if limit.current == limit.maximum {
+        return Ok(());
+    }
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
+    Ok(setrlimit(Resource::Nofile, raised)?)
+}
+
+/// The limit on open files, or `None` if there is none.
+pub fn open_files_max() -> Option<u64> {
+    getrlimit(Resource::Nofile).current
+}
+
+/// The number of files that are open now.
+pub fn open_files() -> io::Result<u64> {
+    // Subtract the descriptor that was opened to list the directory.
+    Ok(fs::read_dir(OPEN_FILES)?.count().saturating_sub(1) as u64)
+}
+
+pub fn usage() -> io::Result<ProcessUsage> {
+    let stat = fs::read_to_string(STAT)?;
+    let machine = fs::read_to_string(MACHINE)?;
+    let ticks = rustix::param::clock_ticks_per_second();
+    let page_bytes = rustix::param::page_size() as u64;
+    let read = read_stat(&stat, &machine, ticks, page_bytes);
+    let usage = read.ok_or_else(|| io::Error::other(format!("cannot parse {STAT}")))?;
+    Ok(ProcessUsage {
+        open_files: open_files()?,
+        open_files_max: open_files_max(),
+        ..usage
+    })
+}
+
+/// Makes the kernel kill this process when its parent exits, for any reason.
+///
+/// Fails if `parent` has already exited.
+pub fn exit_with_parent(parent: u32) -> io::Result<()> {
+    set_parent_process_death_signal(Some(Signal::KILL))?;
+    let is_there =
+        getppid().is_some_and(|now| now.as_raw_nonzero().get().cast_unsigned() == parent);
+    is_there
+        .then_some(())
+        .ok_or_else(|| io::Error::other(format!("parent process {parent} has already exited")))
+}
+
+/// Makes this process the parent of its orphaned descendants, so that [`children`] lists them.
+pub fn adopt_orphans() -> io::Result<()> {
+    Ok(set_child_subreaper(Some(getpid()))?)
+}
+
+/// This process's running children.
+pub fn children() -> io::Result<Vec<u32>> {
+    let own = std::process::id();
+    let mut children = Vec::new();
+    for entry in fs::read_dir("/proc")? {
+        let name = entry?.file_name();
+        let Some(id) = name.to_str().and_then(|name| name.parse().ok()) else {
+            continue;
+        };
+        // A process that has just exited no longer has this file.
+        let stat = fs::read_to_string(format!("/proc/{id}/stat")).unwrap_or_default();
+        if parent_of_living(&stat) == Some(own) {
+            children.push(id);
+        }
+    }
+    Ok(children)
+}
+
+/// The parent ID in the line that [`read_stat`] parses, or `None` for a zombie or dead process.
+fn parent_of_living(stat: &str) -> Option<u32> {
+    let (_, rest) = stat.rsplit_once(')')?;
+    let mut fields = rest.split_ascii_whitespace();
+    let state = fields.next()?;
+    let parent = fields.next()?.parse().ok()?;
+    (!matches!(state, "Z" | "X")).then_some(parent)
+}
+
+/// This process's command-line arguments.
+pub fn command_line() -> Vec<String> {
+    let words = std::env::args_os();
+    words
+        .map(|word| word.to_string_lossy().into_owned())
+        .collect()
+}
+
+/// Parses the `proc(5)` fields after the command name. That name can contain any character, but ends at the last
+/// parenthesis.
+fn read_stat(stat: &str, machine: &str, ticks: u64, page_bytes: u64) -> Option<ProcessUsage> {
+    let (_, rest) = stat.rsplit_once(')')?;
+    let fields: Vec<&str> = rest.split_ascii_whitespace().collect();
+    // The first field after the command name is field 3.
+    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
+    let boot = machine
+        .lines()
+        .find_map(|line| line.strip_prefix("btime "))?
+        .trim()
+        .parse::<u64>()
+        .ok()?;
+    #[allow(clippy::cast_precision_loss, reason = "a metric")]
+    let seconds = |of_ticks: u64| of_ticks as f64 / ticks as f64;
+    #[allow(clippy::cast_precision_loss, reason = "a metric")]
+    let boot = boot as f64;
+    Some(ProcessUsage {
+        cpu_seconds: seconds(field(14)? + field(15)?),
+        start_time_seconds: boot + seconds(field(22)?),
+        virtual_bytes: field(23)?,
+        resident_bytes: field(24)? * page_bytes,
+        ..ProcessUsage::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proc_stat_line_is_parsed() {
+        let stat = "42 (a (b) c) S 1 42 42 0 -1 4194560 1 2 3 4 150 50 0 0 20 0 9 0 1000 65536 7 \
+                    18446744073709551615 1";
+        let usage = read_stat(stat, "cpu 1 2\nbtime 1700000000\n", 100, 4096).unwrap();
+        assert!((usage.cpu_seconds - 2.0).abs() < 1e-9);
+        assert!((usage.start_time_seconds - 1_700_000_010.0).abs() < 1e-6);
+        assert_eq!(usage.virtual_bytes, 65_536);
+        assert_eq!(usage.resident_bytes, 7 * 4096);
+        assert_eq!(read_stat("nonsense", "", 100, 4096), None);
+    }
+
+    #[test]
+    fn children_are_listed_until_they_exit() {
+        assert_eq!(parent_of_living("42 (a) b) S 7 42"), Some(7));
+        assert_eq!(parent_of_living("42 (a) Z 7 42"), None);
+        assert_eq!(parent_of_living(""), None);
+        let sleep = std::process::Command::new("sleep").arg("600").spawn();
+        let mut sleep = sleep.unwrap();
+        assert!(children().unwrap().contains(&sleep.id()));
+        sleep.kill().unwrap();
+        sleep.wait().unwrap();
+        assert!(!children().unwrap().contains(&sleep.id()));
+    }
+
+    #[test]
+    fn usage_of_this_process_is_reported() {
+        let usage = usage().unwrap();
+        assert!(usage.resident_bytes > 0);
+        assert!(usage.open_files > 2);
+    }
+}

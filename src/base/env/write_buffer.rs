@@ -1,0 +1,254 @@
+//! Buffers everything that a connection's task writes during one poll, and sends it in one call.
+//!
+//! h2 writes every DATA frame of 256 bytes or more separately, and a TCP system call costs more than all the rest of a
+//! response. With buffering, the events for a hundred watchers on ten connections take ten calls instead of a hundred.
+//! Data stays here, even after a flush, until the connection's task has finished its poll ([`WriteBuffer::turn`]).
+//! Nothing waits for a timer or for more data.
+
+use parking_lot::Mutex;
+use std::future::Future;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Once this many bytes are buffered, they are sent without waiting for the poll to end. This is four HTTP/2 frames of
+/// the default size.
+const HELD_BYTES_MAX: usize = 64 * 1024;
+/// The largest buffer that an idle connection keeps. h2 keeps one of this size too.
+const KEPT_BYTES_MAX: usize = 16 * 1024;
+
+/// The stream that the connection uses. Writes to it are buffered.
+#[derive(Debug)]
+pub struct BufferedStream<S>(Arc<Mutex<Held<S>>>);
+
+/// The handle with which the connection's task sends the buffered data.
+#[derive(Debug)]
+pub struct WriteBuffer<S>(Arc<Mutex<Held<S>>>);
+
+#[derive(Debug)]
+struct Held<S> {
+    stream: S,
+    bytes: Vec<u8>,
+    /// How many of the bytes have been sent.
+    sent: usize,
+}
+
+/// Wraps a stream, and returns both handles.
+pub fn buffered<S>(stream: S) -> (BufferedStream<S>, WriteBuffer<S>) {
+    let held = Arc::new(Mutex::new(Held {
+        stream,
+        bytes: Vec::new(),
+        sent: 0,
+    }));
+    (BufferedStream(Arc::clone(&held)), WriteBuffer(held))
+}
+
+impl<S: AsyncWrite + Unpin> Held<S> {
+    /// Ready once the buffer is empty.
+    fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(left @ [_, ..]) = self.bytes.get(self.sent..) {
+            match ready!(Pin::new(&mut self.stream).poll_write(context, left))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                sent => self.sent += sent,
+            }
+        }
+        self.sent = 0;
+        self.bytes.clear();
+        self.bytes.shrink_to(KEPT_BYTES_MAX);
+        // TLS might still hold the last of the data.
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_hold(
+        &mut self,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let length = slices.iter().map(|slice| slice.len()).sum();
+        if self.bytes.len() + length > HELD_BYTES_MAX {
+            ready!(self.poll_send(context))?;
+        }
+        if length > HELD_BYTES_MAX {
+            return Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+        }
+        for slice in slices {
+            self.bytes.extend_from_slice(slice);
+        }
+        Poll::Ready(Ok(length))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
+    /// Polls the connection, then sends what it wrote. Call this instead of polling the connection directly.
+    pub fn turn<C: Future>(
+        &self,
+        connection: Pin<&mut C>,
+        context: &mut Context<'_>,
+    ) -> Poll<C::Output> {
+        let ended = connection.poll(context);
+        // If this is pending, the task is woken when the stream is writable. The connection sees any error when it next
+        // reads.
+        let _sent = self.0.lock().poll_send(context);
+        ended
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for BufferedStream<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0.lock().stream).poll_read(context, buffer)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedStream<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.0.lock().poll_hold(context, &[IoSlice::new(bytes)])
+    }
+
+    /// The real flush happens after the poll.
+    fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut held = self.0.lock();
+        ready!(held.poll_send(context))?;
+        Pin::new(&mut held.stream).poll_shutdown(context)
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.0.lock().poll_hold(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::future::poll_fn;
+    use std::pin::pin;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    /// A mock stream that records each write separately, and accepts a limited number of bytes.
+    struct Wire {
+        writes: Vec<Vec<u8>>,
+        space: usize,
+    }
+
+    impl AsyncWrite for Wire {
+        fn poll_write(
+            mut self: Pin<&mut Self>,
+            _context: &mut Context<'_>,
+            bytes: &[u8],
+        ) -> Poll<io::Result<usize>> {
+            let taken = bytes.len().min(self.space);
+            if taken == 0 {
+                return Poll::Pending;
+            }
+            self.space -= taken;
+            self.writes.push(bytes[..taken].to_vec());
+            Poll::Ready(Ok(taken))
+        }
+
+        fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+
+        fn poll_shutdown(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
+            Poll::Ready(Ok(()))
+        }
+    }
+
+    fn wire(space: usize) -> (BufferedStream<Wire>, WriteBuffer<Wire>) {
+        let writes = Vec::new();
+        buffered(Wire { writes, space })
+    }
+
+    fn writes(buffer: &WriteBuffer<Wire>) -> Vec<Vec<u8>> {
+        buffer.0.lock().stream.writes.clone()
+    }
+
+    #[tokio::test]
+    async fn frames_written_during_one_poll_are_sent_in_one_write() {
+        let (mut stream, buffer) = wire(usize::MAX);
+        let mut connection = pin!(async {
+            for frame in [b"one ", b"two ", b"six "] {
+                stream.write_all(frame).await.unwrap();
+                stream.flush().await.unwrap();
+            }
+            assert!(writes(&buffer).is_empty());
+            tokio::task::yield_now().await;
+            assert_eq!(writes(&buffer), [b"one two six "]);
+            stream.write_all(b"ten ").await.unwrap();
+        });
+        poll_fn(|context| buffer.turn(connection.as_mut(), context)).await;
+        assert_eq!(
+            writes(&buffer),
+            [b"one two six ".to_vec(), b"ten ".to_vec()]
+        );
+    }
+
+    #[tokio::test]
+    async fn slow_reader_gets_all_data() {
+        let (ours, mut theirs) = tokio::io::duplex(1000);
+        let (mut stream, buffer) = buffered(ours);
+        let data: Vec<u8> = (0..300_000_u32).map(|at| at.to_le_bytes()[0]).collect();
+        let mut connection = pin!(async {
+            for (number, frame) in data.chunks(777).enumerate() {
+                stream.write_all(frame).await.unwrap();
+                stream.flush().await.unwrap();
+                assert!(buffer.0.lock().bytes.len() <= HELD_BYTES_MAX);
+                if number % 200 == 0 {
+                    tokio::task::yield_now().await;
+                }
+            }
+            stream.shutdown().await.unwrap();
+        });
+        let mut received = Vec::new();
+        let turns = poll_fn(|context| buffer.turn(connection.as_mut(), context));
+        let ((), all) = tokio::join!(turns, theirs.read_to_end(&mut received));
+        all.unwrap();
+        assert_eq!(received, data);
+    }
+
+    #[tokio::test]
+    async fn large_write_is_sent_unbuffered_once_earlier_data_is_flushed() {
+        let (mut stream, buffer) = wire(usize::MAX);
+        let long = vec![b'l'; HELD_BYTES_MAX + 1];
+        stream.write_all(b"short").await.unwrap();
+        stream.write_all(&long).await.unwrap();
+        assert_eq!(writes(&buffer), [b"short".to_vec(), long]);
+        assert!(buffer.0.lock().bytes.capacity() <= KEPT_BYTES_MAX);
+    }
+
+    #[tokio::test]
+    async fn partial_write_resumes_on_the_next_poll() {
+        let (mut stream, buffer) = wire(3);
+        let mut connection = pin!(async {
+            stream.write_all(b"abcdef").await.unwrap();
+            std::future::pending::<()>().await;
+        });
+        for _ in 0..2 {
+            let turn = poll_fn(|context| Poll::Ready(buffer.turn(connection.as_mut(), context)));
+            assert!(turn.await.is_pending());
+            buffer.0.lock().stream.space = 10;
+        }
+        assert_eq!(writes(&buffer), [b"abc".to_vec(), b"def".to_vec()]);
+    }
+}

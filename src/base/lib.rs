@@ -1,0 +1,22 @@
+//! The foundation for all other crates. It needs neither RocksDB nor openraft.
+//!
+//! | module | what |
+//! |---|---|
+//! | [`types`] | revisions, keys, member IDs and other shared types |
+//! | [`config`] | flags, variables and configuration files |
+//! | [`mod@env`] | the network, disk, clock, randomness and threads, as values that the simulation replaces |
+//! | [`telemetry`] | logs and metrics |
+//! | [`tls`] | certificates and TLS sessions |
+//! | [`sha256`] | the checksum of backups |
+//! | [`commit`] | the commit that the program was built from |
+//! | [`canary`] | planted bugs |
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
+
+pub mod canary;
+pub mod commit;
+pub mod config;
+pub mod env;
+pub mod sha256;
+pub mod telemetry;
+pub mod tls;
+pub mod types;

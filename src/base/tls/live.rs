@@ -1,0 +1,125 @@
+//! A value that is built from files, and rebuilt when they change.
+
+use super::files::{Expiries, Files};
+use anyhow::Context;
+use arc_swap::ArcSwapOption;
+use parking_lot::Mutex;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+type Make<T> = dyn Fn(&Files) -> anyhow::Result<T> + Send + Sync;
+
+/// The files are checked before each use, so a new certificate applies to the next connection. While they are
+/// inconsistent, for example because only one of a pair has been replaced, the previous value stays in use.
+pub(super) struct Live<T> {
+    /// A description for the log.
+    what: String,
+    paths: Vec<PathBuf>,
+    make: Box<Make<T>>,
+    /// `None` until the first use.
+    files: Mutex<Option<Followed>>,
+    made: ArcSwapOption<T>,
+    /// How many times the value has been rebuilt.
+    version: AtomicU64,
+}
+
+struct Followed {
+    files: Files,
+    /// For the certificates in use, which can be older than the files.
+    expiries: Expiries,
+    /// The current error, which has already been logged.
+    logged_error: Option<String>,
+}
+
+impl<T> Live<T> {
+    pub(super) fn new(
+        what: impl Into<String>,
+        paths: impl IntoIterator<Item = PathBuf>,
+        make: impl Fn(&Files) -> anyhow::Result<T> + Send + Sync + 'static,
+    ) -> Self {
+        Self {
+            what: what.into(),
+            paths: paths.into_iter().collect(),
+            make: Box::new(make),
+            files: Mutex::new(None),
+            made: ArcSwapOption::empty(),
+            version: AtomicU64::new(0),
+        }
+    }
+
+    /// Changes whenever a check of the files has rebuilt the value.
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    /// The value as of the last check.
+    pub(super) fn latest(&self) -> Option<Arc<T>> {
+        self.made.load_full()
+    }
+
+    /// The value for the files' current contents. This can read the disk, so don't call it on a thread that serves
+    /// requests.
+    ///
+    /// Fails only if the files have never loaded. After that, unusable files leave the previous value in place.
+    pub(super) fn current(&self) -> anyhow::Result<Arc<T>> {
+        let mut followed = self.files.lock();
+        if let (Some(followed), Some(made)) = (followed.as_mut(), self.made.load_full()) {
+            return Ok(self.renewed(followed, made));
+        }
+        let files = Files::open(&self.paths)?;
+        let made = Arc::new((self.make)(&files)?);
+        self.made.store(Some(made.clone()));
+        *followed = Some(Followed {
+            expiries: files.expiries.take(),
+            files,
+            logged_error: None,
+        });
+        Ok(made)
+    }
+
+    /// When the certificates for the next connection expire. Empty before the first use. This can read the disk.
+    pub(super) fn expiries(&self) -> Expiries {
+        let mut followed = self.files.lock();
+        let (Some(followed), Some(made)) = (followed.as_mut(), self.made.load_full()) else {
+            return Expiries::new();
+        };
+        self.renewed(followed, made);
+        followed.expiries.clone()
+    }
+
+    fn renewed(&self, followed: &mut Followed, made: Arc<T>) -> Arc<T> {
+        let what = &self.what;
+        let renewed = match followed.files.reload() {
+            Ok(false) => return made,
+            Ok(true) => (self.make)(&followed.files).context("cannot load the changed files"),
+            Err(error) => Err(error),
+        };
+        match renewed {
+            Ok(renewed) => {
+                tracing::info!(
+                    certificates = what,
+                    "reloaded certificates for new connections"
+                );
+                followed.logged_error = None;
+                followed.expiries = followed.files.expiries.take();
+                let renewed = Arc::new(renewed);
+                self.made.store(Some(renewed.clone()));
+                self.version.fetch_add(1, Ordering::Release);
+                renewed
+            }
+            Err(error) => {
+                let error = format!("{error:#}");
+                if followed.logged_error.as_ref() != Some(&error) {
+                    tracing::warn!(
+                        error,
+                        certificates = what,
+                        "cannot reload certificates; still using the previous ones"
+                    );
+                    followed.logged_error = Some(error);
+                }
+                made
+            }
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! The server side of TLS: a port's certificate, and which clients it accepts.
+
+use super::caller_address::AddressCheck;
+use super::certificate::Certificate;
+use super::files::{Expiries, Files};
+use super::handshake::{Refusal, run_handshake};
+use super::live::Live;
+use super::protocol;
+use super::session::TlsSession;
+use super::trust::{ClientVerifier, Rules, Trust};
+use crate::config::TlsSettings;
+use crate::env::{Stream, Worker};
+use anyhow::Context;
+use parking_lot::Mutex;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::{Connection, HandshakeKind, ServerConfig, ServerConnection};
+use std::collections::HashMap;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The interval before the same rejection of the same host is logged again, and the number of rejections to remember.
+const REMINDER_INTERVAL: Duration = Duration::from_secs(10);
+const LOGGED_MAX: usize = 256;
+
+/// Who connects to a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Callers {
+    Clients,
+    Peers,
+}
+
+/// A port's TLS configuration. Cheap to clone. The files are checked for changes before each connection.
+#[derive(Clone)]
+pub struct ServerTls(Arc<Shared>);
+
+struct Shared {
+    callers: Callers,
+    settings: TlsSettings,
+    port: Arc<Live<Port>>,
+    /// Workers for the CPU-heavy parts of handshakes. The last worker finishes the handshakes that the other workers
+    /// start. If thousands of clients connect at once, the earliest handshakes then finish early, instead of all
+    /// finishing late.
+    workers: Vec<Worker>,
+    turn: AtomicUsize,
+    address_check: AddressCheck,
+    /// When each combination of host and error was last logged.
+    logged: Mutex<HashMap<String, Instant>>,
+}
+
+/// The configuration that is built from the files.
+struct Port {
+    config: Arc<ServerConfig>,
+    /// `None` if client certificates aren't requested.
+    verifier: Option<Arc<ClientVerifier>>,
+}
+
+impl ServerTls {
+    /// Doesn't read the files yet. One worker is enough, but with two or more, handshakes that have already started are
+    /// finished first under load.
+    pub fn new(settings: TlsSettings, callers: Callers, workers: Vec<Worker>) -> Self {
+        let what = match callers {
+            Callers::Clients => "the certificates for the client port",
+            Callers::Peers => "the certificates for the peer port",
+        };
+        let read = settings.clone();
+        let make = move |files: &Files| Port::make(&read, callers, files);
+        Self(Arc::new(Shared {
+            callers,
+            port: Arc::new(Live::new(what, paths(&settings), make)),
+            settings,
+            workers,
+            turn: AtomicUsize::new(0),
+            address_check: AddressCheck::default(),
+            logged: Mutex::default(),
+        }))
+    }
+
+    /// The workers that start and finish the next handshake.
+    fn workers(&self) -> io::Result<(&Worker, &Worker)> {
+        let none = || io::Error::other("no TLS thread is available");
+        let (finishing, beginning) = self.0.workers.split_last().ok_or_else(none)?;
+        let turn = self.0.turn.fetch_add(1, Ordering::Relaxed);
+        let turn = turn.checked_rem(beginning.len()).unwrap_or(0);
+        Ok((beginning.get(turn).unwrap_or(finishing), finishing))
+    }
+
+    /// When the certificates in use expire. This can read the disk.
+    pub fn expiries(&self) -> Expiries {
+        self.0.port.expiries()
+    }
+
+    /// Checks that the certificate files are usable.
+    pub fn check(&self) -> anyhow::Result<()> {
+        self.0.port.current().map(|_| ())
+    }
+
+    /// Performs the handshake with a new connection. `first` holds the bytes that were already read. Logs the reason
+    /// and returns `None` if the connection is rejected.
+    pub(super) async fn accept(&self, mut stream: Stream, first: Vec<u8>) -> Option<Stream> {
+        let remote = stream.peer().to_owned();
+        match self.negotiate(&mut stream, first).await {
+            Ok(session) => Some(stream.secured(Box::new(session))),
+            Err(refusal) => {
+                self.log_rejection(&remote, &refusal);
+                None
+            }
+        }
+    }
+
+    async fn negotiate(&self, stream: &mut Stream, first: Vec<u8>) -> Result<TlsSession, Refusal> {
+        let workers = self.workers()?;
+        let port = &self.0.port;
+        let (version, since) = (port.version(), UnixTime::now());
+        let live = port.clone();
+        let begin = move || {
+            let port = live
+                .current()
+                .map_err(|error| io::Error::other(format!("{error:#}")))?;
+            let connection =
+                ServerConnection::new(port.config.clone()).map_err(io::Error::other)?;
+            Ok(Connection::Server(connection))
+        };
+        let connection = run_handshake(stream, first, begin, workers).await?;
+        let presented = connection.peer_certificates().unwrap_or_default().to_vec();
+        let Some(certificate) = presented.first() else {
+            return Ok(TlsSession::new(connection));
+        };
+        let server_name = server_name(&connection);
+        let refuse = |error| Refusal { error, server_name };
+        if connection.handshake_kind() == Some(HandshakeKind::Resumed) {
+            // A resumed session presents no certificate, so check the original one against the current trust settings.
+            let (live, presented) = (port.clone(), presented.clone());
+            let judge = move || {
+                live.current()
+                    .is_ok_and(|port| port.admits(&presented, since))
+            };
+            if !workers.1.run(judge).await.unwrap_or(false) {
+                return Err(refuse(io::Error::other(
+                    "TLS session not resumed: its certificate is no longer trusted",
+                )));
+            }
+        }
+        let certificate = match Certificate::read(certificate) {
+            Ok(certificate) => certificate,
+            Err(error) => return Err(refuse(io::Error::other(error))),
+        };
+        if self.0.callers == Callers::Peers
+            && !self.0.settings.skips_address_check
+            && let Err(error) = self
+                .0
+                .address_check
+                .check(stream.peer(), &certificate)
+                .await
+        {
+            return Err(refuse(io::Error::other(error)));
+        }
+        let is_user = self.0.callers == Callers::Clients && self.0.settings.client_cert_auth;
+        let name = certificate
+            .common_name
+            .filter(|name| is_user && !name.is_empty());
+        let admission = Admission {
+            port: port.clone(),
+            version,
+            presented,
+            since,
+        };
+        Ok(TlsSession::new(connection).of(name, admission))
+    }
+
+    /// Checks the certificate files for changes, so that existing connections are reverified. See [`Admission`].
+    pub(super) fn reload(&self) {
+        if let Ok((_, worker)) = self.workers() {
+            let port = self.0.port.clone();
+            worker.post(move || drop(port.current()));
+        }
+    }
+
+    fn log_rejection(&self, remote: &str, refusal: &Refusal) {
+        let endpoint = match self.0.callers {
+            Callers::Clients => "client",
+            Callers::Peers => "peer",
+        };
+        let (error, name) = (&refusal.error, refusal.server_name.as_deref().unwrap_or(""));
+        let hung_up = matches!(
+            error.kind(),
+            io::ErrorKind::UnexpectedEof
+                | io::ErrorKind::ConnectionReset
+                | io::ErrorKind::BrokenPipe
+        );
+        match hung_up || !self.should_warn(remote, error) {
+            true => tracing::debug!(
+                "remote-addr" = remote, "server-name" = name, %error, "rejected connection on {endpoint} endpoint"
+            ),
+            false => tracing::warn!(
+                "remote-addr" = remote, "server-name" = name, %error, "rejected connection on {endpoint} endpoint"
+            ),
+        }
+    }
+
+    /// Whether to log this rejection, which is the case unless it was logged recently. Rejected clients retry
+    /// immediately and indefinitely.
+    fn should_warn(&self, remote: &str, error: &io::Error) -> bool {
+        let host = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
+        let (what, now) = (format!("{host} {error}"), Instant::now());
+        let mut logged = self.0.logged.lock();
+        if logged
+            .get(&what)
+            .is_some_and(|before| now - *before < REMINDER_INTERVAL)
+        {
+            return false;
+        }
+        if logged.len() >= LOGGED_MAX {
+            logged.clear();
+        }
+        logged.insert(what, now);
+        true
+    }
+
+    /// Logs why a plaintext connection is rejected. The connection is closed without a response.
+    pub(super) fn refuse_plain(&self, stream: &Stream) {
+        let error = io::Error::other(
+            "tls: first record does not look like a TLS handshake (this port only serves https)",
+        );
+        self.log_rejection(stream.peer(), &error.into());
+    }
+}
+
+/// The certificate chain with which a connection was accepted. After a CA or revocation list changes, it is verified
+/// again at the connection's next read. Pings trigger that for idle connections.
+pub(super) struct Admission {
+    port: Arc<Live<Port>>,
+    /// The version of the configuration that last verified the chain.
+    version: u64,
+    presented: Vec<CertificateDer<'static>>,
+    /// The chain is verified as of this time, so an expiring certificate doesn't close the connection.
+    since: UnixTime,
+}
+
+impl Admission {
+    /// Fails with `PermissionDenied` if the connection's certificate is no longer trusted.
+    pub(super) fn check_still_trusted(&mut self) -> io::Result<()> {
+        let version = self.port.version();
+        if version == self.version {
+            return Ok(());
+        }
+        let port = self.port.latest();
+        if port.is_some_and(|port| !port.admits(&self.presented, self.since)) {
+            tracing::warn!("closed connection whose certificate is no longer trusted");
+            let why = "the certificate is no longer trusted";
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        }
+        self.version = version;
+        Ok(())
+    }
+}
+
+pub(super) fn server_name(connection: &Connection) -> Option<String> {
+    match connection {
+        Connection::Server(connection) => connection.server_name().map(str::to_owned),
+        Connection::Client(_) => None,
+    }
+}
+
+fn paths(settings: &TlsSettings) -> Vec<PathBuf> {
+    let pair = settings.certificate.iter();
+    let pair = pair.flat_map(|files| [files.cert.clone(), files.key.clone()]);
+    let others = [&settings.trusted_ca_file, &settings.crl_file];
+    pair.chain(others.into_iter().flatten().cloned()).collect()
+}
+
+impl Port {
+    fn make(settings: &TlsSettings, callers: Callers, files: &Files) -> anyhow::Result<Self> {
+        let provider = protocol::provider(&settings.protocol);
+        let pair = settings.certificate.as_ref();
+        let pair = pair.context("there is no certificate for this port")?;
+        let presented = protocol::presented(files, pair, &provider)?;
+        let trust = match &settings.trusted_ca_file {
+            Some(file) => Some(Trust::of(files.certificates(file)?, &provider)?),
+            None if settings.client_cert_auth => Some(Trust::of_this_machine(&provider)?),
+            None => None,
+        };
+        let trust = match (trust, &settings.crl_file) {
+            (Some(trust), Some(file)) => Some(trust.without(&files.revocation_lists(file)?)?),
+            (trust, _) => trust,
+        };
+        let rules = Rules::of(&settings.allowed)?;
+        let verifier = trust.map(|trust| Arc::new(ClientVerifier::new(trust, rules)));
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&protocol::versions(&settings.protocol))?;
+        let config = match &verifier {
+            Some(verifier) => config.with_client_cert_verifier(verifier.clone()),
+            None => config.with_client_cert_verifier(WebPkiClientVerifier::no_client_auth()),
+        };
+        let mut config = config.with_cert_resolver(presented);
+        config.alpn_protocols = vec![protocol::HTTP_2.to_vec(), protocol::HTTP_1.to_vec()];
+        if callers == Callers::Peers {
+            // Send no session tickets. A snapshot's sender never reads from its socket, and closing a socket with
+            // unread data resets the connection, so an unread ticket would make the receiver lose the end of the
+            // snapshot.
+            config.send_tls13_tickets = 0;
+        }
+        Ok(Self {
+            config: Arc::new(config),
+            verifier,
+        })
+    }
+
+    /// Whether this configuration accepts the chain as of the time `at`.
+    fn admits(&self, presented: &[CertificateDer<'_>], at: UnixTime) -> bool {
+        let verifier = self.verifier.as_ref();
+        verifier.is_none_or(|verifier| verifier.admits(presented, at).is_ok())
+    }
+}

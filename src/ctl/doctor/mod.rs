@@ -1,0 +1,225 @@
+//! `quorate doctor`: shows the diagnosis that the members make.
+//!
+//! [`sources`] asks them, [`text`] formats the result for people, and [`bundle`] saves a bug report.
+
+mod bundle;
+mod sources;
+mod text;
+
+use crate::options::Doctor;
+use crate::outcome::{Done, Failure};
+use crate::print::Format;
+use crate::session::Session;
+use crate::shell::word;
+use quorate_client::{ClientError, NOT_SERVING};
+use quorate_server::diagnosis::report::Report;
+use quorate_server::diagnosis::verdict::{Finding, Health, Kind, Severity, Verdict};
+use serde_json::json;
+use sources::Source;
+use std::cmp::Reverse;
+use tonic::Code;
+
+/// Exit code 1 is left for failures of the command itself.
+const AT_RISK: u8 = 2;
+const DOWN: u8 = 3;
+const EXPIRED: &str = "x509: certificate has expired";
+
+/// `flags` are the connection flags that the user gave.
+pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Result<Done, Failure> {
+    if matches!(session.format, Format::Fields | Format::Protobuf) {
+        return Err(Failure::bad_feature(
+            "doctor prints only -w simple, table or json",
+        ));
+    }
+    if options.data_dir.is_some() && flags.contains(" --endpoints ") {
+        return Err(Failure::bad_arguments(
+            "use either --data-dir or --endpoints",
+        ));
+    }
+    // The shell is always about its own endpoints.
+    let is_in_shell = session.doctor.get().is_some();
+    let has_endpoints = is_in_shell
+        || !session.global.has_default_endpoint()
+        || flags.contains(" --endpoints ")
+        || std::env::var_os("ETCDCTL_ENDPOINTS").is_some_and(|it| !it.is_empty());
+    let sources = sources::consult(session, options.data_dir.as_deref(), has_endpoints).await?;
+    let best = best_informed(&sources)?;
+    let report = match best {
+        Some((_, report)) => report.clone(),
+        None => unanswered(&sources)?,
+    };
+    session.dial_log.forget_outcomes();
+    let notes = match best {
+        Some(_) => Vec::from_iter(sources.iter().filter_map(|it| disagreement(it, &report))),
+        None => Vec::new(),
+    };
+    let mut document = json!(report);
+    document["endpoint"] = json!(best.map(|(source, _)| &source.endpoint));
+    document["notes"] = json!(notes);
+    let mut done = Done::text(match session.format {
+        Format::Json => format!("{document}\n"),
+        _ => {
+            let flags = best.map(|(source, _)| flags_for(session, source));
+            let endpoint = best.map_or("", |(source, _)| &source.endpoint);
+            text::render(&report, endpoint, &notes, &flags.unwrap_or_default())
+        }
+    });
+    done.failure = match report.verdict.health {
+        Health::Healthy => None,
+        Health::AtRisk => Some(Failure::new("", AT_RISK)),
+        Health::Down => Some(Failure::new("", DOWN)),
+    };
+    if let Some(path) = &options.bundle {
+        match bundle::save(session, &sources, &document, path).await {
+            Ok(message) => done.stderr = message,
+            Err(failure) => done.failure = Some(failure),
+        }
+    }
+    Ok(done)
+}
+
+/// The report of the member that hears from the most others. In a partition, that one is on the majority's side.
+fn best_informed(sources: &[Source]) -> Result<Option<(&Source, &Report)>, Failure> {
+    let reports = Vec::from_iter(
+        sources
+            .iter()
+            .filter_map(|it| Some((it, it.report.as_ref().ok()?))),
+    );
+    if reports
+        .windows(2)
+        .any(|pair| pair[0].1.cluster_id != pair[1].1.cluster_id)
+    {
+        let choices = reports.iter().map(|(source, report)| {
+            let flag = match source.data_dir() {
+                Some(dir) => format!("--data-dir {}", word(dir)),
+                None => format!("--endpoints {}", word(&source.endpoint)),
+            };
+            text::printable(&format!(
+                "  {flag}    # {} of cluster {}",
+                report.seen_by, report.cluster_id
+            ))
+        });
+        let choices = Vec::from_iter(choices).join("\n");
+        return Err(Failure::error(format!(
+            "found members of more than one cluster, so choose one:\n{choices}"
+        )));
+    }
+    Ok(reports.into_iter().min_by_key(|(_, report)| {
+        let heard = report.members.iter().filter(|it| it.revision.is_some());
+        // A member that has just started hasn't yet seen the problems that take time to measure.
+        Reverse((heard.count(), report.verdict.findings.len()))
+    }))
+}
+
+fn disagreement(source: &Source, best: &Report) -> Option<String> {
+    match &source.report {
+        Ok(own) if own.verdict.health == best.verdict.health => None,
+        Ok(own) => Some(format!(
+            "{} is running, and sees it differently. {}",
+            own.seen_by, own.verdict.headline
+        )),
+        Err(error) => Some(format!("{}: {}.", source.endpoint, reason(error))),
+    }
+}
+
+fn reason(error: &ClientError) -> String {
+    match error {
+        ClientError::Status(status) if status.code() == Code::Unimplemented => {
+            "this server doesn't support doctor. It may be etcd, an older Quorate, or a peer port"
+                .to_owned()
+        }
+        ClientError::TimedOut => "no response".to_owned(),
+        _ => error.to_string(),
+    }
+}
+
+/// The report if no member has made one. Fails if a member refused, because the cluster may then be healthy.
+fn unanswered(sources: &[Source]) -> Result<Report, Failure> {
+    let mut evidence = Vec::new();
+    for source in sources {
+        let Err(error) = &source.report else { continue };
+        let line = format!("{}: {}", source.endpoint, reason(error));
+        // A failed handshake usually means that this command has the wrong TLS flags.
+        let is_tls = line.contains("tls: ") || line.ends_with("transport error");
+        if is_tls && !line.contains(EXPIRED) {
+            return Err(Failure::error(
+                "transport error. Check the files in --cacert, --cert and --key",
+            ));
+        }
+        if !error.is_passing() {
+            return Err(Failure::error(text::printable(&line)));
+        }
+        evidence.push(line + ".");
+    }
+    let evidence = evidence.join(" ");
+    let (kind, headline, next) = match evidence.contains(NOT_SERVING) {
+        true if evidence.contains("waiting for a quorum") => (
+            Kind::NoQuorum.name(),
+            "No quorum: the members that respond can't reach a majority.",
+            "Run `quorate doctor` as root on a member's machine, where the admin socket needs no quorum or login.",
+        ),
+        true => (
+            "starting",
+            "The members that respond are still starting.",
+            "If they are waiting for other members, start those.",
+        ),
+        false if evidence.contains(EXPIRED) => (
+            Kind::CertificateExpired.name(),
+            "A certificate for the client port has expired.",
+            "Renew the certificate in the members' --cert-file. They reload it without a restart.",
+        ),
+        false => (
+            "no-response",
+            "No member is responding at these addresses.",
+            "Name all members in --endpoints, because others may still serve. If a member has stopped, read the end of its log.",
+        ),
+    };
+    let finding = Finding {
+        kind: kind.to_owned(),
+        severity: Severity::Critical,
+        headline: headline.to_owned(),
+        evidence,
+        next: next.to_owned(),
+        ..Finding::default()
+    };
+    let verdict = Verdict {
+        health: Health::Down,
+        status: "Unavailable".to_owned(),
+        headline: headline.to_owned(),
+        findings: vec![finding],
+        ..Verdict::default()
+    };
+    Ok(Report {
+        verdict,
+        ..Report::default()
+    })
+}
+
+/// The flags with which a suggested command reaches this member. Some commands take only one endpoint.
+fn flags_for(session: &Session, source: &Source) -> String {
+    let global = &session.global;
+    let mut flags = format!(" --endpoints {}", word(&source.endpoint));
+    let user = global.user.split(':').next().filter(|it| !it.is_empty());
+    if source.data_dir().is_some() {
+        // This overrides ETCDCTL_USER, whose login would need a quorum.
+        return flags + user.map_or("", |_| " --user ''");
+    }
+    let values = [
+        ("cacert", global.cacert.as_deref()),
+        ("cert", global.cert.as_deref()),
+        ("key", global.key.as_deref()),
+        ("user", user),
+    ];
+    flags.extend(
+        values
+            .into_iter()
+            .filter_map(|(flag, value)| Some(format!(" --{flag} {}", word(value?)))),
+    );
+    if global.insecure_skip_tls_verify {
+        flags += " --insecure-skip-tls-verify";
+    }
+    if !global.insecure_transport {
+        flags += " --insecure-transport=false";
+    }
+    flags
+}

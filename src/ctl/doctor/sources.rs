@@ -1,0 +1,167 @@
+//! Chooses the members to ask, and asks them.
+
+use crate::outcome::Failure;
+use crate::session::Session;
+use futures_util::future::join_all;
+use quorate_base::env::local_members::{ADMIN_SOCKET, admin_sockets};
+use quorate_base::env::network::without_security;
+use quorate_client::{Client, ClientError, address};
+use quorate_proto::quorate::DiagnoseRequest;
+use quorate_server::diagnosis::report::Report;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use tonic::Status;
+
+/// An endpoint, and its response.
+pub(super) struct Source {
+    pub(super) endpoint: String,
+    pub(super) client: Client,
+    pub(super) report: Result<Report, ClientError>,
+}
+
+impl Source {
+    /// `None` unless this is an admin socket.
+    pub(super) fn data_dir(&self) -> Option<&str> {
+        data_dir_of(&self.endpoint)
+    }
+}
+
+fn data_dir_of(endpoint: &str) -> Option<&str> {
+    let path = endpoint.strip_prefix("unix:")?.trim_start_matches("//");
+    path.strip_suffix(ADMIN_SOCKET)
+        .or(path.strip_suffix("admin.sock"))
+}
+
+/// `has_endpoints` says whether the user has named any. A member on this machine then counts only if it is one of them.
+pub(super) async fn consult(
+    session: &Session,
+    data_dir: Option<&Path>,
+    has_endpoints: bool,
+) -> Result<Vec<Source>, Failure> {
+    if let Some(dir) = data_dir {
+        let socket = dir.join(ADMIN_SOCKET);
+        let why = match session.env.disk.exists(&socket) {
+            Ok(true) => {
+                let sources = ask(session, &as_endpoints(&[socket])).await?;
+                match sources.iter().find_map(|it| it.report.as_ref().err()) {
+                    Some(error) if error.is_passing() => error.to_string(),
+                    _ => return Ok(sources),
+                }
+            }
+            Ok(false) => "there is no admin socket".to_owned(),
+            Err(error) => error.to_string(),
+        };
+        session.dial_log.forget_outcomes();
+        return Err(Failure::error(format!(
+            "cannot reach a member in {}: {why}. Read the end of its log, and ask the other members with --endpoints",
+            dir.display()
+        )));
+    }
+    let endpoints = &session.global.endpoints;
+    let is_answered = |sources: &[Source]| sources.iter().any(|it| it.report.is_ok());
+    let is_named = |it: &Source| {
+        it.report
+            .as_ref()
+            .is_ok_and(|report| serves_any(report, endpoints))
+    };
+    if has_endpoints {
+        let mut sources = ask(session, endpoints).await?;
+        if !is_answered(&sources) {
+            sources.extend(ask_locally(session).await?.into_iter().filter(is_named));
+        }
+        return Ok(sources);
+    }
+    let mut sources = ask_locally(session).await?;
+    if !is_answered(&sources) {
+        sources.extend(ask(session, endpoints).await?);
+    }
+    Ok(sources)
+}
+
+async fn ask_locally(session: &Session) -> Result<Vec<Source>, Failure> {
+    let own = std::env::var_os("ETCD_DATA_DIR").map(|dir| Path::new(&dir).join(ADMIN_SOCKET));
+    let own = own.filter(|socket| session.env.disk.exists(socket).unwrap_or(false));
+    let sockets = own.map_or_else(admin_sockets, |own| vec![own]);
+    ask(session, &as_endpoints(&sockets)).await
+}
+
+fn as_endpoints(sockets: &[PathBuf]) -> Vec<String> {
+    sockets
+        .iter()
+        .map(|it| format!("unix://{}", it.display()))
+        .collect()
+}
+
+async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Failure> {
+    let global = &session.global;
+    let asking = endpoints.iter().map(|endpoint| async move {
+        let client = match data_dir_of(endpoint) {
+            // The socket needs no login, and a login would need a quorum.
+            Some(_) => Client::new(
+                &session.env.network,
+                std::slice::from_ref(endpoint),
+                global.dial_timeout,
+                global.timeout(),
+            ),
+            None => session.client_of(endpoint)?,
+        };
+        let report = client
+            .diagnose(DiagnoseRequest {})
+            .await
+            .and_then(|response| {
+                serde_json::from_str(&response.json).map_err(|error| {
+                    Status::data_loss(format!("unreadable diagnosis: {error}")).into()
+                })
+            });
+        let cause = address(endpoint)
+            .ok()
+            .and_then(|it| session.dial_log.cause(&it));
+        let report = report.map_err(|error| match cause {
+            Some(cause) if error.is_passing() => Status::unavailable(cause).into(),
+            _ => error,
+        });
+        Ok(Source {
+            endpoint: endpoint.clone(),
+            client,
+            report,
+        })
+    });
+    join_all(asking).await.into_iter().collect()
+}
+
+/// Whether one of the endpoints leads to the member that made the report, which runs on this machine.
+fn serves_any(report: &Report, endpoints: &[String]) -> bool {
+    let place = |endpoint: &String| {
+        let address = address(endpoint).ok()?;
+        let place = without_security(&address).unwrap_or(&address);
+        Some(match place.parse::<SocketAddr>() {
+            Ok(any) if any.ip().is_unspecified() => format!("127.0.0.1:{}", any.port()),
+            _ => place.replace("localhost:", "127.0.0.1:"),
+        })
+    };
+    let own = Vec::from_iter(report.addresses.iter().filter_map(place));
+    endpoints
+        .iter()
+        .filter_map(place)
+        .any(|it| own.contains(&it))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_member_stands_in_only_for_its_own_endpoints() {
+        let addresses = vec![
+            "https://n1.example:2379".to_owned(),
+            "tls://0.0.0.0:2379".to_owned(),
+        ];
+        let report = Report {
+            addresses,
+            ..Report::default()
+        };
+        let serves = |endpoint: &str| serves_any(&report, &[endpoint.to_owned()]);
+        assert!(serves("n1.example:2379") && serves("https://localhost:2379"));
+        assert!(!serves("other.example:2379") && !serves("127.0.0.1:2381"));
+    }
+}

@@ -1,0 +1,71 @@
+//! A diagnosis as text for people.
+
+use crate::terminal::{columns, escaped};
+use quorate_server::diagnosis::report::{MemberRow, Report};
+use quorate_server::diagnosis::text::{bytes_text, latency_text};
+
+/// `flags` are appended to the suggested commands.
+pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], flags: &str) -> String {
+    let verdict = &report.verdict;
+    let mut lines = vec![format!("{}. {}", verdict.status, verdict.headline)];
+    if !verdict.detail.is_empty() {
+        lines.push(verdict.detail.clone());
+    }
+    for finding in &verdict.findings {
+        lines.extend([
+            String::new(),
+            format!("[{}] {}", finding.kind, finding.headline),
+        ]);
+        if !finding.evidence.is_empty() {
+            lines.push(format!("  {}", finding.evidence));
+        }
+        lines.push(format!("  Next: {}", finding.next));
+        lines.extend(finding.steps.iter().map(|it| format!("  - {it}")));
+        lines.extend(
+            finding
+                .commands
+                .iter()
+                .map(|it| format!("  $ quorate {it}{flags}")),
+        );
+    }
+    if !report.members.is_empty() {
+        let titles = [
+            "MEMBER", "ID", "STATE", "ROLE", "REVISION", "SYNC P99", "SIZE", "FREE", "VERSION",
+        ];
+        let table = columns(titles, report.members.iter().map(row));
+        lines.push(String::new());
+        lines.extend(table.lines().map(str::to_owned));
+        lines.push(format!(
+            "As seen by {} ({endpoint}) of cluster {} at {}, in term {}.",
+            report.seen_by, report.cluster_id, report.time, report.term
+        ));
+    }
+    lines
+        .iter()
+        .chain(notes)
+        .map(|line| printable(line) + "\n")
+        .collect()
+}
+
+fn row(member: &MemberRow) -> [String; 9] {
+    let cells = [
+        Some(member.name.clone()),
+        Some(member.id.clone()),
+        Some(member.state.clone()),
+        member
+            .role
+            .clone()
+            .or_else(|| (!member.votes).then(|| "no vote".to_owned())),
+        member.revision.map(|it| it.to_string()),
+        member.sync_p99_ms.map(latency_text),
+        member.size_bytes.map(bytes_text),
+        member.free_bytes.map(bytes_text),
+        member.version.clone(),
+    ];
+    cells.map(|cell| printable(cell.as_deref().unwrap_or("-")))
+}
+
+/// Names, paths and errors can contain line breaks and terminal escape codes.
+pub(super) fn printable(text: &str) -> String {
+    escaped(text.as_bytes()).replace('\n', "\\n")
+}

@@ -1,0 +1,202 @@
+//! What would make the apply fail, or succeed with the wrong result.
+
+use super::manifests::PATCH_BYTES_MAX;
+use super::plan::{Found, Plan, Stage};
+use super::text::{arguments, shell_word};
+use super::timeline::Timeline;
+use crate::kubernetes::difference::{self, Difference, Step};
+use crate::kubernetes::manifest::{self, CLAIMS, VOLUMES};
+use crate::kubernetes::{Location, Object, Selection, resource};
+use crate::outcome::Failure;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+
+const SERVICES: &str = "services/specs";
+const WEBHOOKS: [&str; 2] = [
+    "mutatingwebhookconfigurations",
+    "validatingwebhookconfigurations",
+];
+
+pub(super) async fn clear(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    for location in plan.objects.keys().cloned().collect::<Vec<_>>() {
+        wait_for_deletion(plan, &location, timeline.is_live);
+        if timeline.is_live && ![CLAIMS, VOLUMES].contains(&location.folder.as_str()) {
+            overwrite(plan, &location);
+        }
+    }
+    if plan.objects.keys().any(|it| it.folder == SERVICES) {
+        warn_of_taken_addresses(timeline, plan).await?;
+        warn_of_webhooks(timeline, plan).await?;
+    }
+    Ok(())
+}
+
+/// Applying an object that is still terminating succeeds, but doesn't stop its deletion.
+fn wait_for_deletion(plan: &mut Plan, location: &Location, is_live: bool) {
+    let found = plan.objects.get(location).filter(|it| it.is_terminating);
+    let Some(found) = found.filter(|_| !plan.is_swept(location)) else {
+        return;
+    };
+    let finalizers = found
+        .now
+        .iter()
+        .flat_map(|it| it.items("/metadata/finalizers"));
+    let finalizers = finalizers
+        .filter_map(Value::as_str)
+        .collect::<Vec<_>>()
+        .join(", ");
+    if !is_live {
+        let text = "was still being deleted when the snapshot was taken. Wait until it is gone, or add --live.";
+        return plan.warn(location, text);
+    }
+    if !finalizers.is_empty() && ![CLAIMS, VOLUMES].contains(&location.folder.as_str()) {
+        let text =
+            format!("can't come back until its deletion finishes, which waits for {finalizers}.");
+        plan.warn(location, &text);
+    }
+    let wait = format!(
+        "kubectl wait --for=delete {} --timeout=10m",
+        arguments(location)
+    );
+    plan.run(Stage::Wait, wait);
+}
+
+/// Prepares an existing object for its earlier version.
+fn overwrite(plan: &mut Plan, location: &Location) {
+    let Some(
+        found @ Found {
+            now: Some(now),
+            exists: true,
+            ..
+        },
+    ) = plan.objects.get(location)
+    else {
+        return;
+    };
+    let (old, is_replaced) = (manifest::of(found.object.clone()), found.is_replaced());
+    if manifest::cannot_replace(&old, now) {
+        let text = "exists with other values in fields that can't be changed, so the commands delete it first.";
+        plan.warn(location, text);
+        let delete = format!("kubectl delete {} --timeout=10m", arguments(location));
+        return plan.run(Stage::Delete, delete);
+    }
+    let patch = without_additions(&old, &manifest::of(now.clone()));
+    if is_replaced {
+        let advice =
+            ". If kubectl reports an immutable field, delete the new object and apply again.";
+        plan.list(
+            "! Created again since, and will be overwritten: ",
+            location,
+            advice,
+        );
+    }
+    match patch.map(|it| it.to_string()) {
+        Some(patch) if patch.len() > PATCH_BYTES_MAX => {
+            plan.warn(location, "may keep fields that were added later.");
+        }
+        Some(patch) => plan.patch(Stage::Prepare, location, shell_word(&patch)),
+        None => {}
+    }
+}
+
+/// A merge patch that removes the fields that were added since `old`, because an apply leaves those of other managers.
+/// It also undoes the other changes to the spec, which could be invalid without the removed fields.
+fn without_additions(old: &Object, now: &Object) -> Option<Value> {
+    let mut differences = difference::between(old, now);
+    let is_added = |it: &Difference| it.old.is_null() && it.name(1) != "finalizers";
+    if !differences.iter().any(is_added) {
+        return None;
+    }
+    differences.retain(|it| is_added(it) || it.name(0) == "spec");
+    let mut patch = json!({});
+    for difference in differences {
+        // A merge patch replaces a list as a whole.
+        let (mut target, mut value) = (&mut patch, &old.0);
+        for step in &difference.path {
+            match step {
+                Step::Field(name) if target.is_object() || target.is_null() => {
+                    (target, value) = (&mut target[name.as_str()], &value[name.as_str()]);
+                }
+                _ => break,
+            }
+        }
+        *target = value.clone();
+    }
+    Some(patch)
+}
+
+async fn warn_of_taken_addresses(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let addresses = |service: &Object| {
+        let ports = service
+            .items("/spec/ports")
+            .iter()
+            .map(|it| &it["nodePort"]);
+        let ports = ports
+            .filter(|it| it.is_number())
+            .map(|it| format!("node port {it}"));
+        let address = Some(service.text("/spec/clusterIP")).filter(|it| !["", "None"].contains(it));
+        ports
+            .chain(address.map(|it| format!("cluster IP {it}")))
+            .collect::<Vec<_>>()
+    };
+    let mut wanted = BTreeMap::<String, Location>::new();
+    for (location, found) in plan.objects.iter().filter(|it| it.0.folder == SERVICES) {
+        let own = addresses(&manifest::of(found.object.clone())).into_iter();
+        wanted.extend(own.map(|address| (address, location.clone())));
+    }
+    if wanted.is_empty() {
+        return Ok(());
+    }
+    let services = Selection::folder(SERVICES);
+    let services = timeline.history_since(&services, timeline.newest()).await?;
+    for other in services.locations() {
+        for address in services.current(other).iter().flatten().flat_map(addresses) {
+            if let Some(location) = wanted.get(&address).filter(|it| *it != other) {
+                let text = format!("is rejected while {} has its {address}.", arguments(other));
+                plan.warn(location, &text);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A webhook whose server is among the restored objects rejects requests until that server runs.
+async fn warn_of_webhooks(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let restored = plan
+        .objects
+        .iter()
+        .filter(|it| WEBHOOKS.contains(&it.0.folder.as_str()));
+    let mut configurations: Vec<_> = restored
+        .map(|(at, it)| (at.clone(), it.object.clone()))
+        .collect();
+    for folder in WEBHOOKS {
+        let history = timeline
+            .history_since(&Selection::folder(folder), timeline.newest())
+            .await?;
+        let readable = |it: &Location| Some((it.clone(), history.current(it)?.ok()?));
+        configurations.extend(history.locations().filter_map(readable));
+    }
+    for (location, configuration) in configurations {
+        let webhooks = configuration.items("/webhooks").iter();
+        for webhook in webhooks.filter(|it| it["failurePolicy"] != "Ignore") {
+            let part = |name: &str| {
+                webhook["clientConfig"]["service"][name]
+                    .as_str()
+                    .unwrap_or_default()
+            };
+            let service = Location::new(SERVICES, part("namespace"), part("name"));
+            if plan
+                .objects
+                .get(&service)
+                .is_some_and(|it| !it.exists || !timeline.is_live)
+            {
+                let text = format!(
+                    "serves {}. If kubectl fails to call that webhook, wait until its pods are ready, then apply again and continue from there.",
+                    resource::short(&location)
+                );
+                plan.warn(&service, &text);
+            }
+        }
+    }
+    Ok(())
+}

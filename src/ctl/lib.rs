@@ -1,0 +1,71 @@
+//! The client's command line, with etcdctl's commands, flags and output.
+//!
+//! Scripts written for `etcdctl` work with `quorate`, byte for byte.
+//! `docs/compatibility.md` lists the differences.
+//!
+//! | file | what |
+//! |---|---|
+//! | [`options`] [`usage`] | the grammar of the command line; help and parse errors |
+//! | [`mod@run`] [`invocation`] [`outcome`] | the dispatch; the steps around a command; a command's output and exit code |
+//! | [`session`] | clients for the endpoints and the user that the flags name |
+//! | [`mod@print`] [`go`] | the output formats; Go's quoting and parsing |
+//! | [`terminal`] [`roster`] | escaping and columns for a terminal; members by name |
+//! | [`repl`] | `quorate shell` |
+//! | [`shell`] | quoting for the commands that we suggest |
+//! | [`lock`] [`elect`] [`hold`] | two recipes built on keys and leases (`client::session`), and what they share |
+//! | [`exec`] [`signal`] | the child process of a lock, an election or a [`watch`]; Ctrl-C |
+//! | [`data`] | work on files, like etcdutl |
+//! | [`archive`] [`archive_list`] [`archive_base`] [`archive_progress`] [`verify`] | the archive in a bucket |
+//! | [`kubectl`] | `kubectl past` |
+//! | [`kubernetes`] | decodes, compares and prints the objects that Kubernetes stores in etcd |
+//! | [`manual`] | shell completions and man pages |
+//! | the rest | one group of commands each |
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
+
+pub mod kubernetes;
+
+mod adopt;
+mod alarm;
+mod archive;
+mod archive_base;
+mod archive_list;
+mod archive_progress;
+mod check;
+mod data;
+mod doctor;
+mod elect;
+mod endpoint;
+mod exec;
+mod go;
+mod hold;
+mod invocation;
+mod kubectl;
+mod kv;
+mod lease;
+mod lock;
+mod ls;
+mod maintenance;
+mod manual;
+mod member;
+mod options;
+mod outcome;
+mod past;
+mod print;
+mod repl;
+mod roster;
+mod run;
+mod session;
+mod shell;
+mod signal;
+mod snapshot;
+mod terminal;
+mod txn;
+mod usage;
+mod users;
+mod verify;
+mod watch;
+
+pub use archive::run as run_archive;
+pub use data::{as_data_arguments, run_data, run_etcdutl};
+pub use kubectl::run as run_past;
+pub use run::{run, with_command_first};

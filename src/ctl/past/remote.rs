@@ -1,0 +1,35 @@
+//! Connects the shared undo code to a cluster over the network. Every call survives a change of leader.
+
+use super::difference::Differences;
+use crate::session::retry::retry;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
+use quorate_proto::quorate::{DeletionsRequest, DeletionsResponse, DiffRequest, Difference};
+use quorate_server::undo::Cluster;
+
+pub(super) struct Remote<'c>(pub(super) &'c Client);
+
+impl Cluster for Remote<'_> {
+    fn differences(&self, request: DiffRequest) -> BoxStream<'_, Result<Difference, ClientError>> {
+        let differences = Differences::new(self.0, request).for_undo();
+        Box::pin(stream::try_unfold(differences, |mut rest| async move {
+            let next = rest.next().await?;
+            Ok(next.map(|next| (next, rest)))
+        }))
+    }
+
+    fn txn(&self, request: TxnRequest) -> BoxFuture<'_, Result<TxnResponse, ClientError>> {
+        let client = self.0;
+        Box::pin(retry(move || client.txn(request.clone())))
+    }
+
+    fn deletions(
+        &self,
+        request: DeletionsRequest,
+    ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>> {
+        let client = self.0;
+        Box::pin(retry(move || client.deletions(request.clone())))
+    }
+}

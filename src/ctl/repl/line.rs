@@ -1,0 +1,188 @@
+//! Parses one line of the shell.
+
+use crate::options::{self, Command, Global, Options, SnapshotCommand, guide};
+use crate::outcome::{Done, Failure};
+use crate::{go, usage};
+use clap::CommandFactory;
+use clap::parser::ValueSource;
+use std::ffi::OsString;
+
+/// The global flags that can differ from line to line. The others set up the connection.
+pub(super) const OUTPUT_FLAGS: [&str; 3] = ["write-out", "hex", "hex-keys"];
+/// These commands need a process of their own, mostly because they handle its signals.
+const OUTSIDE: [&str; 8] = [
+    "lock",
+    "elect",
+    "adopt",
+    "check",
+    "shell",
+    "completion",
+    "serve",
+    "data",
+];
+
+pub(super) enum Line {
+    Run(Box<Options>),
+    /// Help, an error, or nothing for an empty line.
+    Answered(Done),
+    Exit,
+}
+
+impl Line {
+    /// Whether the line can go into the history file. An invalid line can't, because it could be a mistyped `user add`
+    /// or a pasted password.
+    pub(super) fn can_be_saved(&self, text: &str) -> bool {
+        let Self::Run(options) = self else {
+            return false;
+        };
+        let text = text.to_lowercase();
+        !matches!(options.command, Command::User { .. } | Command::Auth { .. })
+            && !text.starts_with(' ')
+            && !["passw", "secret", "token"]
+                .iter()
+                .any(|it| text.contains(it))
+    }
+}
+
+/// The subcommands of `group` that the shell offers.
+pub(super) fn commands(group: &clap::Command) -> impl Iterator<Item = &clap::Command> {
+    let all = group.get_subcommands();
+    all.filter(|it| !it.is_hide_set() && !OUTSIDE.contains(&it.get_name()))
+}
+
+/// `global` are the flags that the shell was started with.
+pub(super) fn parse(text: &str, global: &Global) -> Line {
+    try_parse(text, global).unwrap_or_else(|failure| Line::Answered(Done::failed(failure)))
+}
+
+fn try_parse(text: &str, global: &Global) -> Result<Line, Failure> {
+    if text.trim_start().starts_with('#') {
+        return Ok(Line::Answered(Done::default()));
+    }
+    let words = go::unambiguous_words(text.trim()).ok_or_else(|| {
+        Failure::invalid_input(
+            "unclosed quote, invalid escape, partly quoted word, or unquoted carriage return or Unicode space",
+        )
+    })?;
+    // Examples and hints start with the program's name, and people paste them.
+    let words = words
+        .strip_prefix(&[OsString::from("quorate")])
+        .unwrap_or(&words);
+    match words {
+        [] => return Ok(Line::Answered(Done::default())),
+        [only] if only == "exit" || only == "quit" => return Ok(Line::Exit),
+        [only] if only == "help" || only == "?" => return Ok(Line::Answered(Done::text(help()))),
+        [first, ..] if guide::SEPARATE.iter().any(|it| first == it) => return Err(outside()),
+        _ => {}
+    }
+    let defaults = [
+        "quorate".to_owned(),
+        format!("--write-out={}", global.write_out),
+        format!("--hex={}", global.hex),
+    ];
+    let all = [&defaults.map(OsString::from), words].concat();
+    let (mut options, matches) = match options::parse_with_matches::<Options>(&all) {
+        Ok(parsed) => parsed,
+        Err(error) => return Ok(Line::Answered(usage::outcome(&error))),
+    };
+    for flag in Options::command().get_arguments() {
+        let is_given =
+            matches.value_source(flag.get_id().as_str()) == Some(ValueSource::CommandLine);
+        if let Some(name) = flag
+            .get_long()
+            .filter(|it| is_given && !OUTPUT_FLAGS.contains(it))
+        {
+            return Err(Failure::bad_arguments(format!(
+                "--{name} can only be set when you start the shell"
+            )));
+        }
+    }
+    match &options.command {
+        _ if matches
+            .subcommand_name()
+            .is_some_and(|it| OUTSIDE.contains(&it)) =>
+        {
+            return Err(outside());
+        }
+        Command::Watch(watch) if watch.interactive => return Err(outside()),
+        Command::Snapshot { command } if !matches!(command, SnapshotCommand::Save { .. }) => {
+            return Err(outside());
+        }
+        _ => {}
+    }
+    options.command.check_surplus(true)?;
+    if options.hex_keys {
+        options
+            .command
+            .decode_hex_keys()
+            .map_err(Failure::bad_arguments)?;
+    }
+    Ok(Line::Run(Box::new(options)))
+}
+
+fn outside() -> Failure {
+    Failure::bad_arguments("this command only works outside the shell")
+}
+
+fn help() -> String {
+    let mut text = String::new();
+    for command in commands(&Options::command()) {
+        let about = command.get_about().cloned().unwrap_or_default();
+        text += &format!("  {:<13}{about}\n", command.get_name());
+    }
+    text + "  exit         Leaves the shell\n\n`help COMMAND` shows examples and options. Ctrl-C stops a running command.\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parsed(text: &str) -> Line {
+        let started: Options = options::parse(["quorate", "shell", "-w", "json"]).unwrap();
+        parse(text, &started.global)
+    }
+
+    #[test]
+    fn lines_that_could_contain_a_password_are_not_saved() {
+        for text in [
+            "user add a:pw",
+            "u a a:pw",
+            "-w json user add a:pw",
+            "usr add a:pw",
+            "get k --user a:pw",
+            "get k --usr=a:pw",
+            "put db/Password pw",
+            " put k pw",
+            "# pw",
+            "pw",
+        ] {
+            assert!(!parsed(text).can_be_saved(text), "{text}");
+        }
+        assert!(parsed("get user").can_be_saved("get user"));
+    }
+
+    #[test]
+    fn a_line_can_change_the_format() {
+        for (text, format) in [("get k", "json"), ("quorate get k -w fields", "fields")] {
+            assert!(matches!(parsed(text), Line::Run(it) if it.global.write_out == format));
+        }
+    }
+
+    #[test]
+    fn no_flag_or_argument_is_ignored() {
+        for (text, expected) in [
+            ("del k --endpoints other:1", "--endpoints can only"),
+            ("member list -d example.com", "--discovery-srv can only"),
+            ("put a b c", "unexpected argument \"c\""),
+            ("put a 'b", "unclosed quote"),
+            ("lo jobs", "outside the shell"),
+            ("watch -i", "outside the shell"),
+            ("archive list", "outside the shell"),
+        ] {
+            let Line::Answered(done) = parsed(text) else {
+                panic!("{text} was accepted");
+            };
+            assert!(done.failure.unwrap().text.contains(expected), "{text}");
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! `quorate shell`: runs the client's commands in one session, so that they share its connections and its login.
+//!
+//! [`mod@line`] parses a line, [`editor`] reads it from a terminal, and [`complete`] handles the Tab key.
+
+mod complete;
+mod editor;
+mod line;
+
+use crate::invocation::report;
+use crate::options::Command;
+use crate::outcome::{Done, Failure, complain};
+use crate::session::{Session, input};
+use editor::Editor;
+use line::Line;
+use std::io::{BufRead, IsTerminal, stdin};
+use tokio::signal::unix::{SignalKind, signal};
+
+pub(super) async fn run(
+    session: &Session,
+    execute: impl AsyncFn(&Session, Command) -> Result<Done, Failure>,
+) -> Result<Done, Failure> {
+    session.client().await?;
+    input::enter_shell();
+    // Returns `None` to leave the shell.
+    let perform = async |line: Line| match line {
+        Line::Exit => None,
+        Line::Answered(done) => Some(done),
+        Line::Run(options) => {
+            let outcome = match session.with_output(&options.global) {
+                Ok(session) => execute(&session, options.command).await,
+                Err(failure) => Err(failure),
+            };
+            Some(outcome.unwrap_or_else(Done::failed))
+        }
+    };
+    match stdin().is_terminal() {
+        true => interact(session, perform).await,
+        false => run_script(session, perform).await,
+    }
+}
+
+async fn interact(
+    session: &Session,
+    perform: impl AsyncFn(Line) -> Option<Done>,
+) -> Result<Done, Failure> {
+    let mut editor = Editor::open(session)?;
+    let endpoints = session.global.endpoints.join(", ");
+    complain(&format!(
+        "Using {endpoints}. Type `help` for the commands. Tab completes, and Ctrl-D exits."
+    ));
+    while let Some(typed) = editor.read(session).await? {
+        // Pasted text can have several lines.
+        for text in typed.lines() {
+            let line = line::parse(text, &session.global);
+            if line.can_be_saved(text) {
+                editor.save(text);
+            }
+            session.dial_log.begin_command();
+            let mut interrupt = signal(SignalKind::interrupt())
+                .map_err(|error| Failure::error(error.to_string()))?;
+            let done = tokio::select! {
+                done = perform(line) => done,
+                _ = interrupt.recv() => {
+                    complain("");
+                    break;
+                }
+            };
+            let Some(done) = done else {
+                return Ok(Done::default());
+            };
+            let has_failed = done.failure.is_some();
+            report(session, done, "");
+            if has_failed {
+                break;
+            }
+        }
+    }
+    Ok(Done::default())
+}
+
+/// Runs the lines of stdin until one fails.
+async fn run_script(
+    session: &Session,
+    perform: impl AsyncFn(Line) -> Option<Done>,
+) -> Result<Done, Failure> {
+    for text in input::unbuffered().lines() {
+        let text = text.map_err(|error| {
+            Failure::invalid_input(format!("cannot read the next command: {error}"))
+        })?;
+        session.dial_log.begin_command();
+        match perform(line::parse(&text, &session.global)).await {
+            None => break,
+            Some(done) if done.failure.is_some() => return Ok(done),
+            Some(done) => report(session, done, ""),
+        };
+    }
+    Ok(Done::default())
+}

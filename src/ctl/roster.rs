@@ -1,0 +1,104 @@
+//! The member list: finds a member by its name, and still lists the members without a quorum.
+
+use super::outcome::Failure;
+use super::print::Names;
+use super::session::Session;
+use super::{go, terminal};
+use quorate_base::types::HexId;
+use quorate_client::{Client, ClientError};
+use quorate_proto::etcdserverpb::{Member, MemberListRequest, MemberListResponse};
+
+const CURRENT: MemberListRequest = MemberListRequest { linearizable: true };
+/// One member's own list, which needs no quorum.
+pub(super) const LOCAL: MemberListRequest = MemberListRequest {
+    linearizable: false,
+};
+
+/// The current members. Without a quorum, a terminal gets one member's own list along with the error. The command must
+/// still fail then, because scripts use it to wait for a quorum.
+pub(super) async fn list(
+    session: &Session,
+    client: &Client,
+) -> Result<(MemberListResponse, Option<ClientError>), ClientError> {
+    let error = match client.member_list(CURRENT).await {
+        Ok(response) => return Ok((response, None)),
+        Err(error) if error.is_passing() && session.dial_log.is_connected() => error,
+        Err(error) => return Err(error),
+    };
+    if !terminal::is_stdout() {
+        session.advise("with --consistency s, `member list` needs no quorum.");
+        return Err(error);
+    }
+    let Ok(response) = client.member_list(LOCAL).await else {
+        return Err(error);
+    };
+    session.advise("this list comes from a single member, and can be out of date.");
+    Ok((response, Some(error)))
+}
+
+/// Fetches the members' names if the output will show them. If that fails, it shows only IDs.
+pub(super) async fn learn_names(session: &Session, client: &Client) {
+    if session.is_friendly()
+        && let Ok(response) = client.member_list(LOCAL).await
+    {
+        session.names.replace(Names(response.members));
+    }
+}
+
+/// The member that an argument refers to. A hex number is always an ID, as in etcdctl. `invalid` turns Go's parse error
+/// into etcdctl's message.
+pub(super) async fn find(
+    session: &Session,
+    typed: &str,
+    invalid: fn(String) -> String,
+) -> Result<u64, Failure> {
+    let why = match go::parse_hexadecimal(typed) {
+        Ok(id) => {
+            if session.is_friendly() {
+                learn_names(session, session.client().await?).await;
+            }
+            return Ok(id);
+        }
+        // A script's unset variable must not match a member that has no name yet.
+        Err(why) if typed.is_empty() => return Err(Failure::bad_arguments(invalid(why))),
+        Err(why) => why,
+    };
+    let names = Names(session.client().await?.member_list(CURRENT).await?.members);
+    let text = match named(&names.0, typed)[..] {
+        [id] => {
+            session.names.replace(names);
+            return Ok(id);
+        }
+        [] if terminal::is_stderr() => format!("no member is named {typed:?}"),
+        [] => invalid(why),
+        _ => format!("several members are named {typed:?}, so use an ID"),
+    };
+    let all = Vec::from_iter(names.0.iter().map(|it| names.label(it.id)));
+    session.advise(format!("the members are {}.", all.join(", ")));
+    Err(Failure::bad_arguments(text))
+}
+
+/// Passes on the outcome of a call about the member `typed`. If it failed because a name such as `db1` was read as an
+/// ID, adds a hint.
+pub(super) async fn explained<T>(
+    session: &Session,
+    typed: &str,
+    outcome: Result<T, ClientError>,
+) -> Result<T, Failure> {
+    if outcome.as_ref().is_err_and(|error| !error.is_passing())
+        && go::parse_hexadecimal(typed).is_ok()
+        && let Ok(response) = session.client().await?.member_list(LOCAL).await
+        && let [id] = named(&response.members, typed)[..]
+    {
+        session.advise(format!(
+            "{typed} is also a hex number, so it was read as an ID. The member named {typed} has the ID {}.",
+            HexId(id)
+        ));
+    }
+    Ok(outcome?)
+}
+
+fn named(members: &[Member], name: &str) -> Vec<u64> {
+    let found = members.iter().filter(|member| member.name == name);
+    found.map(|member| member.id).collect()
+}

@@ -1,0 +1,57 @@
+//! Standard input, which `quorate shell` shares with the commands that it runs.
+
+use rustix::stdio::stdin;
+use rustix::termios::{OptionalActions, SpecialCodeIndex, Termios, tcgetattr, tcsetattr};
+use std::io::{self, BufRead, BufReader, Read};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+static IS_SHELL: AtomicBool = AtomicBool::new(false);
+
+pub(crate) fn enter_shell() {
+    IS_SHELL.store(true, Ordering::Relaxed);
+}
+
+pub(crate) fn is_shell() -> bool {
+    IS_SHELL.load(Ordering::Relaxed)
+}
+
+/// Reads byte by byte, so that later input stays in stdin.
+///
+/// The shell catches SIGINT, so that signal can't end a blocking read. There, Ctrl-C is read as a character instead,
+/// and makes the read fail.
+pub(crate) fn unbuffered() -> impl BufRead {
+    let saved = tcgetattr(stdin()).ok().filter(|_| is_shell());
+    if let Some(mut modes) = saved.clone() {
+        let interrupt = std::mem::take(&mut modes.special_codes[SpecialCodeIndex::VINTR]);
+        modes.special_codes[SpecialCodeIndex::VEOL] = interrupt;
+        tcsetattr(stdin(), OptionalActions::Now, &modes).unwrap_or_default();
+    }
+    BufReader::with_capacity(1, Input { saved })
+}
+
+struct Input {
+    saved: Option<Termios>,
+}
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let length = rustix::io::read(stdin(), &mut *buffer)?;
+        let interrupt = self
+            .saved
+            .as_ref()
+            .map(|it| it.special_codes[SpecialCodeIndex::VINTR]);
+        match interrupt.is_some_and(|it| buffer[..length].contains(&it)) {
+            true => Err(io::Error::other("interrupted")),
+            false => Ok(length),
+        }
+    }
+}
+
+impl Drop for Input {
+    fn drop(&mut self) {
+        if let Some(saved) = &self.saved {
+            // If the terminal is gone, there is nothing to restore.
+            tcsetattr(stdin(), OptionalActions::Now, saved).unwrap_or_default();
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Text for a person at a terminal. Any client can choose what keys, values and names contain, so they are escaped.
+
+use super::go;
+use std::io::{IsTerminal, stderr, stdout};
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// The name that the program was started under, such as `etcdctl` for a link.
+pub(super) fn own_name() -> String {
+    let path = std::env::args_os().next().unwrap_or_default();
+    let name = Path::new(&path).file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
+}
+
+/// Under etcd's names the output never changes, because many runbooks parse `kubectl exec -it POD etcdctl …`.
+fn has_reader(stream: &impl IsTerminal) -> bool {
+    stream.is_terminal() && !matches!(own_name().as_str(), "etcdctl" | "etcdutl")
+}
+
+/// Whether stdout is formatted for a person.
+pub(super) fn is_stdout() -> bool {
+    static ANSWER: LazyLock<bool> = LazyLock::new(|| has_reader(&stdout()));
+    *ANSWER
+}
+
+/// Whether stderr is formatted for a person.
+pub(super) fn is_stderr() -> bool {
+    has_reader(&stderr())
+}
+
+/// Whether a character controls the terminal, or reorders the text around it.
+fn is_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Escapes invalid UTF-8 and all control characters except line breaks and tabs. JSON stays valid.
+pub(super) fn escaped(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            let code = u32::from(character);
+            match character {
+                '\n' | '\t' => text.push(character),
+                '\0'..' ' => text += &format!("\\x{code:02x}"),
+                _ if is_control(character) => text += &format!("\\u{code:04x}"),
+                _ => text.push(character),
+            }
+        }
+        text.extend(chunk.invalid().iter().map(|byte| format!("\\x{byte:02x}")));
+    }
+    text
+}
+
+/// A key or a name as one word, quoted if needed. `quorate shell` reads it back.
+pub(super) fn word(bytes: &[u8]) -> String {
+    let is_special = |it: char| is_control(it) || it.is_whitespace();
+    match str::from_utf8(bytes) {
+        Ok(text)
+            if !text.is_empty()
+                && !text.contains(['"', '\'', '\\'])
+                && !text.contains(is_special) =>
+        {
+            text.to_owned()
+        }
+        _ => go::quote(bytes),
+    }
+}
+
+/// Left-aligned columns under headings. A column whose cells are all empty is left out.
+pub(super) fn columns<const COLUMNS: usize>(
+    headings: [&str; COLUMNS],
+    rows: impl IntoIterator<Item = [String; COLUMNS]>,
+) -> String {
+    let one_line = |cell: String| escaped(cell.as_bytes()).replace(['\n', '\t'], " ");
+    let rows = Vec::from_iter(rows.into_iter().map(|row| row.map(one_line)));
+    if rows.is_empty() {
+        return String::new();
+    }
+    let widths: [Option<usize>; COLUMNS] = std::array::from_fn(|column| {
+        let widest = rows.iter().map(|row| row[column].chars().count()).max()?;
+        (widest > 0).then(|| widest.clamp(headings[column].len(), PADDED_MAX))
+    });
+    let mut text = String::new();
+    for row in [headings.map(str::to_owned)].iter().chain(&rows) {
+        let cells = row.iter().zip(widths);
+        let cells = cells.filter_map(|(cell, width)| width.map(|width| format!("{cell:width$}  ")));
+        text += cells.collect::<String>().trim_end();
+        text.push('\n');
+    }
+    text
+}
+
+/// A longer cell sticks out, instead of widening every row.
+const PADDED_MAX: usize = 64;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use std::ffi::OsString;
+    use std::os::unix::ffi::OsStringExt;
+
+    #[test]
+    fn control_characters_are_escaped_and_text_is_not() {
+        let bytes = ["é\t\x1b[2J\r\u{9b}\u{202e}\n".as_bytes(), b"\xff"].concat();
+        assert_eq!(escaped(&bytes), "é\t\\x1b[2J\\x0d\\u009b\\u202e\n\\xff");
+    }
+
+    #[test]
+    fn columns_are_aligned_and_empty_ones_are_left_out() {
+        let rows = [["a\nb", "", "1"], ["c", "", ""]].map(|row| row.map(str::to_owned));
+        assert_eq!(columns(["A", "B", "C"], rows), "A    C\na b  1\nc\n");
+        assert_eq!(columns(["A"], [["x".repeat(70_000)]]).len(), 70_003);
+    }
+
+    proptest! {
+        #[test]
+        fn any_word_is_read_back(key in prop::collection::vec(any::<u8>(), 0..6)) {
+            prop_assert_eq!(go::unambiguous_words(&word(&key)), Some(vec![OsString::from_vec(key)]));
+        }
+    }
+}

@@ -1,0 +1,3 @@
+//! Cargo resolves build-dependencies only for a crate with a build script.
+
+fn main() {}

@@ -1,0 +1,64 @@
+//! Records where a new timeline comes from (`src/store/archive/origin.rs`).
+
+use super::archiver::Archiver;
+use super::unannounced;
+use quorate_store::archive::descent::{self, EMPTY_REVISION, Timeline};
+use quorate_store::archive::origin::Source;
+use quorate_store::archive::requests::Reason;
+use quorate_store::archive::{ArchiveLine, Point, names};
+use quorate_store::mvcc::RestoredFrom;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// How long a majority gets to confirm that this member still leads.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Uploads the origin of `line`, whose first base will be at `start`. It must be the timeline's first object, and come
+/// before the timeline is announced, because the state still names the previous one.
+pub(super) async fn record(
+    archiver: &Archiver,
+    line: ArchiveLine,
+    start: Point,
+) -> anyhow::Result<()> {
+    let (node, bucket) = (&archiver.node, &archiver.bucket);
+    let (replica, term) = (&node.replica, node.replica.term());
+    let restored_from = RestoredFrom::of(&replica.store())?;
+    let mut existing = bucket.timelines().await?;
+    existing.retain(|timeline| timeline.line != line);
+    let announced = replica.store().archived().map(|archived| archived.line);
+    let previous = unannounced::find(replica, &existing).or(announced);
+    let source = match (previous, restored_from) {
+        (Some(line), _) => Source::Continued { line },
+        (None, Some(from)) => Source::Restored(from),
+        (None, None) if start.revision > EMPTY_REVISION => Source::Unknown,
+        (None, None) => Source::Empty,
+    };
+    let cluster = replica.identity.cluster_id;
+    let barrier = node.reads.barrier(Instant::now() + CONFIRM_TIMEOUT).await;
+    if barrier.is_err() || !replica.consensus.leads(term) {
+        // This member may have been deposed, and must not claim to replace a timeline that its successor has started.
+        // It can't just give up, because the last member of a stopping cluster has no quorum either.
+        let parent = existing.iter().find(|it| Some(it.line) == source.parent());
+        let parent = parent.cloned();
+        existing.retain(|it| {
+            let is_older = |parent: &Timeline| parent.line == it.line || parent.seen(it).is_some();
+            it.origin
+                .as_ref()
+                .is_none_or(|origin| origin.cluster != cluster)
+                || parent.as_ref().is_some_and(is_older)
+        });
+    }
+    let origin = descent::origin(cluster, start, source, &existing);
+    let bytes = origin.encode()?;
+    bucket.put(&names::origin(line), bytes.into()).await?;
+    // An idle cluster looks like a lost one. If it still runs, its answer shows that this timeline doesn't replace it.
+    for other in descent::current(&existing) {
+        if !other.chapters.is_empty() {
+            let request = bucket.request_base(other, Reason::Successor, line.random);
+            if let Err(error) = request.await {
+                tracing::warn!(line = %other.line, %error, "cannot ask whether another timeline's cluster still runs");
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,133 @@
+//! Looks in the bucket for reasons to upload a base early: an operator's request, or a failed proof.
+//!
+//! The bucket itself shows which of them a base has answered, so a leader change neither loses nor repeats one.
+
+use super::archiver::{Archiver, DAY};
+use quorate_store::archive::{ArchiveLine, BucketError, names};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+/// The bucket is asked once per this many upload intervals, within the limits below. An operator waits for the answer,
+/// but an idle cluster pays for each listing.
+const POLL_INTERVALS: u32 = 10;
+const POLL_PAUSE_MIN: Duration = Duration::from_secs(1);
+const POLL_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The longest pause between two bases for failed proofs. It is short enough that every nightly proof gets one.
+const PROOF_PAUSE_MAX: Duration = Duration::from_secs(6 * 3600);
+
+pub(super) struct Requests {
+    poll_pause: Duration,
+    /// At most one listing. It has its own task, so that a slow one delays no upload.
+    poll: JoinSet<Result<BTreeSet<String>, BucketError>>,
+    /// The listed requests for which this leader has already started a base.
+    answered: BTreeSet<String>,
+    /// When a failed proof last started a base, and the pause before another one can.
+    last_proof: Option<(Instant, Duration)>,
+}
+
+impl Requests {
+    pub(super) fn new(interval: Duration) -> Self {
+        Self {
+            poll_pause: (interval * POLL_INTERVALS).clamp(POLL_PAUSE_MIN, POLL_PAUSE_MAX),
+            poll: JoinSet::new(),
+            answered: BTreeSet::new(),
+            last_proof: None,
+        }
+    }
+
+    /// Waits for the next listing, and returns the reason if it calls for a base. Safe to cancel.
+    pub(super) async fn next(
+        &mut self,
+        archiver: &Arc<Archiver>,
+        line: ArchiveLine,
+    ) -> Option<&'static str> {
+        if self.poll.is_empty() {
+            let (archiver, pause) = (archiver.clone(), self.poll_pause);
+            self.poll.spawn(async move {
+                sleep(pause).await;
+                archiver.bucket.base_requests(line).await
+            });
+        }
+        match self.poll.join_next().await?.ok()? {
+            Ok(listed) => self.accept(listed, Instant::now()),
+            Err(error) => {
+                // Uploads and surveys report a bucket that is down.
+                tracing::debug!(%error, "cannot list the requests for a base");
+                None
+            }
+        }
+    }
+
+    /// Discards a listing that is under way, because the base that starts now makes it stale.
+    pub(super) fn cancel(&mut self) {
+        self.poll = JoinSet::new();
+    }
+
+    fn accept(&mut self, listed: BTreeSet<String>, now: Instant) -> Option<&'static str> {
+        // Older versions of `archive verify` leave only their result, and no request.
+        let is_proof =
+            |name: &String| name.starts_with("proof-") || names::parse_proof(name).is_some();
+        let (proofs, requests): (Vec<_>, Vec<_>) =
+            (listed.difference(&self.answered)).partition(|name| is_proof(name));
+        let reason = if requests.iter().any(|name| name.starts_with("operator-")) {
+            "an operator asked for it"
+        } else if !requests.is_empty() {
+            "another cluster asked whether this one still runs"
+        } else if !proofs.is_empty() && self.admit_proof(now) {
+            "a proof failed"
+        } else {
+            return None;
+        };
+        self.answered = listed;
+        Some(reason)
+    }
+
+    /// A proof can fail for a reason that no new base fixes, so each further failure has to wait longer.
+    fn admit_proof(&mut self, now: Instant) -> bool {
+        let pause = match self.last_proof {
+            Some((at, pause)) if now < at + pause => return false,
+            Some((at, pause)) if now < at + DAY => PROOF_PAUSE_MAX.min(pause * 4),
+            _ => self.poll_pause * 4,
+        };
+        self.last_proof = Some((now, pause));
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failed_proof(second: u64) -> String {
+        format!("proof-{second:020}-0")
+    }
+
+    #[test]
+    fn request_that_stays_listed_gets_one_base() {
+        let (mut requests, now) = (Requests::new(Duration::from_secs(1)), Instant::now());
+        let listed = BTreeSet::from(["operator-1-0".to_owned(), failed_proof(0)]);
+        assert!(requests.accept(listed.clone(), now).is_some());
+        assert_eq!(requests.accept(listed, now + DAY), None);
+    }
+
+    #[test]
+    fn proof_that_keeps_failing_gets_few_bases_and_does_not_delay_the_operator() {
+        let (mut requests, start) = (Requests::new(Duration::from_secs(1)), Instant::now());
+        let at = |second| start + Duration::from_secs(second);
+        let bases: Vec<u64> = (0..=33_000)
+            .step_by(10)
+            .filter(|second| {
+                let listed = BTreeSet::from([failed_proof(*second)]);
+                requests.accept(listed, at(*second)).is_some()
+            })
+            .collect();
+        assert_eq!(bases, [0, 40, 200, 840, 3400, 13_640]);
+        assert_eq!(
+            requests.accept(["operator-1-0".to_owned()].into(), at(33_000)),
+            Some("an operator asked for it")
+        );
+    }
+}

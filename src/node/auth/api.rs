@@ -1,0 +1,295 @@
+//! [`Authenticator`]: identifies clients, issues tokens, and guards changes of users and roles.
+
+use super::login_throttle::LoginThrottle;
+use super::passwords::Passwords;
+use super::token_expiry::TokenExpiry;
+use super::token_kind::Tokens;
+use super::tokens::{self, InUse, LastIssued};
+use crate::NodeError;
+use crate::propose::Writes;
+use crate::read::{Reads, unreadable};
+use crate::replica::Replica;
+use quorate_base::config::Config;
+use quorate_base::env::Env;
+use quorate_store::auth::{AuthStore, Password, Refusal};
+use quorate_store::mvcc::{TokenId, feature_level};
+use quorate_store::state_machine::{Caller, Command};
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+/// How long a member tries to catch up before it rejects an unknown token or denies a request.
+const CATCH_UP: Duration = Duration::from_secs(2);
+
+/// The credentials that a client presents.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Credentials {
+    pub token: Option<Box<str>>,
+    /// The common name of the client's certificate, if that is verified and certificates identify users. Empty if the
+    /// certificate has none.
+    pub common_name: Option<Arc<str>>,
+}
+
+impl Credentials {
+    pub fn is_empty(&self) -> bool {
+        self.token.is_none() && self.common_name.is_none()
+    }
+}
+
+pub struct Authenticator {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    writes: Arc<Writes>,
+    passwords: Passwords,
+    throttle: LoginThrottle,
+    tokens: Tokens,
+    in_use: Arc<InUse>,
+    last_issued: LastIssued,
+}
+
+impl Authenticator {
+    /// Starts the hashing threads, and token expiry on the current runtime.
+    pub(crate) fn start(
+        writes: Arc<Writes>,
+        config: &Config,
+        env: &Env,
+        tasks: &mut JoinSet<()>,
+    ) -> io::Result<Self> {
+        let auth = Self {
+            replica: writes.reads.replica.clone(),
+            reads: writes.reads.clone(),
+            writes,
+            tokens: Tokens::new(&config.auth_token, env).map_err(io::Error::other)?,
+            passwords: Passwords::new(config.bcrypt_cost, env)?,
+            throttle: LoginThrottle::default(),
+            in_use: Arc::default(),
+            last_issued: LastIssued::default(),
+        };
+        let expiry = TokenExpiry {
+            in_use: auth.in_use.clone(),
+            consensus: auth.replica.consensus.clone(),
+            proposer: auth.writes.proposer.clone(),
+            readers: auth.reads.readers.clone(),
+        };
+        tasks.spawn(expiry.run(config.auth_token_ttl));
+        Ok(auth)
+    }
+
+    /// Whether every change to users and permissions in the log has been applied. A crash can roll the state back to
+    /// before such a change, even to before authentication was enabled, and only a leader can confirm that the
+    /// remaining entries are committed.
+    pub async fn has_current_auth(&self) -> bool {
+        let consensus = self.replica.consensus.clone();
+        let search = move || consensus.has_unapplied(|it| matches!(it, Command::ChangeAuth(_)));
+        matches!(self.reads.readers.run(search).await, Ok(Ok(false)))
+    }
+
+    /// Users and roles, including every change that was acknowledged before the call.
+    pub async fn current_auth(&self, deadline: Instant) -> Result<Arc<AuthStore>, NodeError> {
+        self.reads.barrier(deadline).await?;
+        Ok(self.replica.auth())
+    }
+
+    /// Identifies a client. A token takes precedence, so a valid certificate does not make up for a bad token.
+    pub async fn identify(
+        &self,
+        shown: &Credentials,
+        deadline: Instant,
+    ) -> Result<Caller, NodeError> {
+        if !self.replica.is_auth_enabled() {
+            return Ok(Caller::Nobody);
+        }
+        match (&shown.token, &shown.common_name) {
+            (Some(token), _) => self.by_token(token, deadline).await,
+            (None, Some(name)) => Ok(Caller::named(name, None)),
+            (None, None) => Ok(Caller::Nobody),
+        }
+    }
+
+    async fn by_token(&self, token: &str, deadline: Instant) -> Result<Caller, NodeError> {
+        let refused = NodeError::Refused(Refusal::InvalidAuthToken.into());
+        match &self.tokens {
+            Tokens::Simple => {}
+            Tokens::Signed(signer) => {
+                return signer.caller(token, self.replica.unix_ms()).ok_or(refused);
+            }
+            Tokens::None => return Err(refused),
+        }
+        let id = tokens::id(token).ok_or(refused)?;
+        if let Some(caller) = self.known(&id)? {
+            return Ok(caller);
+        }
+        // Another member may have issued it a moment ago.
+        let deadline = deadline.min(Instant::now() + CATCH_UP);
+        match self.reads.barrier(deadline).await {
+            Ok(()) => {}
+            // The client can retry on a member that is up to date.
+            Err(error @ (NodeError::DiskFull | NodeError::Behind | NodeError::NoQuorum)) => {
+                return Err(error);
+            }
+            Err(error) => tracing::debug!(%error, "cannot catch up before checking unknown token"),
+        }
+        self.known(&id)?.ok_or(refused)
+    }
+
+    /// A token's user, according to the local state.
+    fn known(&self, id: &TokenId) -> Result<Option<Caller>, NodeError> {
+        let store = self.replica.store();
+        let (auth, round) = (store.auth(), store.token_rounds().round);
+        let is_over = |caller: &Caller| match caller {
+            Caller::User(identity) => auth.is_over(identity),
+            Caller::Nobody | Caller::Member => false,
+        };
+        if let Some(caller) = self.in_use.caller(id, round) {
+            if !is_over(&caller) {
+                return Ok(Some(caller));
+            }
+            self.in_use.forget(id);
+            return Ok(None);
+        }
+        let token = store.token(id);
+        let token = token.map_err(|error| unreadable(&error))?;
+        let Some(token) = token else {
+            return Ok(None);
+        };
+        let caller = Caller::named(&token.user, Some(token.given_at));
+        if is_over(&caller) {
+            return Ok(None);
+        }
+        self.in_use.note(*id, caller.clone(), round, token.round);
+        Ok(Some(caller))
+    }
+
+    /// Checks a caller against `rule`. A new permission counts as soon as any member has acknowledged it, so this
+    /// member tries to catch up before it refuses.
+    pub async fn authorize(
+        &self,
+        rule: impl Fn(&AuthStore) -> Result<(), Refusal>,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
+        if !self.replica.is_auth_enabled() || rule(&self.replica.auth()).is_ok() {
+            return Ok(());
+        }
+        let deadline = deadline.min(Instant::now() + CATCH_UP);
+        match self.reads.barrier(deadline).await {
+            Ok(()) => {}
+            // The call is relayed, and the leader checks it instead.
+            Err(error @ (NodeError::DiskFull | NodeError::Behind)) => return Err(error),
+            Err(error) => {
+                tracing::debug!(%error, "denied request based on possibly stale permissions");
+            }
+        }
+        let auth = self.replica.auth();
+        if auth.is_enabled() {
+            rule(&auth).map_err(|refusal| NodeError::Refused(refusal.into()))?;
+        }
+        Ok(())
+    }
+
+    /// Issues a token for a name and its password. `address` is the client's.
+    pub async fn authenticate(
+        &self,
+        name: &str,
+        password: &str,
+        address: &str,
+        deadline: Instant,
+    ) -> Result<String, NodeError> {
+        let refused = |refusal: Refusal| NodeError::Refused(refusal.into());
+        loop {
+            let auth = self.current_auth(deadline).await?;
+            if !auth.is_enabled() {
+                return Err(refused(Refusal::AuthNotEnabled));
+            }
+            let turn = self.throttle.turn(name, address, Instant::now(), deadline);
+            sleep_until(turn.ok_or(NodeError::TooManyRequests)?).await;
+            let user = auth.user(name);
+            let password_of = user.map(|user| &user.password);
+            let hash = match password_of {
+                Some(Password::Hash(hash)) => Some(hash.clone()),
+                Some(Password::Never) | None => None,
+            };
+            let compared = self.passwords.is_right(name, hash, password);
+            let is_right = timeout_at(deadline, compared).await??;
+            let Some(user) = user.filter(|_| is_right) else {
+                self.throttle.record_failure(name, address, Instant::now());
+                return Err(match password_of {
+                    Some(Password::Never) => NodeError::NoPasswordUser,
+                    _ => refused(Refusal::AuthFailed),
+                });
+            };
+            self.throttle.record_success(name, address);
+            let rounds = self.replica.store().token_rounds();
+            match &self.tokens {
+                Tokens::Simple => {
+                    if let Some(token) = self.last_issued.last(name, rounds.round)
+                        && let Some(id) = tokens::id(&token)
+                        && self.known(&id)?.is_some()
+                    {
+                        return Ok(token);
+                    }
+                    tokens::check_limit(rounds)?;
+                }
+                Tokens::Signed(signer) => {
+                    return signer.sign(name, auth.state().revision, self.replica.unix_ms());
+                }
+                Tokens::None => return Err(refused(Refusal::AuthFailed)),
+            }
+            let number = self.replica.store().applied().map_or(0, |at| at.index);
+            let token = tokens::draw(self.replica.randomness.as_ref(), number);
+            let command = Command::IssueToken {
+                id: tokens::id(&token).expect("a newly generated token is well formed"),
+                user: name.into(),
+                password_at: user.password_at,
+            };
+            let reply = self
+                .writes
+                .propose(&Caller::Nobody, command, deadline)
+                .await?;
+            match reply.result {
+                Ok(_) => {
+                    self.last_issued.note(name, rounds.round, token.clone());
+                    return Ok(token);
+                }
+                // The password changed during the comparison, so start over.
+                Err(refusal) if refusal == Refusal::AuthOldRevision.into() => {}
+                Err(refusal) => return Err(NodeError::Refused(refusal)),
+            }
+        }
+    }
+
+    /// Whether the user has this password, according to the local state. Unlike a login, it needs no quorum, isn't
+    /// throttled and issues no token.
+    pub async fn has_password(&self, name: &str, password: &str) -> Result<bool, NodeError> {
+        let auth = self.replica.auth();
+        let hash = match auth.user(name).map(|user| &user.password) {
+            Some(Password::Hash(hash)) => hash.clone(),
+            Some(Password::Never) | None => return Ok(false),
+        };
+        self.passwords.is_right(name, Some(hash), password).await
+    }
+
+    /// Hashes a new password. That is slow, so check [`Self::may_change_auth`] first.
+    pub async fn hash_password(
+        &self,
+        password: &str,
+        deadline: Instant,
+    ) -> Result<bytes::Bytes, NodeError> {
+        timeout_at(deadline, self.passwords.hash(password)).await?
+    }
+
+    /// Only root can change users and roles, and only once every member supports them.
+    pub async fn may_change_auth(
+        &self,
+        caller: &Caller,
+        deadline: Instant,
+    ) -> Result<(), NodeError> {
+        self.authorize(|auth| auth.root_only(caller), deadline)
+            .await?;
+        match self.replica.reaches(feature_level::AUTH).await {
+            true => Ok(()),
+            false => Err(NodeError::AuthUnsupported),
+        }
+    }
+}

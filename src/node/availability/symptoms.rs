@@ -1,0 +1,118 @@
+//! Measures how long this member has been leaderless, lagging or unable to commit. Time during which its process was
+//! paused doesn't count.
+
+use quorate_base::types::Position;
+use quorate_raft::{Consensus, Status, Stopwatch};
+use std::time::Duration;
+
+/// Time in which bytes arrive makes up for this many times as much silence.
+const ARRIVAL_WEIGHT: u32 = 3;
+
+pub(super) struct Symptoms {
+    stopwatch: Stopwatch,
+    /// The time without a leader that this member can call.
+    pub(super) leaderless: Duration,
+    /// How long this member has waited to apply an entry that the leader has already applied.
+    pub(super) lag: Wait,
+    /// The wait for an entry in this member's log to be committed.
+    pub(super) commit: Wait,
+    /// The time spent behind the leader with nothing to write or apply, and nothing arriving.
+    pub(super) starved: Duration,
+    /// The last log index and the arrival counter, as of the previous update.
+    intake: (u64, u64),
+}
+
+impl Symptoms {
+    /// The caller must call `update` once per `interval`.
+    pub(super) fn new(interval: Duration) -> Self {
+        Self {
+            stopwatch: Stopwatch::start(interval),
+            leaderless: Duration::ZERO,
+            lag: Wait::default(),
+            commit: Wait::default(),
+            starved: Duration::ZERO,
+            intake: (0, 0),
+        }
+    }
+
+    pub(super) fn update(&mut self, consensus: &Consensus, status: &Status, has_leader: bool) {
+        let passed = self.stopwatch.lap();
+        if !has_leader {
+            self.leaderless += passed;
+            (self.lag, self.commit, self.starved) = Default::default();
+            return;
+        }
+        self.leaderless = Duration::ZERO;
+        let index = |at: Option<Position>| at.map_or(0, |at| at.index);
+        let committed = index(status.cluster_committed).max(index(status.committed));
+        let last = status.last_log_index.unwrap_or(0);
+        let (applied, leader_applied) = (index(status.applied), consensus.leader_applied());
+        self.lag.update(applied, leader_applied, passed);
+        self.commit.update(committed, last, passed);
+        let intake = (last, consensus.arrivals());
+        let before = std::mem::replace(&mut self.intake, intake);
+        // Not the end of its log, because a deposed leader keeps its uncommitted entries until new ones replace them.
+        let applicable = index(status.committed).min(last);
+        let is_waiting = before.0 == last
+            && (applicable..leader_applied).contains(&applied)
+            && consensus.log().oldest_pending().is_none();
+        self.starved = match (is_waiting, before == intake) {
+            (true, true) => self.starved + passed,
+            // A link that drops large packets still delivers a few bytes each time the leader reconnects. So arrivals
+            // count only if they continue.
+            (true, false) => self.starved.saturating_sub(passed * ARRIVAL_WEIGHT),
+            (false, _) => Duration::ZERO,
+        };
+    }
+}
+
+/// How long a trailing log index has taken to reach an earlier value of the index that it follows. This detects both a
+/// complete stall and a growing delay.
+#[derive(Default)]
+pub(super) struct Wait {
+    target: u64,
+    pub(super) waited: Duration,
+}
+
+impl Wait {
+    fn update(&mut self, reached: u64, wanted: u64, passed: Duration) {
+        // The target can move backward, because a new leader may have applied fewer entries or truncated the log.
+        if reached >= self.target.min(wanted) {
+            (self.target, self.waited) = (wanted, Duration::ZERO);
+        } else {
+            self.waited += passed;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The longest wait in seconds, with one pair of indexes per second.
+    fn longest(indexes: impl IntoIterator<Item = (u64, u64)>) -> u64 {
+        let mut wait = Wait::default();
+        let waits = indexes.into_iter().map(|(reached, wanted)| {
+            wait.update(reached, wanted, Duration::from_secs(1));
+            wait.waited.as_secs()
+        });
+        waits.max().unwrap()
+    }
+
+    #[test]
+    fn an_index_that_keeps_up_does_not_wait() {
+        assert_eq!(longest((0..50).map(|_| (7, 7))), 0);
+        assert_eq!(longest((0..50).map(|at| (at, at + 1))), 0);
+    }
+
+    #[test]
+    fn wait_grows_if_the_index_stalls_or_keeps_falling_behind() {
+        assert_eq!(longest((0..10).map(|_| (7, 8))), 9);
+        assert!(longest((0..50).map(|at| (at, at * 2))) > 10);
+    }
+
+    #[test]
+    fn wait_ends_when_the_awaited_entry_is_truncated() {
+        assert_eq!(longest([(7, 9), (7, 9), (8, 8), (8, 8), (8, 8)]), 1);
+    }
+}

@@ -1,0 +1,89 @@
+//! A running member: reads, writes, leases, watches and membership.
+//!
+//! [`Node`] holds the parts that the API calls: `node.reads.range(…)`, `node.writes.propose(…)`. They live on the API's
+//! runtime. Consensus has its own runtime, which [`lifecycle`] runs, and a batch of commands crosses between the two as
+//! one message.
+//!
+//! Each row uses only the rows above it. In each directory, `api` defines the part that the API calls.
+//!
+//! | module | contents |
+//! |---|---|
+//! | [`error`] [`meters`] [`majority`] | errors; metrics; which members disagree with the majority |
+//! | [`replica`] | what this member knows without asking another |
+//! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
+//! | [`availability`] | whether this member can serve its clients, and the refusal if not |
+//! | [`read`] | ranges, browsing, hashes and backups |
+//! | [`propose`] | commands into the log, in batches; alarms and the quota |
+//! | [`leases`] | grants, renewals and expiry |
+//! | [`auth`] | authentication: tokens, passwords, certificates |
+//! | [`watch`](mod@watch) | streams of watchers |
+//! | [`membership`] | membership changes and leadership transfer |
+//! | [`times`] [`archive_monitor`] [`inspection`] [`mtu_check`] | revision timestamps; archive lag; data for the status page |
+//! | [`upkeep`] | maintenance on Raft's runtime: snapshots, purging the log, freeing space |
+//! | [`lifecycle`] | the data directory, the first start, joining; consensus from start to close |
+//! | [`handle`] | [`Node`] |
+//! | [`queues`] [`archive`] [`background`] | queue levels; uploading the log; tasks that use the node's API |
+//!
+//! **Requests reach the leader in three ways.**
+//!
+//! * Read barriers and lease queries are safe to repeat ([`rounds`]). All waiting requests go out as one round, which
+//!   is resent to the next leader if there is no response.
+//! * Commands are not safe to repeat ([`propose`]). A batch with an unknown outcome fails and is never resent. Several
+//!   batches can be in flight, and the leader merges the batches of all members.
+//! * A membership change is sent on its own, and can itself transfer leadership ([`membership`]).
+//!
+//! All three wait for the next leader with [`rounds::next_leader`].
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
+
+mod archive;
+mod archive_monitor;
+mod auth;
+mod availability;
+mod background;
+mod barrier;
+mod error;
+mod handle;
+mod inspection;
+mod leases;
+mod lifecycle;
+mod majority;
+mod membership;
+mod meters;
+mod mtu_check;
+mod propose;
+mod queues;
+mod read;
+mod replica;
+mod rounds;
+mod times;
+mod upkeep;
+mod watch;
+
+pub use archive::ArchiveTask;
+pub use archive_monitor::{ArchiveMonitor, ArchiveStatus};
+pub use auth::{Authenticator, Credentials, check_tokens};
+pub use availability::{Availability, AvailabilityWatch};
+pub use background::BackgroundTasks;
+pub use error::NodeError;
+pub use handle::Node;
+pub use inspection::{Inspector, Observation, PendingInspections, Reporter};
+pub use leases::{LeaseOverview, LeaseSummary, Leases, TimeToLive};
+pub use lifecycle::{
+    ClusterExists, InitialCluster, Joining, NewCluster, NewClusterFlags, PodCheck, Progress,
+    Running, StartMode, data_dir, run,
+};
+pub use membership::{
+    Member, Membership, MoveFailure, Reconfiguration, ReconfigureError, Reconfigurer, Refused,
+    Rules, first_eight, has_outdated_urls, proof,
+};
+pub use meters::NodeMeters;
+pub use propose::Writes;
+pub use queues::QueueLevel;
+pub use read::{
+    Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, Hashes, Level, MassDeletions,
+    PastChange, PastPut, PrefixUsage, RangeStream, Reads,
+};
+pub use replica::{MemberIdentity, NodeStatus, Replica};
+pub use times::{Note, Times, write_times};
+pub use upkeep::Compactor;
+pub use watch::{WatchStream, Watches};

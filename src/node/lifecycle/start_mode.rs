@@ -1,0 +1,113 @@
+//! How this member starts, as decided by `quorate_server::start::decide`, and the check before its first vote.
+
+use super::bootstrap::ask_initial_members;
+use super::join::Joining;
+use super::new_cluster::NewCluster;
+use super::progress::Progress;
+use anyhow::Context;
+use quorate_base::env::network::BoxFuture;
+use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_raft::log::{SegmentedLog, Vote};
+use quorate_raft::{Links, Pins};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::sync::oneshot;
+
+/// Looks at the other pods of a StatefulSet, and returns why this one must not force a new cluster yet.
+pub type PodCheck = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
+
+pub enum StartMode {
+    Restart {
+        cluster: ClusterId,
+        node: NodeId,
+        /// Set for a pod that has `--force-new-cluster`.
+        pods: Option<PodCheck>,
+    },
+    Bootstrap(NewCluster),
+    Join(Joining),
+}
+
+impl StartMode {
+    pub(super) fn identity(&self) -> (ClusterId, NodeId) {
+        match self {
+            Self::Restart { cluster, node, .. } => (*cluster, *node),
+            Self::Bootstrap(new_cluster) => (new_cluster.cluster, new_cluster.node),
+            Self::Join(joining) => (joining.cluster, joining.node),
+        }
+    }
+
+    pub(super) fn pod_check(&self) -> Option<&PodCheck> {
+        match self {
+            Self::Restart { pods, .. } => pods.as_ref(),
+            Self::Bootstrap(_) | Self::Join(_) => None,
+        }
+    }
+
+    /// The IDs of the members that are known before the membership can be read from the log.
+    pub(super) fn initial_members(&self) -> BTreeSet<NodeId> {
+        match self {
+            Self::Restart { .. } => BTreeSet::new(),
+            Self::Bootstrap(new_cluster) => new_cluster.members.keys().copied().collect(),
+            Self::Join(joining) => joining.members.iter().map(|member| member.id).collect(),
+        }
+    }
+
+    /// Checks that no other data directory has this member's id. It runs before consensus first starts. With
+    /// `together`, either all initial members start or none does.
+    pub(super) async fn prepare(
+        &self,
+        links: &Links,
+        pins: &Pins,
+        log: &SegmentedLog,
+        time_limit: Duration,
+        together: bool,
+        progress: &Progress,
+    ) -> anyhow::Result<()> {
+        let (cluster, node) = self.identity();
+        if !log.is_pristine() {
+            // The previous start passed this check, then crashed after its first log write but before it marked the
+            // directory as bootstrapped.
+            return Ok(());
+        }
+        tracing::info!(member = %HexId(node), cluster = %HexId(cluster), "first start");
+        match self {
+            Self::Restart { .. } => Ok(()),
+            Self::Bootstrap(new_cluster) => {
+                let asked = ask_initial_members(
+                    &new_cluster.members,
+                    links,
+                    pins,
+                    time_limit,
+                    together,
+                    progress,
+                );
+                asked.await
+            }
+            Self::Join(joining) => {
+                progress.set_stage("joining: waiting for a leader to confirm this member");
+                joining.claim(links, time_limit).await?;
+                // Save a vote, so that this new log can be distinguished from an empty log that replaced a lost one.
+                save_first_vote(log)
+                    .await
+                    .context("cannot initialize the Raft log")
+            }
+        }
+    }
+}
+
+/// Saves a vote for no member, which is lower than any real vote.
+async fn save_first_vote(log: &SegmentedLog) -> std::io::Result<()> {
+    let (durable, waiting) = oneshot::channel();
+    let lowest = Vote {
+        term: 0,
+        node: 0,
+        committed: false,
+    };
+    let done = Box::new(move |result| {
+        // The start may have been canceled.
+        durable.send(result).ok();
+    });
+    log.save_vote(lowest, done)?;
+    let writer_is_gone = |_| std::io::Error::other("the log writer has stopped");
+    waiting.await.map_err(writer_is_gone)?
+}

@@ -1,0 +1,78 @@
+//! Finds a link that loses large packets before a large write does.
+//!
+//! Some of the polls of a peer are padded. If those get no response while the ones in between do, size is the cause.
+
+use std::time::Duration;
+
+/// More than a jumbo frame holds, and less than the peer port's limit for headers.
+pub(super) const PADDING_BYTES: usize = 9500;
+/// The number of small polls between two padded ones on a healthy link.
+const SMALL_POLLS: u32 = 4;
+/// Random packet loss can explain fewer failures than this.
+const LOSSES_MIN: u32 = 3;
+/// A faster failure is a rejection, for example by a proxy.
+const LOST_AFTER: Duration = Duration::from_secs(1);
+
+#[derive(Default)]
+pub(super) struct MtuCheck {
+    /// The small polls that have succeeded in a row.
+    small: u32,
+    /// The padded polls that were lost in a row.
+    losses: u32,
+}
+
+impl MtuCheck {
+    /// Whether to pad the next poll.
+    pub(super) fn pads(&self) -> bool {
+        let is_suspect = (1..LOSSES_MIN).contains(&self.losses);
+        self.small >= if is_suspect { 1 } else { SMALL_POLLS }
+    }
+
+    /// Records the outcome of a poll, and returns whether it was padded and lost.
+    pub(super) fn record(&mut self, is_answered: bool, took: Duration) -> bool {
+        if !self.pads() {
+            self.small = if is_answered { self.small + 1 } else { 0 };
+            return false;
+        }
+        let is_lost = !is_answered && took >= LOST_AFTER;
+        self.losses = if is_lost {
+            self.losses.saturating_add(1)
+        } else {
+            0
+        };
+        self.small = 0;
+        is_lost
+    }
+
+    pub(super) fn loses_large_packets(&self) -> bool {
+        self.losses >= LOSSES_MIN
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The polls after which the link is reported. `answers` gets a poll's number, and whether it is padded.
+    fn reported(took: Duration, answers: impl Fn(u32, bool) -> bool) -> Vec<u32> {
+        let mut check = MtuCheck::default();
+        Vec::from_iter((0..40).filter(|poll| {
+            check.record(answers(*poll, check.pads()), took);
+            check.loses_large_packets()
+        }))
+    }
+
+    #[test]
+    fn link_is_reported_while_only_padded_polls_are_lost() {
+        assert_eq!(
+            reported(LOST_AFTER, |poll, is_padded| !is_padded || poll > 20),
+            Vec::from_iter(8..23)
+        );
+    }
+
+    #[test]
+    fn dead_peer_and_rejecting_proxy_are_not_reported() {
+        assert!(reported(LOST_AFTER, |poll, _| poll < 4).is_empty());
+        assert!(reported(Duration::ZERO, |_, is_padded| !is_padded).is_empty());
+    }
+}

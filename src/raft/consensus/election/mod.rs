@@ -1,0 +1,235 @@
+//! Detects that the leader has failed, and starts elections.
+//!
+//! openraft's timers are fixed at startup, and no fixed value suits both a healthy cluster and one with slow disks or
+//! links. So openraft gets timers of ten seconds or more as a backstop, and this module takes over their decisions:
+//!
+//! | decision | where |
+//! |---|---|
+//! | when to campaign, and how to back off | [`timer`] |
+//! | whether to vote for a candidate while a leader might be alive | [`votes`] |
+//! | whether a leader still has a majority, and so accepts writes | [`Consensus::has_quorum`] |
+//!
+//! None of this affects safety. openraft still grants one vote per term, and only to a candidate whose log is up to
+//! date. Reads are confirmed by their own quorum round.
+
+pub(crate) mod state;
+mod timer;
+mod votes;
+
+use super::disk_space::DiskSpace;
+use super::facade::{Consensus, WeakConsensus};
+use super::quorum_round::is_quorum;
+use crate::peer::link_times::STRETCH_MAX;
+use crate::stopwatch::LATENESS_MAX;
+use crate::type_config::{TypeConfig, Vote};
+use openraft::alias::InstantOf;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::Fatal;
+use openraft::metrics::SerdeInstant;
+use openraft::raft::TransferLeaderRequest;
+use openraft::{Instant as _, RaftMetrics, ServerState};
+use quorate_base::env::Randomness;
+use quorate_base::types::NodeId;
+use state::{ElectionState, Stretched};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+use timer::Timeouts;
+use tokio::time::{Instant, sleep_until};
+
+/// How many times the election timer is checked per election timeout.
+const CHECKS: u32 = 6;
+/// An election waits for two disk writes in a row: the candidate's vote, and the voters'.
+const WRITES_PER_ELECTION: u32 = 2;
+
+impl Consensus {
+    /// `--election-timeout`, extended while the round trip to a peer is long. Suitable as the timeout for a call that
+    /// doesn't wait for a disk.
+    pub fn election_timeout(&self) -> Duration {
+        self.election().stretched.lock().network
+    }
+
+    /// How long an election can take at the current speed of the links and of a majority's disks.
+    pub fn election_duration(&self) -> Duration {
+        self.election().stretched.lock().election
+    }
+
+    /// The last index that a leader has reported as applied; 0 if none has.
+    pub fn leader_applied(&self) -> u64 {
+        self.election().leader_applied.load(Relaxed)
+    }
+
+    /// A counter that grows while entries are arriving, even if none of them is complete yet.
+    pub fn arrivals(&self) -> u64 {
+        self.election().arrivals.load(Relaxed)
+    }
+
+    /// Whether a majority has responded to this leader recently. Each voter is judged by its own election timeout.
+    pub(super) fn has_quorum(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+        let acked = metrics.last_quorum_acked;
+        if acked.is_some_and(|at| at.into_inner().elapsed() < self.timers().election) {
+            return true;
+        }
+        let answers = metrics.heartbeat.iter().flatten().filter(|(node, at)| {
+            at.is_some_and(|at| at.into_inner().elapsed() < self.links().election_timeout(**node))
+        });
+        let followers = answers.map(|(node, _)| *node).chain([metrics.id]).collect();
+        let membership = metrics.membership_config.membership();
+        is_quorum(membership.get_joint_config(), &followers)
+    }
+
+    /// Whether this member is a leader without a majority. It accepts no entries then, because they would probably be
+    /// replaced and their clients wouldn't know the outcome.
+    pub(super) fn leads_alone(&self) -> bool {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.state == ServerState::Leader && !self.has_quorum(&metrics)
+    }
+
+    /// Whether this leader can keep reporting itself as the leader. Unlike the quorum check for writes, this doesn't
+    /// count time in which the process was paused, which is harmless for a status report. Otherwise a member that is
+    /// often paused would conclude that it is partitioned.
+    pub(super) fn is_answered(&self, metrics: &RaftMetrics<TypeConfig>) -> bool {
+        self.election().is_answered.load(Relaxed) || self.has_quorum(metrics)
+    }
+
+    /// Whether a follower has heard from the leader of `term` recently enough to report it as the leader. After a
+    /// longer silence, the follower is campaigning.
+    pub(super) fn is_leader_active(&self, leader: NodeId, term: u64) -> bool {
+        let configured = self.timers().election;
+        let awake_until = *self.election().next_check.lock() + LATENESS_MAX;
+        let now = Instant::now().min(awake_until);
+        let silence = self.election().timer.lock().silence(term, now);
+        silence.is_some_and(|silence| {
+            silence < configured * 2 || silence < configured + self.links().election_timeout(leader)
+        })
+    }
+
+    /// Recomputes the timeouts, which are extended for slow links and disks.
+    fn stretch(&self, voters: &[NodeId]) -> Timeouts {
+        let (links, configured) = (self.links(), self.timers().election);
+        let each = voters.iter().filter(|node| **node != links.me().node);
+        let each = each.map(|node| links.election_timeout(*node));
+        let network = each.max().unwrap_or(configured);
+        let writes = self.majority_write_delay(voters) * WRITES_PER_ELECTION;
+        let election = network + writes.min(STRETCH_MAX);
+        *self.election().stretched.lock() = Stretched { network, election };
+        let leader = self.election().timer.lock().leader();
+        let leader = leader.filter(|leader| *leader != links.me().node);
+        Timeouts {
+            configured,
+            leader: leader.map_or(configured, |leader| links.election_timeout(leader)),
+            network,
+            election,
+        }
+    }
+
+    /// Starts a pre-vote round, which openraft turns into an election if a majority agrees.
+    async fn campaign(&self, vote: Vote) -> Result<(), Fatal<TypeConfig>> {
+        let leader = vote.leader_id.voted_for;
+        if vote.committed && leader != self.links().me().node {
+            // openraft doesn't campaign until the leader's lease has expired. The only way to end the lease early is to
+            // tell openraft that leadership is being transferred to another member.
+            let handover = TransferLeaderRequest::new(vote, leader, None);
+            drop(self.raft().handle_transfer_leader(handover).await?);
+        }
+        self.raft().trigger().elect(true).await
+    }
+}
+
+type Acked = InstantOf<TypeConfig>;
+
+/// The task that checks the election timer and starts a campaign when it expires.
+pub(super) struct ElectionTask {
+    randomness: Arc<dyn Randomness>,
+    /// The random fraction of each election wait that this member uses, and the term for which it was chosen.
+    per_mille: u32,
+    drawn_for: Option<u64>,
+    /// While this member leads: the time of a majority's last response, and how long the process has run since then.
+    answered: Option<(Option<Acked>, Duration)>,
+}
+
+impl ElectionTask {
+    /// Runs until consensus stops.
+    pub(super) async fn run(consensus: WeakConsensus, randomness: Arc<dyn Randomness>) {
+        let mut task = Self {
+            randomness,
+            per_mille: 1000,
+            drawn_for: None,
+            answered: None,
+        };
+        let mut due = Instant::now();
+        while let Some(running) = consensus.upgrade() {
+            let now = Instant::now();
+            if now - due > LATENESS_MAX {
+                running.election().timer.lock().discount(now - due, now);
+            }
+            let Some(next) = task.check(&running).await else {
+                return;
+            };
+            *running.election().next_check.lock() = next;
+            drop(running);
+            due = next;
+            sleep_until(due).await;
+        }
+    }
+
+    /// Returns the time of the next check, or `None` if consensus has stopped.
+    async fn check(&mut self, consensus: &Consensus) -> Option<Instant> {
+        let (vote, voters, acked) = {
+            let metrics = consensus.raft().metrics();
+            let metrics = metrics.borrow_watched();
+            metrics.running_state.as_ref().ok()?;
+            let voters = Vec::from_iter(metrics.membership_config.membership().voter_ids());
+            let leads = metrics.state == ServerState::Leader;
+            let acked = metrics.last_quorum_acked.map(SerdeInstant::into_inner);
+            (metrics.vote, voters, leads.then_some(acked))
+        };
+        let (state, timeouts, now) = (
+            consensus.election(),
+            consensus.stretch(&voters),
+            Instant::now(),
+        );
+        let interval = (timeouts.configured / CHECKS).max(Duration::from_millis(1));
+        let next = now + interval;
+        self.note_answers(state, acked, interval, timeouts.network);
+        if acked.is_some() {
+            state.renew(&vote);
+            return Some(next);
+        }
+        state.renew_while_receiving();
+        {
+            let mut timer = state.timer.lock();
+            if self.drawn_for.replace(timer.term()) != Some(timer.term()) {
+                self.per_mille = 500 + u32::try_from(self.randomness.next_u64() % 500).unwrap_or(0);
+            }
+            match timer.deadline(timeouts, self.per_mille) {
+                Some(deadline) if deadline > now => return Some(next.min(deadline)),
+                Some(_) if consensus.disk_space() != DiskSpace::Standby => timer.campaign(now),
+                Some(_) | None => return Some(next),
+            }
+        }
+        self.drawn_for = None;
+        consensus.campaign(vote).await.ok()?;
+        Some(next)
+    }
+
+    /// Tracks whether a majority is still responding to this leader. `acked` is `None` unless this member leads. Time
+    /// without a response is measured by counting checks, so a pause of this process doesn't add to it.
+    fn note_answers(
+        &mut self,
+        state: &ElectionState,
+        acked: Option<Option<Acked>>,
+        interval: Duration,
+        timeout: Duration,
+    ) {
+        self.answered = acked.map(|acked| match self.answered {
+            Some((before, silence)) if before == acked => (acked, silence + interval),
+            _ => (acked, Duration::ZERO),
+        });
+        let (acked, silence) = self.answered.unwrap_or_default();
+        let is_answered = acked.is_some() && silence + interval < timeout;
+        state.is_answered.store(is_answered, Relaxed);
+        state.lacks_quorum.store(silence > timeout, Relaxed);
+    }
+}

@@ -1,0 +1,257 @@
+//! When a member starts an election, and when it lets others start one. Time is a parameter, so the rules can be tested.
+
+use quorate_base::types::NodeId;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Each failed election doubles the wait for the next one, this many times at most.
+const DOUBLINGS_MAX: u32 = 3;
+
+/// The current timeouts.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    /// `--election-timeout`.
+    pub(super) configured: Duration,
+    /// The election timeout, extended for the round trip to the leader.
+    pub(super) leader: Duration,
+    /// The election timeout, extended for the slowest round trip to a peer.
+    pub(super) network: Duration,
+    /// The network timeout, further extended for the disk writes that an election needs.
+    pub(super) election: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct ElectionTimer {
+    /// The highest term in which this member has voted or heard from a leader.
+    term: u64,
+    /// The leader of `term`, and when its last heartbeat or entries arrived.
+    lease: Option<(NodeId, Instant)>,
+    /// The term and time of a leader's last call of any kind.
+    last_call: (u64, Instant),
+    /// When the last pre-vote round began, or when this member started.
+    campaigned: Option<Instant>,
+    /// The number of pre-vote rounds since this member last heard from a leader or voted.
+    campaigns: u32,
+    /// When the last vote became durable.
+    voted: Option<Instant>,
+    /// When this member first granted a pre-vote after its own last campaign. Later grants don't update this, because a
+    /// candidate that can't win could otherwise keep this member from ever campaigning.
+    deferred: Option<Instant>,
+    /// The number of terms that have begun since there was last a leader.
+    elections: u32,
+    is_saving_vote: bool,
+}
+
+impl ElectionTimer {
+    pub(super) fn new(term: u64, now: Instant) -> Self {
+        Self {
+            term,
+            lease: None,
+            last_call: (term, now),
+            campaigned: Some(now),
+            campaigns: 0,
+            voted: None,
+            deferred: None,
+            elections: 0,
+            is_saving_vote: false,
+        }
+    }
+
+    pub(super) fn term(&self) -> u64 {
+        self.term
+    }
+
+    /// The last known leader of the current term, however long it has been silent.
+    pub(super) fn leader(&self) -> Option<NodeId> {
+        self.lease.map(|(leader, _)| leader)
+    }
+
+    pub(super) fn is_saving_vote(&self) -> bool {
+        self.is_saving_vote
+    }
+
+    /// Restarts the timer, because a heartbeat or entries have arrived, or because this member is the leader.
+    pub(super) fn renew(&mut self, term: u64, leader: NodeId, now: Instant) {
+        if term >= self.term {
+            *self = Self {
+                lease: Some((leader, now)),
+                campaigned: None,
+                is_saving_vote: self.is_saving_vote,
+                ..Self::new(term, now)
+            };
+        }
+    }
+
+    /// Records a call from a leader that is neither a heartbeat nor an append. It doesn't delay an election.
+    pub(super) fn record_call(&mut self, term: u64, now: Instant) {
+        if term >= self.term {
+            self.last_call = (term, now);
+        }
+    }
+
+    /// How long the leader of `term` has been silent, or `None` if the last recorded call isn't from that term.
+    pub(super) fn silence(&self, term: u64, now: Instant) -> Option<Duration> {
+        (self.last_call.0 == term).then(|| now - self.last_call.1)
+    }
+
+    /// The leader of `term` is transferring leadership. If its successor fails, this member campaigns.
+    pub(super) fn release(&mut self, term: u64, now: Instant) {
+        if term == self.term {
+            (self.lease, self.voted) = (None, Some(now));
+        }
+    }
+
+    pub(super) fn begin_vote(&mut self, term: u64) {
+        self.is_saving_vote = true;
+        if term > self.term {
+            (self.term, self.lease, self.campaigns) = (term, None, 0);
+            self.elections = self.elections.saturating_add(1);
+        }
+    }
+
+    pub(super) fn end_vote(&mut self, now: Instant) {
+        debug_assert!(self.is_saving_vote, "no vote is being saved");
+        self.is_saving_vote = false;
+        if self.lease.is_none() {
+            self.voted = Some(now);
+        }
+    }
+
+    pub(super) fn campaign(&mut self, now: Instant) {
+        (self.campaigned, self.voted, self.deferred) = (Some(now), None, None);
+        self.campaigns = self.campaigns.saturating_add(1);
+    }
+
+    /// Records that this member has granted a pre-vote. It then waits for the candidate's real vote request, because
+    /// campaigning now would split the vote.
+    pub(super) fn defer(&mut self, now: Instant) {
+        self.deferred.get_or_insert(now);
+    }
+
+    /// Whether a pre-vote request that arrives now was in flight at the same time as this member's own. Only this
+    /// member's first pre-vote round counts, because a member that can't win could otherwise block every other
+    /// candidate.
+    pub(super) fn has_crossed(&self, round_trip: Duration, now: Instant) -> bool {
+        let is_recent = |at: Instant| now - at <= round_trip;
+        self.campaigns == 1 && self.campaigned.is_some_and(is_recent)
+    }
+
+    /// Whether the leader was active too recently for this member to vote for a replacement.
+    pub(super) fn follows(&self, timeout: Duration, now: Instant) -> bool {
+        self.lease.is_some_and(|(_, at)| now - at < timeout)
+    }
+
+    /// Discounts a period in which this process was paused.
+    pub(super) fn discount(&mut self, pause: Duration, now: Instant) {
+        let lease = self.lease.as_mut().map(|(_, at)| at);
+        let waits = [&mut self.campaigned, &mut self.voted, &mut self.deferred];
+        let waits = waits.into_iter().flatten();
+        for at in waits.chain(lease).chain([&mut self.last_call.1]) {
+            *at = now.min(*at + pause);
+        }
+    }
+
+    /// When to start the next pre-vote round. Each wait is scaled by the random fraction `per_mille`, so that members
+    /// start at different times. Returns `None` while a vote is being saved, because a slow disk must not cause a new
+    /// election.
+    pub(super) fn deadline(&self, timeouts: Timeouts, per_mille: u32) -> Option<Instant> {
+        let after = |at: Option<Instant>, wait: Duration| Some(at? + wait * per_mille / 1000);
+        let lease_end = self.lease.map(|(_, at)| at + timeouts.leader);
+        let backoff = 1 << self.elections.saturating_sub(1).min(DOUBLINGS_MAX);
+        let deadlines = [
+            after(lease_end, timeouts.configured),
+            after(self.campaigned, timeouts.network),
+            after(self.deferred, timeouts.election),
+            after(self.voted, timeouts.election * backoff),
+        ];
+        let latest = deadlines.into_iter().flatten().max();
+        latest.filter(|_| !self.is_saving_vote)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    const SLOW_DISKS: Timeouts = Timeouts {
+        configured: ms(300),
+        leader: ms(300),
+        network: ms(300),
+        election: ms(1000),
+    };
+
+    /// A follower of member 1 in term 5, and the time of its last heartbeat.
+    fn follower() -> (ElectionTimer, Instant) {
+        let now = Instant::now();
+        let mut timer = ElectionTimer::new(5, now);
+        timer.renew(5, 1, now);
+        (timer, now)
+    }
+
+    fn wait(timer: &ElectionTimer, from: Instant) -> Option<Duration> {
+        Some(timer.deadline(SLOW_DISKS, 1000)? - from)
+    }
+
+    #[test]
+    fn slow_disks_do_not_delay_the_detection_of_a_dead_leader() {
+        let (timer, now) = follower();
+        assert_eq!(timer.deadline(SLOW_DISKS, 500), Some(now + ms(450)));
+        assert_eq!(wait(&timer, now), Some(ms(600)));
+        assert!(timer.follows(ms(300), now + ms(299)));
+        assert!(!timer.follows(ms(300), now + ms(300)));
+    }
+
+    #[test]
+    fn neither_a_deposed_leader_nor_a_read_delays_an_election() {
+        let (mut timer, now) = follower();
+        timer.renew(4, 2, now + ms(200));
+        timer.record_call(5, now + ms(200));
+        assert_eq!(wait(&timer, now), Some(ms(600)));
+        assert_eq!(timer.silence(5, now + ms(250)), Some(ms(50)));
+    }
+
+    #[test]
+    fn failed_elections_back_off_until_there_is_a_leader() {
+        let (mut timer, now) = follower();
+        let waits = (6..12).map(|term| {
+            timer.begin_vote(term);
+            assert_eq!(wait(&timer, now), None);
+            timer.end_vote(now);
+            wait(&timer, now).unwrap().as_secs()
+        });
+        assert_eq!(waits.collect::<Vec<_>>(), [1, 2, 4, 8, 8, 8]);
+        timer.renew(11, 2, now);
+        assert_eq!(wait(&timer, now), Some(ms(600)));
+    }
+
+    #[test]
+    fn failed_pre_votes_do_not_back_off() {
+        let (mut timer, now) = follower();
+        for round in 1..20 {
+            let at = now + ms(600) * round;
+            timer.campaign(at);
+            assert_eq!(wait(&timer, at), Some(ms(300)));
+            assert_eq!(timer.has_crossed(ms(5), at + ms(1)), round == 1);
+        }
+    }
+
+    #[test]
+    fn other_candidates_delay_a_campaign_only_once() {
+        let (mut timer, now) = follower();
+        (0..20).for_each(|round| timer.defer(now + ms(400) + ms(200) * round));
+        assert_eq!(wait(&timer, now), Some(ms(1400)));
+    }
+
+    #[test]
+    fn time_spent_paused_does_not_count_toward_the_election_timeout() {
+        let (mut timer, now) = follower();
+        let woken = now + ms(4050);
+        timer.discount(ms(4000), woken);
+        assert_eq!(wait(&timer, woken), Some(ms(550)));
+        assert_eq!(timer.silence(5, woken), Some(ms(50)));
+    }
+}

@@ -1,0 +1,82 @@
+//! Handles requests for votes and pre-votes.
+
+use crate::consensus::facade::Consensus;
+use crate::type_config::{TypeConfig, Vote, log_id_of, vote_of};
+use openraft::ServerState;
+use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::RaftError;
+use openraft::raft::{VoteRequest, VoteResponse};
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// A margin on top of two round trips. Two pre-vote requests within that total time count as concurrent.
+const CROSSING_MARGIN: Duration = Duration::from_millis(10);
+
+impl Consensus {
+    /// Decides a pre-vote without openraft, because openraft's leader lease is too long and its task may be waiting for
+    /// the disk. A pre-vote isn't binding, so a wrong response can only make an election start later or earlier.
+    ///
+    /// Returns `None` while a vote is being saved. That election is still making progress, and a new one must not
+    /// replace it.
+    pub(crate) fn pre_vote(
+        &self,
+        request: &VoteRequest<TypeConfig>,
+    ) -> Option<VoteResponse<TypeConfig>> {
+        let mut response = self.rejection();
+        if self.has_live_leader() {
+            return Some(response);
+        }
+        let (me, candidate) = (self.links().me().node, request.vote.leader_id.voted_for);
+        let round_trip = self.links().meters().of(candidate).round_trip();
+        let (mut timer, now) = (self.election().timer.lock(), Instant::now());
+        if timer.is_saving_vote() {
+            return None;
+        }
+        // If two members granted each other's concurrent pre-votes, both would become candidates and split the vote.
+        let wins_tie = timer.has_crossed(round_trip * 2 + CROSSING_MARGIN, now)
+            && request.last_log_id == response.last_log_id
+            && me > candidate;
+        response.vote_granted = request.vote >= response.vote
+            && request.last_log_id >= response.last_log_id
+            && !wins_tie;
+        if response.vote_granted {
+            timer.defer(now);
+        }
+        Some(response)
+    }
+
+    /// Rejects the request while the current leader is alive, unless it is transferring leadership. Otherwise openraft
+    /// checks the term and the log, and saves the vote.
+    pub(crate) async fn vote(
+        &self,
+        mut request: VoteRequest<TypeConfig>,
+    ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
+        if !request.leadership_transfer && self.has_live_leader() {
+            return Ok(self.rejection());
+        }
+        // This isn't necessarily a transfer. The flag is set because its only effect is that openraft ignores its
+        // leader lease.
+        request.leadership_transfer = true;
+        self.raft().vote(request).await
+    }
+
+    fn rejection(&self) -> VoteResponse<TypeConfig> {
+        let log = self.log().state();
+        let vote: Vote = self.last_vote().unwrap_or_else(|| vote_of(0, 0, false));
+        VoteResponse::new(vote, log.last.or(log.purged).map(log_id_of), false)
+    }
+
+    /// Whether this member has recently heard from a leader, or is itself a leader with a majority.
+    fn has_live_leader(&self) -> bool {
+        let metrics = self.raft().metrics();
+        let metrics = metrics.borrow_watched();
+        let timer = self.election().timer.lock();
+        match timer.leader() {
+            None => false,
+            Some(leader) if leader == metrics.id => {
+                metrics.state == ServerState::Leader && self.has_quorum(&metrics)
+            }
+            Some(leader) => timer.follows(self.links().election_timeout(leader), Instant::now()),
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! The health reports that members send in their responses to heartbeats and probes. A leader uses them to find a
+//! healthier member, and every member uses them to estimate how long an election takes.
+
+use super::facade::Consensus;
+use quorate_base::types::NodeId;
+use quorate_proto::peer::MemberReport;
+use std::time::Duration;
+
+/// How long a report stays valid. Followers get each other's reports only from the prober, which can be delayed by
+/// waiting for a third member.
+const REPORT_LIFETIME: Duration = Duration::from_secs(3);
+
+impl Consensus {
+    /// This member's own report.
+    pub fn report(&self) -> MemberReport {
+        let links = self.links();
+        let peers = links.member_ids().into_iter();
+        let peers = peers.filter(|node| *node != links.me().node);
+        let write_delay = self.log().write_delay();
+        MemberReport {
+            unreachable: peers
+                .filter(|node| !links.meters().of(*node).is_reachable())
+                .collect(),
+            write_delay_ms: u32::try_from(write_delay.as_millis()).unwrap_or(u32::MAX),
+            applied: *self.applied().borrow(),
+            has_leader: self.status().leader.is_some(),
+        }
+    }
+
+    /// The report of a follower that is currently responding to heartbeats. Released versions send no reports.
+    pub fn current_report(&self, node: NodeId) -> Option<MemberReport> {
+        let links = self.links();
+        links.meters().of(node).report(links.election_timeout(node))
+    }
+
+    /// Whether another member has reported within this time that it has a leader.
+    pub fn others_have_leader(&self, within: Duration) -> bool {
+        let meters = self.links().meters().all().into_iter();
+        let mut reports = meters.filter_map(|(_, it)| it.report(within.min(REPORT_LIFETIME)));
+        reports.any(|report| report.has_leader)
+    }
+
+    /// The log write delay of the fastest majority of voters. It is zero if recent delays aren't known for a majority,
+    /// so that a partitioned member doesn't wait for an election that can't happen.
+    pub(super) fn majority_write_delay(&self, voters: &[NodeId]) -> Duration {
+        let links = self.links();
+        let delays = voters.iter().filter_map(|node| {
+            if *node == links.me().node {
+                return Some(self.log().write_delay());
+            }
+            let report = links.meters().of(*node).report(REPORT_LIFETIME)?;
+            Some(Duration::from_millis(report.write_delay_ms.into()))
+        });
+        let mut delays = Vec::from_iter(delays);
+        delays.sort_unstable();
+        delays.get(voters.len() / 2).copied().unwrap_or_default()
+    }
+}

@@ -1,0 +1,87 @@
+//! Consensus. Only this crate uses openraft, which is pinned to one exact release.
+//!
+//! ```text
+//!   node/ ──> consensus ──> openraft ──> log            one fsync per group of entries
+//!                              ├───────> peer/append    one stream of entries per peer
+//!                              └───────> apply          the state machine, on its own thread
+//!   other members ──> peer/service ──────^              callers and values are checked first
+//! ```
+//!
+//! Read [`consensus`] first: the crates above use its facade. Then follow an entry: [`log`] writes it to disk, [`peer`]
+//! sends it to the other members, and [`apply`] applies it. A member that is too far behind gets a [`snapshot`]. Three
+//! modules are used everywhere: [`type_config`] defines openraft's types, [`wire`] encodes them, and [`fatal`] lists
+//! the reasons for a member to stop itself.
+//!
+//! What Quorate adds around openraft:
+//!
+//! | what | where |
+//! |---|---|
+//! | byte limits on messages and appends | [`consensus::log_store`] (`READ_BYTES_MAX`); `node` limits batches |
+//! | every write has a deadline | `node` |
+//! | the leader's log is purged even if a follower is slow | housekeeping in `node` resets its stream ([`peer::append`]) |
+//! | heartbeats and votes continue while the state machine is slow | `peer/append/server.rs` (`APPLY_LAG_MAX`), [`apply::applier`] (its own thread) |
+//! | a member that comes back with an empty disk can't vote twice | [`peer::identity`]: data directories have identities |
+//! | a follower that lost part of its log stops permanently | `peer/append/acknowledged.rs` |
+//! | election timers that stretch with slow disks and links | [`consensus::election`] |
+//! | heartbeats are answered without waiting for the disk | [`peer::append::heartbeat`] |
+//! | reads confirm leadership with their own quorum round | [`consensus::read_index`] |
+//! | an old snapshot is replaced before it is sent | [`snapshot::refresh`] |
+//! | a leader without a quorum isn't reported as leader | [`consensus::facade::Consensus::status`] |
+//! | a fatal error ends the process | [`consensus::facade::Consensus::stopped`], in `node` |
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
+
+mod apply;
+mod consensus;
+mod fatal;
+mod formats;
+pub mod log;
+mod peer;
+mod runtime;
+mod snapshot;
+mod stopwatch;
+mod type_config;
+mod wire;
+
+pub use apply::applier::{Applier, SharedStore, Workers, state_entries};
+pub use apply::state_dir::StateDir;
+pub use consensus::disk_space::DiskSpace;
+pub use consensus::facade::{AppliedBatch, Consensus, Parts, ProposeFailure, Proposed, Timers};
+pub use consensus::leader_watch::{LeaderHint, LeaderWatch};
+pub use consensus::membership::{
+    ChangeFailure, EffectiveMembership, Member, MembershipChange, bootstrap_entry, members_of,
+    voters_of,
+};
+pub use consensus::read_index::ReadFailure;
+pub use consensus::single_member::{last_membership, make_single_member};
+pub use consensus::status::{Role, Status};
+pub use fatal::FatalError;
+pub use formats::check_formats;
+pub use peer::address_book::AddressBook;
+pub use peer::dialler::GREETING_TIMEOUT;
+pub use peer::forward::{FORWARDS_MAX, ForwardCall, Forwarded};
+pub use peer::hashes::HashUnknown;
+pub use peer::identity::{
+    MemberRegistry, Pins, REMOVED, SelfIdentity, is_duplicate_error, is_of_another_cluster,
+    is_removal_error,
+};
+pub use peer::inspect::InspectSource;
+pub use peer::link_times::LinkTimes;
+pub use peer::links::{
+    Client, Lane, Links, PeerLinks, RelayChannel, anonymous_client, was_never_sent,
+};
+pub use peer::liveness::PeerLiveness;
+pub use peer::locator::Locator;
+pub use peer::members::MembershipHandler;
+pub use peer::meters::{PeerMeter, PeerMeters};
+pub use peer::prober::probe;
+pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
+pub use snapshot::channel::PeerConnection;
+pub use snapshot::rate_limit::RateLimit;
+pub use snapshot::receive::SnapshotReceiver;
+pub use snapshot::snapshots::Snapshots;
+pub use snapshot::state_copy::StateCopy;
+pub use snapshot::transfer_meter::TransferMeter;
+pub use snapshot::transfers::SnapshotTransfers;
+pub use stopwatch::Stopwatch;
+pub use type_config::{MemberNode, Membership};
+pub use wire::{position_from_proto, position_to_proto};

@@ -1,0 +1,83 @@
+//! The follower's responses to heartbeats and to the leadership checks for reads.
+//!
+//! openraft responds only once all entries that it has accepted are durable, so a slow disk would look like a dead
+//! member. But a heartbeat acknowledges no entries. It only asks whether this member has voted in a later term, and
+//! such a vote is in the log before any other member sees it.
+
+use crate::consensus::facade::Consensus;
+use crate::peer::service::stopped;
+use crate::type_config::TypeConfig;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
+};
+use quorate_base::canary::{Canary, planted};
+use std::pin::pin;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::Status;
+
+/// How long a heartbeat waits for openraft's response, which also checks that the logs match.
+const OPENRAFT_WAIT: Duration = Duration::from_millis(10);
+/// Once a log write has hung for this long, openraft gets no more heartbeats. It would queue them all until the write
+/// completes.
+const HUNG_AFTER: Duration = Duration::from_secs(10);
+
+type Request = AppendEntriesRequest<TypeConfig>;
+type HeartbeatResult = Result<StreamAppendResult<TypeConfig>, Status>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::peer) enum Purpose {
+    Heartbeat,
+    /// The leader is confirming a read (`consensus/quorum_round`). This doesn't delay an election.
+    Read,
+    /// The leader has lost its majority and is trying to reach it. Meanwhile this member counts as having no leader.
+    Search,
+}
+
+pub(in crate::peer) async fn answer(
+    consensus: &Consensus,
+    request: Request,
+    purpose: Purpose,
+) -> HeartbeatResult {
+    let (leader, own) = (request.vote, consensus.last_vote());
+    let is_outdated = own.is_some_and(|own| own.leader_id.term > leader.leader_id.term);
+    if is_outdated || !request.entries.is_empty() {
+        return append(consensus, request).await;
+    }
+    match purpose {
+        Purpose::Heartbeat => consensus.election().renew(&leader),
+        Purpose::Read => consensus.election().record_call(&leader),
+        Purpose::Search => return Ok(Ok(None)),
+    }
+    let is_hung = || consensus.log().oldest_pending() > Some(HUNG_AFTER);
+    if (purpose == Purpose::Read && own == Some(leader)) || is_hung() {
+        return Ok(Ok(None));
+    }
+    // openraft still needs the leader's vote and its commit index.
+    let mut appended = pin!(append(consensus, request));
+    match timeout(OPENRAFT_WAIT, &mut appended).await {
+        Ok(answer) => answer,
+        // Planted bug: the heartbeat waits for the disk.
+        Err(_) if planted(Canary::SlowIsDead) => appended.await,
+        Err(_) => Ok(Ok(None)),
+    }
+}
+
+/// Passes a single request to openraft, and returns the result in the same form as for a streamed request.
+async fn append(consensus: &Consensus, request: Request) -> HeartbeatResult {
+    let previous = request.prev_log_id;
+    let last = request.entries.last().map(|entry| entry.log_id);
+    let last = last.or(previous);
+    let answer = consensus.raft().append_entries(request).await;
+    Ok(match answer.map_err(stopped)? {
+        AppendEntriesResponse::Success => Ok(last),
+        AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
+        AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+        AppendEntriesResponse::Conflict => {
+            let previous = previous.ok_or_else(|| {
+                Status::internal("conflict reported for a request without a previous entry")
+            })?;
+            Err(StreamAppendError::Conflict(previous))
+        }
+    })
+}

@@ -1,0 +1,179 @@
+//! Opens connections to a peer.
+//!
+//! A caller must learn quickly that there is no connection, so that it can try elsewhere. But a slow name server or link
+//! can make every attempt take longer than that. So one attempt continues after its caller has given up, and a later
+//! caller gets its connection. Each caller also makes an attempt of its own, which is the faster one after a partition.
+
+use quorate_base::env::{ConnectionTraffic, Network, Stream, Traffic};
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind::TimedOut};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+/// The timeout for a connection attempt that continues after its caller has given up. It covers two name servers that
+/// each take their full five seconds.
+const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
+/// The peer closes a connection that is still unused after this long.
+pub const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An attempt's result, and when it ended.
+type Attempt = (io::Result<Stream>, Instant);
+
+/// The unfinished attempts for one connection, by address index. Dropping this cancels them.
+#[derive(Default)]
+pub(super) struct Attempts(BTreeMap<usize, JoinSet<Attempt>>);
+
+#[derive(Clone)]
+pub(crate) struct Dialler {
+    network: Arc<dyn Network>,
+    /// Every `host:port` at which the peer might respond.
+    addresses: Arc<[String]>,
+    /// The address to try first: the one after the address that last accepted a connection. Dialing again means that
+    /// the last connection has ended, or that it reached a proxy with no peer behind it.
+    next: Arc<AtomicUsize>,
+    /// How long a caller waits for each address.
+    connect_timeout: Duration,
+    traffic: Arc<Traffic>,
+}
+
+impl Dialler {
+    pub(super) fn new(
+        network: Arc<dyn Network>,
+        addresses: Vec<String>,
+        connect_timeout: Duration,
+        traffic: &Arc<Traffic>,
+    ) -> Self {
+        Self {
+            network,
+            addresses: addresses.into(),
+            next: Arc::default(),
+            connect_timeout,
+            traffic: traffic.clone(),
+        }
+    }
+
+    /// Waits even for a slow connection. For callers that have no alternative.
+    pub(crate) async fn dial(&self) -> io::Result<Stream> {
+        let (begun, mut attempts) = (Instant::now(), Attempts::default());
+        loop {
+            let round = Instant::now();
+            match self.dial_briefly(&mut attempts).await {
+                Err(_)
+                    if round.elapsed() >= self.connect_timeout
+                        && begun.elapsed() < SLOW_CONNECT_TIMEOUT => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Waits for at most the connect timeout per address, and leaves unfinished attempts for the next call.
+    pub(super) async fn dial_briefly(&self, attempts: &mut Attempts) -> io::Result<Stream> {
+        let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
+        let addresses = self.addresses.iter().enumerate();
+        let next = self.next.load(Ordering::Relaxed);
+        for (at, address) in addresses.cycle().skip(next).take(self.addresses.len()) {
+            let connected = self.connect(address, attempts.0.entry(at).or_default());
+            match timeout(self.connect_timeout, connected).await {
+                Ok(Ok(stream)) => {
+                    attempts.0.clear();
+                    self.next.store(at + 1, Ordering::Relaxed);
+                    let traffic = ConnectionTraffic::of(self.traffic.clone());
+                    return Ok(stream.counted(Arc::new(traffic)));
+                }
+                Ok(Err(error)) => failure = error,
+                Err(_) => failure = TimedOut.into(),
+            }
+        }
+        Err(failure)
+    }
+
+    async fn connect(&self, address: &str, attempts: &mut JoinSet<Attempt>) -> io::Result<Stream> {
+        while let Some(attempt) = attempts.try_join_next() {
+            if let Ok((Ok(stream), ended)) = attempt
+                && ended.elapsed() < GREETING_TIMEOUT / 2
+            {
+                return Ok(stream);
+            }
+        }
+        let limit = match attempts.is_empty() {
+            true => SLOW_CONNECT_TIMEOUT.max(self.connect_timeout),
+            false => self.connect_timeout,
+        };
+        let (network, address) = (self.network.clone(), address.to_owned());
+        attempts.spawn(async move {
+            let result = timeout(limit, network.connect(&address)).await;
+            let result = result.unwrap_or_else(|_| Err(TimedOut.into()));
+            (result, Instant::now())
+        });
+        while let Some(attempt) = attempts.join_next().await {
+            match attempt?.0 {
+                // The attempt that timed out might be an earlier caller's.
+                Err(error) if error.kind() == TimedOut => {}
+                result => return result,
+            }
+        }
+        Err(TimedOut.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::future::BoxFuture;
+    use quorate_base::env::Listener;
+    use quorate_base::env::network_memory::MemoryNetwork;
+
+    const TIMEOUT: Duration = Duration::from_millis(600);
+
+    fn dialler(network: impl Network, addresses: &[&str]) -> Dialler {
+        let addresses = addresses.iter().map(|it| (*it).to_owned()).collect();
+        Dialler::new(Arc::new(network), addresses, TIMEOUT, &Arc::default())
+    }
+
+    #[tokio::test]
+    async fn a_peer_is_dialled_at_all_its_addresses() {
+        let network = MemoryNetwork::default();
+        let dialler = dialler(network.clone(), &["here:1", "there:1"]);
+        assert!(dialler.dial().await.is_err());
+        let mut there = network.listen("there:1").await.unwrap();
+        let _first = dialler.dial().await.unwrap();
+        there.accept().await.unwrap();
+        // The next connection tries the other address first.
+        let mut here = network.listen("here:1").await.unwrap();
+        let _second = dialler.dial().await.unwrap();
+        here.accept().await.unwrap();
+    }
+
+    /// Every connection takes seven seconds to open.
+    struct Slow(MemoryNetwork);
+
+    impl Network for Slow {
+        fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+            Box::pin(async move {
+                tokio::time::sleep(Duration::from_secs(7)).await;
+                self.0.connect(address).await
+            })
+        }
+
+        fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+            self.0.listen(address)
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_that_opens_after_its_caller_gave_up_is_used_by_a_later_one() {
+        let network = MemoryNetwork::default();
+        let _listener = network.listen("peer:1").await.unwrap();
+        let dialler = dialler(Slow(network), &["peer:1"]);
+        let mut attempts = Attempts::default();
+        for _ in 0..11 {
+            let error = dialler.dial_briefly(&mut attempts).await.err().unwrap();
+            assert_eq!(error.kind(), TimedOut);
+        }
+        assert!(dialler.dial_briefly(&mut attempts).await.is_ok());
+        assert!(dialler.dial().await.is_ok());
+    }
+}

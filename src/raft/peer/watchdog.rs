@@ -1,0 +1,240 @@
+//! Closes a connection to a peer when data stops arriving on it.
+//!
+//! HTTP/2's keep-alive timeout can't tell a dead link from a slow one, because its ping waits behind everything that
+//! was sent before it. So any byte counts as a sign of life here. An idle connection receives ping responses, and one
+//! that is busy sending receives [pulses](super::pulse).
+
+use super::link_health::{LinkHealth, LinkState};
+use super::link_times::LinkTimes;
+use super::liveness::PeerLiveness;
+use super::meters::PeerMeter;
+use crate::stopwatch::LATENESS_MAX;
+use quorate_base::types::NodeId;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, Sleep, sleep};
+
+/// The extra time that `waits_for_paused_peer` allows while the peer is silent on all connections: one request timeout.
+const PAUSE_GRACE: Duration = Duration::from_secs(5);
+
+pub(super) struct Watchdog<S> {
+    stream: S,
+    times: LinkTimes,
+    meter: Arc<PeerMeter>,
+    health: Arc<LinkHealth>,
+    /// Whether to wait longer for a peer that may be paused. Closing the connection would leave the outcome of clients'
+    /// writes unknown, whereas the peer can still respond to them when it resumes.
+    waits_for_paused_peer: bool,
+    /// The bytes from the peer on all connections at the last check, and for how many checks in a row they have grown.
+    peer_traffic: (u64, u32),
+    /// Notified if the peer closes the connection. A timeout at this end doesn't prove that the peer is gone.
+    liveness: Option<(PeerLiveness, NodeId)>,
+    last_read: Instant,
+    /// Not reset by reads, which are far more frequent than its checks.
+    timer: Pin<Box<Sleep>>,
+}
+
+impl<S> Watchdog<S> {
+    pub(super) fn new(
+        stream: S,
+        times: LinkTimes,
+        meter: Arc<PeerMeter>,
+        health: Arc<LinkHealth>,
+        waits_for_paused_peer: bool,
+        liveness: Option<(PeerLiveness, NodeId)>,
+    ) -> Self {
+        Self {
+            stream,
+            times,
+            meter,
+            health,
+            waits_for_paused_peer,
+            liveness,
+            peer_traffic: (0, 0),
+            last_read: Instant::now(),
+            timer: Box::pin(sleep(times.keep_alive_interval)),
+        }
+    }
+
+    fn poll_silence(&mut self, context: &mut Context<'_>) -> Poll<io::Error> {
+        loop {
+            ready!(self.timer.as_mut().poll(context));
+            let now = Instant::now();
+            if now - self.timer.deadline() > 2 * LATENESS_MAX {
+                // This process was paused, so it sent no ping that the peer could have answered.
+                self.last_read = now;
+            }
+            let (suspect, dead) = self.times.silence_limits(self.meter.round_trip());
+            let silence = now - self.last_read;
+            let received = self.meter.traffic.received();
+            let (before, checks) = self.peer_traffic;
+            let has_grown = silence >= dead && received > before;
+            self.peer_traffic = (received, if has_grown { checks + 1 } else { 0 });
+            // When a paused peer resumes, all its connections receive data at about the same time. A single check could
+            // see data on another connection just before this one gets any, so two checks must see traffic.
+            let may_wake = self.waits_for_paused_peer
+                && self.peer_traffic.1 < 2
+                && silence < dead + PAUSE_GRACE;
+            if silence >= dead && !may_wake {
+                self.health.set(LinkState::Down);
+                let reason = format!("nothing received for {silence:.1?}");
+                return Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, reason));
+            }
+            if silence >= suspect {
+                self.health.set(LinkState::Silent);
+            }
+            let mut limits = [suspect, dead].into_iter();
+            let next = limits.find(|limit| *limit > silence);
+            let next = next.unwrap_or(silence + self.times.keep_alive_interval / 2);
+            self.timer.as_mut().reset(self.last_read + next);
+        }
+    }
+}
+
+impl<S> Drop for Watchdog<S> {
+    fn drop(&mut self) {
+        self.health.closed();
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Watchdog<S> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let Poll::Ready(read) = Pin::new(&mut self.stream).poll_read(context, buffer) else {
+            return self.poll_silence(context).map(Err);
+        };
+        if buffer.filled().len() > before {
+            self.last_read = Instant::now();
+            self.health.set(LinkState::Working);
+        } else if read.is_err() || buffer.remaining() > 0 {
+            self.health.set(LinkState::Down);
+            if let Some((liveness, node)) = self.liveness.take() {
+                liveness.hung_up(node);
+            }
+        }
+        Poll::Ready(read)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Watchdog<S> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(context)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(context, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.stream.is_write_vectored()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::meters::PeerMeters;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+    use tokio::time::{advance, timeout};
+
+    const fn ms(count: u64) -> Duration {
+        Duration::from_millis(count)
+    }
+
+    fn connection() -> (Watchdog<DuplexStream>, DuplexStream) {
+        let (near, far) = tokio::io::duplex(64);
+        let times = LinkTimes::from_election_timeout(ms(300));
+        let meter = PeerMeters::default().of(2);
+        (
+            Watchdog::new(near, times, meter, Arc::default(), false, None),
+            far,
+        )
+    }
+
+    async fn stays_open(near: &mut Watchdog<DuplexStream>, period: Duration) -> bool {
+        timeout(period, near.read_u8()).await.is_err()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connection_stays_open_only_while_bytes_keep_arriving() {
+        let (mut near, mut far) = connection();
+        for _ in 0..20 {
+            assert!(stays_open(&mut near, ms(1200)).await);
+            far.write_u8(0).await.unwrap();
+            near.read_u8().await.unwrap();
+            assert_eq!(near.health.get(), LinkState::Working);
+        }
+        assert!(stays_open(&mut near, ms(1200)).await);
+        assert_eq!(near.health.get(), LinkState::Silent);
+        assert!(!stays_open(&mut near, ms(500)).await);
+        assert_eq!(near.health.get(), LinkState::Down);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_connection_that_the_peer_closes_counts_as_a_disconnect() {
+        let liveness = PeerLiveness::new(Duration::ZERO);
+        liveness.answered(2);
+        let (mut timed_out, _far) = connection();
+        timed_out.liveness = Some((liveness.clone(), 2));
+        assert!(!stays_open(&mut timed_out, ms(2000)).await);
+        drop(timed_out);
+        assert!(liveness.connected_for(2).is_some());
+        let (mut closed, far) = connection();
+        closed.liveness = Some((liveness.clone(), 2));
+        drop(far);
+        assert!(!stays_open(&mut closed, ms(1)).await);
+        assert_eq!(liveness.connected_for(2), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn watchdog_waits_longer_for_a_peer_with_a_long_round_trip() {
+        let (mut near, _far) = connection();
+        (0..4).for_each(|_| near.meter.record_round_trip(ms(400)));
+        assert!(stays_open(&mut near, ms(5000)).await);
+        assert!(!stays_open(&mut near, ms(1000)).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn grace_period_applies_only_while_the_peer_is_silent_on_all_connections() {
+        let (mut near, _far) = connection();
+        near.waits_for_paused_peer = true;
+        assert!(stays_open(&mut near, ms(4050)).await);
+        let other = quorate_base::env::ConnectionTraffic::of(near.meter.traffic.clone());
+        other.received(100);
+        assert!(stays_open(&mut near, ms(300)).await);
+        other.received(100);
+        assert!(!stays_open(&mut near, ms(300)).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_member_keeps_its_connections() {
+        let (mut near, _far) = connection();
+        advance(ms(60_000)).await;
+        assert!(stays_open(&mut near, ms(800)).await);
+        assert_eq!(near.health.get(), LinkState::Working);
+    }
+}

@@ -1,0 +1,108 @@
+//! Copies one direction of one connection from socket to socket, through a [`Wire`].
+
+use super::link_state::{Cut, LinkState};
+use super::network_conditions::View;
+use super::wire::Wire;
+use std::future::pending;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::{Instant, sleep_until};
+
+/// The maximum size of one read.
+const READ_BYTES_MAX: usize = 64 << 10;
+
+/// A pump ended for a reason other than EOF. Both sockets must be reset.
+#[derive(Debug)]
+pub struct Broken;
+
+/// Forwards bytes until the stream ends, and then forwards the EOF.
+///
+/// Fails if either side is gone, if the link resets the connection, or if the link heals after it dropped bytes.
+pub async fn pump(
+    mut from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+    mut view: View,
+) -> Result<(), Broken> {
+    let mut buffer = vec![0; READ_BYTES_MAX];
+    let mut wire = Wire::default();
+    let mut quality = view.quality();
+    let mut ended = false;
+    // Set once the receiver has closed, but a partition keeps the sender from noticing.
+    let mut receiver_gone = false;
+    loop {
+        if ended && wire.is_empty() && !wire.has_lost() && !receiver_gone {
+            if to.shutdown().await.is_ok() {
+                return Ok(());
+            }
+            receiver_gone = hides(&view)?;
+        }
+        let due = wire.due();
+        let arriving = due.is_some_and(|due| due <= Instant::now());
+        let read_limit = if ended { 0 } else { wire.read_limit(&quality) };
+        let space = buffer.get_mut(..read_limit.min(READ_BYTES_MAX));
+        tokio::select! {
+            biased;
+            () = view.changed() => {
+                let (now, back) = (view.quality(), view.back());
+                if resets(&now) || resets(&back) || wire.has_hole(&now) {
+                    return Err(Broken);
+                }
+                if receiver_gone && back.cut != Some(Cut::Drop) {
+                    return Err(Broken);
+                }
+                if now != quality {
+                    wire.apply_state(Instant::now(), &now);
+                    quality = now;
+                }
+            }
+            written = to.write(wire.front()), if arriving => match written {
+                Ok(count) if count > 0 => wire.arrived(count),
+                _ => {
+                    receiver_gone = hides(&view)?;
+                    wire.discard();
+                }
+            },
+            () = wait(due), if !arriving => {}
+            read = from.read(space.unwrap_or_default()), if read_limit > 0 => {
+                // Read the link state again, because it can have changed during the wait. Everything that is read after
+                // a partition began must be dropped.
+                let now = view.quality();
+                match read {
+                    Ok(0) => ended = true,
+                    // A partition drops a TCP reset like any other packet.
+                    Err(_) if now.cut == Some(Cut::Drop) => ended = true,
+                    Err(_) => return Err(Broken),
+                    Ok(_) if receiver_gone => {}
+                    Ok(count) => {
+                        let chunk = buffer.get(..count).unwrap_or_default();
+                        view.with_shared_link(|link| wire.carry(chunk, Instant::now(), &now, link));
+                    }
+                }
+                if ended && now.cut == Some(Cut::Drop) {
+                    wire.lose();
+                }
+            }
+        }
+    }
+}
+
+/// Whether this link state resets connections.
+fn resets(quality: &LinkState) -> bool {
+    quality.cut == Some(Cut::Reset)
+}
+
+/// Called when the receiver has closed. Returns `Ok(true)` if a partition in the reverse direction keeps the sender
+/// from noticing, and `Broken` otherwise.
+fn hides(view: &View) -> Result<bool, Broken> {
+    if view.back().cut == Some(Cut::Drop) {
+        Ok(true)
+    } else {
+        Err(Broken)
+    }
+}
+
+async fn wait(due: Option<Instant>) {
+    match due {
+        Some(due) => sleep_until(due).await,
+        None => pending().await,
+    }
+}

@@ -1,0 +1,140 @@
+//! The context of one call: its caller and its deadline.
+
+use super::audit_entry::AuditEntry;
+use super::relay;
+use super::request_log::RequestInfo;
+use super::rpc::{Rpc, Rule};
+use super::service::{EtcdService, Limits};
+use super::writers::Client;
+use crate::api::grpc::deadline::Deadline;
+use crate::api::messages::{credentials, status};
+use http::HeaderMap;
+use quorate_node::{Credentials, Node};
+use quorate_store::state_machine::Caller;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Status;
+
+/// A call in progress.
+#[derive(Clone)]
+pub(in crate::api) struct Call {
+    pub(super) service: EtcdService,
+    pub(super) rpc: &'static Rpc,
+    pub(in crate::api) deadline: Deadline,
+    /// Behind an `Arc`, because the call is cloned several times.
+    pub(in crate::api) info: Arc<RequestInfo>,
+    /// `Caller::Nobody` if the call needs no caller, or if the caller is identified separately for each message
+    /// ([`Self::identified`]).
+    pub(in crate::api) caller: Caller,
+    /// Set only for streams.
+    pub(super) credentials: Option<Arc<Credentials>>,
+    /// The pending audit log entry of a call that can keep running long after its caller was authorized.
+    pub(super) record: AuditEntry,
+    /// Whether the client wants a snapshot in Quorate's format instead of etcd's.
+    pub(in crate::api) wants_own_format: bool,
+}
+
+impl Call {
+    pub(in crate::api) fn node(&self) -> &Arc<Node> {
+        &self.service.inner.node
+    }
+
+    pub(in crate::api) fn limits(&self) -> &Limits {
+        &self.service.inner.limits
+    }
+
+    pub(in crate::api) fn remote(&self) -> Option<&str> {
+        self.service.inner.remote.as_deref()
+    }
+
+    /// The client's address without its port.
+    pub(in crate::api) fn address(&self) -> &str {
+        host(self.remote().unwrap_or(""))
+    }
+
+    /// Counts this call in its client's total of recent writes.
+    pub(in crate::api) fn count_write(&self) {
+        let inner = &self.service.inner;
+        let remote = self.remote().unwrap_or("");
+        let user = self.caller.name().unwrap_or("");
+        let own = &mut inner.own_counters.lock();
+        inner.writers.count(own, remote, user, self.info.begun);
+    }
+
+    /// The clients that recently sent the most writes to this member.
+    pub(in crate::api) fn busiest_writers(&self, limit: usize) -> Vec<(Client, u64)> {
+        let writers = &self.service.inner.writers;
+        writers.busiest(limit, self.info.begun)
+    }
+
+    /// Identifies the caller again, because the credentials that opened a stream may no longer be valid.
+    pub(in crate::api) async fn identified(&self, deadline: Deadline) -> Result<Caller, Status> {
+        let Some(credentials) = &self.credentials else {
+            return Ok(self.caller.clone());
+        };
+        let caller = self.node().auth.identify(credentials, deadline.at).await;
+        caller.map_err(|error| status::failed(error, deadline))
+    }
+
+    /// Identifies and authorizes the caller of a unary call.
+    pub(super) async fn authorize(
+        &mut self,
+        rule: Rule,
+        headers: &HeaderMap,
+    ) -> Result<(), Status> {
+        let common_name = self.service.inner.common_name.as_ref();
+        let shown = credentials::extract(headers, common_name);
+        let caller = self.node().auth.identify(&shown, self.deadline.at).await;
+        self.caller =
+            caller.map_err(|error| rule.convert_error(status::failed(error, self.deadline)))?;
+        self.check(rule).await
+    }
+
+    /// Identifies and authorizes the caller of a long-running call.
+    pub(super) async fn authorize_stream(&mut self, rule: Rule) -> Result<(), Status> {
+        let deadline = self.next_deadline();
+        let caller = self.identified(deadline).await;
+        self.caller = caller.map_err(|status| rule.convert_error(status))?;
+        self.check(rule).await
+    }
+
+    async fn check(&self, rule: Rule) -> Result<(), Status> {
+        let caller = &self.caller;
+        let judged = self
+            .node()
+            .auth
+            .authorize(|auth| rule.allows(auth, caller), self.deadline.at);
+        judged.await.map_err(|error| {
+            // A member that is still starting may not know a user that was added while it was down. If another member
+            // can answer this call, return an error that makes the client retry there.
+            let is_unsure = !self.node().availability.now().has_started()
+                && caller.name().is_some()
+                && !relay::is_local(self.rpc.path);
+            match is_unsure {
+                true => status::no_quorum(),
+                false => status::failed(error, self.deadline),
+            }
+        })
+    }
+
+    /// The remaining part of the client's timeout.
+    pub(super) fn time_left(&self, allowed: Option<Duration>) -> Option<Duration> {
+        allowed.map(|allowed| allowed.saturating_sub(self.info.begun.elapsed()))
+    }
+
+    /// The size of the encoded request, or 0 for a stream.
+    pub(in crate::api) fn message_bytes(&self) -> usize {
+        self.info.message_bytes
+    }
+
+    /// A fresh server-side deadline for a stream's next operation.
+    pub(in crate::api) fn next_deadline(&self) -> Deadline {
+        Deadline::new(Instant::now(), None, self.limits().request_timeout)
+    }
+}
+
+/// An address without its port.
+pub(in crate::api) fn host(remote: &str) -> &str {
+    remote.rsplit_once(':').map_or(remote, |(host, _)| host)
+}

@@ -1,0 +1,31 @@
+//! What all calls have in common.
+//!
+//! [`dispatch`](super::dispatch) finds the RPC, and passes the call to the handler for its kind.
+//!
+//! | file | what |
+//! |---|---|
+//! | [`service`] | [`EtcdService`]: state shared by all calls of a member or of a connection |
+//! | [`call`] | [`Call`]: the caller and the deadline |
+//! | [`rpc`] | a row of the table: who can make a call, and which members answer it |
+//! | [`unary`] | calls with one request and one response |
+//! | [`streamed`] | streaming and blocking calls, which run in their own tasks |
+//! | [`relay`] | calls that the leader answers, because this member's disk is full |
+//! | [`refusal`] | paces the retries of calls that this member cannot serve |
+//! | [`audit_entry`] | a call's line in the audit log |
+//! | [`request_log`] | logs slow calls |
+//! | [`writers`] | recent writes, counted by client |
+
+mod audit_entry;
+mod call;
+mod refusal;
+mod relay;
+pub(super) mod request_log;
+pub(super) mod rpc;
+mod service;
+mod streamed;
+mod unary;
+mod writers;
+
+pub(super) use call::{Call, host};
+pub use service::{EtcdService, Limits};
+pub(super) use writers::WINDOW_SECONDS;

@@ -1,0 +1,235 @@
+//! How long a member that cannot serve waits before it refuses a call.
+//!
+//! etcd's Go client repeats a refused call on its next endpoint, a hundred times at most. If another member serves, the
+//! call never comes back, so the refusal should be immediate. If the call does come back, no member is serving, and
+//! quick refusals would use up the retries in seconds. So a call is held for as long as it has been refused already, up
+//! to the request timeout, which is how long etcd holds it.
+//!
+//! Retries carry no marker. We treat a call as a retry if it closely follows a refusal, with the same request and the
+//! same deadline. A busy loop can look like that too, so refusals become immediate again as soon as any refused call is
+//! not retried here.
+
+use super::service::EtcdService;
+use crate::api::messages::status::Library;
+use bytes::Bytes;
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+/// The delay before a refusal for calls and streams that don't get the growing delay. It keeps a client that retries in
+/// a loop from spinning.
+pub(super) const FIXED_DELAY: Duration = Duration::from_millis(50);
+/// A retry arrives within this time after the refusal. The client's own backoff is 25 ms.
+const RETRY_GAP: Duration = Duration::from_millis(200);
+/// The number of refusals that one connection remembers.
+const REFUSALS_MAX: usize = 16_384;
+
+/// One arrival of a call. Sorting groups the attempts of the same request together, ordered by deadline.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Attempt {
+    /// A hash of the path and the message.
+    request: u64,
+    deadline: Option<Instant>,
+    arrived: Instant,
+    /// When the call's first attempt arrived.
+    since: Instant,
+}
+
+/// The refused calls of one connection that the client might retry.
+#[derive(Default)]
+pub(super) struct RefusedCalls {
+    /// The attempts for which a retry is expected, each with the number of identical calls.
+    expected: BTreeMap<Attempt, usize>,
+    /// The time by which each attempt's retry should arrive, earliest first.
+    due: VecDeque<(Instant, Attempt)>,
+    /// The last time that a refused call was not retried here, which suggests that another member served it.
+    served_elsewhere: Option<Instant>,
+}
+
+impl RefusedCalls {
+    /// Returns the attempt, and how long the client has been trying without finding a member that serves.
+    fn arrive(
+        &mut self,
+        request: u64,
+        left: Option<Duration>,
+        now: Instant,
+    ) -> (Attempt, Duration) {
+        while let Some((due, attempt)) = self.due.pop_front_if(|(due, _)| *due < now) {
+            if self.take(attempt) && attempt.deadline.is_none_or(|deadline| deadline > due) {
+                self.served_elsewhere = Some(due);
+            }
+        }
+        let mut attempt = Attempt {
+            request,
+            deadline: left.and_then(|left| now.checked_add(left)),
+            arrived: now,
+            since: now,
+        };
+        if let Some((difference, earlier)) = self.closest(attempt) {
+            // A retry's estimated deadline differs from the earlier one only by network jitter. A new call's deadline
+            // differs by the whole interval between the two arrivals.
+            let interval = now - earlier.arrived;
+            let is_retry = difference <= interval / 2;
+            if is_retry {
+                attempt.since = earlier.since;
+            }
+            // After a short interval, a retry can look like a new call, so the earlier call must not count as served by
+            // another member.
+            if is_retry || interval < RETRY_GAP {
+                self.take(earlier);
+            }
+        }
+        let since = self.served_elsewhere.unwrap_or(attempt.since);
+        (attempt, now - since.max(attempt.since))
+    }
+
+    /// The expected call with the same request and the closest deadline, and the difference between the deadlines.
+    fn closest(&self, attempt: Attempt) -> Option<(Duration, Attempt)> {
+        let (before, after) = (
+            self.expected.range(..attempt),
+            self.expected.range(attempt..),
+        );
+        let neighbors = before.rev().take(1).chain(after.take(1));
+        let same_request = neighbors.filter(|(other, _)| other.request == attempt.request);
+        let differences =
+            same_request.filter_map(|(other, _)| match (other.deadline, attempt.deadline) {
+                (Some(a), Some(b)) => Some((a.max(b) - a.min(b), *other)),
+                (None, None) => Some((Duration::ZERO, *other)),
+                _ => None,
+            });
+        differences.min()
+    }
+
+    /// Returns whether the call was still expected.
+    fn take(&mut self, attempt: Attempt) -> bool {
+        let count = self.expected.remove(&attempt).unwrap_or(0);
+        if count > 1 {
+            self.expected.insert(attempt, count - 1);
+        }
+        count > 0
+    }
+
+    fn refuse(&mut self, attempt: Attempt, now: Instant) {
+        if self.due.len() == REFUSALS_MAX
+            && let Some((_, oldest)) = self.due.pop_front()
+        {
+            self.take(oldest);
+        }
+        *self.expected.entry(attempt).or_default() += 1;
+        self.due.push_back((now + RETRY_GAP, attempt));
+    }
+}
+
+impl EtcdService {
+    /// Waits until it is time to refuse a call that this member cannot serve. `left` is the time until the client's
+    /// deadline.
+    pub(super) async fn delay_refusal(
+        &self,
+        library: Library,
+        path: &str,
+        message: &Bytes,
+        left: Option<Duration>,
+    ) {
+        if library != Library::Go {
+            return sleep(FIXED_DELAY).await;
+        }
+        let inner = &self.inner;
+        let request = xxh3_64_with_seed(message, xxh3_64(path.as_bytes()));
+        let (attempt, age) = inner.refused.lock().arrive(request, left, Instant::now());
+        if !age.is_zero() {
+            let delay = age.min(inner.limits.request_timeout);
+            tokio::select! {
+                // Stop waiting when this member's availability changes, because a retry might then succeed.
+                _ = timeout(delay, inner.node.availability.changes()) => {}
+                () = inner.node.streams_end() => {}
+            }
+        }
+        inner.refused.lock().refuse(attempt, Instant::now());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMIT: Duration = Duration::from_secs(7);
+    const BACKOFF: Duration = Duration::from_millis(25);
+    const HOUR: Duration = Duration::from_secs(3600);
+
+    /// Returns how long the call was held.
+    fn refuse(
+        calls: &mut RefusedCalls,
+        request: u64,
+        left: Option<Duration>,
+        now: Instant,
+    ) -> Duration {
+        let (attempt, age) = calls.arrive(request, left, now);
+        calls.refuse(attempt, now + age.min(LIMIT));
+        age.min(LIMIT)
+    }
+
+    /// How long a hundred attempts take if `count` members refuse them in turn.
+    fn time_to_give_up(count: usize, deadline: Option<Duration>) -> Duration {
+        let mut members: Vec<_> = (0..count).map(|_| RefusedCalls::default()).collect();
+        let (start, mut spent) = (Instant::now(), Duration::ZERO);
+        for attempt in 0..100 {
+            let left = deadline.map(|deadline| deadline - spent);
+            spent += Duration::from_millis(attempt as u64 * 7 % 5);
+            spent += refuse(&mut members[attempt % count], 1, left, start + spent) + BACKOFF;
+        }
+        spent
+    }
+
+    #[test]
+    fn refusal_delays_spread_a_hundred_retries_over_minutes() {
+        for (members, minutes) in [(1, 10), (2, 4), (3, 2)] {
+            for deadline in [None, Some(HOUR)] {
+                let spent = time_to_give_up(members, deadline);
+                assert!(
+                    spent.as_secs() >= minutes * 60,
+                    "{members} members: {spent:?}"
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn calls_that_are_not_retries_are_refused_without_delay() {
+        let start = Instant::now();
+        let at = |number| start + Duration::from_millis(number * 10);
+        let [mut deadlines, mut requests, mut polls] = [(); 3].map(|()| RefusedCalls::default());
+        for number in 0..1000 {
+            let delays = [
+                refuse(&mut deadlines, 0, Some(HOUR), at(number)),
+                refuse(&mut requests, number, None, at(number)),
+                refuse(&mut polls, 0, None, at(number * 30)),
+            ];
+            assert_eq!(delays, [Duration::ZERO; 3]);
+        }
+        assert!(requests.expected.len() <= 21, "old calls are forgotten");
+    }
+
+    #[test]
+    fn a_busy_loop_is_not_delayed_while_other_calls_are_served_elsewhere() {
+        let (mut calls, mut now) = (RefusedCalls::default(), Instant::now());
+        for number in 1..1000 {
+            refuse(&mut calls, number, None, now);
+            let delay = refuse(&mut calls, 0, None, now);
+            assert!(delay <= RETRY_GAP, "held for {delay:?}");
+            now += delay + BACKOFF;
+        }
+    }
+
+    #[test]
+    fn a_call_that_reaches_its_deadline_does_not_shorten_the_other_delays() {
+        let (mut calls, mut now) = (RefusedCalls::default(), Instant::now());
+        let mut delay = Duration::ZERO;
+        for number in 1..20 {
+            refuse(&mut calls, number, Some(BACKOFF), now);
+            delay = refuse(&mut calls, 0, None, now);
+            now += delay + BACKOFF;
+        }
+        assert_eq!(delay, LIMIT);
+    }
+}

@@ -1,0 +1,259 @@
+//! A member that lags, or accepts no more log entries because its disk is full, passes its clients' calls on to the
+//! leader.
+//!
+//! The calls travel over the peer port, unchanged. The leader checks tokens, permissions and limits as for its own
+//! clients.
+//!
+//! The member's own users and permissions are as stale as the rest of its state, so it cannot use them to authorize
+//! callers. Even serializable reads and backups come from the leader. For a call that only this member can answer, the
+//! leader confirms the caller first.
+
+use super::rpc::{Rpc, Rule};
+use super::service::EtcdService;
+use crate::api::grpc::encoded::Encoded;
+use crate::api::grpc::framing::{self, ReplyBody};
+use crate::api::grpc::stream::{Messages, Replies};
+use crate::api::messages::status;
+use bytes::Bytes;
+use futures_util::{Stream, stream};
+use http::HeaderMap;
+use http::uri::PathAndQuery;
+use hyper::body::Incoming;
+use quorate_base::types::OWN_FORMAT;
+use quorate_raft::{RELAYED_FOR, RelayedCall, was_never_sent};
+use std::error::Error;
+use std::sync::Arc;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+use tonic::client::Grpc;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Request, Status, Streaming};
+use tonic_prost::ProstCodec;
+
+/// The header that carries the common name from the client's certificate.
+const COMMON_NAME: &str = "quorate-common-name-bin";
+/// The client's headers that are relayed. All others are dropped, because the leader trusts headers from a peer.
+const CLIENT_HEADERS: [&str; 5] = [
+    "token",
+    "authorization",
+    "hasleader",
+    "grpc-timeout",
+    OWN_FORMAT,
+];
+/// The size limit for relayed headers, counted as in HTTP/2, with 32 extra bytes per header. Much larger headers would
+/// close the connection that all relayed calls share.
+const HEADER_BYTES_MAX: usize = 12 << 10;
+
+pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+const STATUS: &str = "/etcdserverpb.Maintenance/Status";
+/// A cheap call that changes nothing, and that only users with the root role can make.
+const WRITERS: &str = "/quorate.v1.Insight/Writers";
+
+/// Whether a call is about the member that receives it.
+pub(super) fn is_local(path: &str) -> bool {
+    let method = path.strip_prefix("/etcdserverpb.Maintenance/");
+    method.is_some_and(|method| method != "Alarm")
+        || matches!(
+            path,
+            WRITERS | "/quorate.v1.Insight/Diagnose" | "/quorate.v1.Insight/Bundle"
+        )
+        || path.starts_with("/grpc.health.")
+}
+
+/// Whether the leader can answer this call. No call is relayed twice.
+pub(super) fn is_possible(path: &str, headers: &HeaderMap) -> bool {
+    (!is_local(path) || path == SNAPSHOT) && !headers.contains_key(RELAYED_FOR)
+}
+
+/// Whether a call that this member has rejected should be relayed to the leader. As in etcd, a follower rejects
+/// `MoveLeader`, unless the client asks for it to be relayed. The web page does so, because it can't reach any other
+/// member.
+pub(super) fn is_due(rejected: &Status, path: &str, headers: &HeaderMap) -> bool {
+    match path {
+        "/etcdserverpb.Maintenance/MoveLeader" => {
+            status::is_not_leader(rejected) && headers.contains_key("quorate-relay")
+        }
+        _ => status::needs_relay(rejected) && is_possible(path, headers),
+    }
+}
+
+impl EtcdService {
+    /// Whether this member's state is too stale to authorize this client.
+    pub(super) fn is_frozen(&self) -> bool {
+        !self.inner.is_operator && self.inner.node.availability.is_frozen()
+    }
+
+    pub(super) fn not_relayed(&self) -> Status {
+        status::not_relayed(&self.inner.node.availability)
+    }
+
+    /// Whether a member that [is frozen](Self::is_frozen) can answer this unary call itself. `local` is the result of
+    /// this member's own permission check.
+    pub(super) async fn check_while_frozen(
+        &self,
+        local: Result<(), Status>,
+        rpc: &Rpc,
+        headers: &HeaderMap,
+    ) -> Result<(), Status> {
+        if !is_local(rpc.path) || headers.contains_key(RELAYED_FOR) {
+            return Err(self.not_relayed());
+        }
+        let probe = match (rpc.rule, local) {
+            (Rule::Root, _) => WRITERS,
+            // Status shows no more than the metrics, which need no login, and it must work without a leader.
+            (_, Ok(())) => return Ok(()),
+            // The token or the user may be newer than this member's state, so let the leader check them.
+            (_, Err(_)) => STATUS,
+        };
+        let confirmed = self.relay_unary(probe, headers, &Bytes::new()).await;
+        confirmed.map(drop)
+    }
+
+    /// Answers the calls that other members relay, until this future is dropped.
+    pub async fn answer_relayed(self, mut calls: mpsc::Receiver<RelayedCall>) {
+        let mut running = JoinSet::new();
+        while let Some(RelayedCall {
+            request,
+            mut answer,
+        }) = calls.recv().await
+        {
+            while running.try_join_next().is_some() {}
+            let metadata = MetadataMap::from_headers(request.headers().clone());
+            let text = |name| {
+                let bytes = metadata.get_bin(name)?.to_bytes().ok()?;
+                Some(Arc::from(str::from_utf8(&bytes).ok()?))
+            };
+            let service = self.for_client(text(RELAYED_FOR).unwrap_or_default(), text(COMMON_NAME));
+            running.spawn(async move {
+                tokio::select! {
+                    response = service.answer_when_current(request) => drop(answer.send(response.map(tonic::body::Body::new))),
+                    () = answer.closed() => {}
+                }
+            });
+        }
+    }
+
+    /// Answers a relayed call from up-to-date state. Even a serializable read must not return older data than the
+    /// relaying member has already returned.
+    async fn answer_when_current(
+        self,
+        request: http::Request<Incoming>,
+    ) -> http::Response<ReplyBody> {
+        let deadline = Instant::now() + self.inner.limits.request_timeout;
+        match self.inner.node.reads.barrier(deadline).await {
+            Ok(()) => self.answer(request).await,
+            Err(_) => framing::refuse(&status::no_quorum()),
+        }
+    }
+
+    pub(super) async fn relay_unary(
+        &self,
+        path: &'static str,
+        headers: &HeaderMap,
+        question: &Bytes,
+    ) -> Result<Encoded, Status> {
+        let mut answers = self
+            .call_leader(path, headers, stream::iter([Encoded(question.clone())]))
+            .await?;
+        let answer = answers
+            .message()
+            .await
+            .map_err(|status| for_client(&status))?;
+        // Dropping the stream before its end would reset it.
+        answers.trailers().await.ok();
+        self.inner.node.availability.note_relayed();
+        answer.ok_or_else(status::connection_lost)
+    }
+
+    pub(super) async fn relay_stream(
+        self,
+        path: &'static str,
+        headers: HeaderMap,
+        mut messages: Messages,
+        replies: Replies,
+    ) -> Result<(), Status> {
+        let (questions, asked) = mpsc::channel(1);
+        let ask = async move {
+            while let Some(message) = messages.next().await?
+                && questions.send(message).await.is_ok()
+            {}
+            Ok(())
+        };
+        let answer = async {
+            let asked = tokio_stream::wrappers::ReceiverStream::new(asked);
+            let mut answers = self.call_leader(path, &headers, asked).await?;
+            while let Some(answer) = answers
+                .message()
+                .await
+                .map_err(|status| for_client(&status))?
+            {
+                self.inner.node.availability.note_relayed();
+                if replies.send(&answer).await.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            Err(status) = ask => Err(status),
+            ended = answer => ended,
+        }
+    }
+
+    async fn call_leader(
+        &self,
+        path: &'static str,
+        headers: &HeaderMap,
+        questions: impl Stream<Item = Encoded> + Send + 'static,
+    ) -> Result<Streaming<Encoded>, Status> {
+        let channel = self.inner.node.membership.relay_channel().await;
+        let mut leader = Grpc::new(channel.ok_or_else(|| self.not_relayed())?)
+            .max_decoding_message_size(usize::MAX);
+        let passed = headers
+            .iter()
+            .filter(|(name, _)| CLIENT_HEADERS.contains(&name.as_str()));
+        let passed: HeaderMap = passed
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect();
+        let bytes = passed
+            .iter()
+            .map(|(name, value)| name.as_str().len() + value.len() + 32);
+        if bytes.sum::<usize>() > HEADER_BYTES_MAX {
+            return Err(self.not_relayed());
+        }
+        let mut metadata = MetadataMap::from_headers(passed);
+        let address = self.inner.remote.as_deref().unwrap_or_default();
+        metadata.insert_bin(RELAYED_FOR, MetadataValue::from_bytes(address.as_bytes()));
+        if let Some(name) = &self.inner.common_name {
+            metadata.insert_bin(COMMON_NAME, MetadataValue::from_bytes(name.as_bytes()));
+        }
+        let request = Request::from_parts(metadata, http::Extensions::new(), questions);
+        leader.ready().await.map_err(|_| self.not_relayed())?;
+        match leader
+            .streaming(
+                request,
+                PathAndQuery::from_static(path),
+                ProstCodec::default(),
+            )
+            .await
+        {
+            Ok(response) => Ok(response.into_inner()),
+            // The leader is unreachable, or doesn't accept relayed calls.
+            Err(status)
+                if was_never_sent(&status)
+                    || (status.code() == Code::Unimplemented && status.message().is_empty()) =>
+            {
+                Err(self.not_relayed())
+            }
+            Err(status) => Err(for_client(&status)),
+        }
+    }
+}
+
+fn for_client(status: &Status) -> Status {
+    match status.source() {
+        Some(_) => status::connection_lost(),
+        None => Status::new(status.code(), status.message()),
+    }
+}

@@ -1,0 +1,195 @@
+//! Streaming and blocking calls. Each runs in its own task.
+
+use super::audit_entry::AuditEntry;
+use super::call::Call;
+use super::refusal::FIXED_DELAY;
+use super::relay;
+use super::request_log::RequestInfo;
+use super::rpc::{Kind, Rpc, Rule};
+use super::service::EtcdService;
+use crate::api::grpc::deadline::Deadline;
+use crate::api::grpc::framing::{self, Metadata, ReplyBody};
+use crate::api::grpc::stream::{self, Messages, Replies};
+use crate::api::messages::credentials;
+use crate::api::messages::status::{self, Library};
+use bytes::Bytes;
+use futures_util::future::Either;
+use http::{Request, Response};
+use http_body::Body;
+use quorate_base::types::OWN_FORMAT;
+use quorate_node::{Availability, NodeError};
+use quorate_store::state_machine::Caller;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::Status;
+
+impl EtcdService {
+    /// Starts a call with one request and either many responses or one response that can take arbitrarily long. If the
+    /// rule leaves authorization to the handler, the handler [reports](Call::audit_allowed) when it has authorized the
+    /// caller.
+    pub(in crate::api) fn long_running<B, Req, Serving>(
+        self,
+        request: Request<B>,
+        rpc: &'static Rpc,
+        decode: fn(Bytes) -> Result<Req, Status>,
+        serve: fn(Call, Req, Replies) -> Serving,
+    ) -> Response<ReplyBody>
+    where
+        B: Body<Data = Bytes> + Unpin + Send + 'static,
+        Req: Send + 'static,
+        Serving: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let library = Library::of(request.headers());
+        let metadata = Metadata::read(request.headers());
+        let timeout = metadata.ok().and_then(|parsed| parsed.timeout);
+        self.open(
+            request,
+            rpc,
+            move |mut call, mut messages, replies| async move {
+                let Some(message) = messages.next_bytes().await? else {
+                    return Err(Status::internal("protocol error: no request message"));
+                };
+                let mut authorized = match rpc.rule {
+                    Rule::Anybody => Ok(()),
+                    rule => call.authorize_stream(rule).await,
+                };
+                let is_queued = rpc.rule == Rule::PassedOn;
+                if is_queued && authorized.is_ok() {
+                    let serves = call.node().availability.can_serve().await;
+                    authorized = serves.map_err(|error| status::failed(error, call.deadline));
+                }
+                // Once a caller is waiting in a lock's queue, its call must not be retried automatically. The caller
+                // has to decide whether to queue again.
+                let can_repeat = !is_queued || authorized.is_err();
+                let record = call.begin_audit_entry(&message);
+                call.record = record.clone();
+                if authorized.is_ok() && rpc.rule.decides() {
+                    call.audit_allowed();
+                }
+                let served = match authorized.and_then(|()| decode(message.clone())) {
+                    Ok(asked) => serve(call.clone(), asked, replies).await,
+                    Err(status) => Err(status),
+                };
+                record.decide(served.as_ref().err());
+                match served {
+                    Err(status) if can_repeat && status::is_unserved(&status) => {
+                        let (service, left) = (&call.service, call.time_left(timeout));
+                        service
+                            .delay_refusal(library, rpc.path, &message, left)
+                            .await;
+                        Err(library.unserved(status))
+                    }
+                    served => served,
+                }
+            },
+        )
+    }
+
+    /// Starts a call's task, which can read and write messages freely.
+    ///
+    /// A client that requires a leader gets an error only after the cluster has had no leader for a while, because that
+    /// error makes the Go client end its watch permanently. During shutdown, only a backup can run to completion,
+    /// because other streams never end.
+    pub(in crate::api) fn open<B, Serving>(
+        self,
+        request: Request<B>,
+        rpc: &'static Rpc,
+        serve: impl FnOnce(Call, Messages, Replies) -> Serving,
+    ) -> Response<ReplyBody>
+    where
+        B: Body<Data = Bytes> + Unpin + Send + 'static,
+        Serving: Future<Output = Result<(), Status>> + Send + 'static,
+    {
+        let path = rpc.path;
+        let metered = self.inner.meters.begin(path);
+        let (head, body) = request.into_parts();
+        let limits = self.inner.limits;
+        let (can_relay, is_frozen) = (relay::is_possible(path, &head.headers), self.is_frozen());
+        let metadata = Metadata::read(&head.headers).and_then(|metadata| {
+            if is_frozen && !can_relay && rpc.rule != Rule::Anybody {
+                return Err(self.not_relayed());
+            }
+            let without_leader_check = Metadata {
+                require_leader: false,
+                ..metadata
+            };
+            self.admit(rpc.learner, without_leader_check)
+                .map(|()| metadata)
+        });
+        let metadata = match metadata {
+            Ok(metadata) => metadata,
+            Err(status) => {
+                metered.end(status.code());
+                return framing::refuse(&status);
+            }
+        };
+        let messages = Messages::new(&head.headers, body, limits.receive_bytes_max());
+        let messages = messages.counted(metered.inbound());
+        let node = self.inner.node.clone();
+        let begun = Instant::now();
+        let shown = credentials::extract(&head.headers, self.inner.common_name.as_ref());
+        let call = Call {
+            deadline: Deadline::new(begun, metadata.timeout, limits.request_timeout),
+            info: Arc::new(RequestInfo::new(path, begun, &Bytes::new())),
+            caller: Caller::Nobody,
+            credentials: Some(Arc::new(shown)),
+            record: AuditEntry::default(),
+            wants_own_format: head.headers.contains_key(OWN_FORMAT),
+            service: self,
+            rpc,
+        };
+        let is_backup = path == relay::SNAPSHOT;
+        let deadline = call.deadline;
+        let stopped = status::failed(NodeError::Stopped, deadline);
+        // A backup over the admin socket always comes from this member.
+        let is_relayed = can_relay
+            && (is_frozen || (!is_backup && node.availability.now() == Availability::Relaying));
+        // If events stop reaching this member, the stream can end with an error. The client then opens a new stream,
+        // which is either relayed or goes to another member.
+        let needs_entries = !is_relayed && !relay::is_local(path);
+        let is_resumed = rpc.kind == Kind::BidiStream
+            && (metadata.require_leader || Library::of(&head.headers) != Library::Other);
+        let answers = stream::open(move |replies| {
+            let serving = match is_relayed {
+                true => Either::Left(Box::pin(call.service.relay_stream(
+                    path,
+                    head.headers,
+                    messages,
+                    replies,
+                ))),
+                false => Either::Right(serve(call, messages, replies)),
+            };
+            async move {
+                tokio::select! {
+                    served = serving => {
+                        // Clients reopen a refused stream immediately, so delay the refusal to keep them from spinning.
+                        if rpc.kind == Kind::BidiStream && served.as_ref().is_err_and(status::is_unserved) {
+                            tokio::time::sleep(FIXED_DELAY).await;
+                        }
+                        served
+                    }
+                    () = passed(metadata.timeout) => {
+                        Err(Status::deadline_exceeded("context deadline exceeded"))
+                    }
+                    () = node.availability.leaderless(), if metadata.require_leader => Err(status::no_leader()),
+                    cause = node.availability.stops_following(is_resumed), if needs_entries => {
+                        tokio::time::sleep(FIXED_DELAY).await;
+                        Err(status::failed(cause, deadline))
+                    }
+                    () = node.streams_end(), if !is_backup => Err(stopped),
+                }
+            }
+        });
+        framing::reply_stream(answers.counted(metered))
+    }
+}
+
+/// Returns when the client's timeout expires, or never if there is none.
+async fn passed(timeout: Option<Duration>) {
+    match timeout {
+        Some(timeout) => tokio::time::sleep(timeout).await,
+        None => std::future::pending().await,
+    }
+}

@@ -1,0 +1,191 @@
+//! Unary calls: one request and one response.
+
+use super::audit_entry::AuditEntry;
+use super::call::Call;
+use super::relay;
+use super::request_log::{self, RequestInfo};
+use super::rpc::{Rpc, Rule};
+use super::service::EtcdService;
+use crate::api::grpc::deadline::Deadline;
+use crate::api::grpc::framing::{self, Metadata, ReplyBody};
+use crate::api::messages::status::{self, Library};
+use bytes::Bytes;
+use http::request::Parts;
+use http::{HeaderMap, Request, Response};
+use http_body::Body;
+use prost::Message;
+use quorate_store::state_machine::Caller;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use tonic::{Code, Status};
+
+/// The longest wait for a request message, even if the client's timeout is longer. As in etcd, the server's request
+/// timeout starts only after the message has arrived.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl EtcdService {
+    pub(in crate::api) async fn unary<B, Req, Answer, Handling>(
+        self,
+        request: Request<B>,
+        rpc: &'static Rpc,
+        decode: fn(Bytes) -> Result<Req, Status>,
+        call: fn(Call, Req) -> Handling,
+    ) -> Response<ReplyBody>
+    where
+        B: Body<Data = Bytes> + Unpin,
+        Answer: Message + 'static,
+        Handling: Future<Output = Result<Answer, Status>>,
+    {
+        let (metered, rule) = (self.inner.meters.begin(rpc.path), rpc.rule);
+        let (Parts { headers, .. }, body) = request.into_parts();
+        let answer = async {
+            let (mut received, bytes) = self.receive(&headers, body, rpc).await?;
+            metered.received(bytes.len());
+            // A separate scope, so that the future doesn't reserve space for the local response while it relays.
+            let (failure, record) = {
+                let checks_caller =
+                    rule != Rule::Anybody && received.node().replica.is_auth_enabled();
+                let authorized = match checks_caller {
+                    true => Box::pin(received.authorize(rule, &headers)).await,
+                    false => Ok(()),
+                };
+                let mut record = received.begin_audit_entry(&bytes);
+                let is_frozen = received.service.is_frozen();
+                let authorized = match is_frozen {
+                    true => {
+                        Box::pin(
+                            received
+                                .service
+                                .check_while_frozen(authorized, rpc, &headers),
+                        )
+                        .await
+                    }
+                    false => authorized,
+                };
+                let answer = match authorized.and_then(|()| decode(bytes.clone())) {
+                    Ok(asked) => call(received.clone(), asked).await,
+                    Err(status) => Err(status),
+                };
+                let answer = match answer {
+                    // The caller wasn't identified, because this member didn't know yet that auth is enabled. The
+                    // request had no effect, so it is safe to run again.
+                    Err(status)
+                        if !checks_caller && !is_frozen && status::lacks_credentials(&status) =>
+                    {
+                        Box::pin(async {
+                            record.withdraw();
+                            let authorized = received.authorize(rule, &headers).await;
+                            record = received.begin_audit_entry(&bytes);
+                            let asked = authorized.and_then(|()| decode(bytes.clone()))?;
+                            call(received.clone(), asked).await
+                        })
+                        .await
+                    }
+                    answer => answer,
+                };
+                request_log::answered(&received, &answer);
+                match answer {
+                    Ok(answer) => {
+                        record.decide(None);
+                        return Ok(framing::reply(&answer));
+                    }
+                    Err(status) => (status, record),
+                }
+            };
+            Box::pin(received.relay_or_refuse(failure, record, &headers, &bytes)).await
+        };
+        match answer.await {
+            Ok(response) => {
+                match response.body().message_bytes() {
+                    Some(bytes) => {
+                        metered.sent(1, bytes);
+                        metered.end(Code::Ok);
+                    }
+                    None => metered.end(Code::ResourceExhausted),
+                }
+                response
+            }
+            Err(status) => {
+                metered.end(status.code());
+                status::refusal_for(&headers, status)
+            }
+        }
+    }
+
+    /// Reads the request message, sets the deadline, and checks the preconditions that apply to every call.
+    async fn receive<B>(
+        self,
+        headers: &HeaderMap,
+        mut body: B,
+        rpc: &'static Rpc,
+    ) -> Result<(Call, Bytes), Status>
+    where
+        B: Body<Data = Bytes> + Unpin,
+    {
+        let limits = self.inner.limits;
+        let arrived = Instant::now();
+        let metadata = Metadata::read(headers);
+        let asked = metadata.as_ref().ok().and_then(|parsed| parsed.timeout);
+        let arrival_timeout = asked.map_or(ARRIVAL_TIMEOUT, |asked| asked.min(ARRIVAL_TIMEOUT));
+        let limit = limits.receive_bytes_max();
+        let bytes = framing::read_message(headers, &mut body, limit, arrival_timeout).await?;
+        let metadata = metadata?;
+        let left = asked.map(|asked| asked.saturating_sub(arrived.elapsed()));
+        let begun = Instant::now();
+        let deadline = Deadline::new(begun, left, limits.request_timeout);
+        if let Err(status) = self.admit(rpc.learner, metadata) {
+            if status::is_unserved(&status) {
+                Box::pin(self.delay_refusal(Library::of(headers), rpc.path, &bytes, left)).await;
+            }
+            return Err(status);
+        }
+        Ok((
+            Call {
+                service: self,
+                rpc,
+                deadline,
+                info: Arc::new(RequestInfo::new(rpc.path, begun, &bytes)),
+                caller: Caller::Nobody,
+                credentials: None,
+                record: AuditEntry::default(),
+                wants_own_format: false,
+            },
+            bytes,
+        ))
+    }
+}
+
+impl Call {
+    /// Handles a call that failed on this member: relays it to the leader if possible, or else returns the error.
+    async fn relay_or_refuse(
+        &self,
+        mut failure: Status,
+        record: AuditEntry,
+        headers: &HeaderMap,
+        message: &Bytes,
+    ) -> Result<Response<ReplyBody>, Status> {
+        let (service, path) = (&self.service, self.rpc.path);
+        if relay::is_due(&failure, path, headers) {
+            let answer = service.relay_unary(path, headers, message).await;
+            record.decide_relayed(answer.as_ref().err());
+            match answer {
+                Ok(answer) => return Ok(framing::reply(&answer)),
+                Err(status) => failure = status,
+            }
+        } else {
+            record.decide(Some(&failure));
+        }
+        if status::is_unserved(&failure) {
+            let asked = Metadata::read(headers)
+                .ok()
+                .and_then(|parsed| parsed.timeout);
+            let left = self.time_left(asked);
+            service
+                .delay_refusal(Library::of(headers), path, message, left)
+                .await;
+        }
+        Err(failure)
+    }
+}

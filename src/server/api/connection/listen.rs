@@ -1,0 +1,391 @@
+//! Accepting clients: gRPC and plain HTTP on one port.
+
+use crate::api::connection::gate::{Admission, Entrance, Gate};
+use crate::api::connection::http_fallback::{self, HttpClient};
+use crate::api::connection::protocol_detection::{self, Opening, Protocol};
+use crate::api::connection::serving_threads::ServingThreads;
+use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
+use crate::api::messages::status::{Library, Unserved};
+use http_body_util::Either;
+use hyper::server::conn::{http1, http2};
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quorate_base::env::write_buffer::buffered;
+use quorate_base::env::{Listener, Stream};
+use std::convert::Infallible;
+use std::future::poll_fn;
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::task::JoinSet;
+
+const TIMEOUTS: Timeouts = Timeouts {
+    // As in etcd.
+    first_bytes: Duration::from_secs(120),
+    // etcd never closes an idle connection. This timeout must outlast those of clients' connection pools, or a POST
+    // that is sent just as we close the connection would fail.
+    head: Duration::from_secs(2 * 3600),
+};
+/// The read buffer of an HTTP/1.1 connection. It limits the size of a request's head, and of each read of a body.
+const HTTP1_BUFFER_BYTES: usize = 64 * 1024;
+/// The flow-control window of a stream. It fits a request of the maximum size without a window update.
+const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
+const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+/// How many requests a client can cancel before this member has accepted them. Exceeding this is treated as an attack
+/// (CVE-2023-44487), and closes the connection with all its calls. The default of 20 is too low: a normal client soon
+/// exceeds it if its deadlines expire while the member stalls.
+const CANCELLED_MAX: usize = 4096;
+/// At shutdown, requests that are still running after this time are aborted.
+const STOP_GRACE: Duration = Duration::from_secs(5);
+/// The pause after a failed accept. The likely cause is a lack of file descriptors, so wait for clients to disconnect.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Timeouts for reading from a client.
+#[derive(Clone, Copy)]
+struct Timeouts {
+    /// The time allowed for a new connection's first bytes.
+    first_bytes: Duration,
+    /// The time allowed for the head of an HTTP/1.1 request, counted from the end of the previous request.
+    head: Duration,
+}
+
+/// Serves clients until `stop` turns true or its sender is dropped. Then lets running requests finish, closes all
+/// connections and returns.
+///
+/// As in etcd, concurrent streams are unlimited by default, because one client's thousands of watchers and pending
+/// requests share a connection. The node's admission control and the message size limit bound the load instead.
+/// Connections are limited to the process's open file limit, minus the files that it needs itself. Further connections
+/// wait in the kernel's queue.
+pub async fn serve(
+    mut listener: Box<dyn Listener>,
+    gate: Gate,
+    threads: ServingThreads,
+    mut stop: watch::Receiver<bool>,
+) {
+    let mut connections = JoinSet::new();
+    let connections_max = listener.connections_max().min(Semaphore::MAX_PERMITS);
+    let slots = Arc::new(Semaphore::new(connections_max));
+    loop {
+        tokio::select! {
+            accepted = accept(listener.as_mut(), &slots) => match accepted {
+                Ok((stream, permit)) => {
+                    let (gate, stop) = (gate.clone(), stop.clone());
+                    threads.spawn(&mut connections, stream, |stream| async move {
+                        serve_connection(stream, gate, stop, TIMEOUTS).await;
+                        drop(permit);
+                    });
+                }
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept client connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            },
+            Some(_) = connections.join_next() => {}
+            () = stopped(&mut stop) => break,
+        }
+    }
+    drop(listener);
+    let finished = async { while connections.join_next().await.is_some() {} };
+    if tokio::time::timeout(STOP_GRACE, finished).await.is_err() {
+        connections.shutdown().await;
+    }
+}
+
+/// Waits until the connection limit allows another connection, and accepts it.
+async fn accept(
+    listener: &mut dyn Listener,
+    slots: &Arc<Semaphore>,
+) -> io::Result<(Stream, OwnedSemaphorePermit)> {
+    let permit = slots.clone().acquire_owned().await;
+    let permit = permit.map_err(io::Error::other)?;
+    Ok((listener.accept().await?, permit))
+}
+
+async fn stopped(stop: &mut watch::Receiver<bool>) {
+    // A dropped sender counts as a request to stop.
+    stop.wait_for(|stop| *stop).await.ok();
+}
+
+async fn serve_connection(
+    stream: Stream,
+    gate: Gate,
+    mut stop: watch::Receiver<bool>,
+    timeouts: Timeouts,
+) {
+    let client = HttpClient {
+        address: stream.peer().into(),
+        is_secure: stream.is_secure(),
+        common_name: stream.common_name().cloned(),
+    };
+    let peer = client.address.clone();
+    let begun = tokio::select! {
+        begun = tokio::time::timeout(timeouts.first_bytes, protocol_detection::detect(stream)) => begun,
+        () = stopped(&mut stop) => return,
+    };
+    let entrance = Arc::new(Entrance::new(gate, client));
+    let ended = match begun {
+        Ok(Ok((opening, Protocol::Http2))) => serve_http2(opening, entrance, &mut stop).await,
+        Ok(Ok((opening, Protocol::Http1))) => {
+            serve_http1(opening, entrance, &mut stop, timeouts).await
+        }
+        Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
+            tracing::warn!("remote-addr" = &*peer, %error, "rejected connection on client endpoint");
+            return;
+        }
+        Ok(Err(error)) => {
+            tracing::debug!(peer = &*peer, %error, "client disconnected before sending a request");
+            return;
+        }
+        Err(_) => {
+            tracing::debug!(peer = &*peer, "client connected but sent nothing");
+            return;
+        }
+    };
+    if let Err(error) = ended {
+        tracing::debug!(peer = &*peer, %error, "client connection closed");
+    }
+}
+
+/// Serves gRPC calls and plain HTTP requests on one HTTP/2 connection.
+async fn serve_http2(
+    mut opening: Opening,
+    entrance: Arc<Entrance>,
+    stop: &mut watch::Receiver<bool>,
+) -> hyper::Result<()> {
+    let (gate, host) = (&entrance.gate, entrance.host());
+    let held = tokio::select! {
+        biased;
+        held = gate.greets(&mut opening, host) => held,
+        () = stopped(stop) => return Ok(()),
+    };
+    let (streams_max, keepalive) = (gate.streams_max, gate.keepalive);
+    let for_calls = entrance.clone();
+    let service = service_fn(move |request| {
+        let entrance = for_calls.clone();
+        async move {
+            let port = entrance.port(&request).await;
+            Ok(match port.grpc {
+                Some(service) if http_fallback::is_call(&request) => {
+                    let response = service.answer(request).await;
+                    if let Some(&Unserved(library)) = response.extensions().get() {
+                        entrance.refused.notify_one();
+                        if library == Library::JavaOrNode {
+                            return Err(h2::Error::from(h2::Reason::REFUSED_STREAM));
+                        }
+                    }
+                    response.map(Either::Left)
+                }
+                // Boxed, like the infrequent gRPC calls, to keep this future small.
+                _ => Box::pin(port.http.answer(request)).await.map(Either::Right),
+            })
+        }
+    });
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .auto_date_header(false)
+        .max_concurrent_streams(streams_max)
+        .max_header_list_size(HEADER_LIST_BYTES_MAX)
+        .max_pending_accept_reset_streams(CANCELLED_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+        .keep_alive_interval(keepalive.map(|it| it.interval))
+        .keep_alive_timeout(keepalive.unwrap_or_default().timeout);
+    let (opening, buffer) = buffered(opening);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(opening), service));
+    tokio::select! {
+        ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)) => return ended,
+        () = stopped(stop) => {}
+        // The member has found a leader, but catching up can take a long time. Close the connection, so that the client
+        // reconnects and waits at the gate.
+        () = gate.becomes(Admission::None), if held.is_some() => {}
+        () = entrance.refused.notified(), if held.is_some() => gate.expect_reconnect(host, held.unwrap_or_default()),
+    }
+    connection.as_mut().graceful_shutdown();
+    poll_fn(|context| buffer.turn(connection.as_mut(), context)).await
+}
+
+/// Serves HTTP/1.1 requests one at a time. The protocol has no pings, so a connection that is idle for too long is
+/// closed.
+async fn serve_http1(
+    opening: Opening,
+    entrance: Arc<Entrance>,
+    stop: &mut watch::Receiver<bool>,
+    timeouts: Timeouts,
+) -> hyper::Result<()> {
+    let service = service_fn(move |request| {
+        let entrance = entrance.clone();
+        async move {
+            let port = entrance.port(&request).await;
+            Ok::<_, Infallible>(port.http.answer(request).await)
+        }
+    });
+    let mut builder = http1::Builder::new();
+    builder
+        .timer(TokioTimer::new())
+        .header_read_timeout(timeouts.head)
+        .max_buf_size(HTTP1_BUFFER_BYTES);
+    let connection = builder.serve_connection(TokioIo::new(opening), service);
+    tokio::pin!(connection);
+    tokio::select! {
+        ended = &mut connection => ended,
+        () = stopped(stop) => {
+            connection.as_mut().graceful_shutdown();
+            connection.await
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::connection::gate::Port;
+    use crate::api::connection::http_fallback::{HttpBody, HttpFallback};
+    use http::{Request, Response};
+    use http_body_util::Empty;
+    use hyper::body::Incoming;
+    use quorate_base::env::network::BoxFuture;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+
+    /// `SHORT` is for timeouts that a test waits for, and `LONG` for those that must not expire.
+    const SHORT: Duration = Duration::from_millis(50);
+    const LONG: Duration = Duration::from_secs(3600);
+
+    /// Returns an empty response to every request.
+    struct EmptyHandler;
+
+    impl HttpFallback for EmptyHandler {
+        fn answer(&self, _request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+            Box::pin(async { Response::new(Box::pin(Empty::new()) as HttpBody) })
+        }
+    }
+
+    /// Sends the bytes, keeps the client's side open, and returns everything received until the server closes.
+    async fn response_to(sent: &[u8], timeouts: Timeouts) -> Vec<u8> {
+        let (client, server) = tokio::io::duplex(4096);
+        let (_keep, stop) = watch::channel(false);
+        let port = Port {
+            grpc: None,
+            http: Arc::new(EmptyHandler),
+        };
+        let server = Stream::new(server, "test".to_owned());
+        let (received, ()) = tokio::join!(
+            exchange(client, sent),
+            serve_connection(server, Gate::open(port), stop, timeouts)
+        );
+        received
+    }
+
+    async fn exchange(mut client: DuplexStream, sent: &[u8]) -> Vec<u8> {
+        // Ignore errors, because it doesn't matter how the server closes the connection.
+        client.write_all(sent).await.ok();
+        let mut received = Vec::new();
+        client.read_to_end(&mut received).await.ok();
+        received
+    }
+
+    #[tokio::test]
+    async fn connection_without_a_complete_preface_times_out() {
+        let timeouts = Timeouts {
+            first_bytes: SHORT,
+            head: LONG,
+        };
+        assert!(response_to(b"", timeouts).await.is_empty());
+        assert!(
+            response_to(b"PRI * HTTP/2.0\r\n\r\nSM", timeouts)
+                .await
+                .is_empty()
+        );
+    }
+
+    #[tokio::test]
+    async fn incomplete_request_head_times_out() {
+        let timeouts = Timeouts {
+            first_bytes: LONG,
+            head: SHORT,
+        };
+        let received = response_to(b"GET /health HTTP/1.1\r\nhost: m\r\nx-slow: ", timeouts).await;
+        assert!(!received.starts_with(b"HTTP/1.1 200"), "{received:?}");
+        // After one complete request, the server responds and then closes the idle connection.
+        let received = response_to(b"GET /health HTTP/1.1\r\nhost: m\r\n\r\n", timeouts).await;
+        assert!(received.starts_with(b"HTTP/1.1 200"), "{received:?}");
+    }
+
+    #[tokio::test]
+    async fn an_oversized_request_head_is_rejected() {
+        let timeouts = Timeouts {
+            first_bytes: LONG,
+            head: LONG,
+        };
+        let line = format!("x-long: {}\r\n", "a".repeat(1000));
+        let head = format!("GET / HTTP/1.1\r\nhost: m\r\n{}", line.repeat(90));
+        let received = response_to(head.as_bytes(), timeouts).await;
+        assert!(received.starts_with(b"HTTP/1.1 431"), "{received:?}");
+    }
+
+    /// An HTTP/2 frame.
+    fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
+        let length = u8::try_from(payload.len()).unwrap();
+        let head = [0, 0, length, kind, flags, 0, 0, 0, stream];
+        [&head[..], payload].concat()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_unresponsive_client_is_disconnected_only_after_the_keepalive_timeout() {
+        use quorate_base::config::Keepalive;
+        let short = Keepalive {
+            interval: Duration::from_secs(30),
+            timeout: Duration::from_secs(5),
+        };
+        for (keepalive, seconds) in [
+            (Some(Keepalive::default()), Some(7220)),
+            (Some(short), Some(35)),
+            (None, None),
+        ] {
+            let (mut client, server) = tokio::io::duplex(4096);
+            let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+            let sent = [&preface[..], &frame(4, 0, 0, &[])].concat();
+            client.write_all(&sent).await.unwrap();
+            let (_keep, stop) = watch::channel(false);
+            let port = Port {
+                grpc: None,
+                http: Arc::new(EmptyHandler),
+            };
+            let gate = Gate::open(port).with_keepalive(keepalive);
+            let server = Stream::new(server, "test".to_owned());
+            let started = tokio::time::Instant::now();
+            let served = Box::pin(serve_connection(server, gate, stop, TIMEOUTS));
+            let closed = tokio::time::timeout(24 * LONG, served).await;
+            assert_eq!(closed.ok().map(|()| started.elapsed().as_secs()), seconds);
+        }
+    }
+
+    #[tokio::test]
+    async fn connection_survives_a_burst_of_cancelled_requests() {
+        let [headers, reset, settings, goaway] = [1, 3, 4, 7];
+        // `GET /` over http, from HPACK's static table, with the flags `END_HEADERS` and `END_STREAM`.
+        let ask = |stream| frame(headers, 5, stream, &[0x82, 0x86, 0x84]);
+        let cancelled = (0..100).flat_map(|number| {
+            let stream = 2 * number + 1;
+            [ask(stream), frame(reset, 0, stream, &[0, 0, 0, 8])].concat()
+        });
+        let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        sent.extend(frame(settings, 0, 0, &[]));
+        sent.extend(cancelled);
+        sent.extend(ask(201));
+        sent.extend(frame(goaway, 0, 0, &[0; 8]));
+        let timeouts = Timeouts {
+            first_bytes: LONG,
+            head: LONG,
+        };
+        let received = response_to(&sent, timeouts).await;
+        let answer = [headers, 5, 0, 0, 0, 201];
+        assert!(
+            received.windows(answer.len()).any(|bytes| bytes == answer),
+            "{}",
+            received.escape_ascii()
+        );
+    }
+}

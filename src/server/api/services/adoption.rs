@@ -1,0 +1,52 @@
+//! `quorate.adoption.v1.Adoption`: fills an empty cluster with another cluster's data.
+
+use crate::api::calls::Call;
+use crate::api::services::kv;
+use quorate_proto::adoption::{FillRequest, FillResponse, Last, Row};
+use quorate_store::auth::AuthStore;
+use quorate_store::backup::etcd::auth::{AuthRows, Taken};
+use quorate_store::mvcc::feature_level;
+use quorate_store::mvcc::hash::etcd_record::EtcdRecord;
+use quorate_store::state_machine::command::Fill;
+use quorate_store::state_machine::{Command, Outcome};
+use tonic::Status;
+
+pub(in crate::api) async fn fill(call: Call, request: FillRequest) -> Result<FillResponse, Status> {
+    if !call.node().replica.reaches(feature_level::FILLING).await {
+        return Err(Status::failed_precondition(
+            "quorate: a member runs an older version that cannot import data: upgrade all \
+             members first",
+        ));
+    }
+    let rows = request.rows.into_iter().map(|row| {
+        let read = EtcdRecord::read(&row.key, row.value.clone());
+        read.map(|_| (row.key, row.value))
+    });
+    let rows = rows.collect::<Result<_, _>>().map_err(malformed)?;
+    let last = request.last.map(auth).transpose().map_err(malformed)?;
+    let step = Fill {
+        compacted: request.compacted,
+        rows,
+        last: last.map(Box::new),
+    };
+    match kv::propose(&call, Command::Fill(step)).await? {
+        (revision, Outcome::Filled) => Ok(FillResponse { revision }),
+        (_, other) => Err(kv::wrong_outcome(&other)),
+    }
+}
+
+fn malformed(what: &'static str) -> Status {
+    Status::invalid_argument(format!("quorate: {what}"))
+}
+
+fn auth(last: Last) -> Result<AuthStore, &'static str> {
+    let mut found = AuthRows::default();
+    let mut take = |rows: Vec<Row>, take: fn(&mut AuthRows, &[u8], &[u8]) -> Taken| {
+        let mut rows = rows.iter();
+        rows.try_for_each(|row| take(&mut found, &row.key, &row.value))
+    };
+    take(last.auth, AuthRows::state)?;
+    take(last.auth_users, AuthRows::user)?;
+    take(last.auth_roles, AuthRows::role)?;
+    Ok(found.finish().unwrap_or_default())
+}

@@ -1,0 +1,133 @@
+//! `etcdserverpb.Cluster`: lists and changes the members.
+//!
+//! As in etcd, the header's revision is 0 in all responses of this service.
+
+use crate::api::calls::Call;
+use crate::api::messages::{header, status};
+use quorate_base::config::check_peer_urls;
+use quorate_node::{Member, Reconfiguration, Refused};
+use quorate_proto::etcdserverpb::{
+    self as wire, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse,
+};
+use quorate_store::mvcc::feature_level;
+use tonic::Status;
+
+/// Lists the members, sorted by ID.
+pub(in crate::api) async fn member_list(
+    call: Call,
+    request: MemberListRequest,
+) -> Result<MemberListResponse, Status> {
+    if request.linearizable {
+        call.node()
+            .reads
+            .barrier(call.deadline.at)
+            .await
+            .map_err(|error| status::failed(error, call.deadline))?;
+    }
+    Ok(MemberListResponse {
+        header: Some(header::at(call.node(), 0)),
+        members: on_wire(call.node().replica.members()),
+    })
+}
+
+/// Generates the new member's ID, and includes that member in the response.
+pub(in crate::api) async fn member_add(
+    call: Call,
+    request: MemberAddRequest,
+) -> Result<MemberAddResponse, Status> {
+    let peer_urls = check_peer_urls(&request.peer_ur_ls).ok_or_else(status::bad_member_urls)?;
+    check_peer_tls_support(&call, &peer_urls).await?;
+    let id = call.node().membership.new_member_id(&peer_urls);
+    let change = Reconfiguration::Add {
+        id,
+        peer_urls,
+        is_learner: request.is_learner,
+    };
+    let members = reconfigure(&call, change).await?;
+    Ok(MemberAddResponse {
+        header: Some(header::at(call.node(), 0)),
+        member: members.iter().find(|member| member.id == id).cloned(),
+        members,
+    })
+}
+
+pub(in crate::api) async fn member_remove(
+    call: Call,
+    request: MemberRemoveRequest,
+) -> Result<MemberRemoveResponse, Status> {
+    let members = reconfigure(&call, Reconfiguration::Remove { id: request.id }).await?;
+    Ok(MemberRemoveResponse {
+        header: Some(header::at(call.node(), 0)),
+        members,
+    })
+}
+
+/// etcd accepts any new URLs, but we reject those that cannot be dialed.
+pub(in crate::api) async fn member_update(
+    call: Call,
+    request: MemberUpdateRequest,
+) -> Result<MemberUpdateResponse, Status> {
+    let peer_urls = check_peer_urls(&request.peer_ur_ls).ok_or_else(|| {
+        let mut members = call.node().replica.members().into_iter();
+        if members.any(|member| member.id == request.id) {
+            status::bad_member_urls()
+        } else {
+            status::not_reconfigured(Refused::NotFound.into(), call.deadline)
+        }
+    })?;
+    check_peer_tls_support(&call, &peer_urls).await?;
+    let change = Reconfiguration::Update {
+        id: request.id,
+        peer_urls,
+    };
+    let members = reconfigure(&call, change).await?;
+    Ok(MemberUpdateResponse {
+        header: Some(header::at(call.node(), 0)),
+        members,
+    })
+}
+
+pub(in crate::api) async fn member_promote(
+    call: Call,
+    request: MemberPromoteRequest,
+) -> Result<MemberPromoteResponse, Status> {
+    let members = reconfigure(&call, Reconfiguration::Promote { id: request.id }).await?;
+    Ok(MemberPromoteResponse {
+        header: Some(header::at(call.node(), 0)),
+        members,
+    })
+}
+
+/// Rejects TLS peer URLs while any member runs a version that is too old to connect to them.
+async fn check_peer_tls_support(call: &Call, peer_urls: &[String]) -> Result<(), Status> {
+    let is_secure = |url: &String| url.starts_with("https:") || url.starts_with("unixs:");
+    // Peer TLS came with the same feature level as users and roles.
+    let replica = &call.node().replica;
+    if peer_urls.iter().any(is_secure) && !replica.reaches(feature_level::AUTH).await {
+        return Err(Status::failed_precondition(
+            "quorate: some members run an older version that cannot connect to peers over TLS: \
+             upgrade them first",
+        ));
+    }
+    Ok(())
+}
+
+async fn reconfigure(call: &Call, change: Reconfiguration) -> Result<Vec<wire::Member>, Status> {
+    let membership = &call.node().membership;
+    let changed = membership.reconfigure(change, call.deadline.at).await;
+    let members = changed.map_err(|error| status::not_reconfigured(error, call.deadline))?;
+    Ok(on_wire(members))
+}
+
+fn on_wire(members: Vec<Member>) -> Vec<wire::Member> {
+    let member = |member: Member| wire::Member {
+        id: member.id,
+        name: member.name,
+        peer_ur_ls: member.peer_urls,
+        client_ur_ls: member.client_urls,
+        is_learner: member.is_learner,
+    };
+    members.into_iter().map(member).collect()
+}

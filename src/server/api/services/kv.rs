@@ -1,0 +1,161 @@
+//! `etcdserverpb.KV`.
+
+use crate::api::calls::Call;
+use crate::api::calls::request_log::{self, Read};
+use crate::api::messages::{convert, header, status, validate};
+use quorate_base::types::Revision;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
+    PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
+};
+use quorate_store::state_machine::{Command, Outcome};
+use tonic::Status;
+
+pub(in crate::api) async fn range(
+    call: Call,
+    request: RangeRequest,
+) -> Result<RangeResponse, Status> {
+    validate::range(&request).map_err(status::invalid)?;
+    let serializable = request.serializable;
+    if !serializable && call.node().replica.is_learner() {
+        return Err(status::not_for_learners());
+    }
+    let query = convert::range_query(request).map_err(status::invalid)?;
+    let read = call
+        .node()
+        .reads
+        .range(&call.caller, query, serializable, call.deadline.at);
+    let answer = match read.await {
+        Ok((revision, result)) => {
+            let header = header::at(call.node(), revision);
+            Ok(convert::range_response(header, result))
+        }
+        Err(error) => Err(status::failed(error, call.deadline)),
+    };
+    request_log::read(&call, Read::Range, &answer, |answer| {
+        format!("range_response_count:{}", answer.kvs.len())
+    });
+    answer
+}
+
+pub(in crate::api) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Status> {
+    validate::put(&request).map_err(status::invalid)?;
+    let (revision, outcome) = propose(&call, Command::Put(convert::put(request))).await?;
+    match outcome {
+        Outcome::Put { prev_kv } => Ok(PutResponse {
+            header: Some(header::at(call.node(), revision)),
+            prev_kv: prev_kv.map(convert::key_value),
+        }),
+        other => Err(wrong_outcome(&other)),
+    }
+}
+
+pub(in crate::api) async fn delete_range(
+    call: Call,
+    request: DeleteRangeRequest,
+) -> Result<DeleteRangeResponse, Status> {
+    validate::delete_range(&request).map_err(status::invalid)?;
+    let command = Command::DeleteRange(convert::delete_range(request));
+    let (revision, outcome) = propose(&call, command).await?;
+    match outcome {
+        Outcome::DeleteRange { deleted, prev_kvs } => Ok(DeleteRangeResponse {
+            header: Some(header::at(call.node(), revision)),
+            deleted,
+            prev_kvs: convert::key_values(prev_kvs),
+        }),
+        other => Err(wrong_outcome(&other)),
+    }
+}
+
+/// A transaction with only ranges is served as a read, without a log entry. A nested transaction counts as a write.
+///
+/// A transaction without operations waits for a read barrier, so it is never stale.
+pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnResponse, Status> {
+    validate::txn(&request, call.limits().max_txn_ops).map_err(status::invalid)?;
+    let read = convert::read_only(&request);
+    let txn = convert::txn(request).map_err(status::invalid)?;
+    let Some(read) = read else {
+        return txn_response(&call, propose(&call, Command::Txn(txn)).await?);
+    };
+    let reads = &call.node().reads;
+    let read = reads.read_only_txn(&call.caller, txn, read.serializable, call.deadline.at);
+    let answer = match read.await {
+        Ok(reply) => {
+            let done = reply.result.map_err(status::refused);
+            done.and_then(|outcome| txn_response(&call, (reply.revision, outcome)))
+        }
+        Err(error) => Err(status::failed(error, call.deadline)),
+    };
+    request_log::read(&call, Read::Txn, &answer, |answer| {
+        let counts = answer.responses.iter().map(|response| {
+            let range = match &response.response {
+                Some(Response::ResponseRange(range)) => range.kvs.len(),
+                _ => 0,
+            };
+            format!("range_response_count:{range}")
+        });
+        format!("responses:<{}>", counts.collect::<Vec<_>>().join(" "))
+    });
+    answer
+}
+
+fn txn_response(
+    call: &Call,
+    (revision, outcome): (Revision, Outcome),
+) -> Result<TxnResponse, Status> {
+    match outcome {
+        Outcome::Txn(outcome) => Ok(convert::txn_response(
+            Some(header::at(call.node(), revision)),
+            outcome,
+        )),
+        other => Err(wrong_outcome(&other)),
+    }
+}
+
+/// Ignores `physical`. Compacted revisions become unreadable immediately, and the storage engine frees the space in the
+/// background.
+pub(in crate::api) async fn compact(
+    call: Call,
+    request: CompactionRequest,
+) -> Result<CompactionResponse, Status> {
+    let command = Command::Compact {
+        revision: request.revision,
+    };
+    let (revision, outcome) = propose(&call, command).await?;
+    match outcome {
+        Outcome::Compacted => Ok(CompactionResponse {
+            header: Some(header::at(call.node(), revision)),
+        }),
+        other => Err(wrong_outcome(&other)),
+    }
+}
+
+/// Checks the request's size, proposes the command and waits for its outcome.
+pub(in crate::api) async fn propose(
+    call: &Call,
+    command: Command,
+) -> Result<(Revision, Outcome), Status> {
+    validate::entry_size(call.message_bytes(), call.limits().max_request_bytes)
+        .map_err(status::invalid)?;
+    if let Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) = command {
+        call.count_write();
+    }
+    let node = call.node();
+    let proposed = node
+        .writes
+        .propose(&call.caller, command, call.deadline.at)
+        .await;
+    node.replica.meters.writes.observe(call.info.elapsed());
+    let reply = proposed.map_err(|error| status::failed(error, call.deadline))?;
+    match reply.result.map_err(status::refused)? {
+        Outcome::TooLong { bytes } => Err(status::answer_too_long(bytes)),
+        outcome => Ok((reply.revision, outcome)),
+    }
+}
+
+/// The error for an outcome that doesn't match the command. That is a bug, so it must not look like a normal rejection.
+pub(in crate::api) fn wrong_outcome(outcome: &Outcome) -> Status {
+    tracing::error!(?outcome, "unexpected outcome type for request");
+    Status::internal("quorate: unexpected outcome type for this request")
+}

@@ -1,0 +1,187 @@
+//! `etcdserverpb.Lease`.
+
+use crate::api::calls::Call;
+use crate::api::grpc::stream::{Messages, Replies};
+use crate::api::messages::{audited, header, status, validate};
+use crate::api::services::kv;
+use futures_util::stream::{FuturesOrdered, StreamExt};
+use quorate_node::NodeError;
+use quorate_proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+    LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
+    LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+};
+use quorate_store::state_machine::Outcome;
+use std::collections::{HashMap, VecDeque};
+use tonic::Status;
+
+/// The maximum number of renewals in flight for one stream.
+const KEEP_ALIVES_MAX: usize = 1024;
+/// The maximum number of leases with queued renewals on one stream.
+const WAITING_MAX: usize = 100_000;
+
+pub(in crate::api) async fn grant(
+    call: Call,
+    request: LeaseGrantRequest,
+) -> Result<LeaseGrantResponse, Status> {
+    validate::lease_ttl(request.ttl).map_err(status::invalid)?;
+    let granted = call
+        .node()
+        .leases
+        .grant(&call.caller, request.id, request.ttl, call.deadline.at)
+        .await;
+    let (id, ttl, reply) = granted.map_err(|error| status::failed(error, call.deadline))?;
+    match reply.result.map_err(status::refused)? {
+        Outcome::LeaseGranted => Ok(LeaseGrantResponse {
+            header: Some(header::at(call.node(), reply.revision)),
+            id,
+            ttl,
+            error: String::new(),
+        }),
+        other => Err(kv::wrong_outcome(&other)),
+    }
+}
+
+pub(in crate::api) async fn revoke(
+    call: Call,
+    request: LeaseRevokeRequest,
+) -> Result<LeaseRevokeResponse, Status> {
+    let revoked = call
+        .node()
+        .leases
+        .revoke(&call.caller, request.id, call.deadline.at)
+        .await;
+    let reply = revoked.map_err(|error| status::failed(error, call.deadline))?;
+    match reply.result.map_err(status::refused)? {
+        Outcome::LeaseRevoked { .. } => Ok(LeaseRevokeResponse {
+            header: Some(header::at(call.node(), reply.revision)),
+        }),
+        other => Err(kv::wrong_outcome(&other)),
+    }
+}
+
+/// A missing lease is reported with a TTL of -1, not as an error.
+pub(in crate::api) async fn time_to_live(
+    call: Call,
+    request: LeaseTimeToLiveRequest,
+) -> Result<LeaseTimeToLiveResponse, Status> {
+    let asked = call
+        .node()
+        .leases
+        .time_to_live(&call.caller, request.id, request.keys, call.deadline.at)
+        .await;
+    let found = asked.map_err(|error| status::failed(error, call.deadline))?;
+    let (ttl, granted_ttl) = found.left.unwrap_or((-1, 0));
+    Ok(LeaseTimeToLiveResponse {
+        header: Some(header::at(call.node(), found.revision)),
+        id: request.id,
+        ttl,
+        granted_ttl,
+        keys: found.keys,
+    })
+}
+
+/// Lists the leases from local state, without asking another member, as in etcd.
+pub(in crate::api) async fn leases(
+    call: Call,
+    _request: LeaseLeasesRequest,
+) -> Result<LeaseLeasesResponse, Status> {
+    let leases = &call.node().leases;
+    let listed = leases.list(&call.caller, call.deadline.at).await;
+    let (revision, leases) = listed.map_err(|error| status::failed(error, call.deadline))?;
+    Ok(LeaseLeasesResponse {
+        header: Some(header::at(call.node(), revision)),
+        leases: leases.into_iter().map(|id| LeaseStatus { id }).collect(),
+    })
+}
+
+/// Sends one response per request. Pending renewals go to the leader together, so a thousand leases on one stream cost
+/// a few round trips instead of a thousand.
+///
+/// Requests are read even while there is no leader. Otherwise, after about 17,000 small unread messages, h2 would close
+/// the client's connection, including all its calls and watches.
+pub(in crate::api) async fn keep_alive(
+    call: Call,
+    mut messages: Messages,
+    replies: Replies,
+) -> Result<(), Status> {
+    let mut asked = FuturesOrdered::new();
+    let mut waiting = Waiting::default();
+    let mut is_open = true;
+    loop {
+        while asked.len() < KEEP_ALIVES_MAX
+            && let Some((id, times)) = waiting.next()
+        {
+            let renewal = renew(call.clone(), id);
+            asked.push_back(async move { (renewal.await, times) });
+        }
+        tokio::select! {
+            Some((answer, times)) = asked.next() => {
+                let answer: LeaseKeepAliveResponse = answer?;
+                for _ in 0..times {
+                    if replies.send(&answer).await.is_err() {
+                        return Ok(());
+                    }
+                }
+            }
+            message = messages.next::<LeaseKeepAliveRequest>(), if is_open && !waiting.is_full() => match message? {
+                Some(request) => waiting.push(request.id),
+                None => is_open = false,
+            },
+            else => return Ok(()),
+        }
+    }
+}
+
+/// Renewals that haven't been started yet, oldest first. etcd's client repeats a renewal every half second until it
+/// gets a response. Repeats for one lease are merged into one renewal, but each gets its own response.
+#[derive(Default)]
+struct Waiting {
+    order: VecDeque<i64>,
+    times: HashMap<i64, u32>,
+}
+
+impl Waiting {
+    fn is_full(&self) -> bool {
+        self.order.len() >= WAITING_MAX
+    }
+
+    fn push(&mut self, id: i64) {
+        let times = self.times.entry(id).or_default();
+        if *times == 0 {
+            self.order.push_back(id);
+        }
+        *times = times.saturating_add(1);
+    }
+
+    /// Removes the oldest lease, and returns its ID and its number of queued renewals.
+    fn next(&mut self) -> Option<(i64, u32)> {
+        let id = self.order.pop_front()?;
+        Some((id, self.times.remove(&id).unwrap_or(1)))
+    }
+}
+
+async fn renew(mut call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
+    let deadline = call.next_deadline();
+    // Streams are long-lived, so the client's permissions may have changed.
+    call.caller = call.identified(deadline).await?;
+    let leases = &call.node().leases;
+    let renewed = leases.renew(&call.caller, id, deadline.at).await;
+    let ttl = renewed.map_err(|error: NodeError| {
+        let status = status::failed(error, deadline);
+        // Audit only denied renewals. Allowed renewals repeat every few seconds and add no information.
+        if status::is_auth_failure(&status) {
+            call.audit(
+                &|| audited::lease(&LeaseRevokeRequest { id }),
+                Some(&status),
+            );
+        }
+        status
+    })?;
+    Ok(LeaseKeepAliveResponse {
+        header: Some(header::at(call.node(), call.node().replica.revision())),
+        id,
+        // A TTL of 0 means that the lease doesn't exist. The stream continues.
+        ttl: ttl.unwrap_or(0),
+    })
+}

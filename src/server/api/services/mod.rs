@@ -1,0 +1,28 @@
+//! One file for each gRPC service. Larger calls have their own files.
+//!
+//! | file | what |
+//! |---|---|
+//! | [`kv`] [`watch`] [`lease`] [`auth`] [`cluster`] [`health`] | one service each |
+//! | [`range_stream`] | the streaming call of `KV` |
+//! | [`maintenance`] [`downgrade`] [`hashes`] [`snapshot`] | `etcdserverpb.Maintenance` |
+//! | [`lock`] [`election`] [`lock_queue`] | two services, and the queue of keys that both use |
+//! | [`adoption`] | `quorate.adoption.v1.Adoption`, a Quorate extension |
+//! | [`insight`] [`doctor`] | `quorate.v1.Insight`, a Quorate extension |
+
+pub(super) mod adoption;
+pub(super) mod auth;
+pub(super) mod cluster;
+pub(super) mod doctor;
+pub(super) mod downgrade;
+pub(super) mod election;
+pub(super) mod hashes;
+pub(super) mod health;
+pub(super) mod insight;
+pub(super) mod kv;
+pub(super) mod lease;
+pub(super) mod lock;
+pub(super) mod lock_queue;
+pub(super) mod maintenance;
+pub(super) mod range_stream;
+pub(super) mod snapshot;
+pub(super) mod watch;

@@ -1,0 +1,357 @@
+//! The events on the page: elections, members that stop responding or come back, alarms, disk trouble, and membership
+//! changes. Events are derived by comparing consecutive frames, so a member and `quorate dev` report the same events.
+
+use super::frame::{Frame, MemberState};
+use super::text::duration_text;
+use quorate_base::types::NodeId;
+use quorate_node::Member;
+use serde::Serialize;
+use std::collections::BTreeSet;
+
+/// Leaderless periods shorter than this are reported without a duration, because frames are too far apart to measure
+/// them.
+const MEASURABLE_MS: u64 = 2000;
+
+/// An event, described in text for the page.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Event {
+    /// In Unix milliseconds.
+    pub t: u64,
+    /// `leader`, `vote`, `lost`, `healed`, `disk`, `alarm`, `members` or `fault`.
+    pub kind: &'static str,
+    pub text: String,
+    pub detail: String,
+    /// A short label for the timeline. Usually empty.
+    pub mark: String,
+}
+
+impl Event {
+    fn new(t: u64, kind: &'static str, text: String) -> Self {
+        Self {
+            t,
+            kind,
+            text,
+            detail: String::new(),
+            mark: String::new(),
+        }
+    }
+
+    fn explained(self, detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        Self { detail, ..self }
+    }
+}
+
+/// Derives events from consecutive frames.
+#[derive(Default)]
+pub struct EventDetector {
+    before: Option<(Frame, Vec<Member>)>,
+    /// The last leader and its term, even if there is none now.
+    last_leader: (NodeId, u64),
+    /// The members that we saw stop responding. Only these can be reported as back, because after a restart all other
+    /// members look unresponsive at first.
+    lost: BTreeSet<NodeId>,
+}
+
+impl EventDetector {
+    /// Returns the events since the previous frame.
+    pub fn read(&mut self, frame: &Frame, members: &[Member]) -> Vec<Event> {
+        let mut events = Vec::new();
+        let before = self.before.replace((frame.clone(), members.to_vec()));
+        let Some((before, members_before)) = before else {
+            self.last_leader = (frame.leader, frame.term);
+            return events;
+        };
+        let name = |id| name_of(members, &members_before, id);
+        self.leaders(&before, frame, &name, &mut events);
+        for now in &frame.of {
+            if let Some(then) = before.of.iter().find(|then| then.id == now.id) {
+                self.responsiveness(frame.t, then, now, &name(now.id), &mut events);
+                health(frame.t, then, now, &name(now.id), &mut events);
+                election(frame.t, then, now, &name(now.id), &mut events);
+            }
+        }
+        alarms(&before, frame, &name, &mut events);
+        joined(frame.t, &members_before, members, &mut events);
+        events
+    }
+
+    fn leaders(
+        &mut self,
+        before: &Frame,
+        now: &Frame,
+        name: &impl Fn(NodeId) -> String,
+        events: &mut Vec<Event>,
+    ) {
+        if now.leaderless != 0 {
+            if before.leaderless == 0 {
+                let event = Event::new(now.t, "vote", "No leader".to_owned());
+                events.push(event.explained("Writes are blocked until a majority elects one."));
+            }
+            return;
+        }
+        let led = std::mem::replace(&mut self.last_leader, (now.leader, now.term));
+        let is_new = led != self.last_leader;
+        if !is_new && before.leaderless == 0 {
+            return;
+        }
+        if led.0 == 0 || !is_new {
+            // This member has just started, or was partitioned, so the election may have happened long ago.
+            let text = format!("{} is the leader (term {})", name(now.leader), now.term);
+            return events.push(Event::new(now.t, "leader", text));
+        }
+        let previous = now
+            .of
+            .iter()
+            .find(|it| it.id == led.0 && it.id != now.leader);
+        let mut details = Vec::from_iter(previous.map(|previous| {
+            let why = match previous {
+                MemberState { silent: 1.., .. } => "stopped responding",
+                MemberState { full: true, .. } => "has a full disk",
+                _ => "stepped down or lost contact",
+            };
+            format!("The previous leader, {}, {why}.", name(previous.id))
+        }));
+        let gap = now.t.saturating_sub(before.leaderless);
+        // A partitioned member can't know whether the other members had a leader, so say only that none was visible.
+        if before.leaderless != 0 && gap >= MEASURABLE_MS {
+            details.push(format!(
+                "No leader was visible for about {}.",
+                duration_text(gap)
+            ));
+        }
+        let leader = name(now.leader);
+        let text = format!("{leader} was elected leader (term {})", now.term);
+        let mark = format!("{leader} elected");
+        let event = Event::new(now.t, "leader", text).explained(details.join(" "));
+        events.push(Event { mark, ..event });
+    }
+
+    fn responsiveness(
+        &mut self,
+        t: u64,
+        then: &MemberState,
+        now: &MemberState,
+        name: &str,
+        events: &mut Vec<Event>,
+    ) {
+        match (then.silent, now.silent) {
+            (0, 1..) => {
+                self.lost.insert(now.id);
+                events.push(Event::new(t, "lost", format!("{name} stopped responding")));
+            }
+            (since @ 1.., 0) if self.lost.remove(&now.id) => {
+                let text = format!("{name} is responding again");
+                let detail = format!(
+                    "It was unreachable for {}.",
+                    duration_text(t.saturating_sub(since))
+                );
+                events.push(Event::new(t, "healed", text).explained(detail));
+            }
+            _ => {}
+        }
+    }
+}
+
+fn name_of(members: &[Member], before: &[Member], id: NodeId) -> String {
+    let mut all = members.iter().chain(before);
+    match all.find(|member| member.id == id) {
+        Some(member) => member.label(),
+        None => format!("{id:x}"),
+    }
+}
+
+fn health(t: u64, then: &MemberState, now: &MemberState, name: &str, events: &mut Vec<Event>) {
+    if now.silent != 0 {
+        return;
+    }
+    let mut report = |kind, text| events.push(Event::new(t, kind, text));
+    match (then.full, now.full) {
+        (false, true) => report("disk", format!("{name}'s disk is full")),
+        (true, false) => report("disk", format!("{name} has free disk space again")),
+        _ => {}
+    }
+    match (then.slow, now.slow) {
+        (false, true) => report("disk", format!("{name}'s disk is slow")),
+        (true, false) => report("disk", format!("{name}'s disk is back to normal")),
+        _ => {}
+    }
+    // A member with a full disk stops making progress on purpose, so don't report it as stalled.
+    if then.stalled == 0 && now.stalled != 0 && !now.full {
+        report("lost", format!("{name} stalled"));
+    }
+}
+
+fn election(t: u64, then: &MemberState, now: &MemberState, name: &str, events: &mut Vec<Event>) {
+    if now.role == "candidate" && then.role != "candidate" {
+        let text = format!("{name} started an election (term {})", now.term);
+        events.push(Event::new(t, "vote", text));
+    }
+    if then.own > 0 && now.own == 0 && now.silent == 0 {
+        let text = match then.own {
+            1 => format!("{name} discarded 1 uncommitted entry"),
+            own => format!("{name} discarded {own} uncommitted entries"),
+        };
+        let detail = "No acknowledged writes were affected.";
+        events.push(Event::new(t, "healed", text).explained(detail));
+    }
+}
+
+fn alarms(before: &Frame, now: &Frame, name: &impl Fn(NodeId) -> String, events: &mut Vec<Event>) {
+    let place = |id| match id {
+        0 => String::new(),
+        id => format!(" on {}", name(id)),
+    };
+    for alarm in now.alarms.iter().filter(|it| !before.alarms.contains(it)) {
+        let text = format!("{} alarm raised{}", alarm.alarm, place(alarm.id));
+        let detail = match alarm.alarm.as_str() {
+            "NOSPACE" => "Only reads, deletes and compactions are accepted until it is cleared.",
+            _ => "Writes are rejected until it is cleared.",
+        };
+        events.push(Event {
+            mark: alarm.alarm.clone(),
+            ..Event::new(now.t, "alarm", text).explained(detail)
+        });
+    }
+    for alarm in before.alarms.iter().filter(|it| !now.alarms.contains(it)) {
+        let text = format!("{} alarm cleared{}", alarm.alarm, place(alarm.id));
+        events.push(Event::new(now.t, "alarm", text));
+    }
+}
+
+fn joined(t: u64, before: &[Member], now: &[Member], events: &mut Vec<Event>) {
+    let mut report = |text| events.push(Event::new(t, "members", text));
+    for member in now {
+        let name = member.label();
+        match before.iter().find(|known| known.id == member.id) {
+            None if member.is_learner => report(format!("{name} was added as a learner")),
+            None => report(format!("{name} was added")),
+            Some(known) if known.is_learner && !member.is_learner => {
+                report(format!("{name} was promoted to voter"));
+            }
+            Some(_) => {}
+        }
+    }
+    for member in before {
+        if now.iter().all(|known| known.id != member.id) {
+            report(format!("{} was removed", member.label()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::frame::Alarm;
+    use super::*;
+
+    fn members(ids: &[NodeId]) -> Vec<Member> {
+        let member = |id: &NodeId| Member {
+            id: *id,
+            name: format!("n{id}"),
+            peer_urls: Vec::new(),
+            client_urls: Vec::new(),
+            is_learner: false,
+        };
+        ids.iter().map(member).collect()
+    }
+
+    fn frame(t: u64, (leader, term): (NodeId, u64), of: &[(NodeId, u64, u64)]) -> Frame {
+        let standing = |&(id, silent, own): &(NodeId, u64, u64)| MemberState {
+            id,
+            role: if silent > 0 { "silent" } else { "follower" },
+            term,
+            own,
+            silent,
+            ..MemberState::default()
+        };
+        Frame {
+            t,
+            leader,
+            leaderless: if leader == 0 { t } else { 0 },
+            term,
+            of: of.iter().map(standing).collect(),
+            ..Frame::default()
+        }
+    }
+
+    #[test]
+    fn events_are_reported_once_and_in_order() {
+        let mut detector = EventDetector::default();
+        let all = [(1, 0, 0), (2, 0, 0)];
+        let mut alarmed = frame(9000, (2, 7), &all);
+        alarmed.alarms.push(Alarm {
+            id: 2,
+            alarm: "NOSPACE".into(),
+        });
+        let scenario = [
+            (frame(1000, (1, 6), &all), members(&[1, 2])),
+            (
+                frame(2000, (0, 6), &[(1, 2000, 0), (2, 0, 0)]),
+                members(&[1, 2]),
+            ),
+            (
+                frame(2400, (2, 7), &[(1, 2000, 0), (2, 0, 0)]),
+                members(&[1, 2]),
+            ),
+            (
+                frame(3000, (2, 7), &[(1, 0, 3), (2, 0, 0)]),
+                members(&[1, 2]),
+            ),
+            (frame(4000, (2, 7), &all), members(&[1, 2, 3])),
+            (alarmed, members(&[2, 3])),
+            (frame(9500, (2, 7), &all), members(&[2, 3])),
+        ];
+        let mut reported = Vec::new();
+        for (frame, members) in &scenario {
+            let events = detector.read(frame, members);
+            reported.extend(
+                events
+                    .into_iter()
+                    .map(|event| format!("{}: {}", event.kind, event.text)),
+            );
+        }
+        let expected = [
+            "vote: No leader",
+            "lost: n1 stopped responding",
+            "leader: n2 was elected leader (term 7)",
+            "healed: n1 is responding again",
+            "healed: n1 discarded 3 uncommitted entries",
+            "members: n3 was added",
+            "alarm: NOSPACE alarm raised on n2",
+            "members: n1 was removed",
+            "alarm: NOSPACE alarm cleared on n2",
+        ];
+        assert_eq!(reported, expected);
+    }
+
+    /// The last event after each of these frames.
+    fn last_events(frames: &[Frame]) -> Vec<Option<Event>> {
+        let mut detector = EventDetector::default();
+        let read = |frame| detector.read(frame, &members(&[1, 2])).pop();
+        frames.iter().map(read).collect()
+    }
+
+    #[test]
+    fn a_leaderless_period_gets_a_duration_only_if_long_enough_to_measure() {
+        let all = [(1, 0, 0), (2, 0, 0)];
+        let events = last_events(&[
+            frame(1000, (1, 6), &all),
+            frame(2000, (0, 6), &all),
+            frame(68_000, (1, 7), &all),
+            frame(68_020, (0, 7), &all),
+            frame(68_057, (1, 8), &all),
+        ]);
+        let detail = |at: usize| events[at].as_ref().unwrap().detail.as_str();
+        assert_eq!(detail(2), "No leader was visible for about 66 s.");
+        assert_eq!(detail(4), "");
+    }
+
+    #[test]
+    fn a_restarted_member_does_not_report_that_the_others_came_back() {
+        let events = last_events(&[
+            frame(1000, (1, 6), &[(1, 0, 0), (2, 1000, 0)]),
+            frame(2000, (1, 6), &[(1, 0, 0), (2, 0, 0)]),
+        ]);
+        assert_eq!(events, [None, None]);
+    }
+}

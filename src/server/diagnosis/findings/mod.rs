@@ -1,0 +1,169 @@
+//! The rules of the diagnosis. Each is a pure function that returns one kind of finding, or a few that exclude each other.
+
+mod archive;
+mod cluster;
+mod configuration;
+mod members;
+mod network;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use super::frame::{Frame, id_text};
+use super::text::{agreeing, latency_text};
+use super::verdict::{Finding, Health, KINDS, Kind, Severity, Verdict};
+use cluster::{Cluster, Trouble, condition};
+pub(super) use members::REPORT_AGE_MS_MAX;
+use quorate_node::Member;
+use std::cmp::Reverse;
+
+type Rule = fn(Cluster<'_>) -> Option<Finding>;
+
+const RULES: &[Rule] = &[
+    members::leaderless,
+    members::down,
+    members::stalled,
+    members::behind,
+    network::broken_link,
+    network::large_packets_lost,
+    network::no_entries,
+    network::silent_name_server,
+    storage::corrupt,
+    storage::quota,
+    storage::stale_alarm,
+    storage::full_disk,
+    storage::hung_disk,
+    configuration::expired_certificate,
+    configuration::expiring_certificate,
+    configuration::different_settings,
+    archive::behind,
+    archive::unverified,
+];
+/// Not for the page of `quorate dev`, whose members share one busy machine and are paused on purpose.
+const MACHINE_RULES: &[Rule] = &[
+    members::paused,
+    members::unconfirmed,
+    network::slow_link,
+    storage::slow_disk,
+    storage::low_disk,
+];
+
+pub fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
+    let cluster = Cluster { frame, members };
+    let rules = RULES
+        .iter()
+        .chain(MACHINE_RULES.iter().filter(|_| !cluster.is_dev()));
+    let mut findings = Vec::from_iter(rules.filter_map(|rule| rule(cluster)));
+    findings.sort_by_key(|it| {
+        (
+            Reverse(it.severity),
+            KINDS.iter().position(|kind| *kind == it.kind),
+        )
+    });
+    let verdict = match findings.first() {
+        Some(worst) => unwell(cluster, worst),
+        None => well(cluster),
+    };
+    let unhealthy = frame
+        .of
+        .iter()
+        .filter_map(|it| Some((id_text(it.id), cluster.trouble(it)?.name().to_owned())));
+    Verdict {
+        findings,
+        unhealthy: unhealthy.collect(),
+        ..verdict
+    }
+}
+
+fn well(cluster: Cluster<'_>) -> Verdict {
+    let (frame, noun) = (cluster.frame, cluster.noun());
+    let voters = cluster.having(|it| it.evidence.votes);
+    let older =
+        cluster.having(|it| it.evidence.votes && condition(it).is_none() && !cluster.is_dev());
+    let all = format!("All {} {noun}s are healthy.", voters.len());
+    let headline = match (voters.len(), cluster.spare()) {
+        (1, _) => format!("The only {noun} is healthy. If it fails, the cluster stops."),
+        (2, _) => format!("Both {noun}s are healthy. If either fails, writes stop."),
+        _ if !older.is_empty() => all,
+        (_, 1) => format!("{all} You can lose any one."),
+        (_, spare) => format!("{all} You can lose any {spare}."),
+    };
+    let detail = match frame.p50.zip(frame.p99) {
+        _ if !older.is_empty() => format!(
+            "{} an older build, which doesn't report whether its links work.",
+            cluster.subject(&older, "runs", "run")
+        ),
+        Some((median, p99)) => format!(
+            "Writes take {} (median), {} (p99).",
+            latency_text(median),
+            latency_text(p99)
+        ),
+        None => String::new(),
+    };
+    let status = if voters.len() > 2 {
+        "Healthy"
+    } else {
+        "No redundancy"
+    };
+    Verdict {
+        health: Health::Healthy,
+        status: status.to_owned(),
+        headline,
+        detail,
+        ..Verdict::default()
+    }
+}
+
+fn unwell(cluster: Cluster<'_>, worst: &Finding) -> Verdict {
+    let is_led = cluster.leader().is_some();
+    let is_expired = worst.kind == Kind::CertificateExpired.name();
+    let (health, status) = match worst.severity {
+        Severity::Critical if is_led && !cluster.frame.alarms.is_empty() => {
+            (Health::Down, "Writes are rejected")
+        }
+        Severity::Critical => (Health::Down, "Writes are blocked"),
+        _ if !is_led => (Health::AtRisk, "Election"),
+        Severity::Degraded if cluster.spare() > 0 && !is_expired => (Health::AtRisk, "Degraded"),
+        Severity::Degraded => (Health::AtRisk, "At risk"),
+        Severity::Warning => (Health::AtRisk, "Needs attention"),
+    };
+    let (headline, detail) = match margin(cluster)
+        .filter(|_| is_led && cluster.frame.alarms.is_empty() && !is_expired)
+    {
+        // For a member that is simply down, the remaining redundancy is the news.
+        Some(margin)
+            if worst.kind == Kind::MemberDown.name() && worst.severity == Severity::Degraded =>
+        {
+            (margin, String::new())
+        }
+        margin => (worst.headline.clone(), margin.unwrap_or_default()),
+    };
+    Verdict {
+        health,
+        status: status.to_owned(),
+        headline,
+        detail,
+        ..Verdict::default()
+    }
+}
+
+/// How much redundancy is left, if any has been lost.
+fn margin(cluster: Cluster<'_>) -> Option<String> {
+    let healthy = cluster.votes(|it| cluster.trouble(it).is_none());
+    let (voters, needed, spare) = (cluster.votes(|_| true), cluster.majority(), cluster.spare());
+    if spare + needed == voters && healthy == voters {
+        return None;
+    }
+    let count = format!("{} healthy", cluster.share(healthy));
+    let is_certain = cluster.votes(|it| cluster.trouble(it) != Some(Trouble::Down)) <= needed;
+    Some(match spare {
+        _ if cluster.is_blocked() => format!(
+            "{count}, and {needed} {} needed.",
+            agreeing(needed, "is", "are")
+        ),
+        0 if healthy == voters => "If one member fails, writes can stop.".to_owned(),
+        0 if is_certain => format!("{count}. If one more fails, writes stop."),
+        0 => format!("{count}. If one more fails, writes can stop."),
+        _ => format!("{count}. You can lose {spare} more."),
+    })
+}

@@ -1,0 +1,154 @@
+//! Findings about the links between members that are running.
+
+use super::cluster::{Cluster, Trouble, condition, failure, link, loses_large_packets, runs};
+use super::members::paused_ms;
+use crate::diagnosis::frame::MemberState;
+use crate::diagnosis::text::{agreeing, duration_text, listed};
+use crate::diagnosis::verdict::{Finding, Kind, Severity};
+use std::collections::BTreeSet;
+
+/// A caller and the member that it calls.
+type Link<'a> = (&'a MemberState, &'a MemberState);
+
+fn links(cluster: Cluster<'_>, test: impl Fn(&MemberState, &MemberState) -> bool) -> Vec<Link<'_>> {
+    let up = cluster.having(|it| cluster.trouble(it) != Some(Trouble::Down));
+    let all = up
+        .iter()
+        .flat_map(|from| up.iter().map(move |to| (*from, *to)));
+    all.filter(|(from, to)| from.id != to.id && test(from, to))
+        .collect()
+}
+
+/// The members that all these links have in common, or else all their ends. Also returns a sentence about the links.
+fn blame<'a>(
+    cluster: Cluster<'a>,
+    links: &[Link<'a>],
+    what: &str,
+) -> (Vec<&'a MemberState>, String) {
+    let touches = |(from, to): &Link<'_>, state: &MemberState| [from.id, to.id].contains(&state.id);
+    let mut blamed = cluster.having(|it| links.iter().all(|link| touches(link, it)));
+    if blamed.is_empty() {
+        blamed = cluster.having(|it| links.iter().any(|link| touches(link, it)));
+    }
+    let names = cluster.names(&blamed);
+    let sentence = match blamed.len() {
+        1 => format!("{names}'s links to other members are {what}."),
+        2 => format!("The link between {names} is {what}."),
+        _ => format!("Links between {names} are {what}."),
+    };
+    (blamed, sentence)
+}
+
+pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
+    let broken = links(cluster, |from, to| cluster.cannot_call(from, to));
+    broken.first()?;
+    let (blamed, mut headline) = blame(cluster, &broken, "broken");
+    let called = cluster.having(|it| broken.iter().any(|(_, to)| to.id == it.id));
+    if called.len() == 1 && blamed.len() == 1 {
+        headline = format!(
+            "{} is running, but other members can't reach its peer port.",
+            cluster.names(&called)
+        );
+    }
+    let describe = |(from, to): &Link<'_>| {
+        let error = failure(from, to).filter(|it| !it.error.is_empty() && !cluster.is_dev());
+        let error = error
+            .map(|it| format!(": {}", it.error))
+            .unwrap_or_default();
+        format!(
+            "{} can't call {}{error}.",
+            cluster.name(from.id),
+            cluster.name(to.id)
+        )
+    };
+    let finding = cluster.fault(Kind::BrokenLink, &blamed);
+    Some(Finding {
+        severity: finding.severity.max(Severity::Degraded),
+        headline,
+        evidence: Vec::from_iter(broken.iter().take(4).map(describe)).join(" "),
+        next: format!(
+            "Check the firewalls, routes and certificates for {}.",
+            cluster.peer_urls(&called)
+        ),
+        ..finding
+    })
+}
+
+pub(super) fn large_packets_lost(cluster: Cluster<'_>) -> Option<Finding> {
+    let losing = links(cluster, loses_large_packets);
+    let (from, to) = losing.first()?;
+    let (blamed, headline) = blame(cluster, &losing, "losing large packets");
+    let finding = cluster.fault(Kind::LargePacketsLost, &blamed);
+    Some(Finding {
+        severity: finding.severity.max(Severity::Degraded),
+        headline,
+        evidence: format!(
+            "{} answers small calls from {}, but not large ones.",
+            cluster.name(to.id),
+            cluster.name(from.id)
+        ),
+        next: "Compare the MTUs of the interfaces and tunnels along the route.".to_owned(),
+        ..finding
+    })
+}
+
+pub(super) fn no_entries(cluster: Cluster<'_>) -> Option<Finding> {
+    let starved = cluster.with_trouble(Trouble::Starved);
+    starved.first()?;
+    Some(Finding {
+        headline: format!("{} no entries from the leader.", cluster.subject(&starved, "receives", "receive")),
+        evidence: "Heartbeats arrive, but larger messages don't. That is normal during a snapshot transfer.".to_owned(),
+        next: format!("Check that large packets reach {}, by comparing the MTUs along the route.", cluster.names(&starved)),
+        ..cluster.fault(Kind::NoEntries, &starved)
+    })
+}
+
+pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
+    let delay = |from: &MemberState, to: &MemberState| link(from, to).map_or(0, |it| it.slow_ms);
+    // A paused process responds slowly over any link.
+    let is_prompt = |it: &MemberState| runs(it) && paused_ms(it).is_none();
+    let slow = links(cluster, |from, to| {
+        delay(from, to) > 0 && is_prompt(from) && is_prompt(to)
+    });
+    let (from, to) = slow.iter().max_by_key(|(from, to)| delay(from, to))?;
+    let (blamed, headline) = blame(cluster, &slow, "slow");
+    Some(Finding {
+        headline,
+        evidence: format!(
+            "Several recent round trips from {} to {} took about {}.",
+            cluster.name(from.id),
+            cluster.name(to.id),
+            duration_text(delay(from, to))
+        ),
+        next:
+            "Check for packet loss, saturated links and busy CPUs. If the members are simply far apart, set \
+               --heartbeat-interval above the round trip."
+                .to_owned(),
+        ..cluster.fault(Kind::SlowLink, &blamed)
+    })
+}
+
+pub(super) fn silent_name_server(cluster: Cluster<'_>) -> Option<Finding> {
+    let affected =
+        cluster.having(|it| condition(it).is_some_and(|it| !it.silent_name_servers.is_empty()));
+    affected.first()?;
+    let servers = affected
+        .iter()
+        .filter_map(|it| condition(it))
+        .flat_map(|it| it.silent_name_servers.clone());
+    let servers = Vec::from_iter(BTreeSet::from_iter(servers));
+    let noun = agreeing(servers.len(), "server", "servers");
+    Some(Finding {
+        headline: format!(
+            "The name {noun} at {} {} responding.",
+            listed(&servers),
+            agreeing(servers.len(), "isn't", "aren't")
+        ),
+        evidence: format!(
+            "Queries from {} timed out in the last minute.",
+            cluster.names(&affected)
+        ),
+        next: format!("Fix the name {noun}, or change /etc/resolv.conf. No restart is needed."),
+        ..cluster.finding(Kind::NameServerSilent, Severity::Warning, &affected)
+    })
+}

@@ -1,0 +1,339 @@
+use super::*;
+use crate::diagnosis::frame::{Alarm, Evidence, MemberState};
+use crate::diagnosis::frames::Frames;
+use quorate_node::Observation;
+use quorate_proto::peer::{
+    Condition, ExpiringCertificate, InspectResponse, InspectedAlarm, LinkCondition, Position,
+};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use std::time::Duration;
+
+const NOW: u64 = 1_800_000_000_000;
+
+fn members(count: u64) -> Vec<Member> {
+    let member = |id| Member {
+        id,
+        name: format!("n{id}"),
+        peer_urls: vec![format!("http://n{id}:2380")],
+        client_urls: Vec::new(),
+        is_learner: false,
+    };
+    (1..=count).map(member).collect()
+}
+
+/// A healthy cluster that n1 leads.
+fn healthy(count: u64) -> Frame {
+    let state = |id| MemberState {
+        id,
+        role: if id == 1 { "leader" } else { "follower" },
+        same: 50_000,
+        evidence: Evidence {
+            votes: true,
+            reported: NOW,
+            condition: Some(Condition::default()),
+            ..Evidence::default()
+        },
+        ..MemberState::default()
+    };
+    Frame {
+        t: NOW,
+        leader: 1,
+        head: 50_000,
+        revision: 70,
+        of: (1..=count).map(state).collect(),
+        ..Frame::default()
+    }
+}
+
+impl Frame {
+    fn member(&mut self, id: u64) -> &mut MemberState {
+        self.of.iter_mut().find(|it| it.id == id).unwrap()
+    }
+
+    fn report(&mut self, id: u64) -> &mut Condition {
+        self.member(id).evidence.condition.as_mut().unwrap()
+    }
+
+    fn fail(&mut self, from: u64, peer: u64, error: &str) -> &mut LinkCondition {
+        let links = &mut self.report(from).links;
+        links.push(LinkCondition {
+            peer,
+            failing_ms: Some(90_000),
+            error: error.to_owned(),
+            ..LinkCondition::default()
+        });
+        links.last_mut().unwrap()
+    }
+
+    fn silence(&mut self, id: u64) {
+        let state = self.member(id);
+        (state.role, state.silent) = ("silent", NOW - 90_000);
+    }
+
+    fn lose(&mut self, id: u64, error: &str) {
+        self.silence(id);
+        for from in 1..=self.of.len() as u64 {
+            self.fail(from, id, error);
+        }
+    }
+
+    fn diagnosed(&self) -> Verdict {
+        diagnose(self, &members(self.of.len() as u64))
+    }
+
+    fn kinds(&self) -> Vec<String> {
+        self.diagnosed()
+            .findings
+            .into_iter()
+            .map(|it| it.kind)
+            .collect()
+    }
+}
+
+#[test]
+fn redundancy_is_promised_only_if_every_voter_confirms_its_links() {
+    assert_eq!(
+        healthy(5).diagnosed().headline,
+        "All 5 members are healthy. You can lose any 2."
+    );
+    let (mut older, mut just_broken) = (healthy(3), healthy(3));
+    older.member(2).evidence.condition = None;
+    just_broken.fail(2, 3, "").failing_ms = Some(0);
+    assert_eq!(older.diagnosed().headline, "All 3 members are healthy.");
+    let mut overdue = healthy(3);
+    overdue.member(3).evidence.reported = NOW - 3000;
+    for frame in [just_broken, overdue] {
+        assert_eq!(
+            frame.diagnosed().headline,
+            "n3 is not answering every call."
+        );
+    }
+}
+
+#[test]
+fn promised_redundancy_holds_for_every_set_of_broken_links_among_five() {
+    let pairs = Vec::from_iter((1..=5_u64).flat_map(|a| (a + 1..=5).map(move |b| (a, b))));
+    let members = members(5);
+    for mask in 0..1 << pairs.len() {
+        let broken = Vec::from_iter(
+            (0..pairs.len())
+                .filter(|at| mask >> at & 1 == 1)
+                .map(|at| pairs[at]),
+        );
+        let mut frame = healthy(5);
+        for (a, b) in &broken {
+            frame.fail(*a, *b, "refused");
+        }
+        assert_eq!(
+            frame.diagnosed().headline.contains("lose any"),
+            broken.is_empty()
+        );
+        let spare = Cluster {
+            frame: &frame,
+            members: &members,
+        }
+        .spare();
+        for lost in (1..32_u32).filter(|lost| lost.count_ones() as usize <= spare) {
+            let alive = || (1..=5_u64).filter(|id| lost >> (id - 1) & 1 == 0);
+            let votes = |a: u64| {
+                alive()
+                    .filter(|b| !broken.contains(&(a.min(*b), a.max(*b))))
+                    .count()
+            };
+            assert!(alive().any(|it| votes(it) >= 3), "{broken:?} {lost:b}");
+        }
+    }
+}
+
+#[test]
+fn member_that_only_the_observer_cannot_reach_is_not_called_down() {
+    let mut frame = healthy(3);
+    frame.silence(1);
+    frame.fail(2, 1, "timed out");
+    let verdict = frame.diagnosed();
+    assert_eq!(verdict.headline, "The link between n1 and n2 is broken.");
+    assert_eq!(verdict.health, Health::AtRisk);
+}
+
+#[test]
+fn closed_port_differs_from_a_dead_member() {
+    let mut frame = healthy(3);
+    frame.lose(3, "timed out");
+    assert_eq!(frame.diagnosed().findings[0].commands, ["member remove 3"]);
+    frame.report(1).links[0].is_heard = true;
+    assert_eq!(
+        frame.diagnosed().headline,
+        "n3 is running, but other members can't reach its peer port."
+    );
+}
+
+#[test]
+fn forcing_a_new_cluster_is_never_suggested_for_a_certificate_problem() {
+    for (error, kind, is_suggested) in [
+        ("Connection refused", "no-quorum", true),
+        (
+            "remote error: tls: unknown certificate authority",
+            "no-quorum",
+            false,
+        ),
+        (
+            "tls: x509: certificate has expired or is not yet valid",
+            "certificate-expired",
+            false,
+        ),
+    ] {
+        let mut frame = healthy(3);
+        frame.leaderless = NOW - 90_000;
+        frame.lose(2, error);
+        frame.lose(3, error);
+        let verdict = frame.diagnosed();
+        assert_eq!(
+            (verdict.health, verdict.findings[0].kind.as_str()),
+            (Health::Down, kind)
+        );
+        assert_eq!(
+            format!("{verdict:?}").contains("--force-new-cluster"),
+            is_suggested
+        );
+    }
+}
+
+#[test]
+fn added_member_that_has_not_started_does_not_cost_the_quorum() {
+    let mut frame = healthy(2);
+    frame.lose(2, "refused");
+    frame.member(2).evidence.votes = false;
+    assert_eq!(frame.diagnosed().status, "Needs attention");
+}
+
+#[test]
+fn slow_disk_ranks_above_a_lag_only_on_the_same_member() {
+    let mut frame = healthy(5);
+    frame.member(3).same = 7;
+    frame.member(2).slow = true;
+    let verdict = frame.diagnosed();
+    assert_eq!(verdict.headline, "n3 is far behind and not catching up.");
+    assert_eq!(
+        verdict.detail,
+        "4 of 5 members are healthy. You can lose 1 more."
+    );
+    frame.member(3).slow = true;
+    assert_eq!(frame.kinds(), ["slow-disk", "member-behind"]);
+}
+
+#[test]
+fn slow_leader_is_judged_by_the_measured_latency() {
+    let mut frame = healthy(3);
+    (frame.member(1).slow, frame.p50) = (true, Some(40.0));
+    assert!(
+        frame.diagnosed().findings[0]
+            .evidence
+            .ends_with("ms. Writes now take 40 ms (median).")
+    );
+}
+
+#[test]
+fn compaction_is_suggested_only_if_it_frees_space() {
+    for (size, history, has_alarm, expected) in [
+        (75, 70, false, ""),
+        (85, 70, false, "quota-history: compaction 70"),
+        (85, 5, false, ""),
+        (92, 5, false, "quota-low: "),
+        (99, 70, true, "quota-exceeded: compaction 70, alarm disarm"),
+        (20, 0, true, "stale-alarm: alarm disarm"),
+    ] {
+        let alarm = has_alarm.then(|| Alarm {
+            id: 1,
+            alarm: "NOSPACE".to_owned(),
+        });
+        let frame = Frame {
+            size: size << 20,
+            history: Some(history << 20),
+            quota: 100 << 20,
+            alarms: Vec::from_iter(alarm),
+            ..healthy(3)
+        };
+        let found = frame.diagnosed().findings.into_iter();
+        assert_eq!(
+            String::from_iter(found.map(|it| format!("{}: {}", it.kind, it.commands.join(", ")))),
+            expected
+        );
+    }
+}
+
+#[test]
+fn manual_has_an_entry_for_every_kind() {
+    let manual = include_str!("../../../../docs/operations.md");
+    for kind in KINDS {
+        assert!(manual.contains(&format!("\n| `{kind}` |")), "{kind}");
+    }
+}
+
+#[test]
+fn any_reports_give_findings_with_a_headline_and_a_next_step() {
+    let mut random = StdRng::seed_from_u64(66);
+    let mut any = || [0, 1, 2, 3, 9000, NOW, u64::MAX][random.random_range(0..7)];
+    let mut frames = Frames::default();
+    for tick in 0..5000 {
+        frames.set_members(members(tick / 1000));
+        let seen = Vec::from_iter((1..=4).map(|member| {
+            let link = LinkCondition {
+                peer: any(),
+                failing_ms: any().checked_sub(1),
+                slow_ms: any(),
+                is_heard: any() == 0,
+                error: String::new(),
+            };
+            let certificate = ExpiringCertificate {
+                expires_ms: any(),
+                ..ExpiringCertificate::default()
+            };
+            let condition = Condition {
+                links: vec![link],
+                certificates: vec![certificate],
+                paused_ms: any(),
+                is_starved: any() == 0,
+                ..Condition::default()
+            };
+            let end = Position {
+                term: any(),
+                index: any(),
+            };
+            let response = InspectResponse {
+                incarnation: any().min(1),
+                role: "follower".to_owned(),
+                leader: any(),
+                last_log: Some(end),
+                term_ends: vec![end],
+                learners: vec![any()],
+                reads: any(),
+                turned_away: any(),
+                watchers: any(),
+                log_latencies: vec![any(); 120],
+                log_pending_ms: any(),
+                bytes_in_use: any(),
+                history_bytes: any(),
+                quota_bytes: any(),
+                free_bytes: any(),
+                disk_full: any() == 0,
+                alarms: vec![InspectedAlarm {
+                    member: any(),
+                    kind: "NOSPACE".to_owned(),
+                }],
+                condition: Some(condition),
+                ..InspectResponse::default()
+            };
+            Observation {
+                member,
+                round_trip: any().checked_sub(1).map(Duration::from_millis),
+                response: Some(response),
+            }
+        }));
+        for finding in frames.next(NOW + 1000 * tick, &seen).diagnosed().findings {
+            assert!(
+                finding.headline.ends_with('.') && finding.next.ends_with('.'),
+                "{finding:?}"
+            );
+        }
+    }
+}

@@ -1,0 +1,151 @@
+//! What the cluster looks like at one moment. The diagnosis reads this, and the web page gets it as JSON.
+
+use super::archive::ArchiveState;
+use super::verdict::Verdict;
+use quorate_base::types::NodeId;
+use quorate_proto::peer::Condition;
+use serde::{Serialize, Serializer};
+
+/// The cluster's state at one moment. Times are Unix milliseconds.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Frame {
+    pub t: u64,
+    /// The leader of the highest term for which any member reports a leader. Serialized as an empty string if there is
+    /// no leader.
+    #[serde(serialize_with = "hex_or_nothing")]
+    pub leader: NodeId,
+    /// When the leader was first seen leading, or 0 if that is unknown.
+    pub since: u64,
+    /// When the cluster last lost a leader with a majority, or 0 if it has one now.
+    pub leaderless: u64,
+    /// The leader's term. Without a leader, the highest term of any responding member.
+    pub term: u64,
+    /// The index of the last entry in the leader's log.
+    pub head: u64,
+    pub commit: u64,
+    pub revision: i64,
+    pub compacted: i64,
+    pub of: Vec<MemberState>,
+    /// Reads per second, summed over the members that report them.
+    pub reads: u64,
+    pub refused: u64,
+    /// Write latencies in milliseconds. `None` if there were no writes.
+    pub p50: Option<f64>,
+    pub p99: Option<f64>,
+    pub keys: u64,
+    /// The bytes that count toward the quota. A `quota` of 0 means that there is none.
+    pub size: u64,
+    pub quota: u64,
+    /// The part of `size` that old revisions take, if the members report it.
+    #[serde(skip)]
+    pub history: Option<u64>,
+    pub watchers: u64,
+    /// Known only to the leader.
+    pub leases: Option<u64>,
+    pub alarms: Vec<Alarm>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub archive: Option<ArchiveState>,
+    /// The blocked links, as `ID>ID`. Only `quorate dev` knows them, because it creates the partitions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cuts: Option<Vec<String>>,
+    /// The number of acknowledged writes, for a test load that reads them back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acknowledged: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<u64>,
+    /// The diagnosis of the other fields.
+    pub verdict: Verdict,
+}
+
+/// One member's state in a frame.
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct MemberState {
+    #[serde(serialize_with = "hex")]
+    pub id: NodeId,
+    /// `leader`, `follower`, `candidate`, `learner`, `starting` or `silent`. A leader that is partitioned can still
+    /// report `leader`.
+    pub role: &'static str,
+    pub term: u64,
+    /// The index up to which its log matches the leader's.
+    pub same: u64,
+    /// The number of entries after `same`, which the leader doesn't have.
+    pub own: u64,
+    /// Its response time in milliseconds. `None` if it isn't responding.
+    pub answers: Option<f64>,
+    /// When it stopped responding, or 0 if it responds.
+    pub silent: u64,
+    /// The 99th percentile of its durable log writes, in milliseconds.
+    pub disk: Option<f64>,
+    /// Whether its disk has been slow for a while.
+    pub slow: bool,
+    /// Whether its disk is full.
+    pub full: bool,
+    /// When it stopped making progress while still responding, or 0 if it isn't stalled.
+    pub stalled: u64,
+    #[serde(skip)]
+    pub evidence: Evidence,
+    #[serde(flatten)]
+    pub details: Option<Details>,
+}
+
+/// The facts about a member that only the diagnosis needs.
+#[derive(Clone, Debug, Default)]
+pub struct Evidence {
+    /// An added member has no vote until it has caught up, even if it isn't a learner.
+    pub votes: bool,
+    /// When it last began to respond.
+    pub responds_since: u64,
+    /// When it was asked for its latest report, or 0 if it has never sent one.
+    pub reported: u64,
+    /// Whether it has recently come closer to the leader.
+    pub gains: bool,
+    /// How long its oldest unfinished log write has been waiting.
+    pub log_pending_ms: u64,
+    /// The sync time for which its disk counts as slow.
+    pub slow_sync_ms: f64,
+    pub revision: i64,
+    /// `None` if it doesn't respond, or runs an older version.
+    pub condition: Option<Condition>,
+}
+
+/// The details that a member reports only in response to an `Inspect` call.
+#[derive(Clone, Debug, Serialize)]
+pub struct Details {
+    /// Free bytes on its disk.
+    pub free: u64,
+    /// Bytes that count towards the quota.
+    pub size: u64,
+    pub version: String,
+    pub started: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Alarm {
+    #[serde(serialize_with = "hex")]
+    pub id: NodeId,
+    pub alarm: String,
+}
+
+/// Formats an ID with all 16 digits, because the page compares IDs as text.
+pub fn id_text(id: NodeId) -> String {
+    format!("{id:016x}")
+}
+
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde hands over a reference"
+)]
+fn hex<S: Serializer>(id: &NodeId, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(&id_text(*id))
+}
+
+#[allow(
+    clippy::trivially_copy_pass_by_ref,
+    reason = "serde hands over a reference"
+)]
+fn hex_or_nothing<S: Serializer>(id: &NodeId, serializer: S) -> Result<S::Ok, S::Error> {
+    match *id {
+        0 => serializer.serialize_str(""),
+        id => serializer.serialize_str(&id_text(id)),
+    }
+}

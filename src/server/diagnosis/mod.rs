@@ -1,0 +1,32 @@
+//! What is wrong with the cluster. `quorate doctor`, the log, the metrics and the web page all show this one diagnosis.
+//!
+//! Every second, each member asks the others for their reports and builds a frame from them. [`diagnose`] is a pure
+//! function from that frame to a verdict. Nothing here affects how a member behaves.
+//!
+//! | file | what |
+//! |---|---|
+//! | [`self_check`] [`settings`] | what a member adds to its own report: pauses, certificates and flags |
+//! | [`frame`] [`frames`] [`archive`] | the cluster at one moment, and how that is built from the reports |
+//! | [`health`] | when a member counts as stalled, and a disk as slow |
+//! | [`findings`] [`verdict`] [`text`] | the rules, their result, and its wording |
+//! | [`events`] | what has happened between two frames |
+//! | [`monitor`] | the loop that runs all of this in a member |
+//! | [`journal`] [`report`] | the log lines; what `quorate doctor` gets |
+
+mod archive;
+pub mod events;
+mod findings;
+pub mod frame;
+pub mod frames;
+mod health;
+mod journal;
+mod monitor;
+pub mod report;
+mod self_check;
+mod settings;
+pub mod text;
+pub mod verdict;
+
+pub use findings::diagnose;
+pub use monitor::{Monitor, TICK};
+pub use self_check::Certificates;

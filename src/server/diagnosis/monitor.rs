@@ -1,0 +1,229 @@
+//! Diagnoses the cluster once a second, and whenever `quorate doctor` asks.
+
+use super::archive::ArchiveState;
+use super::events::{Event, EventDetector};
+use super::findings::{REPORT_AGE_MS_MAX, diagnose};
+use super::frame::Frame;
+use super::frames::{Frames, REPORT_WAIT};
+use super::journal::{Change, Journal, log_elections};
+use super::report::Report;
+use super::self_check::{Certificates, SelfCheck};
+use super::settings;
+use super::verdict::{self, KINDS};
+use parking_lot::Mutex;
+use quorate_base::commit;
+use quorate_base::config::{Config, QUORATE_VERSION};
+use quorate_base::env::Env;
+use quorate_base::telemetry::metrics::{Kind, Page};
+use quorate_base::telemetry::time_text;
+use quorate_node::{Member, Node, PendingInspections};
+use quorate_proto::peer::Condition;
+use serde_json::json;
+use std::collections::VecDeque;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
+
+pub const TICK: Duration = Duration::from_secs(1);
+/// Limits the work that any number of clients can cause.
+const GAP_MIN: Duration = Duration::from_millis(100);
+/// Members start one after another, so the first one doesn't log the others' absence right away.
+const STARTUP_GRACE: Duration = Duration::from_secs(10);
+const EVENTS_MAX: usize = 256;
+
+pub struct Monitor {
+    node: Arc<Node>,
+    own: SelfCheck,
+    settings: String,
+    addresses: Vec<String>,
+    latest: watch::Sender<Latest>,
+    wanted: Notify,
+    journal: Mutex<Journal>,
+    /// Recent events and findings, for a bug report.
+    history: Mutex<VecDeque<String>>,
+}
+
+#[derive(Default)]
+struct Latest {
+    report: Report,
+    /// When the members were polled for it.
+    asked: Option<Instant>,
+    /// Every member has answered a poll since this time, or is known to be silent. `None` while there are doubts.
+    confirmed: Option<Instant>,
+}
+
+impl Latest {
+    fn new(report: Report, frame: &Frame, asked: Instant) -> Self {
+        let responding = frame.of.iter().filter(|it| it.silent == 0);
+        let age = responding
+            .map(|it| frame.t.saturating_sub(it.evidence.reported))
+            .max();
+        let confirmed = asked.checked_sub(Duration::from_millis(age.unwrap_or(0)));
+        let is_sure = frame
+            .verdict
+            .findings
+            .iter()
+            .all(|it| it.kind != verdict::Kind::Unconfirmed.name());
+        Self {
+            report,
+            asked: Some(asked),
+            confirmed: confirmed.filter(|_| is_sure),
+        }
+    }
+}
+
+impl Monitor {
+    pub fn new(
+        node: Arc<Node>,
+        certificates: Certificates,
+        config: &Config,
+        env: &Env,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            node,
+            own: SelfCheck::new(certificates, config, env)?,
+            settings: settings::without_secrets(config),
+            addresses: [&config.advertise_client_urls[..], &config.listen_client].concat(),
+            latest: watch::Sender::default(),
+            wanted: Notify::new(),
+            journal: Mutex::default(),
+            history: Mutex::default(),
+        })
+    }
+
+    /// Runs until it is dropped. `publish` gets the members, the new events, and one frame per tick.
+    pub async fn run(&self, publish: impl Fn(&[Member], &[Event], Option<&Frame>)) {
+        tokio::join!(
+            self.own.follow_pauses(),
+            self.own.follow_certificates(),
+            log_elections(&self.node.replica),
+            self.sample(publish),
+        );
+    }
+
+    async fn sample(&self, publish: impl Fn(&[Member], &[Event], Option<&Frame>)) {
+        let (node, started) = (&self.node, Instant::now());
+        let (mut frames, mut detector) = (Frames::default(), EventDetector::default());
+        let mut pending = PendingInspections::default();
+        let mut leaders = node.replica.leader_watch();
+        let mut ticks = interval(TICK);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            leaders.hint();
+            let is_due = tokio::select! {
+                biased;
+                _ = ticks.tick() => true,
+                () = self.wanted.notified() => false,
+                () = leaders.changed(10 * TICK) => false,
+            };
+            let (asked, now) = (Instant::now(), node.replica.unix_ms());
+            frames.set_members(node.replica.members());
+            // Before the wait, so that this member doesn't seem to be ahead of those that answer quickly.
+            let mut seen = vec![node.inspector.observe_self()];
+            seen.extend(node.inspector.ask_others(&mut pending, REPORT_WAIT).await);
+            let mut frame = frames.next(now, &seen);
+            let members = frames.members();
+            frame.archive = ArchiveState::of(node);
+            frame.verdict = diagnose(&frame, members);
+            let events = detector.read(&frame, members);
+            for event in &events {
+                self.remember(now, &event.text, &event.detail);
+            }
+            if node.availability.now().has_started() || started.elapsed() > STARTUP_GRACE {
+                self.log_findings(&frame);
+            }
+            publish(members, &events, is_due.then_some(&frame));
+            let report = Report::new(&frame, members, &node.replica.identity, &self.addresses);
+            self.latest.send_replace(Latest::new(report, &frame, asked));
+            sleep_until(asked + GAP_MIN).await;
+        }
+    }
+
+    fn log_findings(&self, frame: &Frame) {
+        let changes = self
+            .journal
+            .lock()
+            .update(&frame.verdict.findings, Instant::now());
+        for change in changes {
+            change.log();
+            match change {
+                Change::Began(it) => self.remember(frame.t, &it.headline, &it.evidence),
+                Change::Ended(it, _) => self.remember(frame.t, "Ended:", &it.headline),
+            }
+        }
+    }
+
+    fn remember(&self, t: u64, text: &str, detail: &str) {
+        let mut history = self.history.lock();
+        if history.len() >= EVENTS_MAX {
+            history.pop_front();
+        }
+        let line = format!("{}  {text}  {detail}", time_text(t));
+        history.push_back(line.trim_end().to_owned());
+    }
+
+    pub fn condition(&self) -> Condition {
+        self.own.condition(self.node.replica.unix_ms())
+    }
+
+    /// A [`Report`] as JSON. It counts a member as healthy only if that member answers after this call has begun, so a
+    /// script that has just stopped one sees that.
+    pub async fn diagnosis(&self) -> String {
+        let (now, mut updates) = (Instant::now(), self.latest.subscribe());
+        // By this time, a missing report is a finding.
+        let overdue = now + Duration::from_millis(REPORT_AGE_MS_MAX);
+        loop {
+            self.wanted.notify_one();
+            // The sender lives as long as `self`.
+            updates.changed().await.ok();
+            let latest = updates.borrow_and_update();
+            if latest.confirmed >= Some(now) || latest.asked > Some(overdue) {
+                return json!(latest.report).to_string();
+            }
+        }
+    }
+
+    pub fn bundle_part(&self, metrics: &str) -> String {
+        let samples = metrics.lines().filter(|line| !line.starts_with('#'));
+        json!({
+            "version": QUORATE_VERSION,
+            "commit": commit::get(),
+            "architecture": std::env::consts::ARCH,
+            "diagnosis": self.latest.borrow().report,
+            "events": *self.history.lock(),
+            "settings": Vec::from_iter(self.settings.lines()),
+            "metrics": Vec::from_iter(samples),
+        })
+        .to_string()
+    }
+
+    pub fn write_metrics(&self, page: &mut Page) {
+        let name = "quorate_finding";
+        let help =
+            "The severity of each kind of finding: 0 none, 1 warning, 2 degraded, 3 critical.";
+        page.family(name, Kind::Gauge, help);
+        for kind in KINDS {
+            let severity = self.journal.lock().severity(kind);
+            page.sample(
+                name,
+                &[("kind", kind)],
+                severity.map_or(0, |it| it as u8 + 1),
+            );
+        }
+        let name = "quorate_certificate_expiry_timestamp_seconds";
+        let certificates = self.own.certificates();
+        if !certificates.is_empty() {
+            page.family(name, Kind::Gauge, "When each certificate in use expires.");
+        }
+        for it in certificates {
+            let port = if it.is_for_peers { "peer" } else { "client" };
+            page.sample(
+                name,
+                &[("port", port), ("file", &it.file)],
+                it.expires_ms / 1000,
+            );
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! What `quorate doctor` gets from a member. Scripts read it as JSON, so the fields are stable.
+
+use super::frame::{Frame, MemberState, id_text};
+use super::verdict::Verdict;
+use quorate_base::telemetry::time_text;
+use quorate_base::types::HexId;
+use quorate_node::{Member, MemberIdentity};
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Report {
+    pub time: String,
+    pub cluster_id: String,
+    /// The name of the member that made the diagnosis.
+    pub seen_by: String,
+    /// The addresses at which clients can reach that member.
+    pub addresses: Vec<String>,
+    pub term: u64,
+    #[serde(flatten)]
+    pub verdict: Verdict,
+    /// Sorted by name.
+    pub members: Vec<MemberRow>,
+}
+
+/// The optional fields are `None` for a member that doesn't respond.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct MemberRow {
+    pub name: String,
+    pub id: String,
+    /// `healthy`, or a word or two for what is wrong.
+    pub state: String,
+    pub votes: bool,
+    pub role: Option<String>,
+    pub revision: Option<i64>,
+    pub sync_p99_ms: Option<f64>,
+    pub size_bytes: Option<u64>,
+    pub free_bytes: Option<u64>,
+    pub version: Option<String>,
+}
+
+impl Report {
+    pub(super) fn new(
+        frame: &Frame,
+        members: &[Member],
+        me: &MemberIdentity,
+        addresses: &[String],
+    ) -> Self {
+        let row = |(state, member): (&MemberState, &Member)| {
+            let details = state.details.as_ref().filter(|_| state.silent == 0);
+            let trouble = frame.verdict.unhealthy.get(&id_text(state.id));
+            let role = match state.role {
+                "leader" if state.id != frame.leader => "former leader",
+                role => role,
+            };
+            MemberRow {
+                name: member.label(),
+                id: HexId(member.id).to_string(),
+                state: trouble.map_or("healthy", String::as_str).to_owned(),
+                votes: state.evidence.votes,
+                role: (state.silent == 0).then(|| role.to_owned()),
+                revision: details.map(|_| state.evidence.revision),
+                sync_p99_ms: state.disk,
+                size_bytes: details.map(|it| it.size),
+                free_bytes: details
+                    .map(|it| it.free)
+                    .filter(|free| *free > 0 || state.full),
+                version: details
+                    .map(|it| it.version.clone())
+                    .filter(|it| !it.is_empty()),
+            }
+        };
+        let mut members = Vec::from_iter(frame.of.iter().zip(members).map(row));
+        members.sort_by(|a, b| a.name.cmp(&b.name));
+        Self {
+            time: time_text(frame.t),
+            cluster_id: HexId(me.cluster_id).to_string(),
+            seen_by: me.name.clone(),
+            addresses: addresses.to_vec(),
+            term: frame.term,
+            verdict: frame.verdict.clone(),
+            members,
+        }
+    }
+}

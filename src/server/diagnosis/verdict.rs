@@ -1,0 +1,106 @@
+//! The result of a diagnosis. Scripts read these types as JSON, so their fields and names are stable.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+macro_rules! kinds {
+    ($($kind:ident $name:literal,)*) => {
+        /// Causes come before their symptoms, because findings of equal severity are listed in this order.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub enum Kind { $($kind),* }
+
+        /// The name of each [`Kind`]. `docs/operations.md` has an entry for each.
+        pub const KINDS: &[&str] = &[$($name),*];
+    };
+}
+
+kinds! {
+    CertificateExpired "certificate-expired",
+    NoQuorum "no-quorum",
+    Corrupt "corrupt",
+    QuotaExceeded "quota-exceeded",
+    DiskFull "disk-full",
+    StaleAlarm "stale-alarm",
+    DiskHung "disk-hung",
+    MemberDown "member-down",
+    LargePacketsLost "large-packets-lost",
+    NoEntries "no-entries",
+    BrokenLink "broken-link",
+    MemberPaused "member-paused",
+    SlowDisk "slow-disk",
+    SlowLink "slow-link",
+    NoLeader "no-leader",
+    MemberStalled "member-stalled",
+    MemberBehind "member-behind",
+    NameServerSilent "name-server-silent",
+    CertificateExpiring "certificate-expiring",
+    QuotaHistory "quota-history",
+    QuotaLow "quota-low",
+    DiskLow "disk-low",
+    ArchiveBehind "archive-behind",
+    ArchiveDamaged "archive-damaged",
+    ArchiveUnverified "archive-unverified",
+    SettingsDiffer "settings-differ",
+    Unconfirmed "unconfirmed",
+}
+
+impl Kind {
+    pub fn name(self) -> &'static str {
+        KINDS[self as usize]
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Severity {
+    /// Needs attention, but costs no redundancy yet.
+    #[default]
+    Warning,
+    /// The cluster serves, with less redundancy than it should have.
+    Degraded,
+    /// Writes are blocked or rejected.
+    Critical,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Health {
+    /// There are no findings.
+    Healthy,
+    AtRisk,
+    #[default]
+    Down,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Finding {
+    /// One of [`KINDS`]. It is text, so that a client can show the findings of a newer member.
+    pub kind: String,
+    pub severity: Severity,
+    /// The names of the members at fault.
+    pub members: Vec<String>,
+    /// What is wrong.
+    pub headline: String,
+    pub evidence: String,
+    /// The one thing to do first.
+    pub next: String,
+    /// What to do if that isn't enough.
+    pub steps: Vec<String>,
+    /// The commands for all of these, without the program and its connection flags. They contain no text from users.
+    pub commands: Vec<String>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Verdict {
+    pub health: Health,
+    /// A few words, such as "At risk".
+    pub status: String,
+    pub headline: String,
+    pub detail: String,
+    /// The worst first, and causes before their symptoms.
+    pub findings: Vec<Finding>,
+    /// A word or two for each member that isn't healthy, by its ID in 16 hex digits.
+    pub unhealthy: BTreeMap<String, String>,
+}

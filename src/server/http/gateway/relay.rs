@@ -1,0 +1,216 @@
+//! Turns an HTTP request into a gRPC call, and the call's result into an HTTP response.
+
+use super::super::response;
+use super::call;
+use super::methods::{Method, Methods};
+use super::objects::Objects;
+use super::refusal;
+use crate::api::{Encoded, EtcdService, HttpBody, HttpClient, Kind};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use http::header::HeaderName;
+use http::{Method as Verb, Request, Response, StatusCode};
+use http_body_util::{BodyExt, Empty, Full};
+use hyper::body::Incoming;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::{Status, Streaming};
+
+/// How much of an oversized body is discarded, as a multiple of the limit.
+const DISCARDED_FACTOR: usize = 4;
+const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A JSON request can be this many times the message size limit, to allow for base64 and field names.
+const JSON_PER_MESSAGE: usize = 2;
+/// How long the body of a unary call may take to arrive.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The header in which the gateway reports the content type of the underlying gRPC response.
+const INNER_CONTENT_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
+
+/// The JSON gateway. Cheap to clone.
+#[derive(Clone)]
+pub(in crate::http) struct Gateway {
+    service: EtcdService,
+    methods: Arc<Methods>,
+    json_bytes_max: usize,
+}
+
+impl Gateway {
+    pub(in crate::http) fn new(service: EtcdService) -> anyhow::Result<Self> {
+        let json_bytes_max = service.message_bytes_max().saturating_mul(JSON_PER_MESSAGE);
+        Ok(Self {
+            service,
+            methods: Arc::new(Methods::new()?),
+            json_bytes_max,
+        })
+    }
+
+    /// Answers a request to `/v3/...`.
+    pub(in crate::http) async fn answer(
+        &self,
+        path: &str,
+        request: Request<Incoming>,
+    ) -> Response<HttpBody> {
+        let Some(method) = self.methods.get(path) else {
+            return refusal::refuse(&Status::not_found("Not Found"));
+        };
+        let client = request.extensions().get::<HttpClient>();
+        let client = client.cloned().unwrap_or_default();
+        if client.common_name.is_some() && self.service.is_auth_enabled() {
+            // The text is etcd's. See `HttpClient::common_name` for why certificates can't authenticate here.
+            return response::error(
+                StatusCode::BAD_REQUEST,
+                "CommonName of client sending a request against gateway will be ignored and not used as expected",
+            );
+        }
+        if request.method() != Verb::POST {
+            return refusal::refuse(&Status::unimplemented("Method Not Allowed"));
+        }
+        match self.call(method, client, request).await {
+            Ok(response) => response,
+            Err(status) => refusal::refuse(&status),
+        }
+    }
+
+    async fn call(
+        &self,
+        method: &Method,
+        client: HttpClient,
+        request: Request<Incoming>,
+    ) -> Result<Response<HttpBody>, Status> {
+        let (head, body) = request.into_parts();
+        let metadata = call::metadata(&head.headers)?;
+        let question = if method.rpc.kind == Kind::BidiStream {
+            request_stream(method.clone(), body, self.json_bytes_max).await?
+        } else {
+            let json = timeout(ARRIVAL_TIMEOUT, read(body, self.json_bytes_max)).await;
+            let json = json.map_err(|_| {
+                Status::deadline_exceeded("quorate: the request did not arrive in time")
+            })??;
+            let frame = method.question(&json).map_err(Status::invalid_argument)?;
+            Box::pin(Full::new(frame))
+        };
+        let service = self.service.for_client(client.address, None);
+        let (first, messages) = call::call(service, method.rpc.path, metadata, question).await?;
+        let mut response = if matches!(method.rpc.kind, Kind::ServerStream | Kind::BidiStream) {
+            response::streamed(response::JSON, lines(method.clone(), first, messages))
+        } else {
+            let Encoded(message) = first.ok_or_else(call::no_response)?;
+            let mut json = Vec::with_capacity(2 * message.len());
+            written(method, message, &mut json)?;
+            response::whole(StatusCode::OK, response::JSON, json)
+        };
+        response
+            .headers_mut()
+            .insert(INNER_CONTENT_TYPE, call::GRPC);
+        Ok(response)
+    }
+}
+
+fn written(method: &Method, message: Bytes, out: &mut Vec<u8>) -> Result<(), Status> {
+    method.answer(message, out).map_err(|error| {
+        tracing::error!(path = method.rpc.path, %error, "cannot decode response message");
+        Status::internal("quorate: cannot decode the response message")
+    })
+}
+
+/// Reads a whole body, up to `bytes_max`. The data is copied into one buffer, because holding on to many tiny frames
+/// would use far more memory than their payload.
+pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, Status> {
+    let mut whole = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|_| Status::cancelled("the client disconnected"))?;
+        if let Ok(data) = frame.into_data() {
+            if whole.len() + data.len() > bytes_max {
+                discard(body, DISCARDED_FACTOR * bytes_max).await;
+                return Err(Status::resource_exhausted(format!(
+                    "quorate: the request is larger than {bytes_max} bytes"
+                )));
+            }
+            whole.extend_from_slice(&data);
+        }
+    }
+    Ok(whole)
+}
+
+/// Reads the rest of a refused body, within limits. Most clients send all of it before they read the response, and
+/// closing the connection earlier would give them a broken pipe instead of the reason.
+async fn discard(mut body: Incoming, mut bytes_left: usize) {
+    while let Ok(Some(Ok(frame))) = timeout(DISCARD_IDLE_TIMEOUT, body.frame()).await {
+        match bytes_left.checked_sub(frame.data_ref().map_or(0, Bytes::len)) {
+            Some(left) => bytes_left = left,
+            None => return,
+        }
+    }
+}
+
+/// A stream of requests, translated as they arrive.
+struct Requests {
+    method: Method,
+    body: Incoming,
+    objects: Objects,
+}
+
+impl Requests {
+    /// The next request as a frame, or `None` at the end.
+    async fn next(&mut self) -> Result<Option<Bytes>, String> {
+        loop {
+            if let Some(object) = self.objects.next().map_err(|error| error.to_string())? {
+                return self.method.question(&object).map(Some);
+            }
+            let Some(frame) = self.body.frame().await else {
+                return Ok(None);
+            };
+            if let Some(data) = frame.map_err(|error| error.to_string())?.data_ref() {
+                self.objects.feed(data);
+            }
+        }
+    }
+}
+
+/// The body of a streaming call. Waits for the first request, so that invalid JSON gets an HTTP error.
+async fn request_stream(
+    method: Method,
+    body: Incoming,
+    bytes_max: usize,
+) -> Result<HttpBody, Status> {
+    let mut requests = Requests {
+        method,
+        body,
+        objects: Objects::new(bytes_max),
+    };
+    let Some(first) = requests.next().await.map_err(Status::invalid_argument)? else {
+        return Ok(Box::pin(Empty::new()));
+    };
+    let rest = stream::unfold(requests, async |mut requests| {
+        // As in etcd's gateway, an invalid request ends the request stream, but the response stream continues.
+        let next = requests.next().await;
+        let next = next.inspect_err(|error| tracing::debug!(error, "request stream ended"));
+        Some((next.ok()??, requests))
+    });
+    Ok(response::body_of(stream::iter([first]).chain(rest)))
+}
+
+/// Streams one `{"result":{...}}` line per response, fetching responses as the client reads. An error becomes the last
+/// line.
+fn lines(
+    method: Method,
+    first: Option<Encoded>,
+    rest: Streaming<Encoded>,
+) -> impl Stream<Item = Bytes> {
+    let messages = first.map(|first| stream::iter([Ok(first)]).chain(rest));
+    let lines = stream::iter(messages).flatten().map(move |message| {
+        let mut line = br#"{"result":"#.to_vec();
+        written(&method, message?.0, &mut line)?;
+        line.extend_from_slice(b"}\n");
+        Ok(line)
+    });
+    stream::unfold(Some(lines), async |lines| {
+        let mut lines = lines?;
+        Some(match lines.next().await? {
+            Ok(line) => (line.into(), Some(lines)),
+            Err(status) => (refusal::last_line(&status).into(), None),
+        })
+    })
+}

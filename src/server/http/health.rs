@@ -1,0 +1,95 @@
+//! `/health`: checks for alarms, then for a leader, and then tries a minimal read.
+
+use super::query::Query;
+use super::response;
+use crate::api::HttpBody;
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use parking_lot::Mutex;
+use quorate_base::telemetry::metrics::Counter;
+use quorate_base::types::{KeyRange, RangeQuery};
+use quorate_node::{Node, NodeError};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// Checks a member's health.
+pub(super) struct Health {
+    pub(super) node: Arc<Node>,
+    /// The timeout for a read, which is the same as for any request.
+    pub(super) read_timeout: Duration,
+    pub(super) succeeded: Counter,
+    pub(super) failed: Counter,
+    /// The likely reason why this member has no quorum, or empty.
+    pub(super) advice: Mutex<String>,
+}
+
+impl Health {
+    pub(super) fn new(node: Arc<Node>, read_timeout: Duration) -> Self {
+        Self {
+            node,
+            read_timeout,
+            succeeded: Counter::default(),
+            failed: Counter::default(),
+            advice: Mutex::default(),
+        }
+    }
+
+    /// `?exclude=NOSPACE` ignores that alarm. `?serializable=true` checks only this member, without a quorum.
+    pub(super) async fn answer(&self, query: &Query) -> Response<HttpBody> {
+        match self.reason(query).await {
+            None => {
+                self.succeeded.increment();
+                let body = r#"{"health":"true","reason":""}"#;
+                response::whole(StatusCode::OK, response::TEXT, body)
+            }
+            Some(reason) => {
+                self.failed.increment();
+                tracing::warn!(reason, "serving /health false");
+                let body = serde_json::json!({"health": "false", "reason": reason});
+                response::error(StatusCode::SERVICE_UNAVAILABLE, &body.to_string())
+            }
+        }
+    }
+
+    /// Why this member is unhealthy, or `None` if it is healthy.
+    async fn reason(&self, query: &Query) -> Option<String> {
+        let alarms = self.node.replica.alarms();
+        let mut names = alarms.iter().map(|alarm| alarm.kind.name());
+        if let Some(name) = names.find(|name| !query.holds("exclude", name)) {
+            return Some(format!("ALARM {name}"));
+        }
+        let serializable = query.is_true("serializable");
+        if !serializable && !self.node.replica.has_leader() {
+            return Some("RAFT NO LEADER".to_owned());
+        }
+        let read = self.read(serializable).await;
+        read.err()
+            .map(|error| format!("RANGE ERROR:etcdserver: {error}"))
+    }
+
+    /// The cheapest possible read: one key, without its value. A linearizable check also fails if this member's writes
+    /// get no response.
+    pub(super) async fn read(&self, serializable: bool) -> Result<(), String> {
+        if !serializable && let Some(reason) = self.node.availability.write_fault() {
+            return Err(reason.to_owned());
+        }
+        let query = RangeQuery {
+            limit: 1,
+            keys_only: true,
+            ..RangeQuery::latest(KeyRange::single(Bytes::new()))
+        };
+        let deadline = Instant::now() + self.read_timeout;
+        let me = self.node.replica.internal_caller();
+        let read = self.node.reads.range(&me, query, serializable, deadline);
+        match read.await {
+            // A rejection from the store also shows that it is readable.
+            Ok(_) | Err(NodeError::Refused(_)) => Ok(()),
+            // The member has been relaying calls and hasn't caught up yet. A restart would not help.
+            Err(NodeError::DiskFull | NodeError::Behind | NodeError::NoQuorum) if serializable => {
+                Ok(())
+            }
+            Err(error) => Err(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Routes HTTP requests by path.
+
+use super::access::{self, Access};
+use super::checks::Checks;
+use super::gateway::Gateway;
+use super::health::Health;
+use super::metrics;
+use super::paths;
+use super::query::Query;
+use super::response;
+use super::ui::Ui;
+use super::variables;
+use crate::api::{EtcdService, HttpBody, HttpFallback};
+use crate::diagnosis::Monitor;
+use http::{Method, Request, Response, StatusCode};
+use hyper::body::Incoming;
+use quorate_base::config::{Config, version_json};
+use quorate_base::env::network::BoxFuture;
+use quorate_node::{Node, Reporter};
+use quorate_proto::peer::Condition;
+use std::sync::Arc;
+
+/// All plain HTTP endpoints of a member. Cheap to clone.
+#[derive(Clone)]
+pub struct Site {
+    inner: Arc<Inner>,
+    part: Part,
+}
+
+/// Which endpoints a port serves.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Part {
+    /// Everything.
+    Clients,
+    /// Metrics and health.
+    Metrics,
+}
+
+struct Inner {
+    health: Health,
+    livez: Checks,
+    readyz: Checks,
+    service: EtcdService,
+    gateway: Option<Gateway>,
+    access: Access,
+    ui: Option<Ui>,
+    monitor: Monitor,
+}
+
+impl Reporter for Inner {
+    fn condition(&self) -> Condition {
+        self.monitor.condition()
+    }
+
+    fn diagnosis(&self) -> BoxFuture<'_, String> {
+        Box::pin(self.monitor.diagnosis())
+    }
+
+    fn bundle_part(&self) -> String {
+        self.monitor.bundle_part(&self.metrics())
+    }
+}
+
+impl Site {
+    pub fn new(
+        node: Arc<Node>,
+        service: EtcdService,
+        monitor: Monitor,
+        config: &Config,
+    ) -> anyhow::Result<Self> {
+        let gateway = config.grpc_gateway.then(|| Gateway::new(service.clone()));
+        let inner = Arc::new(Inner {
+            access: Access::new(config.cors.clone(), config.host_whitelist.clone()),
+            ui: Ui::new(config, &node, &service),
+            health: Health::new(node, config.request_timeout()),
+            livez: Checks::livez(),
+            readyz: Checks::readyz(),
+            gateway: gateway.transpose()?,
+            service,
+            monitor,
+        });
+        let reporter = Arc::downgrade(&inner);
+        inner.health.node.inspector.set_reporter(reporter);
+        Ok(Self {
+            inner,
+            part: Part::Clients,
+        })
+    }
+
+    /// Diagnoses the cluster and updates the web page, until the member stops.
+    pub async fn monitor(self) {
+        let feed = self.inner.ui.as_ref().map(Ui::feed);
+        let monitoring = self.inner.monitor.run(|members, events, frame| {
+            if let Some(feed) = feed {
+                feed.publish_members(members);
+                events.iter().for_each(|event| feed.publish_event(event));
+                if let Some(frame) = frame {
+                    feed.publish_frame(frame);
+                }
+            }
+        });
+        tokio::select! {
+            () = self.inner.health.node.streams_end() => {}
+            () = monitoring => {}
+        }
+        if let Some(feed) = feed {
+            feed.end();
+        }
+    }
+
+    /// Sets the text that `/readyz` appends when it finds no quorum.
+    pub fn set_advice(&self, advice: String) {
+        *self.inner.health.advice.lock() = advice;
+    }
+
+    /// Returns a site with only metrics and health, for the ports of `--listen-metrics-urls`.
+    pub fn for_metrics(&self) -> Self {
+        Self {
+            inner: self.inner.clone(),
+            part: Part::Metrics,
+        }
+    }
+}
+
+impl HttpFallback for Site {
+    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+        if let Err(refusal) = paths::check_host(&request) {
+            return Box::pin(std::future::ready(*refusal));
+        }
+        let inner = self.inner.clone();
+        if self.part == Part::Metrics {
+            return Box::pin(async move {
+                match paths::check_clean(&request) {
+                    Ok(()) => inner.health_or_metrics(&request).await,
+                    Err(redirect) => *redirect,
+                }
+            });
+        }
+        // The web page does its own host and origin checks.
+        if let Some(ui) = &inner.ui
+            && Ui::has(request.uri().path())
+        {
+            let ui = ui.clone();
+            return Box::pin(async move { ui.answer(request).await });
+        }
+        if let Err(refusal) = inner.access.check_host(&request) {
+            return Box::pin(std::future::ready(*refusal));
+        }
+        Box::pin(async move {
+            let allowed = inner.access.allowed_origin(request.headers());
+            let mut response = if request.method() == Method::OPTIONS {
+                response::empty()
+            } else if let Err(redirect) = paths::check_clean(&request) {
+                *redirect
+            } else if let Err(refusal) = inner.access.check_origin(&request) {
+                *refusal
+            } else {
+                inner.answer(request).await
+            };
+            if let Some(origin) = allowed {
+                access::allow(origin, response.headers_mut());
+            }
+            response
+        })
+    }
+}
+
+impl Inner {
+    fn metrics(&self) -> String {
+        let checks = [&self.livez, &self.readyz];
+        metrics::text(&self.health, checks, &self.service, &self.monitor)
+    }
+
+    async fn answer(&self, request: Request<Incoming>) -> Response<HttpBody> {
+        let path = request.uri().path();
+        // etcd 3.3 served the gateway under /v3beta.
+        let path = match path.strip_prefix("/v3beta/") {
+            Some(rest) => format!("/v3/{rest}"),
+            None => path.to_owned(),
+        };
+        if let Some(gateway) = &self.gateway
+            && path.starts_with("/v3/")
+        {
+            return gateway.answer(&path, request).await;
+        }
+        if path == "/version" {
+            return version(request.method());
+        }
+        if path == "/debug/vars" {
+            return match response::only_get(request.method()) {
+                Ok(()) => variables::page(&self.health.node),
+                Err(refusal) => *refusal,
+            };
+        }
+        self.health_or_metrics(&request).await
+    }
+
+    async fn health_or_metrics(&self, request: &Request<Incoming>) -> Response<HttpBody> {
+        let path = request.uri().path();
+        if path == "/metrics" {
+            return metrics::response(self.metrics());
+        }
+        let list = [("/livez", &self.livez), ("/readyz", &self.readyz)]
+            .into_iter()
+            .find_map(|(name, checks)| Some((checks, path.strip_prefix(name)?)));
+        if list.is_none() && path != "/health" {
+            return response::not_found();
+        }
+        if let Err(refusal) = response::only_get(request.method()) {
+            return *refusal;
+        }
+        let query = Query::of(request.uri().query());
+        match list {
+            Some((checks, rest)) => checks.answer(rest, &query, &self.health).await,
+            None => self.health.answer(&query).await,
+        }
+    }
+}
+
+pub(super) fn version(method: &Method) -> Response<HttpBody> {
+    if let Err(refusal) = response::only_get(method) {
+        return *refusal;
+    }
+    response::whole(StatusCode::OK, response::JSON, version_json())
+}

@@ -1,0 +1,102 @@
+// What has happened lately, and which clients are writing.
+
+const EVENTS_SHOWN = 7;
+/** How long a mass deletion stays under the headline, in milliseconds. */
+const DELETION_FRESH = 15 * 60_000;
+
+/** The latest mass deletions, newest first, and the revision up to which they are known. */
+const deleted = { list: /** @type {Deletion[]} */ ([]), revision: 0 };
+
+/** @param {Deletion} deletion */
+const undoAddress = ({ prefix, revision }) => momentAddress(scopeOfPrefix(prefix), revision - 1);
+
+/** The latest mass deletion, while it is fresh. On a phone, the list of events is several screens down. */
+function deletionNotice() {
+  const [text, link] = [el("b"), el("a", "Review and undo")];
+  const box = el("p", { class: "deletion", hidden: true }, text, " ", link);
+  function draw() {
+    // A deletion that stalled the member has no exact time, but an estimate is enough here.
+    const fresh = deleted.list.find(({ t, revision }) => now() - (t || (whenOf(revision) ?? 0)) < DELETION_FRESH);
+    box.hidden = !fresh;
+    if (!fresh) return;
+    say(text, `${prose(deletionText(fresh), fresh.t > 0 && `at ${clock(fresh.t)}`)}.`);
+    set(link, { href: undoAddress(fresh) });
+  }
+  return { box, draw };
+}
+
+/**
+ * The member's events, with mass deletions among them. `t` is 0 if the time is unknown.
+ * @returns {{t: number, text: string, detail: string, address?: string}[]}
+ */
+function recentEvents() {
+  const deletions = deleted.list.filter(isRecent).map((deletion) => ({
+    t: deletion.t,
+    text: deletionText(deletion),
+    detail: "",
+    address: undoAddress(deletion),
+  }));
+  // The latest deletion keeps its place, however much has happened since.
+  const pinned = deletions.splice(0, 1);
+  const newestFirst = (/** @type {{t: number}} */ a, /** @type {{t: number}} */ b) => b.t - a.t;
+  const others = [...feed.events, ...deletions].sort(newestFirst).slice(0, EVENTS_SHOWN - pinned.length);
+  return [...pinned, ...others].sort(newestFirst);
+}
+
+function activity() {
+  const [events, writers] = [el("ol", { class: "lately" }), el("div")];
+  const box = el("section", { "aria-label": "Recent events" }, el("h3", "Recent events"), events, writers);
+  const isLive = () => {
+    const frame = latest();
+    return frame && !gone() && serves(frame) ? frame : null;
+  };
+
+  async function loadDeletions() {
+    if ((isLive()?.revision ?? 0) <= deleted.revision) return;
+    const { list, revision } = await deletionsOf("", undefined, deleted.revision);
+    // A burst of deletes that is still going on is reported again, with more keys.
+    const older = deleted.list.filter((known) => list.every((one) => one.revision !== known.revision));
+    Object.assign(deleted, { list: [...list, ...older].slice(0, EVENTS_SHOWN), revision });
+  }
+  async function loadWriters() {
+    if (!isLive()) return put(writers);
+    /** @type {{seconds: number, writers: {address: string, user: string, writes: number}[]}} */
+    const found = await look("writers");
+    const rate = (/** @type {number} */ count) => count / Math.max(1, found.seconds);
+    const row = (/** @type {typeof found.writers[number]} */ { address, user, writes: count }) =>
+      el(
+        "tr",
+        el("td", user && `${user} at `, el("code", address)),
+        el("td", { class: "number" }, `${rate(count) < 10 ? rate(count).toFixed(1) : grouped(rate(count))} writes/s`),
+      );
+    const title = `Clients writing through ${feed.hello?.me ? nameOf(feed.hello.me) : "one of the members"}`;
+    put(
+      writers,
+      found.writers.length > 0 && [
+        el("h3", { class: "apart" }, title),
+        el("table", { "aria-label": title }, el("tbody", found.writers.slice(0, 5).map(row))),
+      ],
+    );
+  }
+  const stops = [poll(loadDeletions), poll(loadWriters)];
+
+  let drawn = "";
+  function draw() {
+    const recent = recentEvents();
+    if (JSON.stringify(recent) === drawn) return;
+    drawn = JSON.stringify(recent);
+    const line = (/** @type {typeof recent[number]} */ { t, text, detail, address }) =>
+      el(
+        "li",
+        el("time", t ? clock(t) : "earlier"),
+        el(
+          "span",
+          el("b", text),
+          detail && el("small", { class: "lead" }, `. ${detail}`),
+          address && [". ", el("a", { href: address }, "Review and undo")],
+        ),
+      );
+    put(events, recent.length ? recent.map(line) : el("li", { class: "note" }, "No recent events."));
+  }
+  return { box, draw, leave: () => stops.forEach((stop) => stop()) };
+}

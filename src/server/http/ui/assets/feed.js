@@ -1,0 +1,330 @@
+// What the server tells of the cluster, a frame after the other, and what can be read from that.
+
+/** @typedef {{id: string, name: string, learner: boolean, peer: string[], client: string[]}} Member */
+/**
+ * What a member was at a moment. `same`: up to here its log is the leader's; `own`: entries behind that the leader lacks.
+ * @typedef {{id: string, role: string, term: number, same: number, own: number, answers: number | null, silent: number,
+ *   disk: number | null, slow: boolean, full: boolean, stalled: number, free?: number, size?: number, version?: string,
+ *   started?: number}} State
+ */
+/**
+ * @typedef {{behind: number, configured: boolean, started: number | null, proven: number | null, failed: boolean,
+ *   oldest: number | null, error: string | null}} Archive
+ */
+/**
+ * @typedef {{t: number, leader: string, since: number, leaderless: number, term: number, head: number, commit: number, revision: number,
+ *   compacted: number, of: State[], reads: number, p50: number | null, p99: number | null, keys: number, size: number,
+ *   quota: number, watchers: number, leases: number | null, refused: number, alarms: {id: string, alarm: string}[],
+ *   verdict: Verdict, archive?: Archive, cuts?: string[], acknowledged?: number, lost?: number}} Frame
+ */
+/**
+ * @typedef {{kind: string, severity: string, headline: string, evidence: string, next: string, steps: string[],
+ *   commands: string[]}} Reported
+ * @typedef {{status: string, headline: string, detail: string, findings: Reported[],
+ *   unhealthy: Record<string, string | undefined>}} Verdict
+ */
+/** @typedef {{t: number, kind: string, text: string, detail: string, mark: string}} Happened */
+/**
+ * @typedef {{version: string, etcd: string, mode: "read" | "write", dev: boolean, auth: boolean, cluster: string, me: string,
+ *   tick: number, members: Member[], frames: Frame[], events: Happened[]}} Hello
+ */
+/**
+ * What the charts show of a moment.
+ * @typedef {{t: number, writes: number, reads: number, p50: number | null, p99: number | null,
+ *   roles: Map<string, string>}} Sample
+ */
+
+/** How long the charts look back. */
+const SPAN = 300_000;
+
+const feed = {
+  /** @type {Hello | null} */
+  hello: null,
+  /** @type {Member[]} */
+  members: [],
+  /** Oldest first. @type {Frame[]} */
+  frames: [],
+  /** @type {Sample[]} */
+  samples: [],
+  /** Newest first. @type {Happened[]} */
+  events: [],
+  /**
+   * The last time that writes waited for a new leader. Elections in quick succession count as one.
+   * @type {{from: number, to: number, waited: number, leader: string, term: number} | null}
+   */
+  outage: null,
+  /** When a revision was: pairs that rise. @type {[number, number][]} */
+  times: [],
+  /** When the stream last delivered anything. This is wall-clock time, because the other clock can stop during sleep. */
+  heard: Date.now(),
+  /** What the server said when it refused the stream. */
+  refusal: "",
+  /** The server's clock less this page's. */
+  ahead: 0,
+  token: "",
+  user: "",
+  /** The prefixes and keys that the user can read; empty if that is everything. @type {{key: Key, all: boolean}[]} */
+  readable: [],
+};
+
+// --- The stream.
+
+/** A frame comes every second. A connection that dies silently can stay open for hours, so silence counts as failure. */
+const DEAD = 3000;
+
+/**
+ * @param {AbortSignal | undefined} signal
+ * @param {boolean} [brief] get only the current state, and hang up
+ */
+async function listen(signal, brief = false) {
+  const dead = new AbortController();
+  const begun = Date.now();
+  const watchdog = setInterval(() => {
+    if (!asking && Date.now() - Math.max(feed.heard, begun) > DEAD) dead.abort();
+  }, 100);
+  try {
+    const path = brief ? "api/live?brief=true" : "api/live";
+    const response = await request(path, { signal: AbortSignal.any(signal ? [signal, dead.signal] : [dead.signal]) });
+    Object.assign(feed, { refusal: "", heard: Date.now() });
+    let kind = "";
+    for await (const line of linesOf(response, () => (feed.heard = Date.now()))) {
+      if (line.startsWith("event:")) kind = line.slice(6).trim();
+      if (!line.startsWith("data:")) continue;
+      // The tab may have become visible meanwhile, and then has a stream of its own.
+      if (!brief || document.hidden) take(kind, JSON.parse(line.slice(5)));
+      if (brief) return;
+    }
+  } finally {
+    clearInterval(watchdog);
+    if (dead.signal.aborted) await dropConnections();
+  }
+}
+/** A hidden tab holds no stream, and polls this often to keep its title up to date. */
+const HIDDEN_POLL = 5000;
+/** Whether the last of those polls failed. */
+let unreachable = false;
+/** @param {() => void} polled */
+async function pollWhileHidden(polled) {
+  document.addEventListener("visibilitychange", () => {
+    // A tab that becomes visible gets a moment to reconnect. One that is hidden starts from what it knew.
+    if (document.hidden) unreachable = Date.now() - feed.heard > DEAD;
+    else if (!unreachable) feed.heard = Date.now();
+  });
+  const check = () => listen(undefined, true).then(() => false);
+  for (;;) {
+    await pause(HIDDEN_POLL);
+    if (!document.hidden || asking) continue;
+    // The first try may only have found the connections dead.
+    unreachable = await check()
+      .catch(check)
+      .catch(() => true);
+    polled();
+  }
+}
+/** Whether the member that serves the page has stopped responding. */
+const gone = () => (document.hidden ? unreachable : Date.now() - feed.heard > DEAD - 500);
+/** n2 comes before n10. @type {(a: string, b: string) => number} */
+const byName = (a, b) => a.localeCompare(b, "en", { numeric: true });
+/** @param {Member[]} members */
+const inOrder = (members) => members.sort((a, b) => byName(a.name, b.name));
+/**
+ * @param {string} kind
+ * @param {any} data
+ */
+function take(kind, data) {
+  if (kind === "hello") {
+    const again = feed.hello !== null;
+    Object.assign(feed, { hello: data, frames: [], samples: [], times: again ? feed.times : [] });
+    feed.members = inOrder(data.members);
+    feed.events = [...data.events].reverse();
+    for (const frame of data.frames) keep(frame);
+    feed.ahead = (latest()?.t ?? Date.now()) - performance.now();
+    changed();
+  } else if (kind === "members") {
+    feed.members = inOrder(data);
+    changed();
+  } else if (kind === "frame") {
+    const ahead = data.t - performance.now();
+    // A frame that was long under way tells nothing about the clock.
+    feed.ahead = ahead > feed.ahead || feed.ahead - ahead > 5000 ? ahead : feed.ahead - (feed.ahead - ahead) / 200;
+    keep(data);
+  } else if (kind === "happened") {
+    feed.events = [data, ...feed.events].slice(0, 256);
+  }
+}
+
+/** When the revision grew last, and in which term that was. */
+const grown = { t: 0, term: 0, revision: 0 };
+
+/** @param {Frame} frame */
+function keep(frame) {
+  // Who is cut off may take itself for the leader still.
+  for (const state of frame.of) if (state.role === "leader" && state.id !== frame.leader) state.role = "deposed";
+  // A server's clock may be set back.
+  while (feed.frames.length && feed.frames[feed.frames.length - 1].t >= frame.t) feed.frames.pop();
+  while (feed.samples.length && feed.samples[feed.samples.length - 1].t >= frame.t) feed.samples.pop();
+  feed.frames.push(frame);
+  // Fifty frames a second are kept for the slow replay only.
+  const kept = tick() < 500 ? 45_000 : SPAN;
+  if (feed.frames.length % 100 === 0) feed.frames.splice(0, frameIndex(frame.t - kept));
+  if (frame.revision > grown.revision) {
+    if (grown.term && frame.term > grown.term && frame.t - grown.t > 100) {
+      const before = feed.outage && grown.t - feed.outage.to < 1000 && feed.outage.to <= grown.t ? feed.outage : null;
+      const waited = (before?.waited ?? 0) + frame.t - grown.t;
+      feed.outage = { from: before?.from ?? grown.t, to: frame.t, waited, leader: frame.leader, term: frame.term };
+    }
+    Object.assign(grown, { t: frame.t, term: frame.term, revision: frame.revision });
+  }
+  const last = feed.times[feed.times.length - 1];
+  if (feed.times.length && frame.revision > last[0] && frame.t - last[1] > 900) feed.times.push([frame.revision, frame.t]);
+  sample(frame);
+}
+
+/** The first frame of the sample that is not full yet. @type {Frame | null} */
+let sampled = null;
+/** @param {Frame} frame */
+function sample(frame) {
+  if (!sampled || frame.t < sampled.t || frame.t - sampled.t > 60_000) sampled = frame;
+  const took = frame.t - sampled.t;
+  if (took < 490) return;
+  const within = feed.frames.slice(frameIndex(sampled.t) + 1);
+  const all = (/** @type {(frame: Frame) => number | null} */ of) =>
+    within.map(of).filter((value) => value !== null && value > 0);
+  const mean = (/** @type {any[]} */ list) => (list.length ? list.reduce((sum, one) => sum + one, 0) / list.length : null);
+  feed.samples.push({
+    t: frame.t,
+    writes: ((frame.revision - sampled.revision) * 1000) / took,
+    reads: mean(all((one) => one.reads)) ?? 0,
+    p50: mean(all((one) => one.p50)),
+    p99: within.length ? Math.max(...all((one) => one.p99).map(Number)) : null,
+    roles: new Map(frame.of.map((one) => [one.id, one.role])),
+  });
+  const added = feed.samples[feed.samples.length - 1];
+  if (added.p99 === -Infinity) added.p99 = null;
+  while (feed.samples[0].t < frame.t - SPAN) feed.samples.shift();
+  sampled = frame;
+}
+
+// --- What frames say.
+
+const tick = () => feed.hello?.tick ?? 1000;
+const latest = () => /** @type {Frame | undefined} */ (feed.frames[feed.frames.length - 1]);
+/** The time at the server. */
+const now = () => performance.now() + feed.ahead;
+/**
+ * The last frame that is not after `t`; the first, if all are.
+ * @param {number} t
+ */
+function frameIndex(t) {
+  let [low, high] = [0, feed.frames.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (feed.frames[middle].t <= t) low = middle + 1;
+    else high = middle;
+  }
+  return Math.max(0, low - 1);
+}
+/** @param {number} t */
+const frameAt = (t) => feed.frames[frameIndex(t)];
+/**
+ * A number that grows, as it was at a moment between two frames.
+ * @param {number} t
+ * @param {(frame: Frame) => number} of
+ */
+function valueAt(t, of) {
+  const at = frameIndex(t);
+  const [a, b] = [feed.frames[at], feed.frames[at + 1]];
+  return !b || t <= a.t ? of(a) : of(a) + ((of(b) - of(a)) * (t - a.t)) / (b.t - a.t);
+}
+
+/** @param {string} id */
+const nameOf = (id) => feed.members.find((member) => member.id === id)?.name || id;
+const voters = () => feed.members.filter((member) => !member.learner);
+const majority = () => Math.floor(voters().length / 2) + 1;
+/** @param {State} state */
+const runs = (state) => !["silent", "starting", "killed", "paused"].includes(state.role);
+/**
+ * Whether two members hear each other.
+ * @param {Frame} frame
+ * @param {State} a
+ * @param {State} b
+ */
+const linked = (frame, a, b) =>
+  runs(a) && runs(b) && !frame.cuts?.some((cut) => cut === `${a.id}>${b.id}` || cut === `${b.id}>${a.id}`);
+/** @param {Frame} frame */
+const leaderOf = (frame) => frame.of.find((state) => state.id === frame.leader && runs(state));
+/**
+ * Whether a member is one that the leader does not hear.
+ * @param {Frame} frame
+ * @param {State} state
+ */
+function unheard(frame, state) {
+  const leader = leaderOf(frame);
+  return !runs(state) || (leader !== undefined && state !== leader && !linked(frame, leader, state));
+}
+/**
+ * How many members with a vote hear `state`, itself counted.
+ * @param {Frame} frame
+ * @param {State} state
+ */
+const votesAround = (frame, state) =>
+  voters().filter(({ id }) => {
+    const other = frame.of.find((one) => one.id === id);
+    return other && runs(other) && (other === state || linked(frame, state, other));
+  }).length;
+/**
+ * Whether somebody leads whom a majority hears.
+ * @param {Frame} frame
+ */
+function serves(frame) {
+  const leader = leaderOf(frame);
+  return leader !== undefined && votesAround(frame, leader) >= majority();
+}
+
+// --- When a revision was, which only members' own notes tell.
+
+/** The revisions that were written while the member was down or behind, as (after, until]. @type {[number, number][]} */
+let untimed = [];
+/** @param {number} revision */
+const isUntimed = (revision) => untimed.some(([after, until]) => after < revision && revision <= until);
+
+async function loadTimes() {
+  const found = /** @type {{times: [number, number][]}} */ (await look("times")).times;
+  feed.times = found;
+  untimed = [];
+  for (let next = 1; next < found.length; next++) {
+    const [[after, from], [until, to]] = [found[next - 1], found[next]];
+    // The limit is the same as in src/ctl/past/times.rs.
+    if (until > after && to - from > Math.max(3000, (now() - from) / 256)) untimed.push([after, until]);
+  }
+}
+/**
+ * Null where nobody noted it.
+ * @param {number} revision
+ */
+function whenOf(revision) {
+  const { times } = feed;
+  let [low, high] = [0, times.length];
+  while (low < high) {
+    const middle = (low + high) >> 1;
+    if (times[middle][0] < revision) low = middle + 1;
+    else high = middle;
+  }
+  if (low === times.length) return times.length ? now() : null;
+  if (low === 0) return times[0][0] === revision ? times[0][1] : null;
+  const [[a, from], [b, to]] = [times[low - 1], times[low]];
+  return from + ((to - from) * (revision - a)) / (b - a);
+}
+/**
+ * The time of day of a revision, or "".
+ * @param {number} revision
+ */
+function clockOf(revision) {
+  const at = whenOf(revision);
+  return at === null || isUntimed(revision) ? "" : clock(at);
+}
+/**
+ * Where the reader would look for a revision: at a time of day, as far as it is known, and by its number.
+ * @param {number} revision
+ */
+const moment = (revision) => [clockOf(revision), `revision ${grouped(revision)}`].filter(Boolean).join(", ");

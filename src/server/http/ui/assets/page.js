@@ -1,0 +1,259 @@
+// Addresses, the keyboard, the tab's title, and the timer that redraws the page.
+
+/**
+ * What a view does while it is shown. `frame` runs on every animation frame, `slowly` four times a second. `go` opens another
+ * address in the same view. `unsaved` says whether leaving would lose an edit.
+ * @typedef {{frame?: () => void, slowly?: () => void, go?: (address: string) => void, key?: (key: string) => void,
+ *   unsaved?: () => boolean, leave?: () => void}} View
+ */
+/** @typedef {(box: HTMLElement, address: string) => View} ViewOf */
+
+/** @type {Record<string, [string, ViewOf]>} */
+const VIEWS = {
+  overview: ["Overview", overview],
+  keys: ["Keys", keysView],
+  history: ["History", historyView],
+  watch: ["Watch", watchView],
+  leases: ["Leases", leasesView],
+  members: ["Members", membersView],
+};
+
+// --- Changes. A read-only page shows the command instead.
+
+const writes = () => feed.hello?.mode === "write";
+/** The program as one calls it to reach this cluster. */
+function program() {
+  const frame = latest();
+  const asked = frame && serves(frame) ? frame.leader : feed.hello?.me;
+  const address = feed.members.find(({ id }) => id === asked)?.client[0] ?? location.origin;
+  const near = /^http:\/\/(127\.0\.0\.1|localhost):2379\/?$/.test(address);
+  const user = feed.user !== "" && `--user ${shellWord(feed.user)}`;
+  return prose("quorate", !near && `--endpoints ${shellWord(address)}`, user);
+}
+/** @param {string} line */
+const instead = (line) => [
+  el("p", { class: "lead apart" }, "This page is read-only. Run this where you can reach the cluster:"),
+  command(line),
+];
+/**
+ * A button that changes something without asking first.
+ * @param {string} label
+ * @param {() => string} line
+ * @param {() => unknown} press
+ * @param {Attributes} [attributes]
+ */
+function changing(label, line, press, attributes) {
+  const tell = () => ask(label.replace("…", ""), instead(line()), null);
+  return button(label, () => attempt(writes() ? press : tell), attributes);
+}
+/**
+ * Asks before a change. A read-only page shows the same consequences, followed by the command, and resolves to false.
+ * @param {string} title
+ * @param {Child} effects
+ * @param {string} action
+ * @param {string} line
+ * @param {boolean} [grave]
+ */
+const confirmChange = (title, effects, action, line, grave) =>
+  writes() ? ask(title, effects, action, grave) : ask(title, [effects, instead(line)], null);
+
+/** @param {unknown} error */
+function reasonOf(error) {
+  if (isDenied(error)) return `${feed.user} doesn't have permission to do this.`;
+  if (error instanceof DOMException) return "The request timed out.";
+  if (error instanceof TypeError && /fetch|network|load failed/i.test(error.message)) return "The member can't be reached.";
+  return `${capital(error instanceof Error ? error.message : String(error)).replace(/\.$/, "")}.`;
+}
+/** @param {unknown} error */
+const failure = (error) => el("div", { class: "notice bad" }, reasonOf(error));
+/**
+ * What a click or an address starts. An error is told: in its place, or else for a moment.
+ * @param {() => unknown} action
+ * @param {Element} [box]
+ */
+async function attempt(action, box) {
+  try {
+    await action();
+  } catch (error) {
+    if (box) put(box, failure(error));
+    else told(reasonOf(error));
+  }
+}
+
+// --- Addresses: #VIEW/KEY.
+
+/** @type {{name: string, view: View} | null} */
+let current = null;
+/** Asks first if an edit would be lost. */
+const mayLeave = () => !current?.view.unsaved?.() || confirm("Discard your unsaved changes?");
+function show() {
+  untip();
+  const [, name, asked] = /^#?([^/]*)\/?(.*)$/s.exec(location.hash) ?? [];
+  // A user who can't read everything starts at the first prefix that they can read.
+  const [home] = feed.readable;
+  const address = asked || (home ? (name === "keys" ? inAddress(home.key) : addressOf(home)) : "");
+  const id = Object.hasOwn(VIEWS, name) ? name : "overview";
+  if (current?.name === id && current.view.go) return current.view.go(address);
+  current?.view.leave?.();
+  const [, open] = VIEWS[id];
+  for (const link of byId("links").children) {
+    if (link.getAttribute("href") === `#${id}`) set(link, { "aria-current": "page" });
+    else link.removeAttribute("aria-current");
+  }
+  const box = el("div", { class: "view" });
+  put(byId("main"), lost, box);
+  scrollTo(0, 0);
+  current = { name: id, view: open(box, address) };
+  current.view.slowly?.();
+}
+function header() {
+  const { hello } = feed;
+  if (!hello) return;
+  const place = hello.dev ? "quorate dev" : `${hello.cluster}, via ${nameOf(hello.me)}`;
+  put(
+    byId("where"),
+    feed.user && `${feed.user} at `,
+    place,
+    hello.mode === "read" &&
+      el(
+        "span",
+        {
+          class: "readonly",
+          ...hover("Buttons show a command instead of making changes.\nStart the member with --ui=write to enable them."),
+        },
+        "read-only",
+      ),
+  );
+  byId("logout").hidden = !feed.user;
+}
+let known = "";
+/** The members, or what the page may do, are other ones than before. */
+function changed() {
+  // Their addresses, which a young member tells late, are looked up when they are needed.
+  const members = feed.members.map(({ id, name, learner }) => [id, name, learner]);
+  const state = JSON.stringify([members, feed.hello?.mode, feed.hello?.dev]);
+  if (state === known) return;
+  const first = known === "";
+  known = state;
+  header();
+  // The other views look by themselves: who types must not lose the text.
+  if (first || current?.name === "overview") {
+    current?.view.leave?.();
+    current = null;
+    show();
+  }
+}
+
+// --- The state of the cluster, in the tab and above every view.
+
+const lost = el("div", { role: "status" });
+/** Links to the other members' pages. Their addresses come from operators, so only HTTP and HTTPS are linked. */
+const otherPages = () =>
+  el(
+    "span",
+    { class: "tools" },
+    feed.members.flatMap(({ id, name, client }) => {
+      const url = client.map((one) => URL.parse(one)).find((one) => one && /^https?:$/.test(one.protocol));
+      return url && id !== feed.hello?.me && !feed.hello?.dev ? [linkButton(new URL("/ui/", url).href, `Open ${name}`)] : [];
+    }),
+  );
+const MARKS = {
+  good: ["✓", "#00795a", "M9 17l5 5 9-11"],
+  doubt: ["!", "#c78500", "M16 8v10m0 6v0"],
+  bad: ["✕", "#c8231f", "M10 10l12 12m0-12L10 22"],
+};
+let announced = "";
+function announce() {
+  if (!feed.hello) return;
+  const [{ level, word, headline }] = findings(latest());
+  const [mark, colour, path] = MARKS[level];
+  const title = `${mark} ${word} · ${feed.hello.cluster}`;
+  if (document.title !== title) document.title = title;
+  const icon =
+    `<svg xmlns="${SVG}" viewBox="0 0 32 32"><circle cx="16" cy="16" r="16" fill="${colour}"/>` +
+    `<path d="${path}" fill="none" stroke="#fff" stroke-width="4" stroke-linecap="round"/></svg>`;
+  set(byId("icon"), { href: `data:image/svg+xml,${encodeURIComponent(icon)}` });
+  byId("main").classList.toggle("stale", gone());
+
+  // The overview has the headline already.
+  const text = current?.name !== "overview" && level === "bad" ? `${word}. ${headline} ` : "";
+  if (text === announced) return;
+  announced = text;
+  put(lost, text && el("div", { class: "notice bad" }, text, el("a", { href: "#overview" }, "Details")));
+}
+
+// --- The keyboard. 1 to 6: the views. / : the field to type in. Escape: out of it.
+
+addEventListener("keydown", (event) => {
+  const target = event.target instanceof Element ? event.target : null;
+  const typing = target?.closest("input:not([type=range]), textarea, dialog");
+  if (event.key === "Escape" && typing instanceof HTMLElement && !typing.closest("dialog")) return typing.blur();
+  if (typing || document.querySelector("dialog[open]") || event.ctrlKey || event.metaKey || event.altKey) return;
+  const id = Object.keys(VIEWS)[Number(event.key) - 1];
+  if (id) location.hash = id;
+  else if (event.key === "/") {
+    const field = document.querySelector("main input:not([type=range])");
+    if (!(field instanceof HTMLInputElement)) return;
+    event.preventDefault();
+    field.focus();
+    field.select();
+  } else current?.view.key?.(event.key);
+});
+
+// --- Light and dark follow the system until somebody chooses.
+
+function theme() {
+  const root = document.documentElement;
+  try {
+    const kept = localStorage.getItem("quorate-theme");
+    if (kept === "light" || kept === "dark") root.dataset.theme = kept;
+  } catch {
+    /* no storage: as the system has it */
+  }
+  byId("theme").addEventListener("click", () => {
+    const dark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
+    root.dataset.theme = dark ? "light" : "dark";
+    try {
+      localStorage.setItem("quorate-theme", root.dataset.theme);
+    } catch {
+      /* lasts as long as the page */
+    }
+  });
+}
+
+function begin() {
+  theme();
+  document.body.append(patterns());
+  put(
+    byId("links"),
+    Object.entries(VIEWS).map(([id, [title]]) => el("a", { href: `#${id}` }, title)),
+  );
+  put(byId("main"), lost, el("p", { class: "note view", role: "status" }, "Connecting…"));
+  addEventListener("hashchange", (event) => {
+    if (!mayLeave()) history.replaceState(null, "", event.oldURL);
+    else if (feed.hello) show();
+  });
+  addEventListener("beforeunload", (event) => current?.view.unsaved?.() && event.preventDefault());
+  byId("logout").addEventListener("click", () => location.reload());
+  addEventListener("scroll", untip, { passive: true });
+  pollWhileHidden(announce);
+  whileSeen(listen, (error) => {
+    feed.refusal = error instanceof Refused ? reasonOf(error) : "";
+    if (!feed.hello) put(byId("main"), lost, el("div", { class: "view" }, failure(error)));
+  });
+
+  let last = 0;
+  const tickOfScreen = (/** @type {number} */ time) => {
+    const slowly = time - last > 250;
+    // With reduced motion nothing glides: the picture changes four times a second.
+    if (slowly || !calm()) current?.view.frame?.();
+    if (slowly) {
+      last = time;
+      announce();
+      current?.view.slowly?.();
+    }
+    requestAnimationFrame(tickOfScreen);
+  };
+  requestAnimationFrame(tickOfScreen);
+}
+begin();

@@ -1,0 +1,237 @@
+// The changes under a prefix, and undo, which the member runs. The changes loaded here only draw the timeline.
+
+/** @typedef {{key: Key, revision: number, gone: boolean, value: Uint8Array, by: string}} Change */
+/**
+ * One revision and one of its keys. `missing` counts the deleted keys that haven't been written since. A `count` of 0 stands
+ * for the changes from this revision on that haven't been loaded.
+ * @typedef {{revision: number, key: Key, by: string, count: number, deleted: number, missing: number}} Step
+ */
+/**
+ * A key that differs between two revisions, with its newer mod revision.
+ * @typedef {{key: Key, kind: "gone" | "changed" | "new", mod: number}} Difference
+ */
+/** Two revisions to compare. A `to` of 0 means the latest. @typedef {{from: number, to: number}} Revisions */
+/**
+ * Many keys deleted at once, in one revision or a burst of them. `t` is 0 if the time is unknown.
+ * @typedef {{revision: number, last: number, keys: number, prefix: Key, by: string, t: number}} Deletion
+ */
+/** @typedef {{key: Key, all: boolean, end: Key | undefined, address: string, text: string}} Scope */
+
+/**
+ * What an address or a field names: one key; with a slash or a star at the end all that begin so.
+ * @param {string} text
+ * @param {(text: string) => Key} read
+ * @returns {Scope}
+ */
+function scopeOf(text, read) {
+  const all = text === "" || /[/*]$/.test(text);
+  const key = read(text.replace(/\*$/, ""));
+  return {
+    key,
+    all,
+    end: all ? afterAll(key) : undefined,
+    address: addressOf({ key, all }),
+    text: shown(key).replace(/\*$/, "\\x2a") + starOf({ key, all }),
+  };
+}
+const starOf = (/** @type {{key: Key, all: boolean}} */ { key, all }) => (all && key !== "" && !key.endsWith("/") ? "*" : "");
+const addressOf = (/** @type {{key: Key, all: boolean}} */ scope) =>
+  (scope.all ? inAddress(scope.key) : inAddress(scope.key).replace(/\/$/, "%2f")) + starOf(scope);
+const scopeOfPrefix = (/** @type {Key} */ key) => ({ key, all: true });
+/**
+ * A link to the keys as they were at a revision, such as #history/shop/@51083.
+ * @param {{key: Key, all: boolean}} scope
+ * @param {number} revision
+ */
+const momentAddress = (scope, revision) => `#history/${addressOf(scope)}@${revision}`;
+
+/**
+ * Newest first. The member finds them behind any number of other changes.
+ * @param {Key} prefix
+ * @param {AbortSignal} [signal]
+ * @param {number} [after]
+ * @param {number} [min] the fewest keys; 0 is the member's default
+ * @returns {Promise<{list: Deletion[], revision: number}>}
+ */
+async function deletionsOf(prefix, signal, after = 0, min = 0) {
+  const { deletions, revision } = await look("deletions", { prefix: btoa(prefix), after, min }, signal);
+  if (deletions.length) await loadTimes();
+  /** @type {Deletion[]} */
+  const list = deletions.map((/** @type {any} */ one) => ({
+    ...one,
+    last: one.last_revision,
+    prefix: atob(one.prefix),
+    t: isUntimed(one.revision) ? 0 : (whenOf(one.revision) ?? 0),
+  }));
+  return { list: list.filter((one) => !isRoutine(one.prefix)), revision };
+}
+/**
+ * Kubernetes' events and the load of `quorate dev` are deleted by the hundred all the time.
+ * @param {Key} key
+ */
+const isRoutine = (key) => key.startsWith("/registry/events/") || (Boolean(feed.hello?.dev) && key.startsWith("load/"));
+/**
+ * Like deletionsOf(), for views that also work without the result.
+ * @param {Key} prefix
+ * @param {AbortSignal} signal
+ */
+const deletionsIfKnown = (prefix, signal) =>
+  deletionsOf(prefix, signal).then(
+    ({ list }) => list,
+    () => [],
+  );
+/** @param {Deletion} deletion */
+const isRecent = ({ t }) => !t || now() - t < 8.64e7;
+/** @param {Deletion} deletion */
+const deletionText = ({ keys, prefix, by }) =>
+  prose(counted(keys, "key", "keys"), prefix && `under ${shown(prefix)}`, "deleted", by && `by ${by}`);
+
+/**
+ * Where to go on among changes that are told newest first: before a revision; within one of very many changes, before a part.
+ * @typedef {{before: number, part: number}} Place
+ */
+/**
+ * Newest first; `next` is null at the end of what is kept.
+ * @param {{key: Key, all: boolean}} scope
+ * @param {number} limit
+ * @param {Partial<Place> & {keys_only?: string}} [options]
+ * @returns {Promise<{changes: Change[], next: Place | null, oldest: number}>}
+ */
+async function changesOf({ key, all }, limit, options) {
+  const answer = await look("changes", { prefix: btoa(key), limit, ...options, ...(all ? {} : { one: "true" }) });
+  /** @type {Change[]} */
+  const changes = answer.changes.map((/** @type {any} */ one) => ({
+    key: atob(one.key),
+    revision: one.revision,
+    gone: one.kind === "delete",
+    value: toBytes(one.value ?? ""),
+    by: one.by ?? "",
+  }));
+  return { changes, next: answer.next ? { before: answer.next, part: answer.part ?? 0 } : null, oldest: answer.oldest };
+}
+
+class Past {
+  /** Where older changes go on, if there are any. @type {Place | null} */
+  older = null;
+  /** What was before this revision is gone. */
+  oldest = 0;
+  /** Oldest first. @type {Step[]} */
+  steps = [];
+  /** Set it to stop loading. */
+  closed = false;
+  /** Keys that the loaded steps wrote. @type {Set<Key>} */
+  #written = new Set();
+
+  /** @param {{key: Key, all: boolean}} scope */
+  constructor(scope) {
+    this.scope = scope;
+  }
+  /** From the newest change on, again. */
+  async start() {
+    [this.steps, this.older, this.#written] = [[], null, new Set()];
+    await this.more();
+  }
+  /** Loads at least one page of older changes. Never stops inside a revision, so that the counts are complete. */
+  async more(wanted = 2000) {
+    do {
+      const place = this.older;
+      const { changes, next, oldest } = await changesOf(this.scope, 1000, { ...place, keys_only: "true" });
+      // After a double click, the other call has counted this page.
+      if (place !== this.older || this.closed) return;
+      for (const { revision, key, by, gone } of changes) {
+        if (this.steps[0]?.revision !== revision) this.steps.unshift({ revision, key, by, count: 0, deleted: 0, missing: 0 });
+        const [step] = this.steps;
+        step.count++;
+        if (gone) step.deleted++;
+        else this.#written.add(key);
+        if (!this.#written.has(key)) step.missing++;
+      }
+      wanted -= changes.length;
+      [this.older, this.oldest] = [next, oldest];
+    } while (this.older && (wanted > 0 || this.older.part > 0));
+  }
+  /**
+   * The place in `steps` of the state at a revision. If that is older than the loaded steps, the changes in between are skipped.
+   * @param {number} revision
+   * @param {Deletion} [deletion] what happened next, if that is known
+   */
+  placeAt(revision, deletion) {
+    const unloaded = (/** @type {number} */ from) => ({ revision: from, key: "", by: "", count: 0, deleted: 0, missing: 0 });
+    const place = this.steps.filter((step) => step.revision <= revision).length;
+    const isSkipped = place ? this.steps[place - 1].count === 0 : this.older !== null;
+    if (!isSkipped || this.steps[place]?.revision === revision + 1) return place;
+    const added = [unloaded(revision + 1)];
+    if (deletion) {
+      Object.assign(added[0], { by: deletion.by, count: deletion.keys, deleted: deletion.keys });
+      if (deletion.last + 1 < this.steps[place].revision) added.push(unloaded(deletion.last + 1));
+    }
+    this.steps.splice(place, 0, ...added);
+    if (!place) this.older = { before: revision + 1, part: 0 };
+    return place;
+  }
+  /**
+   * The latest deletion among the loaded steps of which several keys are still missing, with its neighbors.
+   * @param {AbortSignal} signal
+   */
+  async smallDeletion(signal) {
+    const lossy = this.steps.filter((step) => step.missing > 0 && !isRoutine(step.key));
+    if (!this.scope.all || !lossy.length) return undefined;
+    const { list } = await deletionsOf(this.scope.key, signal, lossy[0].revision - 1, 2).catch(() => ({ list: [] }));
+    const missing = (/** @type {Deletion} */ { revision, last, prefix }) =>
+      lossy
+        .filter((step) => step.revision >= revision && step.revision <= last && step.key.startsWith(prefix))
+        .reduce((sum, step) => sum + step.missing, 0);
+    return list.find((one) => missing(one) > 1);
+  }
+}
+
+/**
+ * `missing` restores only deleted keys. `without_lease` also restores keys whose lease is gone.
+ * @typedef {Revisions & {missing: boolean, without_lease: boolean}} Plan
+ */
+/**
+ * `differing` counts all keys by kind, and `reverted` those that the undo changes. The lists have only the first keys.
+ * @typedef {{to: number, differing: Record<string, number>, reverted: Record<string, number>, rows: Difference[],
+ *   lease_gone: number, lease_gone_rows: Difference[]}} Preview
+ */
+/**
+ * @typedef {{written: number, revision: number, without_lease: number, overtaken: number, too_large: number,
+ *   checked: {complete: boolean, differing: number, missing: number, lease_gone: number, deselected: number,
+ *   earlier: {keys: number, from: number} | null}}} Undone
+ */
+/**
+ * @param {Scope} scope
+ * @param {Plan} plan
+ */
+const undoQuery = ({ key, all }, plan) =>
+  Object.fromEntries(Object.entries({ prefix: btoa(key), one: !all, ...plan }).map(([name, value]) => [name, String(value)]));
+/**
+ * @param {Scope} scope
+ * @param {Plan} plan
+ * @param {AbortSignal} signal
+ * @returns {Promise<Preview>}
+ */
+async function previewOf(scope, plan, signal) {
+  const preview = await look("undo", undoQuery(scope, plan), signal);
+  for (const row of [...preview.rows, ...preview.lease_gone_rows]) row.key = atob(row.key);
+  return preview;
+}
+/**
+ * Has the member run an undo, and check its result.
+ * @param {Scope} scope
+ * @param {Plan} plan
+ * @param {{keys: number, except: Key[]}} confirmed how many keys were announced, and which were deselected
+ * @param {(written: number) => void} progress
+ * @returns {Promise<Undone>}
+ */
+async function undo(scope, plan, { keys, except }, progress) {
+  const body = JSON.stringify({ keys, except: except.map((key) => btoa(key)) });
+  const response = await request(`api/undo?${new URLSearchParams(undoQuery(scope, plan))}`, { method: "POST", body });
+  for await (const line of linesOf(response)) {
+    const report = JSON.parse(line);
+    progress(report.written);
+    if (report.error !== undefined) throw new Refused(500, report.error);
+    if (report.checked) return report;
+  }
+  throw new Error("the connection to the member was lost");
+}

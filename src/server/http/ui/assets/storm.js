@@ -1,0 +1,95 @@
+// The storm of `quorate dev`: a minute of random faults, and a card with the result.
+
+/**
+ * @typedef {{state: "idle" | "running" | "checking" | "done" | "failed", seconds: number, elapsed_ms: number, faults: number,
+ *   acknowledged: number, missing: number, longest_wait_ms: number, error: string}} Storm
+ */
+
+function stormControl() {
+  /** @type {Storm | null} */
+  let storm = null;
+  let left = false;
+  const start = button("Storm", () => attempt(() => track({ method: "POST", body: "{}" })), {
+    "aria-keyshortcuts": "s",
+    ...hover("A minute of random faults. Shortcut: s"),
+  });
+  const isOn = () => storm?.state === "running" || storm?.state === "checking";
+  const load = async (/** @type {Options} */ options = {}) => {
+    storm = await (await request("../dev/storm", options)).json();
+    start.disabled = isOn();
+    return /** @type {Storm} */ (storm);
+  };
+  /** @param {Options} [options] */
+  async function track(options) {
+    let last = await load(options);
+    if (!isOn()) return;
+    while (isOn() && !left) {
+      await pause(500);
+      last = await load();
+    }
+    if (!left) await showStorm(last);
+  }
+  // A storm may have been started before the page was opened.
+  attempt(track);
+  return {
+    start,
+    leave: () => (left = true),
+    /** A sentence while a storm is on. */
+    progress() {
+      if (!storm || !isOn()) return "";
+      const writes = counted(storm.acknowledged, "acknowledged write", "acknowledged writes");
+      if (storm.state === "checking") return `The storm is over. Reading back ${writes}…`;
+      const seconds = Math.max(0, Math.ceil(storm.seconds - storm.elapsed_ms / 1000));
+      return `Storm: ${seconds} s left. ${counted(storm.faults, "fault", "faults")} and ${writes} so far.`;
+    },
+  };
+}
+
+/** @param {Storm} storm */
+async function showStorm(storm) {
+  if (storm.state !== "done") return ask("The storm's result could not be checked", failure(capital(storm.error)), null);
+  const card = stormCard(storm);
+  if (await ask("The storm is over", card, "Save as image")) {
+    card.toBlob((picture) => picture && saveFile(picture, "quorate-storm.png"));
+  }
+}
+
+/**
+ * It looks the same in both themes, because it is meant to be shared.
+ * @param {Storm} storm
+ */
+function stormCard({ seconds, faults, acknowledged, missing, longest_wait_ms: wait }) {
+  const title = missing
+    ? `${counted(missing, "acknowledged write was", "acknowledged writes were")} lost.`
+    : "No acknowledged write was lost.";
+  const figures = [
+    [grouped(faults), faults === 1 ? "fault" : "faults"],
+    [grouped(acknowledged), "writes acknowledged"],
+    [grouped(missing), "lost"],
+    [lasted(wait), "longest wait"],
+  ];
+  const label = `${title} ${figures.map((figure) => figure.join(" ")).join(", ")}.`;
+  const card = el("canvas", { class: "card", width: 1200, height: 630, role: "img", "aria-label": label });
+  const pen = /** @type {CanvasRenderingContext2D} */ (card.getContext("2d"));
+  const [ink, soft, accent] = ["#eceff3", "#a7b0bd", missing ? "#ff7a70" : "#3ccf9f"];
+  const { fontFamily } = getComputedStyle(document.body);
+  /** @type {(text: string, x: number, y: number, font: string, colour: string, width?: number) => void} */
+  const print = (text, x, y, font, colour, width = 1056) => {
+    Object.assign(pen, { font: `${font} ${fontFamily}`, fillStyle: colour });
+    pen.fillText(text, x, y, width);
+  };
+  pen.fillStyle = "#111419";
+  pen.fillRect(0, 0, 1200, 630);
+  pen.fillStyle = accent;
+  pen.fillRect(0, 0, 1200, 10);
+  const members = counted(feed.members.length, "member", "members");
+  print(`Quorate: ${members}, ${seconds} s of crashes, pauses and network partitions`, 72, 110, "30px", soft);
+  print(title, 72, 205, "600 62px", ink);
+  figures.forEach(([value, name], i) => {
+    const x = 72 + [0, 210, 580, 800][i];
+    print(value, x, 385, "600 80px", name === "lost" ? accent : ink, [190, 350, 200, 260][i]);
+    print(name, x, 432, "28px", soft);
+  });
+  print("Every acknowledged write was read back. Try it: quorate dev", 72, 560, "28px", soft);
+  return card;
+}

@@ -1,0 +1,168 @@
+// Shows the member's diagnosis (src/server/diagnosis/), and adds the buttons for each finding.
+
+/**
+ * Something that is true of the cluster. `word` is its effect, `next` what to do first, `steps` and `tools` the rest.
+ * @typedef {{level: "good" | "doubt" | "bad", word: string, headline: string, detail?: string, next?: string,
+ *   steps?: string[], tools?: () => Child}} Finding
+ */
+
+/** @param {State} state */
+const votes = (state) => voters().some(({ id }) => id === state.id);
+/** @param {Frame} frame */
+const leaderLine = (frame) =>
+  `${nameOf(frame.leader)} ${frame.since ? `has been the leader since ${clock(frame.since, false)}` : "is the leader"} ` +
+  `(term ${frame.term}).`;
+
+/**
+ * What is wrong with a member, if anything.
+ * @param {Frame} frame
+ * @param {State} state
+ */
+const troubleOf = (frame, state) => frame.verdict.unhealthy[state.id] ?? null;
+/** The voters that could keep the cluster going. @param {Frame} frame */
+const healthyVoters = (frame) => frame.of.filter((state) => votes(state) && !troubleOf(frame, state));
+
+/**
+ * Worst first, and never empty.
+ * @param {Frame | undefined} frame
+ * @returns {Finding[]}
+ */
+function findings(frame) {
+  if (!frame) return [{ level: "doubt", word: "Connecting", headline: "Checking the cluster…" }];
+  if (asking) return [{ level: "doubt", word: "Logged out", headline: "Log in to see the current state." }];
+  if (gone()) return [connectionLost(frame)];
+  const { status: word, headline, detail, findings: reported } = frame.verdict;
+  const leader = serves(frame) && leaderLine(frame);
+  const [worst, ...rest] = reported.map((one) => presented(frame, one));
+  if (!worst) return [{ level: word === "Healthy" ? "good" : "doubt", word, headline, detail: prose(detail, leader) }];
+  const cause = worst.headline !== headline && worst.headline;
+  return [{ ...worst, headline, detail: prose(cause, worst.detail ?? false, detail, leader) }, ...rest];
+}
+
+/**
+ * @param {Frame} frame
+ * @param {Reported} reported
+ * @returns {Finding}
+ */
+function presented(frame, reported) {
+  const { kind, severity, headline, evidence, next, steps } = reported;
+  /** @type {Finding} */
+  const found = { level: severity === "critical" ? "bad" : "doubt", word: frame.verdict.status, headline, detail: evidence };
+  // In `quorate dev` the user causes these on purpose.
+  if (feed.hello?.dev && /^(member|no|broken)-/.test(kind)) return found;
+  return { ...found, next, steps: steps.length ? steps : undefined, tools: toolsFor(frame, reported) };
+}
+
+/**
+ * @param {Frame} frame
+ * @param {Reported} reported
+ * @returns {Finding["tools"]}
+ */
+function toolsFor(frame, { kind, commands }) {
+  const lines = (/** @type {string} */ start) => commands.map((words) => command(`${start} ${words}`));
+  if (kind.startsWith("quota-"))
+    return () =>
+      quotaTools(
+        frame,
+        commands.some((words) => words.startsWith("compaction")),
+      );
+  if (kind === "stale-alarm" && writes()) return clearAlarmButton;
+  // A login needs a quorum, but the admin socket doesn't.
+  const socket = "quorate --endpoints unix://DATA_DIR/member/admin.sock";
+  if (kind === "no-quorum") return () => [...lines(feed.user ? socket : program()), otherPages()];
+  if (!commands.length) return undefined;
+  if (kind === "member-down") return () => el("div", { class: "tools" }, linkButton("#members", "Open Members"));
+  return () => lines(program());
+}
+
+/**
+ * @param {Frame} frame
+ * @returns {Finding}
+ */
+function connectionLost(frame) {
+  const me = feed.hello?.me;
+  return {
+    level: "bad",
+    word: "Connection lost",
+    headline: `This page can't reach ${me ? nameOf(me) : "quorate dev"}.`,
+    detail: prose(feed.refusal, `The last update was at ${clock(frame.t)}.`, Boolean(me) && "The cluster itself may be fine."),
+    ...(me && feed.members.length > 1
+      ? { next: "Open another member's page.", tools: otherPages }
+      : { next: `Check that ${me ? nameOf(me) : "quorate dev"} is still running. This page reconnects automatically.` }),
+  };
+}
+
+/**
+ * Whether a member has come closer to the leader in the last few seconds.
+ * @param {Frame} frame
+ * @param {State} state
+ */
+function gains(frame, state) {
+  const before = frameAt(frame.t - 10_000);
+  const was = before.of.find(({ id }) => id === state.id);
+  return was !== undefined && frame.head - state.same < before.head - was.same;
+}
+
+/**
+ * The cards below the headline: the remaining steps for the worst finding, and all other findings. A card's steps and buttons
+ * are rebuilt only when they change, so that a button doesn't vanish under the pointer.
+ */
+function findingCards() {
+  const box = el("ul", { class: "alarms" });
+  let drawn = "";
+  /** @param {Finding[]} found */
+  function draw(found) {
+    const cards = found
+      .map((one, i) => (i ? one : { ...one, headline: one.steps ? "Next steps" : "", detail: "", next: "" }))
+      .filter((one, i) => i || one.steps || one.tools)
+      .map((one) => ({
+        ...one,
+        rest: el(
+          "div",
+          one.steps &&
+            el(
+              "ol",
+              one.steps.map((step) => el("li", step)),
+            ),
+          one.tools?.(),
+        ),
+      }));
+    const state = JSON.stringify(cards.map(({ level, headline, rest }) => [level, !headline, rest.textContent]));
+    if (state !== drawn) {
+      put(
+        box,
+        cards.map(({ level, headline, rest }) => el("li", { class: headline ? level : "bare" }, el("b"), el("p"), rest)),
+      );
+    }
+    drawn = state;
+    cards.forEach(({ headline, detail = "", next = "" }, i) => {
+      const [title, text] = box.children[i].children;
+      say(title, headline);
+      say(text, prose(detail, next));
+    });
+  }
+  return { box, draw };
+}
+
+/** The state of the cluster as plain text, for an incident channel. */
+function incidentSummary() {
+  const frame = latest();
+  if (!frame) return "";
+  const time = (/** @type {number} */ t) => `${new Date(t).toISOString().slice(0, 19).replace("T", " ")} UTC`;
+  const found = findings(frame);
+  const member = (/** @type {State} */ state) =>
+    `- ${nameOf(state.id)}: ${[ROLES[state.role] ?? state.role, ...lag(frame, state)].filter(Boolean).join(", ")}`;
+  const events = recentEvents().map((event) => `- ${event.t ? `${time(event.t)}: ` : ""}${event.text}`);
+  return [
+    `${feed.hello?.cluster}: ${found[0].word} (${time(frame.t)})`,
+    ...found.map(({ headline, detail = "", next = "" }) => prose(headline, detail, next && `Next: ${next}`)),
+    "",
+    gone() ? "Members at the last update:" : "Members:",
+    ...frame.of.map(member).sort(),
+    ...(events.length ? ["", "Recent events:", ...events] : []),
+    "",
+    location.href,
+  ]
+    .join("\n")
+    .replaceAll("\u00a0", " ");
+}

@@ -1,0 +1,230 @@
+//! `/ui/api/undo`: GET previews an undo, and POST runs it. Every call is made with the permissions of the page's user.
+
+use super::super::{gateway, response};
+use super::answers::{PageRequest, decoded, text};
+use crate::api::{EtcdService, HttpBody};
+use crate::undo::{Cluster, Kind, Plan, Row, Tally, Written};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
+use http::Response;
+use http::header::{HeaderMap, HeaderValue};
+use hyper::body::Incoming;
+use quorate_client::ClientError;
+use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
+use quorate_proto::quorate::{
+    DeletionsRequest, DeletionsResponse, DiffRequest, DiffResponse, Difference,
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::Status;
+
+/// The number of keys that a preview lists.
+const ROWS: usize = 200;
+const BODY_BYTES_MAX: usize = 4 << 20;
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+const JSON_LINES: HeaderValue = HeaderValue::from_static("application/x-ndjson");
+
+/// What the user has confirmed.
+#[derive(Deserialize)]
+struct Confirmed {
+    /// The number of keys that the page has announced.
+    keys: u64,
+    /// The deselected keys, in base64.
+    except: Vec<String>,
+}
+
+/// This member, called on behalf of the client that sent these headers.
+struct Member {
+    service: EtcdService,
+    headers: HeaderMap,
+}
+
+impl Member {
+    fn of(request: PageRequest<'_>) -> Self {
+        Self {
+            service: request.service,
+            headers: request.headers.clone(),
+        }
+    }
+
+    /// One page of differences, and the request for the next.
+    async fn page(
+        &self,
+        request: Option<DiffRequest>,
+    ) -> Result<Option<(Vec<Difference>, Option<DiffRequest>)>, ClientError> {
+        let Some(request) = request else {
+            return Ok(None);
+        };
+        let path = "/quorate.v1.Insight/Diff";
+        let asked = gateway::ask(self.service.clone(), path, &self.headers, &request).await?;
+        let page: DiffResponse = asked.0;
+        let next = DiffRequest {
+            key: page.next,
+            from: page.from,
+            to: page.to,
+            ..request
+        };
+        let next = Some(next).filter(|next| !next.key.is_empty());
+        Ok(Some((page.differences, next)))
+    }
+}
+
+impl Cluster for Member {
+    fn differences(&self, request: DiffRequest) -> BoxStream<'_, Result<Difference, ClientError>> {
+        let pages = stream::try_unfold(Some(request), move |request| self.page(request));
+        let rows = pages.map_ok(|page| stream::iter(page).map(Ok::<_, ClientError>));
+        Box::pin(rows.try_flatten())
+    }
+
+    fn txn(&self, request: TxnRequest) -> BoxFuture<'_, Result<TxnResponse, ClientError>> {
+        Box::pin(async move {
+            let path = "/etcdserverpb.KV/Txn";
+            let asked = gateway::ask(self.service.clone(), path, &self.headers, &request).await?;
+            Ok(asked.0)
+        })
+    }
+
+    fn deletions(
+        &self,
+        request: DeletionsRequest,
+    ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>> {
+        Box::pin(async move {
+            let path = "/quorate.v1.Insight/Deletions";
+            let asked = gateway::ask(self.service.clone(), path, &self.headers, &request).await?;
+            Ok(asked.0)
+        })
+    }
+}
+
+fn plan_of(request: &PageRequest<'_>) -> Result<Plan, Status> {
+    let range = request.range()?;
+    let plan = Plan {
+        range_end: range.wire_end(),
+        key: range.start,
+        target: request.number("from")?,
+        seen: request.number("to")?,
+        missing_only: request.query.is_true("missing"),
+        without_lease: request.query.is_true("without_lease"),
+        ..Plan::default()
+    };
+    match plan.target > 0 {
+        true => Ok(plan),
+        false => Err(Status::invalid_argument("from must be a revision")),
+    }
+}
+
+/// Compares the revisions `from` and `to`. If `to` is 0, the response names the latest revision.
+pub(super) async fn preview(request: PageRequest<'_>) -> Result<Value, Status> {
+    let mut plan = plan_of(&request)?;
+    let member = Member::of(request);
+    if plan.seen <= 0 {
+        // A comparison of one key is the cheapest call that needs no further permission.
+        let probe = DiffRequest {
+            key: plan.key.clone(),
+            keys_only: true,
+            ..DiffRequest::default()
+        };
+        let path = "/quorate.v1.Insight/Diff";
+        let asked = gateway::ask(member.service.clone(), path, &member.headers, &probe).await?;
+        let page: DiffResponse = asked.0;
+        plan.seen = page.to;
+    }
+    let preview = match plan.preview(&member, ROWS).await {
+        Ok(preview) => preview,
+        Err(ClientError::Status(status)) => return Err(*status),
+        Err(error) => return Err(Status::unavailable(error.to_string())),
+    };
+    Ok(json!({
+        "to": plan.seen,
+        "differing": tally(preview.differing),
+        "reverted": tally(preview.reverted),
+        "rows": preview.rows.iter().map(row).collect::<Vec<_>>(),
+        "lease_gone": preview.lease_gone,
+        "lease_gone_rows": preview.lease_gone_rows.iter().map(row).collect::<Vec<_>>(),
+    }))
+}
+
+/// Runs an undo while its client stays connected. Each line of the response reports the progress, and the last has
+/// either `checked` or `error`.
+pub(super) async fn run(
+    request: PageRequest<'_>,
+    body: Incoming,
+) -> Result<Response<HttpBody>, Status> {
+    let mut plan = plan_of(&request)?;
+    if plan.seen <= 0 {
+        return Err(Status::invalid_argument(
+            "to must be the revision of the preview",
+        ));
+    }
+    let body = timeout(BODY_TIMEOUT, gateway::read(body, BODY_BYTES_MAX)).await;
+    let body =
+        body.map_err(|_| Status::deadline_exceeded("the request did not arrive in time"))??;
+    let confirmed: Confirmed = serde_json::from_slice(&body)
+        .map_err(|error| Status::invalid_argument(format!("invalid request: {error}")))?;
+    for key in &confirmed.except {
+        plan.except.insert(decoded("except", key)?);
+    }
+    let (progress, reported) = watch::channel(0);
+    let work: BoxFuture<'static, Value> =
+        Box::pin(undo(plan, Member::of(request), confirmed.keys, progress));
+    let lines = stream::unfold(Some((work, reported)), |running| async move {
+        let (mut work, mut reported) = running?;
+        let last = tokio::select! {
+            biased;
+            last = &mut work => Some(last),
+            Ok(()) = reported.changed() => None,
+        };
+        let keys = *reported.borrow();
+        let running = last.is_none().then_some((work, reported));
+        let line = last.unwrap_or_else(|| json!({"written": keys}));
+        Some((Bytes::from(format!("{line}\n")), running))
+    });
+    Ok(response::streamed(JSON_LINES, lines))
+}
+
+async fn undo(plan: Plan, member: Member, announced: u64, progress: watch::Sender<u64>) -> Value {
+    let mut written = Written::default();
+    let report = |keys: u64| {
+        progress.send_replace(keys);
+    };
+    let checked = match plan.write(&member, &mut written, &report).await {
+        Ok(()) => plan.check(&member).await,
+        Err(error) => Err(error),
+    };
+    match checked {
+        Err(error) => json!({"written": written.keys, "error": error.to_string()}),
+        Ok(checked) => json!({
+            "written": written.keys,
+            "revision": written.revision,
+            "without_lease": written.without_lease,
+            "overtaken": written.overtaken,
+            "too_large": written.too_large,
+            "checked": {
+                "complete": checked.is_complete(announced, &written),
+                "differing": checked.differing.total(),
+                "missing": checked.differing.deleted,
+                "lease_gone": checked.lease_gone,
+                "deselected": checked.deselected,
+                "earlier": checked.earlier.map(|it| json!({"keys": it.keys, "from": it.target})),
+            },
+        }),
+    }
+}
+
+fn tally(tally: Tally) -> Value {
+    json!({"gone": tally.deleted, "changed": tally.changed, "new": tally.created})
+}
+
+fn row(row: &Row) -> Value {
+    let kind = match row.kind {
+        Kind::Deleted => "gone",
+        Kind::Changed => "changed",
+        Kind::Created => "new",
+    };
+    json!({"key": text(&row.key), "kind": kind, "mod": row.mod_revision})
+}

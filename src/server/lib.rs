@@ -1,0 +1,49 @@
+//! Assembles a member and runs it as a process.
+//!
+//! [`serve`](fn@serve) runs a member from startup to shutdown, and is also used by tests and the simulator.
+//! [`run`](fn@run) adds the parts specific to a process: signals, resource limits and the service manager.
+//!
+//! **Startup.** The ports are bound first, and the health endpoints respond immediately. [`crate::start`] decides how
+//! the member starts. Clients are admitted once it has caught up with a quorum.
+//!
+//! **Shutdown** follows etcd's order. The member stops accepting connections and calls, lets running calls finish, and
+//! ends streams after a short delay. Then it transfers leadership and stops consensus.
+//!
+//! **Threads.** Raft's side and the API's own tasks each have a single-threaded runtime, or share one if there are only
+//! two processors. Clients are served on the remaining processors.
+//!
+//! | file | what |
+//! |---|---|
+//! | [`mod@run`] | the process |
+//! | [`signals`] | SIGTERM and SIGINT, and the shutdown deadline |
+//! | [`report`] | reports the member's status to systemd |
+//! | [`mod@serve`] | the member, step by step |
+//! | [`raft_side`] [`api_side`] | its two halves: consensus, and serving clients |
+//! | [`ports`] | its ports and their TLS settings |
+//! | [`front`] | which handlers serve the client ports at each stage |
+//! | [`api`] | etcd's gRPC API |
+//! | [`http`](mod@crate::http) | plain HTTP: health checks, metrics, the JSON gateway and the web page |
+//! | [`diagnosis`] | what is wrong with the cluster, for `quorate doctor`, the log, the metrics and the web page |
+//! | [`undo`] | previews, writes and checks an undo, for the web page and `quorate revert` |
+//! | [`start`] | how a member starts: restart, bootstrap or join, and with which data |
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
+
+pub mod api;
+pub mod diagnosis;
+pub mod http;
+pub mod start;
+pub mod undo;
+
+mod api_side;
+mod front;
+mod ports;
+mod raft_side;
+mod report;
+mod run;
+mod serve;
+mod signals;
+
+pub use run::run;
+pub use run::run_with_snapshot;
+pub use serve::{serve, serve_with_snapshot};
+pub use signals::survive_signals;

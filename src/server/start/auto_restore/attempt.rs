@@ -1,0 +1,398 @@
+//! One member's steps, from its first question to the installed data.
+
+use super::manual;
+use super::plan::{self, Peer, Plan, Tip};
+use super::protocol::{self, Answer, Status};
+use super::source::{Rebuilt, Source};
+use super::workspace::Workspace;
+use crate::start::{Start, stateful_set};
+use anyhow::{Context, ensure};
+use quorate_base::config::ArchiveSettings;
+use quorate_base::telemetry::time_text;
+use quorate_base::types::{ClusterId, HexId};
+use quorate_node::{InitialCluster, NewCluster};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+/// The pause between two rounds of questions.
+const PAUSE: Duration = Duration::from_millis(250);
+/// How often a waiting member checks whether the archive or the StatefulSet has changed.
+const REFRESH: Duration = Duration::from_secs(10);
+/// The pause after a failure of the bucket or the disk. It doubles up to the maximum.
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+
+type Answers = [(Peer, Answer)];
+
+pub(in crate::start) enum Outcome {
+    /// The restored data is in place.
+    Restored(NewCluster),
+    /// A listed member is running in this cluster.
+    Running(ClusterId),
+    /// The archive has no timeline.
+    FirstStart,
+}
+
+enum Step {
+    Done(Outcome),
+    /// Something has changed, so the next round needs no pause.
+    Again,
+    Wait(String),
+}
+
+/// The last failure. Until `retry_at`, the member only asks the others.
+struct Failure {
+    cause: String,
+    retry_at: Instant,
+    pause: Duration,
+}
+
+pub(super) struct Attempt<'a> {
+    start: &'a Start<'a>,
+    source: Source<'a>,
+    workspace: Workspace,
+    me: Peer,
+    /// The members according to the flags or the StatefulSet, including this one.
+    listed: Vec<Peer>,
+    status: watch::Sender<Status>,
+    rebuilt: Option<Rebuilt>,
+    /// The archive's tip when this member, as the picker, asked whether a cluster still writes to it.
+    probed: Option<Tip>,
+    failure: Option<Failure>,
+    archive_checked: Option<Instant>,
+    has_seen_timelines: bool,
+}
+
+impl<'a> Attempt<'a> {
+    /// Continues with the plan that an earlier process has staged, if there is one.
+    pub(super) async fn resume(
+        start: &'a Start<'a>,
+        archive: &'a ArchiveSettings,
+        initial: &InitialCluster,
+    ) -> anyhow::Result<Self> {
+        let me = Peer {
+            name: initial.name.clone(),
+            urls: initial.own_urls()?.to_vec(),
+        };
+        let mut workspace = Workspace::new(start);
+        let plan = workspace.staged_plan(&me).await?;
+        let status = watch::Sender::new(Status {
+            member: me.clone(),
+            archive: archive.url.to_string(),
+            plan,
+        });
+        Ok(Self {
+            start,
+            source: Source { start, archive },
+            workspace,
+            me,
+            listed: peers_of(initial),
+            status,
+            rebuilt: None,
+            probed: None,
+            failure: None,
+            archive_checked: None,
+            has_seen_timelines: false,
+        })
+    }
+
+    pub(super) fn status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+
+    pub(super) async fn run(mut self) -> anyhow::Result<Outcome> {
+        let (start, mut listed_at) = (self.start, Instant::now());
+        let stage = "this member has no data: checking the other members and the archive";
+        start.progress.set_stage(stage);
+        loop {
+            self.workspace.check_empty().await?;
+            let (began, plan) = (Instant::now(), self.status.borrow().plan.clone());
+            let step = match plan {
+                None => Box::pin(self.find_plan()).await,
+                Some(plan) => Box::pin(self.follow(&plan)).await,
+            };
+            let cause = match step {
+                Ok(Step::Done(Outcome::Restored(cluster))) => {
+                    self.workspace.install().await?;
+                    return Ok(Outcome::Restored(cluster));
+                }
+                Ok(Step::Done(outcome)) => {
+                    self.workspace.discard().await?;
+                    return Ok(outcome);
+                }
+                Ok(Step::Again) => continue,
+                Ok(Step::Wait(cause)) => cause,
+                Err(error) => self.note_failure(&error, began.elapsed()),
+            };
+            if let Some(set) = &start.config.stateful_set
+                && listed_at.elapsed() >= REFRESH
+            {
+                let (initial, _) = Box::pin(stateful_set::arrive(start, set, None)).await?;
+                (self.listed, listed_at) = (peers_of(&initial), Instant::now());
+            }
+            let advice = manual::advice(start.config, self.source.archive, &self.me, &self.listed);
+            let stage = format!("waiting to restore the archive: {cause}");
+            start.progress.set_stage_with_advice(&stage, &advice);
+            sleep(PAUSE).await;
+        }
+    }
+
+    fn note_failure(&mut self, error: &anyhow::Error, took: Duration) -> String {
+        let cause = format!("{error:#}");
+        let last = self.failure.as_ref().map(|failure| failure.pause);
+        let pause = last.map_or(RETRY_MIN, |last| (last * 2).min(RETRY_MAX));
+        self.failure = Some(Failure {
+            cause: cause.clone(),
+            // A long download that keeps failing must not run nonstop.
+            retry_at: Instant::now() + pause.max(took / 4),
+            pause,
+        });
+        self.archive_checked = None;
+        cause
+    }
+
+    fn recent_failure(&self) -> Option<Step> {
+        let failure = self.failure.as_ref()?;
+        (Instant::now() < failure.retry_at).then(|| Step::Wait(failure.cause.clone()))
+    }
+
+    /// Whether it is time to read the bucket again. If so, the interval restarts.
+    fn take_turn(&mut self) -> bool {
+        let is_due = (self.archive_checked).is_none_or(|checked| checked.elapsed() >= REFRESH);
+        if is_due {
+            self.archive_checked = Some(Instant::now());
+        }
+        is_due
+    }
+
+    /// Asks each of the other `peers` once.
+    async fn ask(&self, peers: &[Peer], decisive: &[Peer]) -> Vec<(Peer, Answer)> {
+        let mut others = Vec::new();
+        for peer in peers {
+            if !peer.is(&self.me) && !peer.is_among(&others) {
+                others.push(peer.clone());
+            }
+        }
+        let archive = self.source.archive.url.to_string();
+        Box::pin(protocol::ask_all(self.start, &archive, others, decisive)).await
+    }
+
+    /// Asks the listed members and those of the archive. It leaves out silent learners that aren't listed.
+    async fn ask_everyone(&self) -> Vec<(Peer, Answer)> {
+        let (voters, learners) = match &self.rebuilt {
+            Some(rebuilt) => (&rebuilt.voters[..], &rebuilt.learners[..]),
+            None => (&[][..], &[][..]),
+        };
+        let required = [voters, &self.listed].concat();
+        let everyone = [&required, learners].concat();
+        let mut answers = self.ask(&everyone, &self.listed).await;
+        answers.retain(|(peer, answer)| {
+            peer.is_among(&required) || !matches!(answer, Answer::Silent(_))
+        });
+        answers
+    }
+
+    /// One round of a member that holds no plan.
+    async fn find_plan(&mut self) -> anyhow::Result<Step> {
+        let answers = self.ask_everyone().await;
+        if let [(peer, Answer::Running(cluster))] = &answers[..]
+            && peer.is_among(&self.listed)
+        {
+            return Ok(Step::Done(Outcome::Running(*cluster)));
+        }
+        if let Some(wait) = self.recent_failure() {
+            return Ok(wait);
+        }
+        let (offered, is_due) = (offered_plan(&answers), self.take_turn());
+        if offered.is_none() && is_due && !self.source.has_timelines().await? {
+            // A share that is no longer mounted looks like this too.
+            ensure!(
+                !self.has_seen_timelines,
+                "the archive's timelines have disappeared: restart this member if you deleted them to start empty"
+            );
+            return Ok(Step::Done(Outcome::FirstStart));
+        }
+        self.has_seen_timelines = true;
+        if let Some(snapshot) = self.start.snapshot {
+            return Ok(Step::Wait(format!(
+                "both the archive and the snapshot {} have data: turn off startFromSnapshot or the automatic restore",
+                snapshot.display()
+            )));
+        }
+        let planned = offered.as_ref().map(|plan| plan.new_cluster(&self.me));
+        let planned = planned.transpose()?.map(|planned| planned.cluster);
+        if let Some(doubts) = doubts(&answers, planned) {
+            return Ok(Step::Wait(doubts));
+        }
+        let picker = self.rebuilt.as_ref().and_then(|it| it.voters.first());
+        if offered.is_none() && self.probed.is_none() && picker.is_some_and(|it| it.is(&self.me)) {
+            let stage = "checking that no other cluster writes to the archive";
+            self.start.progress.set_stage(stage);
+            self.probed = Some(Box::pin(self.source.probe()).await?);
+            return Ok(Step::Again);
+        }
+        let awaited = picker.filter(|picker| offered.is_none() && !picker.is(&self.me));
+        let wait =
+            awaited.map(|picker| format!("{picker} has not picked the entry yet (see its log)"));
+        if let Some(wait) = wait.clone().filter(|_| !is_due) {
+            return Ok(Step::Wait(wait));
+        }
+        // Read after everyone has answered, so that no member can have written to the archive since.
+        let (line, tip) = self.source.tip().await?;
+        ensure!(
+            offered.is_some() || self.probed.as_ref().is_none_or(|probed| *probed == tip),
+            "timeline {line} has changed although all members are empty, so a cluster with the same peer URLs may \
+             be running elsewhere (if none is, restart this member)"
+        );
+        if self.rebuilt.as_ref().is_none_or(|it| it.tip != tip) {
+            self.rebuilt = None;
+            tracing::info!(timeline = %line, "all listed members are empty; reading the archive");
+            let stage = format!("restoring timeline {line} from the archive");
+            self.start.progress.set_stage(&stage);
+            match self.source.rebuild(line, tip, &mut self.workspace).await {
+                Ok(rebuilt) => (self.rebuilt, self.failure) = (Some(rebuilt), None),
+                Err(error) => return self.workspace.discard().await.and(Err(error)),
+            }
+            return Ok(Step::Again);
+        }
+        match wait {
+            Some(wait) => Ok(Step::Wait(wait)),
+            None => self.stage(offered, &answers).await,
+        }
+    }
+
+    /// Stages the offered plan, or a new one if there is none.
+    async fn stage(&mut self, offered: Option<Plan>, answers: &Answers) -> anyhow::Result<Step> {
+        let rebuilt = self.rebuilt.as_ref().context("nothing is rebuilt")?;
+        let plan = offered.unwrap_or_else(|| self.pick(rebuilt, answers));
+        ensure!(
+            (&plan.tip, plan.entry) == (&rebuilt.tip, rebuilt.filled.what.point.index)
+                && (rebuilt.voters.iter()).all(|voter| voter.is_among(&plan.members)),
+            "another member has restored entry {} of timeline {}, which is not the archive's newest state",
+            plan.entry,
+            plan.tip.timeline
+        );
+        let new_cluster = plan.new_cluster(&self.me)?;
+        let cluster = HexId(new_cluster.cluster);
+        let Rebuilt { state, filled, .. } = self.rebuilt.take().context("nothing is rebuilt")?;
+        let point = filled.what.point;
+        self.start.progress.set_stage("checking the restored data");
+        let revision = (self.workspace.stage(&plan, new_cluster, state, filled)).await?;
+        tracing::info!(
+            timeline = plan.tip.timeline,
+            entry = plan.entry,
+            archived_revision = point.revision,
+            as_of = %time_text(point.unix_ms),
+            revision,
+            %cluster,
+            "restored the archive; waiting for the other members to do the same"
+        );
+        self.status.send_modify(|status| status.plan = Some(plan));
+        Ok(Step::Again)
+    }
+
+    fn pick(&self, rebuilt: &Rebuilt, answers: &Answers) -> Plan {
+        let (config, env, point) = (self.start.config, self.start.env, rebuilt.filled.what.point);
+        let mut members = vec![self.me.clone()];
+        for (peer, answer) in answers {
+            // The members' own names and URLs, because the archive and the flags can be outdated.
+            if let Answer::Empty(status) = answer
+                && !peer.is_among(&rebuilt.learners)
+                && !status.member.is_among(&members)
+            {
+                members.push(status.member.clone());
+            }
+        }
+        let random = env.randomness.next_u64();
+        Plan {
+            tip: rebuilt.tip.clone(),
+            entry: point.index,
+            bump: plan::bump(env.clock.unix_ms().saturating_sub(point.unix_ms)),
+            members,
+            token: format!("{}-restored-{random:016x}", config.initial_cluster_token),
+        }
+    }
+
+    /// One round of a member that holds a plan.
+    async fn follow(&mut self, plan: &Plan) -> anyhow::Result<Step> {
+        let new_cluster = plan.new_cluster(&self.me)?;
+        let answers = self.ask(&plan.members, &plan.members).await;
+        if let [(_, Answer::Running(cluster))] = &answers[..] {
+            return match *cluster == new_cluster.cluster {
+                true => Ok(Step::Done(Outcome::Restored(new_cluster))),
+                false => self.drop_plan("another cluster is running").await,
+            };
+        }
+        let is_replaced = answers.iter().any(|(peer, answer)| {
+            plan.is_picked_by(peer) && answer.plan().is_some_and(|theirs| theirs != plan)
+        });
+        if is_replaced {
+            return self.drop_plan("the first voter has started over").await;
+        }
+        if let Some(doubts) = doubts(&answers, Some(new_cluster.cluster)) {
+            return Ok(Step::Wait(doubts));
+        }
+        let late = answers.iter().find_map(|(peer, answer)| {
+            (matches!(answer, Answer::Empty(_)) && answer.plan() != Some(plan))
+                .then(|| format!("{peer} has not finished its restore"))
+        });
+        // Once a member has moved on, the plan is final.
+        if are_all_empty(&answers) && (late.is_none() || self.take_turn()) {
+            if let Some(wait) = self.recent_failure() {
+                return Ok(wait);
+            }
+            if self.source.tip().await?.1 != plan.tip {
+                // Ask again, because the planned cluster itself may have changed the archive.
+                return match are_all_empty(&self.ask(&plan.members, &plan.members).await) {
+                    true => self.drop_plan("the archive has changed").await,
+                    false => Ok(Step::Again),
+                };
+            }
+        }
+        Ok(late.map_or(Step::Done(Outcome::Restored(new_cluster)), Step::Wait))
+    }
+
+    async fn drop_plan(&mut self, reason: &str) -> anyhow::Result<Step> {
+        tracing::warn!(reason, "discarding the restored data");
+        self.status.send_modify(|status| status.plan = None);
+        self.workspace.discard().await?;
+        Ok(Step::Again)
+    }
+}
+
+fn peers_of(initial: &InitialCluster) -> Vec<Peer> {
+    let members = initial.members.iter().cloned();
+    members.map(|(name, urls)| Peer { name, urls }).collect()
+}
+
+fn are_all_empty(answers: &Answers) -> bool {
+    (answers.iter()).all(|(_, answer)| matches!(answer, Answer::Empty(_)))
+}
+
+/// The plan that its picker holds, or else any plan that a member holds.
+fn offered_plan(answers: &Answers) -> Option<Plan> {
+    let held = answers.iter();
+    let held = held.filter_map(|(peer, answer)| Some((peer, answer.plan()?)));
+    let (_, plan) = held.max_by_key(|(peer, plan)| plan.is_picked_by(peer))?;
+    Some(plan.clone())
+}
+
+/// Describes the members that are neither empty nor starting the `planned` cluster.
+fn doubts(answers: &Answers, planned: Option<ClusterId>) -> Option<String> {
+    let doubts = answers.iter().filter_map(|(peer, answer)| match answer {
+        Answer::Empty(_) => None,
+        Answer::Starting(cluster) if Some(*cluster) == planned => None,
+        Answer::Starting(cluster) => Some(format!(
+            "{peer} is starting cluster {} (it has data, lacks --archive-auto-restore or runs an older release)",
+            HexId(*cluster)
+        )),
+        Answer::Running(cluster) => Some(format!(
+            "{peer} has data from cluster {}",
+            HexId(*cluster)
+        )),
+        Answer::Silent(why) => Some(format!("{peer} has not confirmed that it is empty ({why})")),
+    });
+    let doubts = Vec::from_iter(doubts);
+    (!doubts.is_empty()).then(|| doubts.join("; "))
+}

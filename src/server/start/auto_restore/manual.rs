@@ -1,0 +1,46 @@
+//! The command that a waiting member suggests.
+
+use super::plan::Peer;
+use crate::start::shell::shell_word;
+use quorate_base::config::{ArchiveSettings, Config};
+use quorate_base::types::Revision;
+
+/// All members must use the same bump, so it cannot depend on the time. It exceeds the bump of an automatic restore of
+/// a state up to eleven days old, because such a cluster may have served clients before it was lost too.
+const BUMP: Revision = 1_000_000_000_000;
+
+/// How to restore this member by hand. The command comes last, so that it is easy to copy.
+pub(super) fn advice(
+    config: &Config,
+    archive: &ArchiveSettings,
+    me: &Peer,
+    listed: &[Peer],
+) -> String {
+    let mut cluster = Vec::new();
+    for Peer { name, urls } in listed {
+        cluster.extend(urls.iter().map(|url| format!("{name}={url}")));
+    }
+    let mut words = vec![
+        archive.url.to_string(),
+        format!("--name={}", me.name),
+        format!("--data-dir={}", config.data_dir.display()),
+        format!("--initial-advertise-peer-urls={}", me.urls.join(",")),
+        format!("--initial-cluster={}", cluster.join(",")),
+        format!("--initial-cluster-token={}", config.initial_cluster_token),
+        format!("--bump-revision={BUMP}"),
+        "--mark-compacted".to_owned(),
+    ];
+    if let Some(file) = &config.archive_key_file {
+        words.push(format!("--archive-key-file={}", file.display()));
+    }
+    if archive.uses_machine_role {
+        words.push("--archive-machine-role".to_owned());
+    }
+    let words = Vec::from_iter(words.iter().map(|word| shell_word(word)));
+    format!(
+        ". If the old cluster is gone for good, you can stop all members and restore each one by hand. Leave any \
+         machine that won't return out of --initial-cluster, here and in the members' flags. For this member, \
+         run: quorate snapshot restore {}",
+        words.join(" ")
+    )
+}

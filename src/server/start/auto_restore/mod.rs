@@ -1,0 +1,95 @@
+//! `--archive-auto-restore`: members that have all lost their data restore the archive together.
+//!
+//! A member without data serves its [status](protocol) on the peer port, and repeats these [steps](attempt):
+//!
+//! 1. It asks the members that its flags list. If one is running, the member starts as it would without the setting,
+//!    and never reads the bucket. It does the same if the archive has no timeline.
+//! 2. Once all listed members are empty, it [rebuilds](source) the archive's newest state. That state names the voters
+//!    of the lost cluster, and the member asks them too.
+//! 3. The voter with the lowest peer URL is the *picker*. Once everyone is empty, it asks for a new base through the
+//!    bucket. If the archive stays unchanged, it makes a [plan]: the timeline, the entry, the revision bump, the
+//!    members and a random cluster token. The members are the old voters and the others that the picker's flags list,
+//!    except for learners.
+//! 4. Each member of the plan checks it against its own rebuilt state, [stages](workspace) the result together with the
+//!    plan, and shows the plan in its status.
+//! 5. A member that sees the same plan on all members moves its data into place, and bootstraps the new cluster.
+//!
+//! In every other case the member waits, and reports the cause and the [manual] command.
+//!
+//! # Why there is never a second live cluster
+//!
+//! * **The old cluster is gone.** Step 5 needs every old voter to hold the plan, which only a member without data can
+//!   do. Silence never counts, and neither does a quiet bucket.
+//! * **A copy of the members is noticed.** The same peer URLs can exist twice, for example `localhost` or a StatefulSet's
+//!   names in two Kubernetes clusters. The original's leader then answers the request of step 3, and the copies wait.
+//!   That needs an original that can reach the bucket, so give a copy its own archive.
+//! * **No answer is outdated.** The answer that counts is the plan itself. Its token is new, so no earlier process can
+//!   have given that answer. It is stored in the data directory, so a restart keeps it and a new disk doesn't have it.
+//! * **An answer is binding.** A member that holds a plan starts nothing else. It drops the plan only if the picker
+//!   holds another, a member of the plan runs in another cluster, or the archive has changed while all still wait.
+//! * **Two plans cannot both succeed.** Both contain every old voter, and a directory holds one plan. After step 5,
+//!   the usual check of a first start also requires a majority of directories with the same cluster ID and data.
+//! * **One membership change that the bucket missed is harmless**, because the old voters are still at least half of
+//!   the new ones. After several, a majority could consist of members that neither the archive nor any flag names. No
+//!   member can detect that, which is why all listed members must answer too, and why a learner with data blocks.
+//!
+//! # Crashes
+//!
+//! Before step 4, a member starts over. After it, the member resumes with its plan. One that loses its disk again, even
+//! the picker, takes the plan from any member that still holds it. If all have already moved on, it waits for the
+//! operator. A member without the setting, or with an older release, never counts as empty, so the others wait.
+
+mod attempt;
+mod manual;
+mod plan;
+mod protocol;
+mod source;
+mod workspace;
+
+pub(super) use attempt::Outcome;
+
+use super::Start;
+use attempt::Attempt;
+use quorate_base::config::{Archive, ArchiveSettings};
+use quorate_base::env::Listener;
+use quorate_node::InitialCluster;
+use workspace::Workspace;
+
+/// The archive to restore from, if the setting is on and the data directory holds nothing that must be kept.
+pub(super) fn archive<'a>(start: &Start<'a>) -> anyhow::Result<Option<&'a ArchiveSettings>> {
+    let (config, disk) = (start.config, start.env.disk.as_ref());
+    let Archive::To(archive) = &config.archive else {
+        return Ok(None);
+    };
+    let applies = config.archive_auto_restore
+        && workspace::is_empty(disk, &config.data_dir)?
+        && !workspace::has_manual_restore(disk, &config.data_dir)?;
+    Ok(applies.then_some(archive))
+}
+
+/// Whether this member's data began with an automatic restore. Its cluster then doesn't match the flags.
+pub(super) fn has_run(start: &Start<'_>) -> bool {
+    workspace::is_installed(start.env.disk.as_ref(), &start.config.data_dir)
+}
+
+/// Returns once the archive is restored, or once it is clear that no restore is needed. Meanwhile it answers the other
+/// members on the `peers` listeners.
+pub(super) async fn run(
+    start: &Start<'_>,
+    archive: &ArchiveSettings,
+    initial: &InitialCluster,
+    peers: &mut [Box<dyn Listener>],
+) -> anyhow::Result<Outcome> {
+    let attempt = Attempt::resume(start, archive, initial).await?;
+    let status = attempt.status();
+    tokio::select! {
+        biased;
+        outcome = Box::pin(attempt.run()) => outcome,
+        never = protocol::serve(peers, status) => match never {},
+    }
+}
+
+/// Removes what an interrupted automatic restore has left.
+pub(super) async fn clean_up(start: &Start<'_>) -> anyhow::Result<()> {
+    Workspace::new(start).discard().await
+}

@@ -1,0 +1,192 @@
+//! Reads the archive.
+
+use super::plan::{Peer, Tip};
+use super::workspace::Workspace;
+use crate::start::Start;
+use crate::start::from_archive::{self, Reached};
+use crate::start::staging::Filled;
+use anyhow::{Context, ensure};
+use quorate_base::config::ArchiveSettings;
+use quorate_base::env::Env;
+use quorate_base::env::network::BoxFuture;
+use quorate_raft::{members_of, voters_of};
+use quorate_store::archive::requests::Reason;
+use quorate_store::archive::{ArchiveLine, Bucket, Goal, Keys};
+use quorate_store::state_machine::{StateMachine, StateOptions};
+use quorate_store::storage::BackgroundWork;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc;
+use std::time::Duration;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep, timeout};
+
+/// A member doesn't ask the others while it lists the timelines, so a stalled bucket must not hold it for long.
+const LIST_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a leader gets to answer a request, in upload intervals and within these limits. It polls every ten
+/// intervals, and at least every ten seconds (`src/node/archive/requests.rs`).
+const PROBE_INTERVALS: u32 = 15;
+const PROBE_MIN: Duration = Duration::from_secs(3);
+const PROBE_MAX: Duration = Duration::from_secs(15);
+const PROBE_PAUSE: Duration = Duration::from_secs(1);
+
+/// The archive's newest state, in the staging directory.
+pub(super) struct Rebuilt {
+    pub tip: Tip,
+    pub state: PathBuf,
+    pub filled: Filled<Reached>,
+    /// Sorted by peer URL, so the picker is the first.
+    pub voters: Vec<Peer>,
+    pub learners: Vec<Peer>,
+}
+
+pub(super) struct Source<'a> {
+    pub start: &'a Start<'a>,
+    pub archive: &'a ArchiveSettings,
+}
+
+impl Source<'_> {
+    fn open(&self) -> anyhow::Result<Bucket> {
+        let archive = self.archive;
+        Bucket::open(&archive.url, archive.uses_machine_role, self.start.env)
+    }
+
+    /// Reads the key file each time, so that a member notices when the operator adds an older key to it.
+    fn with_keys(&self, bucket: Bucket) -> anyhow::Result<Bucket> {
+        if let Some(file) = &self.start.config.archive_key_file {
+            bucket.set_keys(Keys::from_file(file, self.start.env)?);
+        }
+        Ok(bucket)
+    }
+
+    pub(super) async fn has_timelines(&self) -> anyhow::Result<bool> {
+        let bucket = self.open()?;
+        let listed = timeout(LIST_TIMEOUT, Box::pin(bucket.lines())).await;
+        let listed = listed
+            .ok()
+            .context("cannot read the archive: no response")?;
+        Ok(!listed.context("cannot read the archive")?.is_empty())
+    }
+
+    /// Fails unless exactly one timeline is the newest.
+    pub(super) async fn tip(&self) -> anyhow::Result<(ArchiveLine, Tip)> {
+        let bucket = self.with_keys(self.open()?.patient())?;
+        let line = Box::pin(from_archive::choose_line(&bucket, None, Goal::Newest)).await?;
+        let span = Box::pin(bucket.span(line)).await;
+        let span = span.context("cannot read the archive")?;
+        let span = span.with_context(|| format!("timeline {line} has no base"))?;
+        let tip = Tip {
+            timeline: line.to_string(),
+            end: span.to.index,
+        };
+        Ok((line, tip))
+    }
+
+    /// Asks for a new base, and waits until the archive changes or a leader has had time to answer. Even an idle cluster
+    /// answers. Returns the tip from before the request.
+    pub(super) async fn probe(&self) -> anyhow::Result<Tip> {
+        let (line, tip) = self.tip().await?;
+        let bucket = self.open()?.patient();
+        let random = self.start.env.randomness.next_u64();
+        let timeline = Box::pin(bucket.timeline(line)).await;
+        let timeline = timeline.context("cannot read the archive")?;
+        let timeline = timeline.with_context(|| format!("timeline {line} has disappeared"))?;
+        let request = Box::pin(bucket.request_base(&timeline, Reason::OtherTimeline, random)).await;
+        request.context("cannot write to the archive")?;
+        let limit = (self.archive.interval * PROBE_INTERVALS).clamp(PROBE_MIN, PROBE_MAX);
+        let until = Instant::now() + limit;
+        while Instant::now() < until {
+            sleep(PROBE_PAUSE).await;
+            // The caller reads the tip again, and reports any error.
+            if self.tip().await.is_ok_and(|(_, now)| now != tip) {
+                break;
+            }
+        }
+        Ok(tip)
+    }
+
+    pub(super) async fn rebuild(
+        &self,
+        line: ArchiveLine,
+        tip: Tip,
+        workspace: &mut Workspace,
+    ) -> anyhow::Result<Rebuilt> {
+        let bucket = self.with_keys(self.open()?.patient())?;
+        let state = workspace.begin().await?;
+        let (lock, env) = (workspace.lock()?, self.start.env.clone());
+        let stage = self.start.progress.clone();
+        let report = move |progress: from_archive::Progress| {
+            stage.set_stage(&format!(
+                "restoring timeline {line} from the archive: {progress}"
+            ));
+        };
+        let work = async move {
+            let _lock = lock;
+            let filled =
+                from_archive::fill_reporting(&bucket, line, Goal::Newest, &state, &env, &report);
+            let filled = Box::pin(filled).await?;
+            let (voters, learners) = membership(&state, &env)?;
+            Ok(Rebuilt {
+                tip,
+                state,
+                filled,
+                voters,
+                learners,
+            })
+        };
+        self.on_own_thread(Box::pin(work)).await
+    }
+
+    /// A rebuild blocks on the disk between its requests. On this thread, that would stall the peer port, the health
+    /// checks and a stop. Dropping the returned future cancels the work.
+    async fn on_own_thread(
+        &self,
+        work: BoxFuture<'static, anyhow::Result<Rebuilt>>,
+    ) -> anyhow::Result<Rebuilt> {
+        let threads = &self.start.env.threads;
+        if threads.is_inline() {
+            return work.await;
+        }
+        let (mut sender, receiver) = oneshot::channel();
+        let (running, ended) = mpsc::channel::<()>();
+        let work = async move {
+            let _running = running;
+            let result = tokio::select! {
+                result = work => result,
+                () = sender.closed() => return,
+            };
+            // The member may have been stopped meanwhile.
+            sender.send(result).ok();
+        };
+        threads.runtime("restore", Box::pin(work))?;
+        // A stopping member waits briefly for its worker. This extends that wait to the rebuild's open files.
+        self.start
+            .worker
+            .post(move || ended.recv().unwrap_or_default());
+        receiver.await.context("the restore thread has exited")?
+    }
+}
+
+/// The voters and the learners of a rebuilt state. Blocking.
+fn membership(state: &Path, env: &Env) -> anyhow::Result<(Vec<Peer>, Vec<Peer>)> {
+    let mut options = StateOptions::default();
+    if env.threads.is_inline() {
+        options.engine.background = BackgroundWork::Awaited;
+    }
+    let machine = StateMachine::open(state, &options)?;
+    let voter_ids = voters_of(&machine)?;
+    let (mut voters, mut learners) = (Vec::new(), Vec::new());
+    for (id, member) in members_of(&machine)? {
+        let peer = Peer {
+            name: member.name,
+            urls: member.peer_urls,
+        };
+        // An added voter that was still catching up may have got its vote in an entry that the archive lacks.
+        match member.votes || voter_ids.contains(&id) {
+            true => voters.push(peer),
+            false => learners.push(peer),
+        }
+    }
+    ensure!(!voters.is_empty(), "the archive names no voters");
+    voters.sort_by(|one, other| one.urls.cmp(&other.urls));
+    Ok((voters, learners))
+}

@@ -1,0 +1,55 @@
+//! The context shared by all steps of startup.
+
+use quorate_base::config::Config;
+use quorate_base::env::{Env, Worker};
+use quorate_node::Progress;
+use quorate_proto::peer::peer_client::PeerClient;
+use quorate_raft::{AddressBook, LinkTimes, anonymous_client};
+use std::io;
+use std::path::Path;
+use tokio::sync::watch;
+use tonic::transport::Channel;
+
+pub struct Start<'a> {
+    pub config: &'a Config,
+    /// The snapshot file to restore if the member has no data and no cluster is running. It comes from the Helm chart's
+    /// `startFromSnapshot`.
+    pub snapshot: Option<&'a Path>,
+    pub env: &'a Env,
+    /// For calls to other members, which use the peer certificates.
+    pub peer_env: &'a Env,
+    pub progress: &'a Progress,
+    /// Runs blocking work, so that the health endpoints stay responsive.
+    pub worker: Worker,
+    pub stop: watch::Receiver<bool>,
+}
+
+impl Start<'_> {
+    pub(super) fn addresses(&self, peer_urls: &[String]) -> Vec<String> {
+        AddressBook::new(self.config.peer_dial.clone()).addresses(peer_urls)
+    }
+
+    /// A client for the calls that a member can make before it has an id.
+    pub(super) fn peer(&self, peer_urls: &[String]) -> PeerClient<Channel> {
+        let times = LinkTimes::from_election_timeout(self.config.election_timeout);
+        anonymous_client(
+            self.peer_env.network.clone(),
+            self.addresses(peer_urls),
+            times,
+        )
+    }
+
+    /// A callback for long work on the worker: shows its progress, and interrupts it when the member is stopped.
+    pub(super) fn reporter(&self, task: &'static str) -> impl FnMut(u64) -> io::Result<()> + use<> {
+        let (progress, stop) = (self.progress.clone(), self.stop.clone());
+        tracing::info!("{task}");
+        progress.set_stage(task);
+        move |thousandths| {
+            progress.set_stage(&format!("{task}: {}%", thousandths / 10));
+            match *stop.borrow() {
+                true => Err(io::Error::other("the member is stopping")),
+                false => Ok(()),
+            }
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! Which objects a restore needs, and where it stops.
+
+use super::error::RestoreError;
+use anyhow::anyhow;
+use quorate_store::archive::clock::{Located, Place};
+use quorate_store::archive::{ArchiveLine, Bucket, Goal, LogName, Point};
+use std::cmp::Reverse;
+
+/// A goal in one timeline.
+#[derive(Clone, Copy)]
+pub(super) struct Target {
+    pub(super) line: ArchiveLine,
+    pub(super) goal: Goal,
+    /// Where a time was found. A clock may have been stepped, so a time alone doesn't say what comes before it.
+    place: Option<Place>,
+    /// The restore must reach at least this entry, because the bucket is known to have had it.
+    pub(super) entry_min: u64,
+}
+
+pub(super) struct Plan {
+    pub(super) target: Target,
+    pub(super) base: Point,
+    /// The log objects, sorted by first entry and then longest first. They can overlap, and can extend beyond the goal.
+    pub(super) objects: Vec<LogName>,
+    /// The chapters that follow the base's chapter.
+    pub(super) later: Vec<Point>,
+}
+
+impl Target {
+    /// Also returns the timeline's chapters.
+    pub(super) async fn find(
+        bucket: &Bucket,
+        line: ArchiveLine,
+        goal: Goal,
+    ) -> Result<(Self, Vec<Point>), RestoreError> {
+        // Read this first, because a running cluster can add a chapter at any moment.
+        let furthest = match goal {
+            Goal::Newest | Goal::Time(_) => furthest_known(bucket, line).await?,
+            Goal::Revision(_) | Goal::Entry(_) => 0,
+        };
+        let chapters = bucket.chapters(line).await?;
+        let place = match goal {
+            Goal::Time(time) => match bucket.locate(line, &chapters, time).await? {
+                Located::At(place) => Some(place),
+                Located::Nowhere => {
+                    return Err(anyhow!("timeline {line} doesn't have {goal}").into());
+                }
+                Located::Unclear(one, other) => {
+                    return Err(anyhow!(
+                        "a clock was set back, so {goal} could be around revision {} or around revision {}. Pass a \
+                         revision to --at",
+                        one.revision,
+                        other.revision
+                    )
+                    .into());
+                }
+            },
+            _ => None,
+        };
+        let within = place.filter(|place| !place.is_after_end);
+        let target = Self {
+            line,
+            goal,
+            place,
+            entry_min: within.map_or(furthest, |place| place.point.index),
+        };
+        Ok((target, chapters))
+    }
+
+    /// Whether the restore must stop before `point`.
+    pub(super) fn is_before(&self, point: Point) -> bool {
+        self.place
+            .is_none_or(|place| point.index > place.point.index)
+            && self.goal.is_before(point)
+    }
+
+    /// Whether a restore can start from this chapter's base.
+    pub(super) fn can_start_at(&self, chapter: Point) -> bool {
+        match self.place {
+            Some(place) if chapter.index < place.since => true,
+            Some(place) if chapter.index > place.point.index => false,
+            _ => !self.goal.is_before(chapter),
+        }
+    }
+
+    /// Whether `point` is exactly the goal, so that nothing after it needs to be read.
+    pub(super) fn is_at(&self, point: Point) -> bool {
+        match self.place {
+            Some(place) => {
+                point.index >= place.point.index && self.goal == Goal::Time(point.unix_ms)
+            }
+            None => self.goal == Goal::Entry(point.index),
+        }
+    }
+}
+
+/// The last entry that the timeline has now, or had when a later timeline began.
+async fn furthest_known(bucket: &Bucket, line: ArchiveLine) -> Result<u64, RestoreError> {
+    let mut last = bucket.timeline(line).await?.map_or(0, |it| it.end.index);
+    for other in bucket.lines().await?.into_iter().filter(|it| *it != line) {
+        let seen = bucket.origin(other).await?.and_then(|it| it.seen(line));
+        last = last.max(seen.map_or(0, |seen| seen.entry));
+    }
+    Ok(last)
+}
+
+impl Plan {
+    /// Plans a restore. The first of `chapters` must be the base's chapter.
+    pub(super) async fn make(
+        bucket: &Bucket,
+        target: Target,
+        chapters: &[Point],
+    ) -> Result<Self, RestoreError> {
+        let base = chapters[0];
+        let before = chapters.iter().take_while(|it| !target.is_before(**it));
+        let count = before.count();
+        let mut objects = Vec::new();
+        // The first chapter beyond the goal can begin with entries from before it.
+        for &chapter in chapters.iter().take(count + 1) {
+            objects.extend(bucket.logs(target.line, chapter, base.index + 1).await?);
+        }
+        objects.sort_unstable_by_key(|it| (it.first, Reverse(it.end.index), it.end.unix_ms));
+        Ok(Self {
+            target,
+            base,
+            objects,
+            later: chapters[1..].to_vec(),
+        })
+    }
+
+    /// About how many objects the restore reads.
+    pub(super) fn objects_needed(&self) -> u64 {
+        let objects = self.objects.iter();
+        let before = objects.take_while(|it| !self.target.is_before(it.end));
+        self.objects.len().min(before.count() + 1) as u64
+    }
+}

@@ -1,0 +1,360 @@
+//! The protocol between initial members during a takeover from etcd. It uses HTTP/1.1 on the peer ports, because an
+//! etcd that is still running there also responds to that.
+//!
+//! ```text
+//! GET /quorate/founder/ID       this member's progress; ID is the caller's member ID
+//! GET /quorate/state            the names of the new state's files
+//! GET /quorate/state/FILE       the file's bytes, then their CRC-32C
+//! GET /version                  only an etcd answers this
+//! ```
+
+use crate::start::Start;
+use crate::start::fetch::{Fetched, fetch};
+use anyhow::{Context, ensure};
+use bytes::Bytes;
+use crc_fast::{CrcAlgorithm, Digest};
+use futures_util::future::join_all;
+use futures_util::{TryStreamExt, stream};
+use http::header::{CONNECTION, CONTENT_LENGTH, HOST};
+use http::{Request, Response, StatusCode};
+use http_body::{Body, Frame};
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Empty, Full, StreamBody};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
+use quorate_base::env::{Disk, DiskFile, Env, Listener, Stream, Worker};
+use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_node::NewCluster;
+use quorate_proto::peer::InspectRequest;
+use quorate_raft::MemberNode;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use std::convert::Infallible;
+use std::fmt;
+use std::future::pending;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+/// The timeout for connecting, for a response, and for each piece of a file.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause after a failed accept.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const CONNECTIONS_MAX: usize = 64;
+/// The buffer size of a connection. It limits a request's head, and how much is buffered in addition to one piece of a
+/// file.
+const BUFFER_BYTES: usize = 8192;
+const JSON_BYTES_MAX: usize = 4 << 20;
+const PIECE_BYTES: usize = 256 << 10;
+const CRC_BYTES: u64 = 4;
+
+type Reply = Response<UnsyncBoxBody<Bytes, io::Error>>;
+
+/// A member's progress in the takeover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct TakeoverStatus {
+    /// The ID of the new cluster, according to the member's flags.
+    pub cluster: ClusterId,
+    /// The ID of the etcd cluster that the member is taking over.
+    pub etcd: u64,
+    /// The term and index of the last entry in the member's etcd log.
+    pub end: (u64, u64),
+    /// Identifies the new state, once it is complete.
+    pub origin: Option<u64>,
+}
+
+/// Serves the other initial members.
+pub(super) struct TakeoverServer {
+    standing: Mutex<TakeoverStatus>,
+    /// The directory of the new state, once it is complete.
+    state: Mutex<Option<PathBuf>>,
+    disk: Arc<dyn Disk>,
+    worker: Worker,
+}
+
+impl TakeoverServer {
+    pub(super) fn new(standing: TakeoverStatus, env: &Env) -> io::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            standing: Mutex::new(standing),
+            state: Mutex::default(),
+            disk: env.disk.clone(),
+            worker: env.threads.worker("founders")?,
+        }))
+    }
+
+    pub(super) fn standing(&self) -> TakeoverStatus {
+        *self.standing.lock()
+    }
+
+    /// Sets the origin and the directory of the state that the others can copy.
+    pub(super) fn offer(&self, state: Option<(u64, PathBuf)>) {
+        (self.standing.lock().origin, *self.state.lock()) = state.unzip();
+    }
+
+    fn state(&self) -> io::Result<PathBuf> {
+        let state = self.state.lock().clone();
+        state.ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    /// Serves the other members until this future is dropped.
+    pub(super) async fn serve(self: &Arc<Self>, listeners: &mut [Box<dyn Listener>]) -> Infallible {
+        join_all(
+            listeners
+                .iter_mut()
+                .map(|listener| self.accept(listener.as_mut())),
+        )
+        .await;
+        pending().await
+    }
+
+    async fn accept(self: &Arc<Self>, listener: &mut dyn Listener) {
+        let mut connections = JoinSet::new();
+        loop {
+            tokio::select! {
+                accepted = listener.accept() => match accepted {
+                    Ok(stream) if connections.len() < CONNECTIONS_MAX => {
+                        connections.spawn(self.clone().serve_connection(stream));
+                    }
+                    Ok(_) => {}
+                    Err(_) => sleep(ACCEPT_PAUSE).await,
+                },
+                Some(_) = connections.join_next() => {}
+            }
+        }
+    }
+
+    /// An error only closes the connection, because the other member will retry.
+    async fn serve_connection(self: Arc<Self>, stream: Stream) {
+        let progress = Arc::new(Notify::new());
+        let service = service_fn(|request: Request<_>| {
+            let (server, progress) = (self.clone(), progress.clone());
+            async move {
+                let reply = server.answer(request.uri().path()).await?;
+                let sent = move |_: &Frame<Bytes>| progress.notify_one();
+                io::Result::Ok(reply.map(|body| body.inspect_frame(sent)))
+            }
+        });
+        let connection = http1::Builder::new()
+            .keep_alive(false)
+            .auto_date_header(false)
+            .max_buf_size(BUFFER_BYTES)
+            .serve_connection(TokioIo::new(stream), service);
+        // Gives up on a client that stops reading.
+        let stalled = async { while timeout(TIMEOUT, progress.notified()).await.is_ok() {} };
+        tokio::select! {
+            _ = connection => {}
+            () = stalled => {}
+        }
+    }
+
+    async fn answer(&self, path: &str) -> io::Result<Reply> {
+        let segments: Vec<_> = path.split('/').skip(1).collect();
+        match segments[..] {
+            ["quorate", "founder", _] => json(&self.standing()),
+            ["quorate", "state"] => json(&self.files().await?),
+            ["quorate", "state", name] if self.files().await?.iter().any(|file| file == name) => {
+                self.file(name).await
+            }
+            _ => {
+                let mut reply = Reply::default();
+                *reply.status_mut() = StatusCode::NOT_FOUND;
+                Ok(reply)
+            }
+        }
+    }
+
+    /// The files of the new state.
+    async fn files(&self) -> io::Result<Vec<String>> {
+        let (disk, state) = (self.disk.clone(), self.state()?);
+        self.worker.run(move || disk.list(&state)).await?
+    }
+
+    async fn file(&self, name: &str) -> io::Result<Reply> {
+        let (disk, path) = (self.disk.clone(), self.state()?.join(name));
+        let open = move || {
+            let file = disk.open_to_read(&path)?;
+            let bytes = file.len()?;
+            Ok::<_, io::Error>((Arc::from(file), bytes))
+        };
+        let (file, bytes): (Arc<dyn DiskFile>, u64) = self.worker.run(open).await??;
+        let worker = self.worker.clone();
+        let start = Some((0, Digest::new(CrcAlgorithm::Crc32Iscsi)));
+        let pieces = stream::try_unfold(start, move |position| {
+            let (file, worker) = (file.clone(), worker.clone());
+            async move {
+                let Some((offset, mut digest)) = position else {
+                    return Ok(None);
+                };
+                if offset == bytes {
+                    return Ok(Some((crc(&digest).to_vec(), None)));
+                }
+                let length = at_most(bytes - offset, PIECE_BYTES);
+                let piece = worker
+                    .run(move || file.read_vec_at(length, offset))
+                    .await??;
+                digest.update(&piece);
+                Ok(Some((piece, Some((offset + length as u64, digest)))))
+            }
+        });
+        let frames = pieces.map_ok(|piece| Frame::data(Bytes::from(piece)));
+        let mut reply = Response::new(StreamBody::new(frames).boxed_unsync());
+        reply
+            .headers_mut()
+            .insert(CONTENT_LENGTH, (bytes + CRC_BYTES).into());
+        Ok(reply)
+    }
+}
+
+fn at_most(bytes: u64, limit: usize) -> usize {
+    usize::try_from(bytes).map_or(limit, |bytes| bytes.min(limit))
+}
+
+fn crc(digest: &Digest) -> [u8; 4] {
+    let sum = u32::try_from(digest.finalize()).unwrap_or_default();
+    sum.to_le_bytes()
+}
+
+fn json(value: &impl Serialize) -> io::Result<Reply> {
+    let body = Full::from(serde_json::to_vec(value)?);
+    Ok(Response::new(body.map_err(io::Error::other).boxed_unsync()))
+}
+
+/// A client for another initial member.
+pub(super) struct TakeoverPeer<'a> {
+    pub id: NodeId,
+    member: &'a MemberNode,
+    new_cluster: &'a NewCluster,
+    start: &'a Start<'a>,
+}
+
+impl fmt::Display for TakeoverPeer<'_> {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            formatter,
+            "{} at {}",
+            self.member.name,
+            self.member.peer_urls.join(",")
+        )
+    }
+}
+
+impl<'a> TakeoverPeer<'a> {
+    pub(super) fn new(start: &'a Start<'a>, new_cluster: &'a NewCluster, id: NodeId) -> Self {
+        Self {
+            id,
+            member: &new_cluster.members[&id],
+            new_cluster,
+            start,
+        }
+    }
+
+    /// Fetches the other member's progress. The error is a message for the operator.
+    pub(super) async fn ask(&self) -> Result<TakeoverStatus, String> {
+        let path = format!("/quorate/founder/{}", HexId(self.new_cluster.node));
+        let answer = self.get(&path).await?;
+        if answer.status == StatusCode::OK {
+            return read_json(answer).await.map_err(|error| error.to_string());
+        }
+        Err(match self.get("/version").await {
+            Ok(version) if version.status == StatusCode::OK => {
+                "etcd is still running there: stop it and start Quorate"
+            }
+            Ok(_) | Err(_) => "another service is responding there",
+        }
+        .to_owned())
+    }
+
+    /// Whether the other member has finished the takeover and is bootstrapping the cluster. At that point it responds
+    /// to normal peer calls.
+    pub(super) async fn has_finished(&self) -> bool {
+        let mut member = self.start.peer(&self.member.peer_urls);
+        let seen = timeout(TIMEOUT, member.inspect(InspectRequest::default())).await;
+        matches!(seen, Ok(Ok(seen)) if seen.get_ref().cluster_id == self.new_cluster.cluster)
+    }
+
+    /// Copies the files of its new state into a directory.
+    pub(super) async fn copy_state(&self, into: &Path) -> anyhow::Result<()> {
+        let (disk, worker) = (&self.start.env.disk, &self.start.worker);
+        let names = self
+            .get("/quorate/state")
+            .await
+            .map_err(anyhow::Error::msg)?;
+        let names: Vec<String> = read_json(names).await?;
+        ensure!(!names.is_empty(), "it has no data to copy");
+        let mut report = self
+            .start
+            .reporter("copying etcd's data from the newest member");
+        for (done, name) in (0..).zip(&names) {
+            report(done * 1000 / names.len() as u64)?;
+            ensure!(
+                !name.contains('/') && name != "..",
+                "it lists a file outside the state directory"
+            );
+            let copied = self.copy_file(name, into.join(name)).await;
+            copied.with_context(|| format!("cannot copy {name}"))?;
+        }
+        let (disk, into) = (disk.clone(), into.to_owned());
+        worker.run(move || disk.sync_dir(&into)).await??;
+        Ok(())
+    }
+
+    async fn copy_file(&self, name: &str, path: PathBuf) -> anyhow::Result<()> {
+        let (disk, worker) = (&self.start.env.disk, &self.start.worker);
+        let answer = self.get(&format!("/quorate/state/{name}")).await;
+        let mut answer = answer.map_err(anyhow::Error::msg)?;
+        let bytes = answer
+            .body
+            .size_hint()
+            .exact()
+            .filter(|_| answer.status == StatusCode::OK);
+        let bytes = bytes.and_then(|bytes| bytes.checked_sub(CRC_BYTES));
+        let bytes = bytes.context("file not found")?;
+        let disk = disk.clone();
+        let file = worker.run(move || disk.create(&path)).await??;
+        let file: Arc<dyn DiskFile> = Arc::from(file);
+        let mut digest = Digest::new(CrcAlgorithm::Crc32Iscsi);
+        let (mut offset, mut checksum) = (0, Vec::new());
+        while let Some(frame) = timeout(TIMEOUT, answer.body.frame()).await? {
+            let mut piece = frame?.into_data().unwrap_or_default();
+            checksum.extend(piece.split_off(at_most(bytes - offset, piece.len())));
+            digest.update(&piece);
+            let (file, at) = (Arc::clone(&file), offset);
+            offset += piece.len() as u64;
+            worker.run(move || file.write_all_at(&piece, at)).await??;
+        }
+        ensure!(checksum == crc(&digest), "checksum mismatch");
+        worker.run(move || file.sync()).await??;
+        Ok(())
+    }
+
+    async fn get(&self, path: &str) -> Result<Fetched, String> {
+        let mut why = "it has no address".to_owned();
+        for place in &self.start.addresses(&self.member.peer_urls) {
+            match timeout(TIMEOUT, self.get_from(place, path)).await {
+                Ok(Ok(answer)) => return Ok(answer),
+                Ok(Err(error)) => why = error.to_string(),
+                Err(_) => "no response".clone_into(&mut why),
+            }
+        }
+        Err(why)
+    }
+
+    async fn get_from(&self, place: &str, path: &str) -> anyhow::Result<Fetched> {
+        let stream = self.start.peer_env.network.connect(place).await?;
+        let request = Request::get(path)
+            .header(HOST, "quorate")
+            .header(CONNECTION, "close");
+        Ok(fetch(stream, request.body(Empty::new())?).await?)
+    }
+}
+
+async fn read_json<T: DeserializeOwned>(mut answer: Fetched) -> anyhow::Result<T> {
+    let json = timeout(TIMEOUT, answer.bytes(JSON_BYTES_MAX)).await??;
+    Ok(serde_json::from_slice(&json)?)
+}

@@ -1,0 +1,189 @@
+//! Finds a running cluster, and identifies this member in it by its peer URLs.
+
+use super::Start;
+use anyhow::{Context, bail};
+use quorate_base::types::HexId;
+use quorate_node::{InitialCluster, Joining, Member};
+use quorate_proto::peer;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a joining member looks for its cluster.
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause between two attempts.
+const RETRY: Duration = Duration::from_millis(50);
+
+/// Asks the listed members for their cluster: once, or repeatedly if `is_expected`. Returns `None` if no leader
+/// responded.
+///
+/// Fails if the cluster exists but the list doesn't match it.
+pub(super) async fn find_cluster(
+    start: &Start<'_>,
+    initial: &InitialCluster,
+    is_expected: bool,
+) -> anyhow::Result<Option<Joining>> {
+    start.progress.set_stage("looking for the cluster");
+    let until = Instant::now() + TIMEOUT;
+    // The first round has a short timeout, to skip unresponsive members quickly. Later rounds wait longer, so that
+    // distant members can respond.
+    let mut time_limit = start.config.election_timeout * 4;
+    loop {
+        for (_, urls) in initial
+            .members
+            .iter()
+            .filter(|(name, _)| *name != initial.name)
+        {
+            if let Some(roster) = confirmed_roster(start, urls, time_limit).await {
+                // In a StatefulSet the list doesn't have to match exactly, because pods can be added or removed in the
+                // meantime.
+                let is_exact = start.config.stateful_set.is_none();
+                return find_itself(initial, is_exact, roster).map(Some);
+            }
+        }
+        if !is_expected || Instant::now() >= until {
+            return Ok(None);
+        }
+        time_limit = time_limit.max(start.config.request_timeout());
+        sleep(RETRY).await;
+    }
+}
+
+/// The member list, confirmed by the leader. Asks the member at `urls` first, and then its leader if necessary.
+async fn confirmed_roster(
+    start: &Start<'_>,
+    urls: &[String],
+    time_limit: Duration,
+) -> Option<peer::RosterResponse> {
+    let roster = ask_roster(start, urls, time_limit).await?;
+    if roster.confirmed {
+        return Some(roster);
+    }
+    let leader = roster
+        .members
+        .iter()
+        .find(|member| member.id == roster.leader)?;
+    let roster = ask_roster(start, &leader.peer_urls, time_limit).await?;
+    roster.confirmed.then_some(roster)
+}
+
+async fn ask_roster(
+    start: &Start<'_>,
+    urls: &[String],
+    time_limit: Duration,
+) -> Option<peer::RosterResponse> {
+    let mut client = start.peer(urls);
+    // The leader asks a quorum before it answers.
+    let call = timeout(time_limit, client.roster(peer::RosterRequest {}));
+    Some(call.await.ok()?.ok()?.into_inner())
+}
+
+/// Finds this member in the cluster by its peer URLs. As in etcd, a member list from the flags must match the
+/// cluster's.
+fn find_itself(
+    initial: &InitialCluster,
+    is_exact: bool,
+    roster: peer::RosterResponse,
+) -> anyhow::Result<Joining> {
+    let members: Vec<Member> = roster.members.into_iter().map(Into::into).collect();
+    if is_exact {
+        check_flags(initial, &members)?;
+    }
+    let own = sorted(initial.own_urls()?);
+    let node = members
+        .iter()
+        .find(|member| sorted(&member.peer_urls) == own);
+    let node = node.with_context(|| format!("{:?} is not in the cluster", initial.name))?;
+    Ok(Joining {
+        cluster: roster.cluster_id,
+        node: node.id,
+        members,
+    })
+}
+
+fn check_flags(initial: &InitialCluster, members: &[Member]) -> anyhow::Result<()> {
+    if members.len() != initial.members.len() {
+        bail!("error validating peerURLs: member count is unequal");
+    }
+    for member in members {
+        let urls = sorted(&member.peer_urls);
+        let mut flags = initial.members.iter();
+        if !flags.any(|(_, given)| sorted(given) == urls) {
+            bail!(
+                "error validating peerURLs: PeerURLs: no match found for existing member ({}, {:?})",
+                HexId(member.id),
+                member.peer_urls
+            );
+        }
+    }
+    Ok(())
+}
+
+fn sorted(urls: &[String]) -> Vec<String> {
+    let mut urls = urls.to_vec();
+    urls.sort();
+    urls
+}
+
+#[cfg(test)]
+mod tests {
+    //! Checks a joining member's flags against the cluster's member list.
+
+    use super::*;
+
+    fn listed() -> InitialCluster {
+        let members = [
+            ("a", "http://10.0.0.1:2380"),
+            ("new", "http://10.0.0.4:2380"),
+        ];
+        InitialCluster {
+            members: members
+                .map(|(name, url)| (name.to_owned(), vec![url.to_owned()]))
+                .into(),
+            token: String::new(),
+            name: "new".to_owned(),
+        }
+    }
+
+    fn roster(urls: &[&str]) -> peer::RosterResponse {
+        let member = |(id, url): (u64, &&str)| peer::RosterMember {
+            id,
+            peer_urls: vec![(*url).to_owned()],
+            ..peer::RosterMember::default()
+        };
+        peer::RosterResponse {
+            cluster_id: 7,
+            leader: 1,
+            confirmed: true,
+            members: (1..).zip(urls).map(member).collect(),
+        }
+    }
+
+    #[test]
+    fn a_joining_member_finds_its_id_by_its_peer_urls() {
+        let found = find_itself(
+            &listed(),
+            true,
+            roster(&["http://10.0.0.1:2380", "http://10.0.0.4:2380"]),
+        )
+        .unwrap();
+        assert_eq!((found.cluster, found.node), (7, 2));
+    }
+
+    #[test]
+    fn mismatched_flags_are_rejected_with_etcd_errors() {
+        let reason = |urls: &[&str]| {
+            find_itself(&listed(), true, roster(urls))
+                .unwrap_err()
+                .to_string()
+        };
+        assert_eq!(
+            reason(&["http://10.0.0.1:2380"]),
+            "error validating peerURLs: member count is unequal"
+        );
+        let reason = reason(&["http://10.0.0.1:2380", "http://10.0.0.9:2380"]);
+        assert!(
+            reason.contains("no match found for existing member (2, "),
+            "{reason}"
+        );
+    }
+}

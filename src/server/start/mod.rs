@@ -1,0 +1,33 @@
+//! How a member starts. Read [`mod@decide`] first: it has the whole sequence.
+//!
+//! | file | what |
+//! |---|---|
+//! | [`mod@decide`] | restart, bootstrap or join, and with which data |
+//! | [`context`] | the context shared by all steps |
+//! | [`discovery`] [`stateful_set`] | finds the members when no flag lists them |
+//! | [`join`] | finds a running cluster, and this member in it |
+//! | [`restore`] [`from_archive`] [`from_etcd`] | data from a snapshot file, from the archive, or from etcd's data directory |
+//! | [`auto_restore`] | members that have all lost their data restore the archive together |
+//! | [`staging`] | where that data is assembled, so that a kill never leaves half a member |
+//! | [`mod@fetch`] | an HTTP request to Kubernetes or to another initial member |
+//! | [`first_user`] | a root password that applies before the first client |
+//! | [`peer_url`] | a peer URL that differs from the registered one |
+//! | [`shell`] | quotes the commands that a member suggests |
+
+mod auto_restore;
+mod context;
+mod decide;
+mod discovery;
+mod fetch;
+pub mod first_user;
+pub mod from_archive;
+pub mod from_etcd;
+mod join;
+pub mod peer_url;
+pub mod restore;
+mod shell;
+mod staging;
+pub mod stateful_set;
+
+pub use context::Start;
+pub use decide::{decide, prepare_to_join};

@@ -1,0 +1,258 @@
+//! Turns a snapshot file into an initial member's data directory. Every member of the new cluster restores the same
+//! file.
+
+use super::Start;
+use super::staging::Staging;
+pub use super::staging::{Filled, Made};
+use anyhow::{Context, ensure};
+use quorate_base::config::Config;
+use quorate_base::env::{Disk, DiskFile, Env, disk};
+use quorate_base::types::Revision;
+use quorate_node::data_dir::{RESTORING, sync_parent};
+use quorate_node::{InitialCluster, NewCluster};
+use quorate_store::backup::etcd::{self, EtcdError, Export, HashKv, Imported};
+use quorate_store::backup::read::{self, BackupError, Sink};
+use quorate_store::backup::{Report, Summary};
+use quorate_store::mvcc::HeldView;
+use quorate_store::mvcc::hash::hash_kv::Abandoned;
+use quorate_store::state_machine::{StateOptions, Writer};
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// How a backup is restored.
+#[derive(Clone, Debug)]
+pub struct Restore {
+    pub backup: PathBuf,
+    /// The new member's name, data directory, initial cluster and token.
+    pub config: Config,
+    pub skip_hash_check: bool,
+    /// The amount to add to the revision. If it is above 0, all older revisions count as compacted.
+    pub bump_revision: Revision,
+}
+
+/// The result of restoring a file. For a backup in etcd's format, it also describes the imported data.
+pub type Restored = Made<Option<Imported>>;
+
+/// `quorate snapshot restore FILE`. Blocking. If the backup is unusable, the data directory is left as it was.
+pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<Restored> {
+    make(&plan.config, plan.bump_revision, env, |state| {
+        fill(
+            env.disk.as_ref(),
+            &plan.backup,
+            !plan.skip_hash_check,
+            state,
+            report,
+        )
+    })
+}
+
+/// Restores a snapshot during startup, for the Helm chart's `startFromSnapshot`.
+pub(super) async fn at_start(
+    start: &Start<'_>,
+    backup: &Path,
+    new_cluster: &NewCluster,
+) -> anyhow::Result<()> {
+    let (disk, data_dir) = (start.env.disk.clone(), &start.config.data_dir);
+    let member_dir = data_dir.join("member");
+    ensure!(
+        !disk.exists(&member_dir)?,
+        "cannot restore the snapshot: {} exists",
+        member_dir.display()
+    );
+    let staging = Staging::open(data_dir, start.env)?;
+    let (file, new_cluster) = (backup.to_owned(), new_cluster.clone());
+    let mut report = start.reporter("restoring the snapshot");
+    let restore = move || {
+        let fill = |state: &Path| fill(disk.as_ref(), &file, true, state, &mut report);
+        let made = staging.build(&new_cluster, 0, None, fill)?;
+        staging.install()?;
+        anyhow::Ok(made.revision)
+    };
+    let revision = start
+        .worker
+        .run(restore)
+        .await?
+        .context("cannot restore the snapshot")?;
+    sync_parent(start.env.disk.as_ref(), data_dir)?;
+    tracing::info!(revision, backup = %backup.display(), "restored");
+    Ok(())
+}
+
+/// Creates an initial member in an empty data directory. `fill` writes the state into the directory it is given.
+/// Blocking.
+///
+/// If `fill` fails, the data directory is left as it was.
+pub fn make<T>(
+    config: &Config,
+    bump_revision: Revision,
+    env: &Env,
+    fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
+) -> anyhow::Result<Made<T>> {
+    let new_cluster = NewCluster::of(&InitialCluster::of(config))?;
+    let (disk, data_dir) = (env.disk.as_ref(), &config.data_dir);
+    let occupied = || {
+        format!(
+            "data-dir \"{}\" not empty or could not be read",
+            data_dir.display()
+        )
+    };
+    let is_new = !disk.exists(data_dir).with_context(occupied)?;
+    if !is_new {
+        let names = disk.list(data_dir).with_context(occupied)?;
+        ensure!(names.iter().all(|name| name == RESTORING), occupied());
+    }
+    let staging = Staging::open(data_dir, env)?;
+    if is_new {
+        sync_parent(disk, data_dir)?;
+    }
+    let made = staging.build(&new_cluster, bump_revision, None, fill);
+    match made {
+        Ok(_) => staging.install()?,
+        // Ignore errors, because a leftover empty directory is harmless.
+        Err(_) if is_new => disk.remove_dir_all(data_dir).unwrap_or_default(),
+        Err(_) => {}
+    }
+    made
+}
+
+/// Fills a state directory from a backup in Quorate's format or in etcd's.
+fn fill(
+    disk: &dyn Disk,
+    backup: &Path,
+    check_hash: bool,
+    state: &Path,
+    report: Report<'_>,
+) -> anyhow::Result<Filled<Option<Imported>>> {
+    let mut read = || {
+        if read::is_ours(disk, backup)? {
+            return anyhow::Ok((None, unpack(disk, backup, check_hash, state, report)?));
+        }
+        let file = disk.open_to_read(backup)?;
+        let mut writer = Writer::open(state, &StateOptions::filling())?;
+        let (imported, sha256) = etcd::import(file.as_ref(), check_hash, &mut writer, report)?;
+        Ok((Some(imported), sha256))
+    };
+    let (what, contents) = read().with_context(|| backup.display().to_string())?;
+    Ok(Filled {
+        contents,
+        is_checked: what.is_some(),
+        what,
+    })
+}
+
+/// Copies the files of a backup in Quorate's format into a state directory, and returns the backup's SHA-256.
+pub(super) fn unpack(
+    disk: &dyn Disk,
+    backup: &Path,
+    check_hash: bool,
+    state: &Path,
+    report: Report<'_>,
+) -> Result<[u8; 32], BackupError> {
+    let mut files = Files {
+        disk,
+        dir: state.to_owned(),
+        open: None,
+        done: 0,
+        total: disk.open_to_read(backup)?.len()?,
+        report,
+    };
+    Ok(read::read(disk, backup, check_hash, &mut files)?.sha256)
+}
+
+/// Writes a backup's files into a directory. It syncs the files, but not the directory.
+struct Files<'d> {
+    disk: &'d dyn Disk,
+    dir: PathBuf,
+    open: Option<(Box<dyn DiskFile>, u64)>,
+    done: u64,
+    total: u64,
+    report: Report<'d>,
+}
+
+impl Sink for Files<'_> {
+    fn begin(&mut self, name: &str) -> io::Result<()> {
+        self.open = Some((self.disk.create(&self.dir.join(name))?, 0));
+        Ok(())
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
+        if let Some((file, written)) = &mut self.open {
+            file.write_all_at(bytes, *written)?;
+            *written += bytes.len() as u64;
+        }
+        self.done += bytes.len() as u64;
+        (self.report)(self.done * 1000 / self.total.max(1))
+    }
+
+    fn end(&mut self) -> io::Result<()> {
+        match self.open.take() {
+            Some((file, _)) => file.sync(),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Opens a backup in etcd's format. A backup in Quorate's format is converted first, in a temporary directory.
+/// Blocking.
+pub fn open_as_etcd(backup: &Path, disk: &Arc<dyn Disk>) -> anyhow::Result<Box<dyn DiskFile>> {
+    if !read::is_ours(disk.as_ref(), backup)? {
+        return Ok(disk.open_to_read(backup)?);
+    }
+    let dir = disk::private_temporary_dir()?;
+    let state = dir.path().join("state");
+    disk.create_dir_all(&state)?;
+    fill(disk.as_ref(), backup, true, &state, &mut |_| Ok(()))?;
+    let writer = Writer::open(&state, &StateOptions::default())?;
+    let view = HeldView::of(writer.store().clone())?;
+    let (sorting, never) = (dir.path().join("sorting"), Abandoned::default());
+    let export = Export::begin(view, disk.clone(), &sorting, &never)?;
+    let mut export = export.context("the conversion was interrupted")?;
+    // The file stays readable after its directory is removed.
+    let (file, mut written) = (disk.create(&dir.path().join("etcd"))?, 0);
+    while let Some(piece) = export.next_piece()? {
+        file.write_all_at(&piece.bytes, written)?;
+        written += piece.bytes.len() as u64;
+    }
+    Ok(file)
+}
+
+/// `HashKV` of a backup in etcd's format at `revision`, or at the latest revision if that is 0. Blocking.
+pub fn hash_kv(backup: &Path, revision: Revision, disk: &Arc<dyn Disk>) -> anyhow::Result<HashKv> {
+    let disk = disk.as_ref();
+    let shown = || backup.display().to_string();
+    ensure!(
+        !read::is_ours(disk, backup).with_context(shown)?,
+        "{}: HashKV requires a backup in etcd's format: use `snapshot save --format etcd`",
+        shown()
+    );
+    let hash = || -> Result<HashKv, EtcdError> {
+        let file = disk.open_to_read(backup)?;
+        let database = etcd::open(file.as_ref())?;
+        etcd::hash_kv(&database, revision)
+    };
+    hash().with_context(shown)
+}
+
+/// Reads a backup and summarizes its contents. Blocking.
+pub fn inspect(backup: &Path, disk: &Arc<dyn Disk>) -> anyhow::Result<Summary> {
+    let disk = disk.as_ref();
+    let shown = || backup.display().to_string();
+    if read::is_ours(disk, backup).with_context(shown)? {
+        let verified = read::read(disk, backup, true, &mut read::Discard).with_context(shown)?;
+        return Ok(Summary {
+            hash: verified.hash,
+            revision: verified.manifest.revision,
+            keys: verified.manifest.live_keys,
+            bytes: verified.bytes,
+            version: verified.manifest.storage_version,
+        });
+    }
+    let summary = || -> Result<Summary, EtcdError> {
+        let file = disk.open_to_read(backup)?;
+        // Like etcdutl, also accept plain copies of a database.
+        let database = etcd::open(file.as_ref())?;
+        etcd::summary(&database)
+    };
+    summary().with_context(shown)
+}

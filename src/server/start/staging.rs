@@ -1,0 +1,202 @@
+//! `member.restoring`: where an initial member's data is assembled before it becomes `member`.
+//!
+//! The identity file is written last and removed first, so a directory that has one is complete. A lock distinguishes a
+//! running restore from one that was killed. All functions here block.
+
+use anyhow::anyhow;
+use quorate_base::env::Env;
+use quorate_base::sha256::Sha256;
+use quorate_base::types::{ClusterId, NodeId, Revision};
+use quorate_node::NewCluster;
+use quorate_node::data_dir::{self, IDENTITY, IdentityFile, LOCK, RESTORING};
+use quorate_raft::{StateDir, bootstrap_entry};
+use quorate_store::state_machine::{StateOptions, reset_cluster};
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// The result of filling a state directory.
+pub struct Filled<T> {
+    /// A hash of the source.
+    pub contents: [u8; 32],
+    /// Whether the new state was read back and verified.
+    pub is_checked: bool,
+    pub what: T,
+}
+
+/// A new member.
+#[derive(Clone, Debug)]
+pub struct Made<T> {
+    pub revision: Revision,
+    pub cluster: ClusterId,
+    pub member: NodeId,
+    pub what: T,
+}
+
+impl<T> Made<T> {
+    pub fn map<U>(self, map: impl FnOnce(T) -> U) -> Made<U> {
+        Made {
+            revision: self.revision,
+            cluster: self.cluster,
+            member: self.member,
+            what: map(self.what),
+        }
+    }
+}
+
+pub(super) struct Staging {
+    env: Env,
+    data_dir: PathBuf,
+    dir: PathBuf,
+    _lock: Box<dyn Send + Sync>,
+}
+
+impl Staging {
+    pub(super) fn open(data_dir: &Path, env: &Env) -> anyhow::Result<Self> {
+        let dir = data_dir.join(RESTORING);
+        Ok(Self {
+            _lock: data_dir::lock(env.disk.as_ref(), data_dir, &dir)?,
+            env: env.clone(),
+            data_dir: data_dir.to_owned(),
+            dir,
+        })
+    }
+
+    /// The identity and the state directory, if the data is complete.
+    pub(super) fn sealed(&self) -> anyhow::Result<Option<(IdentityFile, PathBuf)>> {
+        let identity = data_dir::read_identity(self.env.disk.as_ref(), &self.dir)?;
+        Ok(identity.zip(self.state_dir().current_dir()?))
+    }
+
+    /// Removes what an earlier attempt left, and returns an empty state directory.
+    pub(super) fn start_over(&self) -> io::Result<PathBuf> {
+        self.start_over_keeping(LOCK)
+    }
+
+    /// Like [`Self::start_over`], but keeps the file `kept`.
+    pub(super) fn start_over_keeping(&self, kept: &str) -> io::Result<PathBuf> {
+        self.clear_except(kept)?;
+        self.state_dir().first()
+    }
+
+    /// Removes everything except the lock and the file `kept`.
+    pub(super) fn clear_except(&self, kept: &str) -> io::Result<()> {
+        self.unseal()?;
+        let disk = &self.env.disk;
+        let names = disk.list(&self.dir)?;
+        for name in names.iter().filter(|name| *name != LOCK && *name != kept) {
+            let path = self.dir.join(name);
+            disk.remove_file(&path)
+                .or_else(|_| disk.remove_dir_all(&path))?;
+        }
+        disk.sync_dir(&self.dir)
+    }
+
+    /// Calls `fill` to create the state, applies the new cluster's first entry to it, and marks it as complete. Cleans
+    /// up if any step fails.
+    pub(super) fn build<T>(
+        &self,
+        new_cluster: &NewCluster,
+        bump_revision: Revision,
+        etcd_log_end: Option<(u64, u64)>,
+        fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
+    ) -> anyhow::Result<Made<T>> {
+        let build = || {
+            let state = self.start_over()?;
+            let filled = fill(&state)?;
+            self.finish(&state, new_cluster, bump_revision, etcd_log_end, filled)
+        };
+        build().map_err(|error| match self.discard() {
+            Ok(()) => error,
+            Err(cause) => anyhow!(
+                "{error:#} (and cannot remove {}: {cause})",
+                self.dir.display()
+            ),
+        })
+    }
+
+    /// Applies the new cluster's first entry to a filled state, and marks it as complete.
+    pub(super) fn finish<T>(
+        &self,
+        state: &Path,
+        new_cluster: &NewCluster,
+        bump_revision: Revision,
+        etcd_log_end: Option<(u64, u64)>,
+        filled: Filled<T>,
+    ) -> anyhow::Result<Made<T>> {
+        self.env.disk.sync_dir(state)?;
+        let (first, options) = (
+            bootstrap_entry(&new_cluster.members)?,
+            StateOptions::default(),
+        );
+        let head = reset_cluster(state, &options, bump_revision, &first, filled.is_checked)?;
+        self.env.disk.sync_dir(state)?;
+        self.seal(
+            new_cluster,
+            origin(&filled.contents, bump_revision),
+            etcd_log_end,
+        )?;
+        Ok(Made {
+            revision: head.revision,
+            cluster: new_cluster.cluster,
+            member: new_cluster.node,
+            what: filled.what,
+        })
+    }
+
+    /// Marks the data as complete.
+    pub(super) fn seal(
+        &self,
+        new_cluster: &NewCluster,
+        origin: u64,
+        etcd_log_end: Option<(u64, u64)>,
+    ) -> io::Result<()> {
+        let (disk, randomness) = (self.env.disk.as_ref(), self.env.randomness.as_ref());
+        let identity = IdentityFile {
+            origin,
+            restored_for: Some(new_cluster.flags.clone()),
+            etcd_log_end,
+            ..IdentityFile::new(new_cluster.cluster, new_cluster.node, randomness)
+        };
+        data_dir::keep_etcd_out(disk, &self.dir)?;
+        data_dir::write_identity(disk, &self.dir, &identity)
+    }
+
+    /// Renames the completed staging directory to `member`.
+    pub(super) fn install(&self) -> io::Result<()> {
+        let (disk, member_dir) = (self.env.disk.as_ref(), self.data_dir.join("member"));
+        disk.rename(&self.dir, &member_dir)?;
+        // The staging lock file is no longer needed, because the member uses its own lock.
+        disk.remove_file(&member_dir.join(LOCK))?;
+        disk.sync_dir(&self.data_dir)
+    }
+
+    pub(super) fn discard(&self) -> io::Result<()> {
+        self.unseal()?;
+        self.env.disk.remove_dir_all(&self.dir)
+    }
+
+    fn unseal(&self) -> io::Result<()> {
+        let (disk, identity) = (&self.env.disk, self.dir.join(IDENTITY));
+        if disk.exists(&identity)? {
+            disk.remove_file(&identity)?;
+        }
+        disk.sync_dir(&self.dir)
+    }
+
+    fn state_dir(&self) -> StateDir {
+        StateDir::new(
+            self.dir.clone(),
+            self.env.disk.clone(),
+            StateOptions::default(),
+        )
+    }
+}
+
+/// Identifies the data. Initial members compare origins to ensure that they all start with the same data. Never 0,
+/// which means an empty cluster.
+fn origin(contents: &[u8; 32], bump: Revision) -> u64 {
+    let mut hash = Sha256::new();
+    hash.update(contents);
+    hash.update(&bump.to_be_bytes());
+    quorate_node::first_eight(&hash.finalize()).max(1)
+}

@@ -1,0 +1,28 @@
+//! The calls that an undo makes. The command line sends them over the network, and the page's member calls itself.
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use quorate_client::ClientError;
+use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
+use quorate_proto::quorate::{DeletionsRequest, DeletionsResponse, DiffRequest, Difference};
+
+pub trait Cluster: Sync {
+    /// All differences that `request` asks for, in key order, with `lease_ended` filled in.
+    fn differences(&self, request: DiffRequest) -> BoxStream<'_, Result<Difference, ClientError>>;
+
+    /// Runs a transaction. It is safe to send it again if its outcome is unknown.
+    fn txn(&self, request: TxnRequest) -> BoxFuture<'_, Result<TxnResponse, ClientError>>;
+
+    /// Searches the history for mass deletions.
+    fn deletions(
+        &self,
+        request: DeletionsRequest,
+    ) -> BoxFuture<'_, Result<DeletionsResponse, ClientError>>;
+}
+
+pub fn key_of(difference: &Difference) -> &Bytes {
+    static NONE: Bytes = Bytes::new();
+    let pair = difference.then.as_ref().or(difference.now.as_ref());
+    pair.map_or(&NONE, |pair| &pair.key)
+}

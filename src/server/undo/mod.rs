@@ -1,0 +1,23 @@
+//! Undo: writes earlier values back as new revisions. `quorate revert` and the web page both use this code.
+//!
+//! An undo has three stages, and each reads the differences between two revisions in key order. Memory use therefore
+//! doesn't grow with the number of keys.
+//!
+//! | file | what |
+//! |---|---|
+//! | [`cluster`] | the calls that an undo needs |
+//! | [`plan`] | what an undo does to each key, and the preview |
+//! | [`write`](mod@write) | the transactions |
+//! | [`check`] | compares the result with the target |
+
+mod check;
+mod cluster;
+mod plan;
+#[cfg(test)]
+mod tests;
+mod write;
+
+pub use check::{Checked, Earlier};
+pub use cluster::{Cluster, key_of};
+pub use plan::{Kind, Plan, Preview, Row, Tally};
+pub use write::Written;

@@ -1,0 +1,153 @@
+//! Decides what an undo does to each key. The preview, the writes and the check all ask the same function.
+
+use super::cluster::{Cluster, key_of};
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use quorate_base::types::Revision;
+use quorate_client::ClientError;
+use quorate_proto::quorate::{DiffRequest, Difference};
+use std::collections::BTreeSet;
+
+#[derive(Clone, Debug, Default)]
+pub struct Plan {
+    /// As in a `RangeRequest`.
+    pub key: Bytes,
+    pub range_end: Bytes,
+    /// The revision to go back to.
+    pub target: Revision,
+    /// The revision that the user saw in the preview. A key that has changed since then is never overwritten.
+    pub seen: Revision,
+    /// Restore deleted keys, and leave changed and new keys alone.
+    pub missing_only: bool,
+    /// Also restore keys whose lease is gone. They never expire then, so a restored lock would be held forever.
+    pub without_lease: bool,
+    /// The keys that the user has deselected.
+    pub except: BTreeSet<Bytes>,
+}
+
+/// What has happened to a key since the target revision.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Deleted,
+    Changed,
+    Created,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fate {
+    Reverted,
+    /// The key exists, and the user only asked for missing keys.
+    Ignored,
+    Deselected,
+    LeaseGone,
+}
+
+/// A number of keys of each [`Kind`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    pub deleted: u64,
+    pub changed: u64,
+    pub created: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    pub key: Bytes,
+    pub kind: Kind,
+    /// The revision of the key's last change, or 0 if it is deleted.
+    pub mod_revision: Revision,
+}
+
+#[derive(Debug, Default)]
+pub struct Preview {
+    /// All keys that differ, including those that the undo leaves alone.
+    pub differing: Tally,
+    /// The keys that the undo writes or deletes, and the first of them.
+    pub reverted: Tally,
+    pub rows: Vec<Row>,
+    /// The keys whose lease is gone, and the first of them. They are reverted only with [`Plan::without_lease`].
+    pub lease_gone: u64,
+    pub lease_gone_rows: Vec<Row>,
+}
+
+impl Kind {
+    pub(super) fn of(difference: &Difference) -> Self {
+        match (&difference.then, &difference.now) {
+            (None, _) => Self::Created,
+            (_, None) => Self::Deleted,
+            _ => Self::Changed,
+        }
+    }
+}
+
+impl Tally {
+    pub fn total(&self) -> u64 {
+        self.deleted + self.changed + self.created
+    }
+
+    pub(super) fn add(&mut self, kind: Kind) {
+        match kind {
+            Kind::Deleted => self.deleted += 1,
+            Kind::Changed => self.changed += 1,
+            Kind::Created => self.created += 1,
+        }
+    }
+}
+
+impl Plan {
+    /// Counts what the undo would do, and lists up to `rows_max` keys. Changes nothing.
+    pub async fn preview(
+        &self,
+        cluster: &dyn Cluster,
+        rows_max: usize,
+    ) -> Result<Preview, ClientError> {
+        let mut preview = Preview::default();
+        let mut differences = cluster.differences(self.keys_until(self.seen));
+        while let Some(difference) = differences.try_next().await? {
+            let (kind, fate) = (Kind::of(&difference), self.fate(&difference));
+            let list = |rows: &mut Vec<Row>| {
+                if rows.len() < rows_max {
+                    rows.push(Row {
+                        // Copy the key, so that the rest of the response can be freed.
+                        key: Bytes::copy_from_slice(key_of(&difference)),
+                        kind,
+                        mod_revision: difference.now.as_ref().map_or(0, |it| it.mod_revision),
+                    });
+                }
+            };
+            preview.differing.add(kind);
+            if fate == Fate::Reverted {
+                preview.reverted.add(kind);
+                list(&mut preview.rows);
+            }
+            if difference.lease_ended && matches!(fate, Fate::Reverted | Fate::LeaseGone) {
+                preview.lease_gone += 1;
+                list(&mut preview.lease_gone_rows);
+            }
+        }
+        Ok(preview)
+    }
+
+    pub(super) fn fate(&self, difference: &Difference) -> Fate {
+        if self.missing_only && difference.now.is_some() {
+            Fate::Ignored
+        } else if self.except.contains(key_of(difference)) {
+            Fate::Deselected
+        } else if difference.lease_ended && !self.without_lease {
+            Fate::LeaseGone
+        } else {
+            Fate::Reverted
+        }
+    }
+
+    /// Asks for the keys that differ between the target and `revision`, without their values.
+    pub(super) fn keys_until(&self, revision: Revision) -> DiffRequest {
+        DiffRequest {
+            key: self.key.clone(),
+            range_end: self.range_end.clone(),
+            from: self.target,
+            to: revision,
+            keys_only: true,
+        }
+    }
+}

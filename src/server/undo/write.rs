@@ -1,0 +1,195 @@
+//! Writes a plan in small transactions.
+//!
+//! Each changes a key only if it is unchanged since the preview. So other clients' writes are preserved, a transaction
+//! without a response can be resent, and running the undo again after an interruption does the remaining work.
+
+use super::cluster::{Cluster, key_of};
+use super::plan::{Fate, Plan};
+use futures_util::TryStreamExt;
+use quorate_base::types::Revision;
+use quorate_client::ClientError;
+use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
+use quorate_proto::etcdserverpb::{
+    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, TxnResponse,
+};
+use quorate_proto::quorate::{DiffRequest, Difference};
+use tonic::Status;
+
+/// The size of a transaction. If the cluster's limits are lower, it is split.
+const KEYS_PER_STEP: usize = 64;
+const BYTES_PER_STEP: usize = 512 << 10;
+
+/// What an undo has done so far.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Written {
+    pub keys: u64,
+    /// Those of `keys` that were restored without their lease.
+    pub without_lease: u64,
+    /// Keys that were skipped because another client changed them after the preview.
+    pub overtaken: u64,
+    /// Keys that were skipped because even a transaction of one key exceeds the cluster's request limit.
+    pub too_large: u64,
+    /// The cluster's revision after the last transaction, or 0 before the first.
+    pub revision: Revision,
+}
+
+impl Plan {
+    /// Reverts the keys, and calls `progress` after each step. `written` is also valid after an error.
+    pub async fn write(
+        &self,
+        cluster: &dyn Cluster,
+        written: &mut Written,
+        progress: &(dyn Fn(u64) + Sync),
+    ) -> Result<(), ClientError> {
+        let mut differences = cluster.differences(DiffRequest {
+            keys_only: false,
+            ..self.keys_until(self.seen)
+        });
+        let (mut step, mut bytes) = (Vec::new(), 0);
+        while let Some(difference) = differences.try_next().await? {
+            if self.fate(&difference) != Fate::Reverted {
+                continue;
+            }
+            // A transaction names each key three times.
+            let value = difference.then.as_ref().map_or(0, |pair| pair.value.len());
+            let size = 3 * key_of(&difference).len() + value;
+            if step.len() == KEYS_PER_STEP || bytes + size > BYTES_PER_STEP {
+                self.write_step(cluster, step, written).await?;
+                progress(written.keys);
+                (step, bytes) = (Vec::new(), 0);
+            }
+            step.push(difference);
+            bytes += size;
+        }
+        self.write_step(cluster, step, written).await
+    }
+
+    async fn write_step(
+        &self,
+        cluster: &dyn Cluster,
+        step: Vec<Difference>,
+        written: &mut Written,
+    ) -> Result<(), ClientError> {
+        let mut waiting = vec![step];
+        while let Some(mut part) = waiting.pop() {
+            if part.is_empty() {
+                continue;
+            }
+            let error = match cluster.txn(transaction(&part)).await {
+                Ok(answer) => {
+                    waiting.push(written.record(part, &answer)?);
+                    continue;
+                }
+                Err(error) => error,
+            };
+            let text = error.to_string();
+            let lost_lease = text.contains("lease not found");
+            let limits = ["too many operations", "too large", "larger than"];
+            if !lost_lease && !limits.iter().any(|limit| text.contains(limit)) {
+                return Err(error);
+            }
+            match part.as_mut_slice() {
+                [_] if !lost_lease => written.too_large += 1,
+                [only] if only.lease_ended => return Err(error),
+                [only] => {
+                    only.lease_ended = true;
+                    if self.fate(only) == Fate::Reverted {
+                        waiting.push(part);
+                    }
+                }
+                // Split the transaction, so that one key doesn't hold back the others.
+                _ => {
+                    let second = part.split_off(part.len() / 2);
+                    waiting.extend([second, part]);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Written {
+    /// Counts the outcome of a transaction. Returns the keys that must be sent again, which are fewer than before.
+    fn record(
+        &mut self,
+        part: Vec<Difference>,
+        answer: &TxnResponse,
+    ) -> Result<Vec<Difference>, ClientError> {
+        self.revision = answer.header.as_ref().map_or(0, |header| header.revision);
+        let invalid = || Status::unknown("the response to a transaction is inconsistent");
+        let (sent, mut again) = (part.len(), Vec::new());
+        for (at, difference) in part.into_iter().enumerate() {
+            if !answer.succeeded {
+                let read = answer.responses.get(at).and_then(|it| it.response.as_ref());
+                let Some(Response::ResponseRange(read)) = read else {
+                    return Err(invalid().into());
+                };
+                let found = read.kvs.first();
+                if found.map_or(0, |pair| pair.mod_revision) == seen_at(&difference) {
+                    again.push(difference);
+                    continue;
+                }
+                // If the key has the target value, an earlier attempt succeeded and only its response was lost.
+                if found.map(|pair| &pair.value) != difference.then.as_ref().map(|it| &it.value) {
+                    self.overtaken += 1;
+                    continue;
+                }
+            }
+            self.keys += 1;
+            self.without_lease += u64::from(difference.lease_ended);
+        }
+        match again.len() < sent {
+            true => Ok(again),
+            false => Err(invalid().into()),
+        }
+    }
+}
+
+/// The key's mod revision in the preview.
+fn seen_at(difference: &Difference) -> Revision {
+    difference.now.as_ref().map_or(0, |pair| pair.mod_revision)
+}
+
+/// Reverts all of these keys if none has changed, and otherwise reads them.
+fn transaction(part: &[Difference]) -> TxnRequest {
+    let mut request = TxnRequest::default();
+    for difference in part {
+        let key = key_of(difference);
+        request.compare.push(Compare {
+            result: CompareResult::Equal.into(),
+            target: CompareTarget::Mod.into(),
+            key: key.clone(),
+            target_union: Some(TargetUnion::ModRevision(seen_at(difference))),
+            ..Compare::default()
+        });
+        let change = match &difference.then {
+            Some(pair) => Request::RequestPut(PutRequest {
+                key: key.clone(),
+                value: pair.value.clone(),
+                lease: if difference.lease_ended {
+                    0
+                } else {
+                    pair.lease
+                },
+                ..PutRequest::default()
+            }),
+            None => Request::RequestDeleteRange(DeleteRangeRequest {
+                key: key.clone(),
+                ..DeleteRangeRequest::default()
+            }),
+        };
+        let read = Request::RequestRange(RangeRequest {
+            key: key.clone(),
+            ..RangeRequest::default()
+        });
+        request.success.push(RequestOp {
+            request: Some(change),
+        });
+        request.failure.push(RequestOp {
+            request: Some(read),
+        });
+    }
+    request
+}

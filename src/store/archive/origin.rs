@@ -1,0 +1,104 @@
+//! A timeline's origin: where its first state came from, and which timelines existed when it began. Origins order the
+//! timelines without any clock. They hold only names and positions, so they are never encrypted.
+
+use crate::mvcc::{ArchiveLine, Point, RestoredFrom};
+use quorate_base::types::{ClusterId, Revision};
+use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+
+/// Increment this only if older readers would misunderstand an origin. They ignore unknown fields.
+pub const ORIGIN_VERSION: u32 = 1;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    pub version: u32,
+    pub cluster: ClusterId,
+    /// The position of the timeline's first base.
+    #[serde(with = "PointFields")]
+    pub start: Point,
+    pub source: Source,
+    pub seen: Vec<Seen>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "kind", rename_all = "lowercase")]
+pub enum Source {
+    /// No key had ever been written.
+    Empty,
+    /// The cluster had data that can't be traced to a timeline. It may have started empty moments earlier.
+    Unknown,
+    Restored(RestoredFrom),
+    /// The same cluster wrote `line`, but could not continue it.
+    Continued {
+        line: ArchiveLine,
+    },
+}
+
+/// Another timeline, and how far it had got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seen {
+    pub line: ArchiveLine,
+    pub entry: u64,
+    pub relation: Relation,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Relation {
+    /// The new timeline's data comes from it.
+    Ancestor,
+    /// It has no data, or a restore passed it over.
+    Replaced,
+    /// Another cluster began it while this cluster was already archiving, as in a drill.
+    Concurrent,
+    /// It has data that the new timeline's cluster never had.
+    Unrelated,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "Point")]
+struct PointFields {
+    #[serde(rename = "entry")]
+    index: u64,
+    revision: Revision,
+    unix_ms: u64,
+}
+
+impl Origin {
+    pub fn encode(&self) -> serde_json::Result<Vec<u8>> {
+        let mut bytes = serde_json::to_vec(self)?;
+        bytes.push(b'\n');
+        Ok(bytes)
+    }
+
+    /// Returns `None` if the origin is damaged or too new. Its timeline then counts as one without an origin.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        let origin = serde_json::from_slice::<Self>(bytes).ok();
+        origin.filter(|origin| origin.version == ORIGIN_VERSION)
+    }
+
+    pub fn seen(&self, line: ArchiveLine) -> Option<Seen> {
+        self.seen.iter().copied().find(|seen| seen.line == line)
+    }
+}
+
+impl Source {
+    pub fn parent(self) -> Option<ArchiveLine> {
+        match self {
+            Self::Empty | Self::Unknown => None,
+            Self::Restored(RestoredFrom { line, .. }) | Self::Continued { line } => Some(line),
+        }
+    }
+}
+
+impl Serialize for ArchiveLine {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        out.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for ArchiveLine {
+    fn deserialize<D: Deserializer<'de>>(input: D) -> Result<Self, D::Error> {
+        let name = String::deserialize(input)?;
+        name.parse().map_err(de::Error::custom)
+    }
+}

@@ -1,0 +1,20 @@
+//! A member's state and the commands that change it. This crate does not depend on Raft.
+//!
+//! A module imports only from the modules in earlier rows of this table.
+//!
+//! | modules | contents |
+//! |---|---|
+//! | [`storage`] [`auth`] [`bbolt`] | RocksDB; users, roles and permissions; etcd's file format |
+//! | [`mvcc`] [`lease`] | revisions, history and compaction; lease expiry |
+//! | [`state_machine`] [`watch`] [`backup`] [`archive`] | applying commands; watches; backups; log archiving |
+#![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
+
+pub mod archive;
+pub mod auth;
+pub mod backup;
+pub mod bbolt;
+pub mod lease;
+pub mod mvcc;
+pub mod state_machine;
+pub mod storage;
+pub mod watch;

@@ -1,0 +1,19 @@
+//! Replicated state about the cluster itself.
+//!
+//! * [`members`]: names, client URLs, data directories and removed IDs.
+//! * [`archived`]: how far the log is archived.
+//! * [`restored_from`]: the place in an archive that the cluster was restored from.
+//! * [`alarms`]: members that are out of space or corrupt.
+//! * [`downgrade`]: the target of a downgrade in progress.
+//! * [`feature_level`]: the features that all members support.
+//! * `reset_cluster`: turns a backup's state into that of a new cluster.
+
+pub mod alarms;
+pub mod archived;
+pub mod downgrade;
+pub mod feature_level;
+pub mod members;
+mod reset_cluster;
+pub mod restored_from;
+
+pub use reset_cluster::reset_cluster;

@@ -1,0 +1,102 @@
+//! Counts the keys of a range, at the latest or an old revision.
+//!
+//! The count at the latest revision comes from the index, adjusted for the unwritten batch. A count at an old revision
+//! starts from that number and undoes the creations and deletions since then, which are read from `events` (0.13 us
+//! each).
+//!
+//! The range is scanned instead if that is cheaper than reading those events, or if the index isn't built yet
+//! ([`KeyCensus`](super::key_census::KeyCensus)). Counts at old revisions are mostly requested by paginated lists,
+//! which usually need neither method ([`NextPages`]).
+
+use super::index::CountIndex;
+use super::next_page::NextPages;
+use crate::mvcc::Error;
+use crate::mvcc::read::state_cursor::{At, Source, StateCursor};
+use crate::mvcc::store::row::read_event;
+use crate::storage::{Bounds, Family, Scan, keys};
+use quorate_base::types::{KeyRange, RangeEnd, Revision};
+
+/// A source of state, with the indexes needed to count its keys quickly.
+#[derive(Clone, Copy)]
+pub struct CountedSource<'a> {
+    pub source: Source<'a>,
+    /// The count index. It covers the engine's contents but not the overlay, and is `None` until it has been built.
+    pub index: Option<&'a CountIndex>,
+    /// Cached counts for paginated lists. `None` for the writer, because its changes may still be rolled back.
+    pub pages: Option<&'a NextPages>,
+    /// The latest revision, including the overlay.
+    pub revision: Revision,
+}
+
+/// Scanning one key at an old revision costs about as much as reading this many events.
+const EVENTS_PER_KEY_WALKED: i64 = 4;
+
+fn signed(count: u64) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+impl CountedSource<'_> {
+    pub fn count(&self, range: &KeyRange, at: At) -> Result<i64, Error> {
+        let end = match &range.end {
+            RangeEnd::Single => return self.walk(range, at),
+            RangeEnd::Before(end) => Some(end.as_ref()),
+            RangeEnd::Unbounded => None,
+        };
+        if let (At::Revision(revision), Some(pages)) = (at, self.pages)
+            && let Some(left) = pages.keys_in(revision, range)
+        {
+            return Ok(left);
+        }
+        let Some(index) = self.index else {
+            return self.walk(range, at);
+        };
+        let written = index.count(self.source.view, &range.start, end)?;
+        let overlay = self.source.overlay;
+        let latest = signed(written) + overlay.map_or(0, |overlay| overlay.keys_added(range));
+        let At::Revision(revision) = at else {
+            return Ok(latest);
+        };
+        let revisions_since = self.revision - revision;
+        if revisions_since / EVENTS_PER_KEY_WALKED > latest {
+            return self.walk(range, at);
+        }
+        Ok(latest - self.added_since(range, revision)?)
+    }
+
+    /// Keys created minus keys deleted in `range` after `revision`.
+    fn added_since(&self, range: &KeyRange, revision: Revision) -> Result<i64, Error> {
+        let mut added = 0;
+        let lower = keys::event(revision.saturating_add(1), 0).to_vec();
+        let bounds = Bounds { lower, upper: None };
+        let mut events = self
+            .source
+            .view
+            .cursor(Family::Events, bounds, Scan::List)?;
+        while let Some((_, row)) = events.row() {
+            let (event, _) = read_event(row)?;
+            if range.contains(event.key) {
+                added += event.keys_added();
+            }
+            events.advance()?;
+        }
+        let pending = self
+            .source
+            .overlay
+            .map_or(&[][..], |overlay| overlay.events());
+        for pending in pending.iter().filter(|pending| pending.main > revision) {
+            if range.contains(&pending.event.key) {
+                added += pending.event.keys_added();
+            }
+        }
+        Ok(added)
+    }
+
+    fn walk(&self, range: &KeyRange, at: At) -> Result<i64, Error> {
+        let mut cursor = StateCursor::new(self.source, range, at, Scan::List)?;
+        let mut keys = 0;
+        while cursor.pass_live()? {
+            keys += 1;
+        }
+        Ok(keys)
+    }
+}

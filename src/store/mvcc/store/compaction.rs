@@ -1,0 +1,318 @@
+//! Removes compacted data from disk.
+//!
+//! A compaction takes effect as soon as it is applied, by changing one row. A background thread frees the space
+//! later, in steps, unless the cluster retains the data for undo ([`UndoRetention`]). A step removes data only if both
+//! of these hold:
+//!
+//! * A crash cannot make it readable again. The compaction itself must be durable, so the step flushes first.
+//!   Dropped files disappear immediately, so without the flush a crash could restore a state that still needs them.
+//! * No open view can read it. Neither dropping files nor the compaction filter respects RocksDB's snapshots, so
+//!   each view holds the [`Floor`] of its batch, and the lowest floor applies.
+//!
+//! Events are removed by dropping whole files, with one range tombstone for the remainder. History is removed by a
+//! filter that RocksDB runs whenever it rewrites a file, and by a full rewrite once about a third of the history rows
+//! are obsolete.
+//!
+//! Even if the store is never compacted, its small event files are merged ([`Store::merge_event_files`]).
+//!
+//! [`Floor`]: super::store::Floor
+//! [`UndoRetention`]: super::head::UndoRetention
+
+use super::{Published, Store};
+use crate::mvcc::Error;
+use crate::mvcc::hash::hash_kv::Abandoned;
+use crate::storage::{Family, keys};
+use quorate_base::types::Revision;
+
+/// How much compacted data has been removed since the store was opened.
+#[derive(Debug)]
+pub struct Cleaned {
+    /// Events below this revision have been removed.
+    events: Revision,
+    /// The last history floor passed to the engine. The engine can drop versions that ended at or before it.
+    history: Revision,
+    /// The revision up to which obsolete history rows are assumed to have been removed by a rewrite.
+    rewritten: Revision,
+    /// Number of event files left after the last merge.
+    joined: u64,
+}
+
+impl Cleaned {
+    /// The initial state after opening a store. We don't know how many history rows are obsolete, but RocksDB drops
+    /// them gradually once the floor is raised. Assuming that all rows are obsolete would force a full rewrite after
+    /// every restart.
+    pub(super) fn at_open(oldest: Revision) -> Self {
+        Self {
+            events: 0,
+            history: 0,
+            rewritten: oldest.max(0),
+            joined: 0,
+        }
+    }
+}
+
+/// The outcome of a removal step.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// There is nothing to remove.
+    Idle,
+    /// Something was removed.
+    Removed,
+    /// An open view blocks the removal.
+    Waiting,
+}
+
+/// History is rewritten when at least this percentage of its rows may be obsolete.
+const DEAD_PERCENT: u64 = 30;
+
+/// Number of new event files that triggers a merge. A row is rewritten each time its file grows by this factor.
+const LOOSE_FILES: u64 = 32;
+
+impl Store {
+    /// Removes the compacted data that is safe to remove now. Blocks on a flush, and on a rewrite of the history if
+    /// that frees enough space, so never call it on the apply thread.
+    pub fn remove_compacted(&self) -> Result<Step, Error> {
+        // Holding this lock also ensures that only one removal step runs at a time.
+        let mut cleaned = self.cleaned.lock();
+        let head = self.published().head.clone();
+        if self.compaction_hashes.is_due() {
+            let view = self.view()?;
+            self.compaction_hashes.make(&view, &Abandoned::default());
+        }
+        if cleaned.events >= head.events_floor && cleaned.history >= head.oldest() {
+            return Ok(Step::Idle);
+        }
+        if self.durable_head()?.oldest() < head.oldest() {
+            self.flush()?;
+        }
+        let durable = self.durable_head()?;
+        // Ignore any compaction applied since `head` was read: its hash isn't computed yet.
+        let mut events = durable.events_floor.min(head.events_floor);
+        let mut history = durable.oldest().min(head.oldest());
+        {
+            let mut floors = self.floors.lock();
+            floors.retain(|floor| floor.strong_count() > 0);
+            for floor in floors.iter().filter_map(std::sync::Weak::upgrade) {
+                events = events.min(floor.events);
+                history = history.min(floor.oldest);
+            }
+        }
+        let mut step = Step::Waiting;
+        if events > cleaned.events {
+            self.remove_events(cleaned.events, events)?;
+            cleaned.events = events;
+            step = Step::Removed;
+        }
+        if history > cleaned.history {
+            self.engine.raise_history_floor(history);
+            let rows = self.engine.estimated_rows(Family::History)?;
+            // Estimate the obsolete rows: each revision since the last rewrite superseded about one version. This is on
+            // the high side, because only some versions have a history row.
+            let dead = u64::try_from(history - cleaned.rewritten).unwrap_or(0);
+            if dead > 0 && dead.saturating_mul(100) >= rows.saturating_mul(DEAD_PERCENT) {
+                self.engine.rewrite(Family::History)?;
+                cleaned.rewritten = history;
+            }
+            cleaned.history = history;
+            step = Step::Removed;
+        }
+        Ok(step)
+    }
+
+    /// Merges the newest event files if there are many, and returns whether it did. Blocks, so never call it on the
+    /// apply thread.
+    ///
+    /// Events are written in key order, so their files never overlap and RocksDB never merges them. Each flush
+    /// would leave a file that is kept open, is linked into every snapshot, and stays forever if the store is never
+    /// compacted.
+    pub fn merge_event_files(&self) -> Result<bool, Error> {
+        let mut cleaned = self.cleaned.lock();
+        let files = self.engine.files(Family::Events)?;
+        // Files may have been dropped since the last merge.
+        cleaned.joined = cleaned.joined.min(files);
+        if files - cleaned.joined < LOOSE_FILES {
+            return Ok(false);
+        }
+        self.engine.merge_last_files(Family::Events)?;
+        cleaned.joined = self.engine.files(Family::Events)?;
+        Ok(true)
+    }
+
+    /// Rewrites every file to drop obsolete data. Blocks only the calling thread, possibly for minutes.
+    pub fn defragment(&self) -> Result<(), Error> {
+        self.remove_compacted()?;
+        self.flush()?;
+        let mut cleaned = self.cleaned.lock();
+        for family in Family::ALL {
+            self.engine.rewrite(family)?;
+        }
+        cleaned.rewritten = cleaned.history;
+        Ok(())
+    }
+
+    fn remove_events(&self, from: Revision, to: Revision) -> Result<(), Error> {
+        // Stop just short of `to`: a file may end with the first event that must be kept.
+        let last = keys::event(to - 1, u32::MAX);
+        self.engine.drop_event_files(&keys::event(0, 0), &last)?;
+        let (from, to) = (keys::event(from, 0), keys::event(to, 0));
+        let mut batch = self.engine.batch();
+        batch.delete_range(Family::Events, &from, &to);
+        self.write_and_publish(batch, |sequence| {
+            // Publish the same state under the new sequence number. We hold `writing`, so no other batch can be
+            // published in between.
+            Published {
+                sequence,
+                ..Published::clone(&self.published())
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::{Alarm, AlarmKind, StoreOptions, WriteTxn, Writer};
+    use crate::storage::{BackgroundWork, Bounds, EngineOptions, Scan};
+    use bytes::Bytes;
+    use quorate_base::types::Position;
+    use std::path::Path;
+    use std::sync::Arc;
+
+    fn open(dir: &Path) -> Writer {
+        let options = StoreOptions {
+            engine: EngineOptions::small(),
+            ..StoreOptions::default()
+        };
+        Writer::open(dir, &options).unwrap()
+    }
+
+    /// Puts `k` `count` times, in one log entry each.
+    fn puts(writer: &mut Writer, count: u64) {
+        for _ in 0..count {
+            let index = writer.head().applied.map_or(1, |last| last.index + 1);
+            let mut txn = writer.begin();
+            txn.begin_entry(Position { term: 1, index }).unwrap();
+            let (key, value) = (Bytes::from_static(b"k"), Bytes::from(index.to_string()));
+            txn.put(key, value, 0, false).unwrap();
+            txn.finish_command();
+            txn.commit().unwrap();
+        }
+    }
+
+    fn compact(writer: &mut Writer, revision: Revision) {
+        let index = writer.head().applied.map_or(1, |last| last.index + 1);
+        let mut txn = writer.begin();
+        txn.begin_entry(Position { term: 1, index }).unwrap();
+        txn.compact(revision).unwrap();
+        txn.finish_command();
+        txn.commit().unwrap();
+    }
+
+    #[test]
+    fn number_of_event_files_stays_small_without_compaction() {
+        let dir = tempfile::tempdir().unwrap();
+        // Wait for background work, because the file count is exact only while RocksDB isn't moving files between
+        // levels.
+        let mut options = StoreOptions::default();
+        options.engine.background = BackgroundWork::Awaited;
+        let mut writer = Writer::open(dir.path(), &options).unwrap();
+        let store = writer.store().clone();
+        let mut joined = 0;
+        for _ in 0..100 {
+            puts(&mut writer, 1);
+            store.flush().unwrap();
+            joined += i32::from(store.merge_event_files().unwrap());
+            assert!(store.engine.files(Family::Events).unwrap() <= LOOSE_FILES);
+        }
+        assert!((2..=4).contains(&joined), "{joined}");
+        assert_eq!(first_event(&store), Some((2, 0)));
+    }
+
+    #[test]
+    fn compaction_under_a_nospace_alarm_drops_retained_history() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = open(dir.path());
+        let store = Arc::clone(writer.store());
+        let change = |writer: &mut Writer, change: &dyn Fn(&mut WriteTxn<'_>)| {
+            let index = writer.head().applied.map_or(1, |last| last.index + 1);
+            let mut txn = writer.begin();
+            txn.begin_entry(Position { term: 1, index }).unwrap();
+            change(&mut txn);
+            txn.finish_command();
+            txn.commit().unwrap();
+        };
+        change(&mut writer, &|txn| txn.set_undo_retention(0, 1000).unwrap());
+        puts(&mut writer, 50);
+        let before = store.bytes_in_use();
+        compact(&mut writer, 40);
+        assert_eq!(
+            (store.oldest_revision(), store.bytes_in_use()),
+            (-1, before)
+        );
+        assert_eq!(store.remove_compacted().unwrap(), Step::Idle);
+        let no_space = Alarm {
+            kind: AlarmKind::NoSpace,
+            member: 1,
+        };
+        change(&mut writer, &|txn| {
+            txn.set_alarm(no_space, true).unwrap();
+        });
+        compact(&mut writer, 51);
+        assert_eq!(store.oldest_revision(), 51);
+        assert!(store.bytes_in_use() < before / 10);
+        assert_eq!(store.remove_compacted().unwrap(), Step::Removed);
+        assert_eq!(first_event(&store), Some((51, 0)));
+    }
+
+    fn first_event(store: &Store) -> Option<(Revision, u32)> {
+        let view = store.engine.latest();
+        let rows = view.cursor(Family::Events, Bounds::default(), Scan::Short);
+        rows.unwrap().key().and_then(keys::split_event)
+    }
+
+    #[test]
+    fn file_ending_at_the_compacted_revision_is_not_dropped() {
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let [mut writer, mut other] = dirs.each_ref().map(|dir| open(dir.path()));
+        for writer in [&mut writer, &mut other] {
+            puts(writer, 5);
+            // Put all events into one file, whose last key is the event of the newest revision.
+            writer.store().engine.compact_to_last_level(Family::Events);
+            compact(writer, 6);
+        }
+        let store = writer.store();
+        // Don't open a view before this point. Releasing a view can make RocksDB rewrite the file, and the rewritten
+        // file would not be a candidate for dropping.
+        assert_eq!(store.remove_compacted().unwrap(), Step::Removed);
+        assert_eq!(first_event(store), Some((6, 0)));
+        let hash = other.store().state_hash().unwrap();
+        assert_eq!(store.state_hash().unwrap(), hash);
+    }
+
+    #[test]
+    fn restart_does_not_force_a_history_rewrite() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = open(dir.path());
+        puts(&mut writer, 50);
+        compact(&mut writer, 40);
+        assert_eq!(writer.store().remove_compacted().unwrap(), Step::Removed);
+        assert_eq!(writer.store().cleaned.lock().rewritten, 40);
+        puts(&mut writer, 100);
+        compact(&mut writer, 41);
+        writer.store().flush().unwrap();
+        drop(writer);
+        let mut writer = open(dir.path());
+        let store = Arc::clone(writer.store());
+        compact(&mut writer, 42);
+        assert_eq!(store.remove_compacted().unwrap(), Step::Removed);
+        // Only one row in a hundred is dead: the floor rises, but nothing is rewritten.
+        assert_eq!(store.cleaned.lock().history, 42);
+        assert_eq!(store.cleaned.lock().rewritten, 41);
+        // The obsolete rows from many small compactions eventually trigger a rewrite.
+        for revision in 43..100 {
+            compact(&mut writer, revision);
+            store.remove_compacted().unwrap();
+        }
+        assert!(store.cleaned.lock().rewritten > 41);
+    }
+}

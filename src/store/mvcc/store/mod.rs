@@ -1,0 +1,22 @@
+//! The state that all threads share, and its format on disk.
+//!
+//! * [`Store`]: views, revisions, durability, sizes.
+//! * [`row`]: encoding of key versions and events.
+//! * [`head`]: the store's own metadata row, and the rule for when events can be dropped.
+//! * [`meta_rows`]: iterating over the `meta` rows that share a prefix.
+//! * [`compaction`]: removing compacted data from disk.
+//! * [`meters`]: the store's metrics.
+
+pub mod compaction;
+pub mod head;
+pub(in crate::mvcc) mod meta_rows;
+pub mod meters;
+pub mod row;
+#[allow(
+    clippy::module_inception,
+    reason = "the module is named after its main type"
+)]
+mod store;
+
+pub use store::{CheckpointInfo, Floor, Membership, Published, Sizes, Store, StoreOptions};
+pub(in crate::mvcc) use store::{membership_row, read_head, read_membership};

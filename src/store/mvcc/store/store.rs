@@ -1,0 +1,508 @@
+//! The [`Store`]: views, revisions, durability, sizes.
+
+use super::compaction::Cleaned;
+use crate::auth::AuthStore;
+use crate::mvcc::auth::{rows, tokens};
+use crate::mvcc::count::index::CountIndex;
+use crate::mvcc::count::next_page::NextPages;
+use crate::mvcc::hash::compaction_hashes::CompactionHashes;
+use crate::mvcc::hash::digest::{Mark, Marks};
+use crate::mvcc::hash::state_hash::state_hash;
+use crate::mvcc::{
+    Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, LeaseFeed, Members, ReadView,
+    StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
+};
+use crate::storage::varint::{Input, Malformed, put_u64};
+use crate::storage::{Engine, EngineOptions, Family, View, keys};
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use parking_lot::Mutex;
+use quorate_base::types::{Position, Revision};
+use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+use tokio::sync::watch;
+
+/// Settings that an operator or a test can change.
+#[derive(Clone, Debug)]
+pub struct StoreOptions {
+    pub engine: EngineOptions,
+    /// Maximum size of the apply thread's metadata cache.
+    pub metadata_cache_bytes: usize,
+    /// The seed for hashing keys in memory. It is secret, so that clients cannot choose keys that collide. It affects
+    /// neither responses nor stored rows.
+    pub hash_seed: u64,
+    /// Counters for the metrics page.
+    pub meters: Arc<StoreMeters>,
+    /// Notified when users or roles change. The channel is kept here so that it outlives the store, which is replaced
+    /// when a snapshot is installed.
+    pub auth_changed: watch::Sender<()>,
+    /// Each open store holds a receiver. Once `closed` resolves, no store is using the directory.
+    pub in_use: watch::Sender<()>,
+}
+
+impl StoreOptions {
+    /// Options for bulk loading a store that has no readers yet. The cache is larger, because looking up an
+    /// overwritten key in unmerged files is slow.
+    pub fn filling() -> Self {
+        Self {
+            engine: EngineOptions::filling(),
+            metadata_cache_bytes: 96 << 20,
+            ..Self::default()
+        }
+    }
+}
+
+impl Default for StoreOptions {
+    fn default() -> Self {
+        Self {
+            engine: EngineOptions::default(),
+            metadata_cache_bytes: 48 << 20,
+            hash_seed: 0,
+            meters: Arc::default(),
+            auth_changed: watch::Sender::default(),
+            in_use: watch::Sender::default(),
+        }
+    }
+}
+
+/// The last applied Raft membership: its log position, and its bytes in Raft's own encoding.
+pub type Membership = (Position, Bytes);
+
+/// The state that a checkpoint contains.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckpointInfo {
+    pub head: Head,
+    pub applied: Option<Position>,
+    pub membership: Option<Membership>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sizes {
+    /// Size of this member's engine, in files and in memory.
+    pub on_disk: u64,
+    /// Bytes that count towards the quota: the same on every member.
+    pub logical_in_use: u64,
+    /// Whether RocksDB is delaying or blocking writes.
+    pub stalled: bool,
+    /// The number of memtables waiting to be flushed. RocksDB blocks writes when it reaches four.
+    pub immutable_memtables: u64,
+}
+
+/// The revisions below which data can be removed. While a view holds a floor, nothing at or above it is removed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Floor {
+    pub events: Revision,
+    /// See [`Head::oldest`].
+    pub oldest: Revision,
+}
+
+impl Floor {
+    pub(in crate::mvcc) fn of(head: &Head) -> Self {
+        Self {
+            events: head.events_floor,
+            oldest: head.oldest(),
+        }
+    }
+}
+
+/// The state after one batch, as readers see it.
+#[derive(Clone)]
+pub struct Published {
+    /// The engine's sequence number right after the batch. Used to match an engine snapshot to this batch.
+    pub sequence: u64,
+    pub head: Head,
+    /// The count index. `None` until the live keys have been scanned ([`KeyCensus`](crate::mvcc::KeyCensus)).
+    pub index: Option<CountIndex>,
+    pub floor: Arc<Floor>,
+    pub alarms: Alarms,
+    pub downgrade: DowngradeTarget,
+    pub archived: Option<Archived>,
+    pub members: Arc<Members>,
+    pub auth: Arc<AuthStore>,
+    pub tokens: TokenRounds,
+}
+
+/// The state, shared by all threads.
+///
+/// Invariant: a thread that writes to the engine holds `writing` until the batch is published. So a reader that
+/// took an engine snapshot waits at most microseconds for a matching published batch.
+pub struct Store {
+    pub(in crate::mvcc) engine: Engine,
+    meters: Arc<StoreMeters>,
+    published: ArcSwap<Published>,
+    pages: NextPages,
+    pub(super) compaction_hashes: CompactionHashes,
+    writing: Mutex<()>,
+    /// The floors of all published batches that a view may still hold.
+    pub(super) floors: Mutex<Vec<Weak<Floor>>>,
+    pub(super) cleaned: Mutex<Cleaned>,
+    lease_feed: LeaseFeed,
+    marks: Mutex<Marks>,
+    /// See [`Store::in_hand`].
+    in_hand: AtomicU64,
+    hash_seed: u64,
+    auth_changed: watch::Sender<()>,
+    /// Must be the last field. Fields are dropped in order, so the engine is closed by the time this is dropped.
+    _in_use: watch::Receiver<()>,
+}
+
+impl Store {
+    /// `published` must describe the engine's current contents.
+    pub(in crate::mvcc) fn new(
+        engine: Engine,
+        published: Published,
+        options: &StoreOptions,
+    ) -> Self {
+        let floors = Mutex::new(vec![Arc::downgrade(&published.floor)]);
+        let cleaned = Cleaned::at_open(published.head.oldest());
+        let mut marks = Marks::default();
+        marks.extend(Mark::of(&published.head));
+        Self {
+            engine,
+            meters: options.meters.clone(),
+            pages: NextPages::default(),
+            compaction_hashes: CompactionHashes::default(),
+            published: ArcSwap::from_pointee(published),
+            writing: Mutex::new(()),
+            floors,
+            cleaned: Mutex::new(cleaned),
+            lease_feed: LeaseFeed::default(),
+            marks: Mutex::new(marks),
+            in_hand: AtomicU64::new(0),
+            hash_seed: options.hash_seed,
+            auth_changed: options.auth_changed.clone(),
+            _in_use: options.in_use.subscribe(),
+        }
+    }
+
+    /// The feed of granted and revoked leases.
+    pub fn lease_feed(&self) -> &LeaseFeed {
+        &self.lease_feed
+    }
+
+    /// Returns a consistent view of one published batch. It pins disk space, so hold it for no longer than one request.
+    pub fn view(&self) -> Result<ReadView<'_>, Error> {
+        loop {
+            let view = self.engine.view();
+            let published = self.published.load();
+            if published.sequence == view.sequence() {
+                let published = arc_swap::Guard::into_inner(published);
+                let hashes = &self.compaction_hashes;
+                return Ok(ReadView::new(view, published, &self.pages, hashes));
+            }
+            // A batch was written and is about to be published. That takes microseconds and cannot fail.
+            quorate_base::env::threads::yield_now();
+        }
+    }
+
+    /// A view of the latest state, for a caller with exclusive use of the store. It takes no engine snapshot, because
+    /// RocksDB would have to rewrite any files that it compacted while a snapshot was open.
+    pub fn newest(&self) -> ReadView<'_> {
+        let published = self.published.load_full();
+        let hashes = &self.compaction_hashes;
+        ReadView::new(self.engine.latest(), published, &self.pages, hashes)
+    }
+
+    /// The first corrupt row or file that a read has found, if any.
+    pub fn damage(&self) -> Option<&str> {
+        self.engine.damage()
+    }
+
+    /// Records `error` as damage if it means that rows are inconsistent. A failed read doesn't count, because it
+    /// may succeed after a restart.
+    pub(in crate::mvcc) fn record_damage(&self, error: &Error) {
+        if let Error::Corrupt { .. } = error {
+            self.engine.record_damage(error.to_string());
+        }
+    }
+
+    pub(in crate::mvcc) fn hash_seed(&self) -> u64 {
+        self.hash_seed
+    }
+
+    /// Whether the count index is ready. After startup, counts scan their range until it is.
+    pub fn is_counted(&self) -> bool {
+        self.published.load().index.is_some()
+    }
+
+    pub fn meters(&self) -> &Arc<StoreMeters> {
+        &self.meters
+    }
+
+    /// Number of live keys.
+    pub fn keys(&self) -> u64 {
+        self.published.load().head.digest.keys
+    }
+
+    pub fn revision(&self) -> Revision {
+        self.published.load().head.revision
+    }
+
+    /// The last revision that was compacted; -1 before the first compaction.
+    pub fn compact_revision(&self) -> Revision {
+        self.published.load().head.compacted
+    }
+
+    /// The oldest readable revision, including retained history. See [`Head::oldest`].
+    pub fn oldest_revision(&self) -> Revision {
+        self.published.load().head.oldest()
+    }
+
+    /// The history retained for undo, if retention is enabled.
+    pub fn past(&self) -> Option<UndoRetention> {
+        self.published.load().head.past
+    }
+
+    /// Bytes that count towards the quota: the same on every member.
+    pub fn bytes_in_use(&self) -> u64 {
+        self.published.load().head.bytes_in_use()
+    }
+
+    /// The part of [`Self::bytes_in_use`] that old revisions take.
+    pub fn history_bytes(&self) -> u64 {
+        let head = &self.published.load().head;
+        head.bytes_in_use() - head.live_bytes
+    }
+
+    /// The size in bytes of the range delete that is being applied, or 0 if there is none. A large delete can block the
+    /// apply thread for seconds.
+    pub fn in_hand(&self) -> u64 {
+        self.in_hand.load(Ordering::Relaxed)
+    }
+
+    pub(in crate::mvcc) fn set_in_hand(&self, bytes: u64) {
+        self.in_hand.store(bytes, Ordering::Relaxed);
+    }
+
+    /// See [`feature_level`](crate::mvcc::feature_level).
+    pub fn level(&self) -> FeatureLevel {
+        self.published.load().head.level
+    }
+
+    /// The last applied log entry that is visible to readers.
+    pub fn applied(&self) -> Option<Position> {
+        self.published.load().head.applied
+    }
+
+    /// Replicated information about members, other than Raft's membership.
+    pub fn members(&self) -> Arc<Members> {
+        Arc::clone(&self.published.load().members)
+    }
+
+    pub fn alarms(&self) -> Alarms {
+        self.published.load().alarms.clone()
+    }
+
+    /// The auth state as of the last applied entry.
+    pub fn auth(&self) -> Arc<AuthStore> {
+        Arc::clone(&self.published.load().auth)
+    }
+
+    /// Whether authentication is enabled. Called for every request.
+    pub fn is_auth_enabled(&self) -> bool {
+        self.published.load().auth.is_enabled()
+    }
+
+    /// Subscribes to changes of users, roles or the feature level, including those that come from a snapshot.
+    pub fn auth_changes(&self) -> watch::Receiver<()> {
+        self.auth_changed.subscribe()
+    }
+
+    /// Notifies subscribers that a change to users, roles or the feature level is now visible to readers.
+    pub fn announce_auth(&self) {
+        self.auth_changed.send_replace(());
+    }
+
+    pub fn token_rounds(&self) -> TokenRounds {
+        self.published.load().tokens
+    }
+
+    /// Looks up a token. Returns `None` if it is unknown or expired.
+    pub fn token(&self, id: &TokenId) -> Result<Option<Token>, Error> {
+        let round = self.token_rounds().round;
+        let token = tokens::token(&self.engine.latest(), id)?;
+        Ok(token.filter(|token| !token.is_over(round)))
+    }
+
+    /// Returns up to `count` tokens, including expired ones, starting after `after` or at the first.
+    pub fn tokens(
+        &self,
+        after: Option<&TokenId>,
+        count: usize,
+    ) -> Result<Vec<(TokenId, Token)>, Error> {
+        tokens::page(&self.engine.latest(), after, count)
+    }
+
+    pub fn downgrade_target(&self) -> DowngradeTarget {
+        self.published.load().downgrade.clone()
+    }
+
+    pub fn archived(&self) -> Option<Archived> {
+        self.published.load().archived
+    }
+
+    pub fn head(&self) -> Head {
+        self.published.load().head.clone()
+    }
+
+    pub(in crate::mvcc) fn published(&self) -> Arc<Published> {
+        self.published.load_full()
+    }
+
+    /// Makes everything applied so far durable. Blocks only the calling thread, for tens of milliseconds.
+    pub fn flush(&self) -> Result<(), Error> {
+        Ok(self.engine.flush()?)
+    }
+
+    /// Merges the files of a bulk-loaded store before it starts serving. This rewrites everything, so call it once,
+    /// after the last flush.
+    pub fn merge(&self) -> Result<(), Error> {
+        Ok(self.engine.merge()?)
+    }
+
+    /// Flushes for the last time, then cancels RocksDB's running compactions. Those can take minutes, and threads
+    /// that wait for one would keep the store open. Later writes are lost when the store closes.
+    pub fn finish(&self) -> Result<(), Error> {
+        let flushed = self.flush();
+        self.engine.cancel_background_work();
+        flushed
+    }
+
+    /// The last applied log entry whose effects survive a crash.
+    pub fn durable_applied(&self) -> Result<Option<Position>, Error> {
+        Ok(self.durable_head()?.applied)
+    }
+
+    pub(super) fn durable_head(&self) -> Result<Head, Error> {
+        match self.engine.get_durable(Family::Meta, keys::HEAD)? {
+            Some(row) => Head::decode(&row),
+            None => Ok(Head::default()),
+        }
+    }
+
+    /// Writes a copy of the state into `dir`, which must not exist. It flushes, so never call it on the apply
+    /// thread. Use [`Store::read_checkpoint`] to find out which state the copy contains.
+    pub fn checkpoint(&self, dir: &Path) -> Result<(), Error> {
+        Ok(self.engine.checkpoint(dir)?)
+    }
+
+    /// Fails if `dir` has a newer format. Writes nothing.
+    pub fn check_format(dir: &Path) -> Result<(), Error> {
+        Ok(Engine::check_format(dir)?)
+    }
+
+    /// Deletes users, roles and tokens from a directory that is not open. Only for
+    /// [`quorate_base::canary::Canary::SnapshotWithoutAuth`].
+    pub fn remove_auth(dir: &Path, options: &StoreOptions) -> Result<(), Error> {
+        let engine = Engine::open(dir, &options.engine)?;
+        let mut batch = engine.batch();
+        rows::each(&engine.latest(), &mut |key, _| {
+            batch.delete(Family::Meta, key);
+        })?;
+        engine.write(batch)?;
+        Ok(engine.flush()?)
+    }
+
+    /// Reads the head and the membership of a checkpoint.
+    pub fn read_checkpoint(dir: &Path) -> Result<CheckpointInfo, Error> {
+        let engine = Engine::open_read_only(dir, &EngineOptions::small())?;
+        let view = engine.latest();
+        let head = read_head(&view)?;
+        Ok(CheckpointInfo {
+            applied: head.applied,
+            head,
+            membership: read_membership(&view)?,
+        })
+    }
+
+    /// Returns the applied position and a hash of the logical state. The hash is equal on all members that applied
+    /// the same log, regardless of their engines' flushes and compactions.
+    pub fn state_hash(&self) -> Result<(Option<Position>, [u8; 16]), Error> {
+        let view = self.view()?;
+        Ok((view.applied(), state_hash(&view)?))
+    }
+
+    /// Recent digests by log position, oldest first, for comparison with other members.
+    pub fn marks(&self) -> Vec<Mark> {
+        self.marks.lock().to_vec()
+    }
+
+    pub(in crate::mvcc) fn add_marks(&self, marks: Vec<Mark>) {
+        self.marks.lock().extend(marks);
+    }
+
+    pub fn sizes(&self) -> Result<Sizes, Error> {
+        let load = self.engine.load()?;
+        Ok(Sizes {
+            on_disk: load.bytes,
+            logical_in_use: self.bytes_in_use(),
+            stalled: load.stalled,
+            immutable_memtables: load.immutable_memtables,
+        })
+    }
+
+    /// Republishes the current state with a new count index.
+    pub(in crate::mvcc) fn publish_index(&self, index: CountIndex) {
+        let writing = self.writing.lock();
+        let published = Published {
+            index: Some(index),
+            ..Published::clone(&self.published())
+        };
+        self.published.store(Arc::new(published));
+        drop(writing);
+    }
+
+    /// Writes a batch to the engine and publishes the result as one step. Readers spin between the two, so do
+    /// anything slow or fallible beforehand. `publish` must only assemble the result.
+    pub(in crate::mvcc) fn write_and_publish(
+        &self,
+        batch: crate::storage::Batch<'_>,
+        publish: impl FnOnce(u64) -> Published,
+    ) -> Result<(), Error> {
+        let writing = self.writing.lock();
+        self.meters.commits.time(|| self.engine.write(batch))?;
+        let published = publish(self.engine.sequence());
+        let before = self.published.load();
+        if !Arc::ptr_eq(&published.floor, &before.floor) {
+            self.floors.lock().push(Arc::downgrade(&published.floor));
+        }
+        self.compaction_hashes.note(&before.head, &published.head);
+        drop(before);
+        self.published.store(Arc::new(published));
+        drop(writing);
+        Ok(())
+    }
+}
+
+pub(in crate::mvcc) fn read_head(view: &View<'_>) -> Result<Head, Error> {
+    match view.get(Family::Meta, keys::HEAD)? {
+        Some(row) => Head::decode(&row),
+        None => Ok(Head::default()),
+    }
+}
+
+pub(in crate::mvcc) fn membership_row((position, bytes): &Membership) -> Vec<u8> {
+    let mut row = Vec::with_capacity(bytes.len() + 20);
+    put_u64(&mut row, position.term);
+    put_u64(&mut row, position.index);
+    row.extend_from_slice(bytes);
+    row
+}
+
+pub(in crate::mvcc) fn read_membership(view: &View<'_>) -> Result<Option<Membership>, Error> {
+    let Some(row) = view.get(Family::Meta, keys::MEMBERSHIP)? else {
+        return Ok(None);
+    };
+    let mut input = Input::new(&row);
+    let mut position = || -> Result<_, Malformed> {
+        Ok(Position {
+            term: input.u64()?,
+            index: input.u64()?,
+        })
+    };
+    let position = position().map_err(|_| Error::Corrupt {
+        what: "meta/membership",
+    })?;
+    Ok(Some((position, Bytes::copy_from_slice(input.rest()))))
+}

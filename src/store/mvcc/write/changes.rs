@@ -1,0 +1,111 @@
+//! The changes that a transaction collected, and their encoding as rows.
+
+use super::overlay::Overlay;
+use crate::auth::AuthStore;
+use crate::mvcc::cluster::alarms::Alarms;
+use crate::mvcc::hash::digest::{Digest, PendingMark};
+use crate::mvcc::leases::pending::PendingLeases;
+use crate::mvcc::read::history::is_led_to;
+use crate::mvcc::store::row::{Stored, put_current, put_event, put_history};
+use crate::mvcc::store::{Membership, membership_row};
+use crate::mvcc::{Archived, DowngradeTarget, Head, Members, TokenRounds};
+use crate::storage::{Batch, Engine, Family, keys};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+pub(super) struct Changes {
+    pub(super) head: Head,
+    pub(super) overlay: Overlay,
+    pub(super) membership: Option<Membership>,
+    pub(super) leases: PendingLeases,
+    pub(super) alarms: Alarms,
+    pub(super) downgrade: DowngradeTarget,
+    pub(super) archived: Option<Archived>,
+    /// The new member information, or `None` if the batch didn't change it.
+    pub(super) members: Option<Members>,
+    pub(super) marks: Vec<PendingMark>,
+    pub(super) auth: Arc<AuthStore>,
+    pub(super) tokens: TokenRounds,
+    /// Changed rows of users, roles and tokens, by key. `None` deletes the row.
+    pub(super) auth_rows: BTreeMap<Vec<u8>, Option<Vec<u8>>>,
+}
+
+impl Changes {
+    /// Encodes the changes as a batch, preallocating `bytes`. Each key gets one `current` row however often it
+    /// changed, and keys are written in order. Also adds the events to the digest, because their encoded rows are
+    /// available here.
+    pub(super) fn encode<'e>(&mut self, engine: &'e Engine, bytes: u64) -> Batch<'e> {
+        let mut batch = engine.batch_of(usize::try_from(bytes).unwrap_or(0));
+        let mut row = Vec::new();
+        for (key, touched) in self.overlay.keys() {
+            row.clear();
+            match &touched.now {
+                Some(live) => {
+                    put_current(&mut row, &live.meta, &live.value);
+                    batch.put(Family::Current, key, &row);
+                }
+                None if touched.was_live => batch.delete(Family::Current, key),
+                None => {}
+            }
+            let lease = touched.now.as_ref().map_or(0, |live| live.meta.lease);
+            if lease != touched.was_lease {
+                if touched.was_lease != 0 {
+                    batch.delete(Family::Lease, &keys::attached(touched.was_lease, key));
+                }
+                if lease != 0 {
+                    batch.put(Family::Lease, &keys::attached(lease, key), &[]);
+                }
+            }
+            for (number, ended) in touched.ended.iter().enumerate() {
+                let next = touched.ended.get(number + 1).map(|next| &next.meta);
+                let next = next.or(touched.now.as_ref().map(|live| &live.meta));
+                if is_led_to(ended, next) {
+                    continue;
+                }
+                row.clear();
+                let stored = match &ended.stored {
+                    Stored::InEvent => Stored::InEvent,
+                    Stored::Inline(value) => Stored::Inline(value.as_ref()),
+                };
+                put_history(&mut row, ended.ended, &ended.meta, &stored);
+                batch.put(
+                    Family::History,
+                    &keys::history(key, ended.meta.modified),
+                    &row,
+                );
+            }
+        }
+        let mut hashed = Digest::default();
+        let mut marks = self.marks.iter_mut().peekable();
+        for (number, pending) in self.overlay.events().iter().enumerate() {
+            while let Some(mark) = marks.next_if(|mark| mark.events <= number) {
+                mark.head.digest.add_changes(&hashed);
+            }
+            row.clear();
+            put_event(&mut row, &pending.event, pending.total);
+            let key = keys::event(pending.main, pending.sub);
+            hashed.change(&key, &row);
+            batch.put(Family::Events, &key, &row);
+        }
+        self.leases.encode(&mut batch);
+        for mark in marks {
+            mark.head.digest.add_changes(&hashed);
+        }
+        self.head.digest.add_changes(&hashed);
+        batch.put(Family::Meta, keys::HEAD, &self.head.encode());
+        if let Some(membership) = &self.membership {
+            let row = membership_row(membership);
+            batch.put(Family::Meta, keys::MEMBERSHIP, &row);
+        }
+        if let Some(members) = &self.members {
+            members.write(&mut batch);
+        }
+        for (key, row) in &self.auth_rows {
+            match row {
+                Some(row) => batch.put(Family::Meta, key, row),
+                None => batch.delete(Family::Meta, key),
+            }
+        }
+        batch
+    }
+}

@@ -1,0 +1,889 @@
+//! Collects the changes of some log entries, to be written as one batch.
+//!
+//! Reads see the changes collected so far. Each command that changes something gets the next revision, and its
+//! changes are numbered from 0 within it. Only the last command can be rolled back.
+
+mod auth;
+mod replay;
+
+use super::changes::Changes;
+use super::overlay::{Live, Overlay, PendingEvent, Superseded};
+use super::writer::Writer;
+use crate::mvcc::cluster::alarms;
+use crate::mvcc::count::at_revision::CountedSource;
+use crate::mvcc::hash::digest::{MARK_EVERY, PendingMark};
+use crate::mvcc::leases::pending::{Fence, PendingLease, PendingLeases};
+use crate::mvcc::leases::rows::{self as lease_rows, lease_row};
+use crate::mvcc::read::range::{check_revision_in_txn, range};
+use crate::mvcc::read::state_cursor::{self, At, Source, StateCursor, Value};
+use crate::mvcc::store::row::{Change, Event, Meta, Stored, read_current, read_event};
+use crate::mvcc::{
+    Alarm, AlarmKind, Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head,
+    MemberAttributes, Members, Refusal, RequestError, StoreMeters, UndoRetention, feature_level,
+};
+use crate::storage::{Bounds, Family, Scan, View, keys};
+use bytes::Bytes;
+use quorate_base::canary::{Canary, in_hash_order, planted};
+use quorate_base::telemetry::metrics::Counter;
+use quorate_base::types::{
+    KeyRange, KeyValue, Lease, LeaseId, LeaseMark, NodeId, Position, RangeEnd, RangeQuery,
+    RangeResult, Revision,
+};
+use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The size limit for one step of revoking a lease. Below [`feature_level::LARGE_DELETES`], it also limits range
+/// deletes.
+const COMMAND_BYTES_MAX: u64 = 128 << 20;
+/// Overhead counted per key, for its revisions, its rows and the memory used to apply it.
+const KEY_BYTES: u64 = 128;
+/// Measured memory use of a deleted key: the number of copies of its bytes (in the change, the event, the rows and
+/// the engine), and a fixed overhead.
+const DELETED_KEY_COPIES: u64 = 7;
+const DELETED_KEY_BYTES: u64 = 448;
+/// The overhead that is charged against the quota for each live key, event and lease.
+const ROW_BYTES: u64 = 64;
+
+/// The key under which the feature level is hashed into the digest. No row has this key, because the level is stored in
+/// the head.
+const LEVEL: &[u8] = b"level";
+
+/// A version about to be superseded.
+struct OldVersion {
+    meta: Meta,
+    value_bytes: u64,
+    /// The version's value, if it was already in memory or had to be read.
+    value: Option<Bytes>,
+    /// Whether this batch wrote the version.
+    pending: bool,
+}
+
+/// The changes of one batch. Dropping the transaction discards them.
+pub struct WriteTxn<'w> {
+    writer: &'w mut Writer,
+    changes: Changes,
+    /// Number of changes in the current command.
+    sub: u32,
+    /// Sizes of the current command and of the whole batch.
+    command_bytes: u64,
+    batch_bytes: u64,
+    saved: Option<(Head, u64, u64)>,
+    /// Number of operations in the current command, for metrics.
+    operations: Cell<u32>,
+    /// The number of the user who sent the command, or 0.
+    author: u32,
+}
+
+fn len(bytes: &[u8]) -> u64 {
+    bytes.len() as u64
+}
+
+impl<'w> WriteTxn<'w> {
+    pub(super) fn new(writer: &'w mut Writer) -> Self {
+        let changes = Changes {
+            head: writer.latest.head.clone(),
+            overlay: Overlay::default(),
+            membership: None,
+            leases: PendingLeases::default(),
+            alarms: writer.latest.alarms.clone(),
+            downgrade: writer.latest.downgrade.clone(),
+            archived: writer.latest.archived,
+            members: None,
+            marks: Vec::new(),
+            auth: writer.latest.auth.clone(),
+            tokens: writer.latest.tokens,
+            auth_rows: BTreeMap::new(),
+        };
+        Self {
+            writer,
+            changes,
+            sub: 0,
+            command_bytes: 0,
+            batch_bytes: 0,
+            saved: None,
+            operations: Cell::new(0),
+            author: 0,
+        }
+    }
+}
+
+/// Methods that begin and end log entries, commands and the batch.
+impl WriteTxn<'_> {
+    /// Begins the log entry at `position`.
+    pub fn begin_entry(&mut self, position: Position) -> Result<(), Error> {
+        if let Some(applied) = self.changes.head.applied
+            && (position.index <= applied.index || position.term < applied.term)
+        {
+            return Err(Error::OutOfOrder {
+                applied,
+                next: position,
+            });
+        }
+        self.mark();
+        self.changes.head.applied = Some(position);
+        Ok(())
+    }
+
+    /// Records the digest as of the previous entry, if that entry's index is a multiple of `MARK_EVERY`.
+    fn mark(&mut self) {
+        let head = &self.changes.head;
+        if let Some(done) = head.applied
+            && done.index.is_multiple_of(MARK_EVERY)
+            && head.applied != self.writer.latest.head.applied
+        {
+            self.changes.marks.push(PendingMark {
+                head: head.clone(),
+                events: self.changes.overlay.events().len(),
+            });
+        }
+    }
+
+    /// The revision as the current command sees it. It increases with the command's first change.
+    pub fn revision(&self) -> Revision {
+        self.changes.head.revision + Revision::from(self.sub > 0)
+    }
+
+    /// The head as it was before the current command.
+    pub fn head(&self) -> &Head {
+        &self.changes.head
+    }
+
+    /// The revision assigned to the current command's changes.
+    fn main(&self) -> Revision {
+        self.changes.head.revision + 1
+    }
+
+    /// Ends the current command. Its changes can no longer be rolled back.
+    pub fn finish_command(&mut self) {
+        if self.operations.replace(0) > 1 {
+            self.writer.store.meters().txns.increment();
+        }
+        self.changes.head.revision = self.revision();
+        self.sub = 0;
+        self.command_bytes = 0;
+        self.saved = None;
+        self.changes.overlay.release_savepoint();
+    }
+
+    /// Call before the first change of a command that may have to be rolled back.
+    pub fn set_savepoint(&mut self) {
+        self.saved = Some((
+            self.changes.head.clone(),
+            self.command_bytes,
+            self.batch_bytes,
+        ));
+        self.changes.overlay.set_savepoint();
+    }
+
+    /// Undoes the current command's changes.
+    pub fn roll_back(&mut self) {
+        if let Some((head, command_bytes, batch_bytes)) = self.saved.take() {
+            self.changes.head = head;
+            self.command_bytes = command_bytes;
+            self.batch_bytes = batch_bytes;
+            self.changes.overlay.roll_back();
+            self.sub = 0;
+        }
+    }
+
+    /// Approximate size of the batch so far.
+    pub fn batch_bytes(&self) -> u64 {
+        self.batch_bytes
+    }
+
+    /// Writes and publishes the batch. Returns its events, for watchers.
+    pub fn commit(self) -> Result<Vec<PendingEvent>, Error> {
+        self.writer.commit(self.changes, self.batch_bytes)
+    }
+
+    /// Adds a change that doesn't involve a user key to the digest. `row` must be identical on all members.
+    pub fn add_to_digest(&mut self, key: &[u8], row: &[u8]) {
+        self.changes.head.digest.change(key, row);
+    }
+
+    /// Counts an operation of the current command in the metrics.
+    fn count(&self, counter: impl FnOnce(&StoreMeters) -> &Counter) {
+        self.operations.set(self.operations.get() + 1);
+        counter(self.writer.store.meters()).increment();
+    }
+}
+
+/// Reads, which see the changes collected so far.
+impl WriteTxn<'_> {
+    pub fn check_revision_in_txn(&self, revision: Revision) -> Result<(), Refusal> {
+        check_revision_in_txn(&self.changes.head, revision)
+    }
+
+    /// The caller must have checked the query's revision before the command's first change.
+    pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, Error> {
+        self.count(|meters| &meters.ranges);
+        self.read(|state| range(state, query))
+    }
+
+    pub fn get(&self, key: &Bytes) -> Result<Option<KeyValue>, Error> {
+        let found = self.read(|state| state.source.get(key))?;
+        Ok(found.map(|(meta, value)| meta.key_value(key.clone(), value)))
+    }
+
+    /// Metadata of the live version of `key`. Usually served from the cache.
+    pub fn meta(&self, key: &Bytes) -> Result<Option<Meta>, Error> {
+        let overlay = &self.changes.overlay;
+        if overlay.get(key).is_none()
+            && let Some(known) = self.writer.cache.get(key)
+        {
+            return Ok(Some(known.meta()));
+        }
+        let found = self.read(|state| state.source.get(key))?;
+        Ok(found.map(|(meta, _)| meta))
+    }
+
+    /// Visits the live keys of a range at the latest revision, until `visit` returns false.
+    pub fn visit(
+        &self,
+        range: &KeyRange,
+        mut visit: impl FnMut(&Meta, &[u8]) -> bool,
+    ) -> Result<(), Error> {
+        self.read(|state| state_cursor::visit(state.source, range, &mut visit))
+    }
+
+    fn read<T>(
+        &self,
+        read: impl FnOnce(&CountedSource<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let view = self.view();
+        let source = self.source(&view);
+        read(&CountedSource {
+            source,
+            index: self.writer.latest.index.as_ref(),
+            pages: None,
+            revision: self.revision(),
+        })
+    }
+
+    /// The engine's state with the batch's changes on top.
+    fn source<'s>(&'s self, view: &'s View<'s>) -> Source<'s> {
+        Source {
+            view,
+            overlay: Some(&self.changes.overlay),
+            filter: Some(&self.writer.filter),
+        }
+    }
+
+    fn view(&self) -> View<'_> {
+        self.writer.store.engine.latest()
+    }
+}
+
+/// Methods that put and delete keys.
+impl WriteTxn<'_> {
+    /// Puts a value. Returns the previous pair if `wanted` is set.
+    pub fn put(
+        &mut self,
+        key: Bytes,
+        value: Bytes,
+        lease: LeaseId,
+        wanted: bool,
+    ) -> Result<Option<KeyValue>, Error> {
+        self.count(|meters| &meters.puts);
+        let put_bytes = len(&key) + len(&value);
+        self.writer.store.meters().put_bytes.add(put_bytes);
+        let old = self.old(&key, wanted)?;
+        let main = self.main();
+        let (create, version) = old
+            .as_ref()
+            .map_or((main, 1), |old| (old.meta.create, old.meta.version + 1));
+        let meta = Meta {
+            create,
+            modified: main,
+            sub: self.sub,
+            version,
+            lease,
+        };
+        let change = Change::Put {
+            create,
+            version,
+            lease,
+            value: value.clone(),
+        };
+        let previous = match (&old, wanted) {
+            (Some(old), true) => old
+                .value
+                .clone()
+                .map(|it| old.meta.key_value(key.clone(), it)),
+            (Some(_) | None, _) => None,
+        };
+        self.change(key, old, change, Some(Live { meta, value }));
+        Ok(previous)
+    }
+
+    /// Deletes every key in `range` and returns their number. Also returns the deleted pairs if `prev_kv` is set
+    /// and a client on this member is waiting for the reply (`awaited`).
+    pub fn delete_range(
+        &mut self,
+        range: &KeyRange,
+        prev_kv: bool,
+        awaited: bool,
+    ) -> Result<(i64, Vec<KeyValue>), RequestError> {
+        let wanted = prev_kv && awaited;
+        self.count(|meters| &meters.deletes);
+        let mut keys_to_delete = match &range.end {
+            RangeEnd::Single => {
+                let old = self.old(&range.start, wanted)?;
+                old.map(|old| (range.start.clone(), old))
+                    .into_iter()
+                    .collect()
+            }
+            RangeEnd::Before(_) | RangeEnd::Unbounded => {
+                self.keys_to_delete(range, prev_kv, wanted)?
+            }
+        };
+        // Planted bug: delete in hash map order.
+        if planted(Canary::NonDeterministicApply) {
+            keys_to_delete = in_hash_order(keys_to_delete);
+        }
+        let deleted = i64::try_from(keys_to_delete.len()).unwrap_or(i64::MAX);
+        let mut previous = Vec::with_capacity(if wanted { keys_to_delete.len() } else { 0 });
+        self.changes.overlay.reserve(keys_to_delete.len());
+        for (key, old) in keys_to_delete {
+            if wanted && let Some(value) = &old.value {
+                previous.push(old.meta.key_value(key.clone(), value.clone()));
+            }
+            self.change(key, Some(old), Change::Delete, None);
+        }
+        Ok((deleted, previous))
+    }
+
+    /// Collects the keys that a range delete removes. Fails if they exceed the limit for one command.
+    fn keys_to_delete(
+        &self,
+        range: &KeyRange,
+        prev_kv: bool,
+        wanted: bool,
+    ) -> Result<Vec<(Bytes, OldVersion)>, RequestError> {
+        let compacted = self.changes.head.compacted;
+        let bytes_max = delete_bytes_max(self.level());
+        let mut bytes = self.command_bytes;
+        let mut keys_to_delete = Vec::new();
+        let view = self.view();
+        let source = self.source(&view);
+        let mut cursor = StateCursor::new(source, range, At::Latest, Scan::List)?;
+        while let Some(found) = cursor.next_live()? {
+            let (value, value_bytes, pending) = match found.value {
+                Value::Shared(value) => (Some(value.clone()), len(value), true),
+                Value::Here(value) => {
+                    let keep = wanted || found.meta.modified <= compacted;
+                    (
+                        keep.then(|| Bytes::copy_from_slice(value)),
+                        len(value),
+                        false,
+                    )
+                }
+                Value::InEvent => {
+                    let what = "current: invalid pointer";
+                    return Err(Error::Corrupt { what }.into());
+                }
+            };
+            // The size must not depend on `wanted`. That flag is true on at most one member, and all members must reach
+            // the same decision.
+            bytes += self.deletion_bytes(found.key, &found.meta, value_bytes);
+            if prev_kv && self.level() >= feature_level::LARGE_DELETES {
+                bytes += value_bytes;
+            }
+            if bytes > bytes_max {
+                return Err(Refusal::TooLarge.into());
+            }
+            self.writer.store.set_in_hand(bytes);
+            let key = Bytes::copy_from_slice(found.key);
+            keys_to_delete.push((
+                key,
+                OldVersion {
+                    meta: found.meta,
+                    value_bytes,
+                    value,
+                    pending,
+                },
+            ));
+        }
+        Ok(keys_to_delete)
+    }
+
+    /// How much deleting a version counts towards the command's limit. The same on every member.
+    fn deletion_bytes(&self, key: &[u8], old: &Meta, value_bytes: u64) -> u64 {
+        if self.level() < feature_level::LARGE_DELETES {
+            return 3 * len(key) + value_bytes + KEY_BYTES;
+        }
+        // The value is loaded only if it has to move into a `history` row. It then counts twice, because it is also
+        // copied into the batch.
+        let moves = old.modified <= self.changes.head.compacted;
+        let moved = if moves { 2 * value_bytes } else { 0 };
+        DELETED_KEY_COPIES * len(key) + moved + DELETED_KEY_BYTES
+    }
+
+    /// The live version of `key`. Its value is read only if it is `wanted` or has to move into the
+    /// history.
+    fn old(&self, key: &Bytes, wanted: bool) -> Result<Option<OldVersion>, Error> {
+        if let Some(touched) = self.changes.overlay.get(key) {
+            return Ok(touched.now.as_ref().map(|live| OldVersion {
+                meta: live.meta,
+                value_bytes: len(&live.value),
+                value: Some(live.value.clone()),
+                pending: true,
+            }));
+        }
+        // Check the filter first: it is much cheaper than the cache, or than a read after a cache miss.
+        if !self.writer.filter.may_contain(key) {
+            return Ok(None);
+        }
+        let compacted = self.changes.head.compacted;
+        let needs_value = |meta: &Meta| wanted || meta.modified <= compacted;
+        if let Some(known) = self.writer.cache.get(key) {
+            let meta = known.meta();
+            if !needs_value(&meta) {
+                let value_bytes = u64::from(known.value_bytes);
+                return Ok(Some(OldVersion {
+                    meta,
+                    value_bytes,
+                    value: None,
+                    pending: false,
+                }));
+            }
+        }
+        let view = self.view();
+        let Some(row) = view.get(Family::Current, key)? else {
+            return Ok(None);
+        };
+        let (meta, value) = read_current(&row)?;
+        let copy = needs_value(&meta).then(|| Bytes::copy_from_slice(value));
+        Ok(Some(OldVersion {
+            meta,
+            value_bytes: len(value),
+            value: copy,
+            pending: false,
+        }))
+    }
+
+    /// Updates the live size, the digest and the lease attachments for a change from `old` to `now`.
+    fn count_live(&mut self, key: &Bytes, old: Option<&OldVersion>, now: Option<&Live>) {
+        let head = &mut self.changes.head;
+        if let Some(old) = old {
+            let bytes = len(key) + old.value_bytes + ROW_BYTES;
+            head.live_bytes = head.live_bytes.saturating_sub(bytes);
+            head.digest.end(key, &old.meta, old.value_bytes);
+        }
+        if let Some(now) = now {
+            let value_bytes = len(&now.value);
+            head.live_bytes += len(key) + value_bytes + ROW_BYTES;
+            head.digest.begin(key, &now.meta, value_bytes);
+            if now.meta.lease != 0 {
+                self.changes.leases.attach(now.meta.lease, key);
+            }
+        }
+    }
+
+    /// Records one change of the command.
+    fn change(
+        &mut self,
+        key: Bytes,
+        old: Option<OldVersion>,
+        change: Change<Bytes>,
+        now: Option<Live>,
+    ) {
+        let main = self.main();
+        let value_bytes = change_bytes(&change);
+        let bytes = 3 * len(&key) + 2 * value_bytes + KEY_BYTES;
+        self.command_bytes += match (&change, &old) {
+            (Change::Delete, Some(old)) => self.deletion_bytes(&key, &old.meta, old.value_bytes),
+            _ => bytes,
+        };
+        let head = &mut self.changes.head;
+        // A value that moves into the history stays in memory until the batch is written.
+        let moves = old.as_ref().and_then(|old| old.value.as_ref());
+        self.batch_bytes += bytes + 2 * moves.map_or(0, |value| len(value));
+        head.event_bytes += event_bytes(&key, value_bytes);
+        self.count_live(&key, old.as_ref(), now.as_ref());
+        let head = &self.changes.head;
+        let was = old.as_ref().map(|old| old.meta.lease);
+        let previous = old.as_ref().map_or(0, |old| old.meta.modified);
+        // A version that is superseded within its own revision can never be read.
+        let ended = old
+            .filter(|old| old.meta.modified < main)
+            .map(|old| Superseded {
+                meta: old.meta,
+                ended: main,
+                stored: match &old.value {
+                    Some(value) if old.meta.modified <= head.compacted => {
+                        Stored::Inline(value.clone())
+                    }
+                    Some(_) | None => Stored::InEvent,
+                },
+                value_bytes: old.value_bytes,
+                value: old.value.filter(|_| old.pending),
+            });
+        let event = Event {
+            key,
+            change,
+            previous,
+            author: self.author,
+        };
+        let pending = PendingEvent {
+            main,
+            sub: self.sub,
+            event,
+            total: head.event_bytes,
+        };
+        self.changes.overlay.change(pending, was, ended, now);
+        self.sub += 1;
+    }
+}
+
+/// Compaction.
+impl WriteTxn<'_> {
+    /// Compacts to `revision`. Clients can no longer read older revisions.
+    pub fn compact(&mut self, revision: Revision) -> Result<(), RequestError> {
+        if revision <= self.changes.head.compacted {
+            return Err(Refusal::Compacted.into());
+        }
+        if revision > self.changes.head.revision {
+            return Err(Refusal::FutureRevision.into());
+        }
+        self.changes.head.compacted_event_bytes = self.event_bytes_before(revision)?;
+        self.changes.head.compact(revision);
+        // A cluster that is out of space needs the compaction to free some, so drop the retained history.
+        if self.changes.alarms.any(AlarmKind::NoSpace) {
+            self.forget_compacted();
+        }
+        Ok(())
+    }
+
+    /// Retains compacted history for undo from revision `since` on, or from the oldest revision that still exists if
+    /// that is later. A `retention_ms` of 0 disables retention.
+    pub fn set_undo_retention(&mut self, since: Revision, retention_ms: u64) -> Result<(), Error> {
+        let head = &self.changes.head;
+        let (oldest, compacted) = (head.oldest(), head.compacted);
+        if retention_ms == 0 {
+            self.changes.head.keep(None);
+            return Ok(());
+        }
+        let since = since.clamp(oldest, compacted);
+        let event_bytes = match head.past {
+            Some(past) if past.since == since => past.event_bytes,
+            _ if since == compacted => head.compacted_event_bytes,
+            _ => self.event_bytes_before(since)?,
+        };
+        self.changes.head.keep(Some(UndoRetention {
+            since,
+            event_bytes,
+            retention_ms,
+        }));
+        Ok(())
+    }
+
+    /// Drops the history retained so far, but leaves retention enabled for later compactions.
+    pub(super) fn forget_compacted(&mut self) {
+        let head = &mut self.changes.head;
+        let past = head.past.map(|past| UndoRetention {
+            since: head.compacted,
+            event_bytes: head.compacted_event_bytes,
+            ..past
+        });
+        head.keep(past);
+    }
+
+    /// Total size of the events below `revision`, taken from the running total in the next event.
+    fn event_bytes_before(&self, revision: Revision) -> Result<u64, Error> {
+        let bounds = Bounds {
+            lower: keys::event(revision, 0).to_vec(),
+            upper: None,
+        };
+        let view = self.view();
+        let cursor = view.cursor(Family::Events, bounds, Scan::Short)?;
+        if let Some((_, row)) = cursor.row() {
+            let (event, total) = read_event(row)?;
+            let own = event_bytes(event.key, change_bytes(&event.change));
+            return total.checked_sub(own).ok_or(Error::Corrupt {
+                what: "events: invalid total",
+            });
+        }
+        let mut pending = self.changes.overlay.events().iter();
+        Ok(match pending.find(|pending| pending.main >= revision) {
+            Some(pending) => {
+                let own = event_bytes(&pending.event.key, change_bytes(&pending.event.change));
+                pending.total - own
+            }
+            None => self.changes.head.event_bytes,
+        })
+    }
+}
+
+/// Leases.
+impl WriteTxn<'_> {
+    /// Looks up a lease, including changes made earlier in this batch.
+    pub fn lease(&self, id: LeaseId) -> Result<Option<Lease>, Error> {
+        match self.changes.leases.rows.get(&id) {
+            Some(pending) => Ok(pending.now),
+            None => lease_rows::lease(&self.view(), id),
+        }
+    }
+
+    /// Grants a lease of `ttl` seconds. The caller has already raised `ttl` to the minimum TTL.
+    pub fn grant_lease(&mut self, id: LeaseId, ttl: i64) -> Result<(), RequestError> {
+        if id == 0 {
+            return Err(Refusal::LeaseNotFound.into());
+        }
+        if self.lease(id)?.is_some() {
+            return Err(Refusal::LeaseExists.into());
+        }
+        let head = &mut self.changes.head;
+        head.live_bytes += ROW_BYTES;
+        let now = Some(Lease {
+            id,
+            ttl,
+            remaining: 0,
+            granted_at: head.applied.map_or(0, |at| at.index),
+        });
+        self.set_lease(id, PendingLease { now, is_new: true });
+        self.changes.leases.granted.push(ttl);
+        Ok(())
+    }
+
+    /// Deletes a lease and its keys, in key order and in one revision. If the keys exceed the limit for one
+    /// command, deletes as many as fit, keeps the lease and returns `false`. The caller must then revoke again.
+    pub fn revoke_lease(
+        &mut self,
+        id: LeaseId,
+        fence: Option<Fence>,
+    ) -> Result<bool, RequestError> {
+        let Some(lease) = self.lease(id)? else {
+            return Err(Refusal::LeaseNotFound.into());
+        };
+        if let Some(fence) = fence
+            && (!self.is_of(fence.term) || fence.granted_at != lease.granted_at)
+        {
+            return Err(Refusal::Fenced.into());
+        }
+        let mut bytes = 0;
+        let mut keys = self.keys_of(id)?.into_iter();
+        while bytes <= COMMAND_BYTES_MAX
+            && let Some(key) = keys.next()
+        {
+            if let Some(old) = self.old(&key, false)? {
+                bytes += 3 * key.len() as u64 + old.value_bytes + KEY_BYTES;
+                self.change(key, Some(old), Change::Delete, None);
+            }
+        }
+        let whole = keys.next().is_none();
+        if whole {
+            let head = &mut self.changes.head;
+            head.live_bytes = head.live_bytes.saturating_sub(ROW_BYTES);
+            let gone = PendingLease {
+                now: None,
+                is_new: false,
+            };
+            self.set_lease(id, gone);
+            self.changes.leases.revoked += 1;
+        }
+        Ok(whole)
+    }
+
+    /// Returns the live keys of a lease: either all of them, or enough to exceed what a single command can delete. The
+    /// keys that get deleted must not depend on what else this batch contains, because members batch entries
+    /// differently.
+    fn keys_of(&self, id: LeaseId) -> Result<BTreeSet<Bytes>, Error> {
+        let overlay = &self.changes.overlay;
+        let has_lease = |key: &&Bytes| {
+            let live = overlay.get(key).and_then(|touched| touched.now.as_ref());
+            live.is_some_and(|live| live.meta.lease == id)
+        };
+        let attached = self.changes.leases.attached_to(id);
+        let mut keys: BTreeSet<Bytes> = attached.filter(has_lease).cloned().collect();
+        let mut bytes = 0;
+        lease_rows::visit_keys(&self.view(), id, |key| {
+            if overlay.get(key).is_some() {
+                return true;
+            }
+            // Take one more key than fits, so that the caller sees that some remain.
+            let fits = bytes <= COMMAND_BYTES_MAX;
+            keys.insert(Bytes::copy_from_slice(key));
+            bytes += 3 * key.len() as u64 + KEY_BYTES;
+            fits
+        })?;
+        Ok(keys)
+    }
+
+    /// Records lease checkpoints: the remaining TTLs as seen by the leader of `term`. Skips leases that have since
+    /// been revoked or granted again.
+    pub fn mark_leases(&mut self, term: u64, marks: &[LeaseMark]) -> Result<(), RequestError> {
+        if !self.is_of(term) {
+            return Err(Refusal::Fenced.into());
+        }
+        for mark in marks {
+            let lease = self.lease(mark.id)?;
+            let Some(mut lease) = lease.filter(|lease| lease.granted_at == mark.granted_at) else {
+                continue;
+            };
+            lease.remaining = mark.remaining.clamp(0, lease.ttl.max(0));
+            let before = self.changes.leases.rows.get(&mark.id);
+            let is_new = before.is_some_and(|pending| pending.is_new);
+            let now = Some(lease);
+            self.set_lease(mark.id, PendingLease { now, is_new });
+        }
+        Ok(())
+    }
+
+    fn set_lease(&mut self, id: LeaseId, pending: PendingLease) {
+        let row = pending.now.as_ref().map(lease_row).unwrap_or_default();
+        self.add_to_digest(&keys::lease(id), &row);
+        self.changes.leases.rows.insert(id, pending);
+    }
+
+    /// Whether the entry being applied belongs to `term`.
+    fn is_of(&self, term: u64) -> bool {
+        let entry = self.changes.head.applied;
+        entry.is_some_and(|entry| entry.term == term)
+    }
+}
+
+/// Cluster state: Raft's membership, member attributes, alarms and the downgrade target.
+impl WriteTxn<'_> {
+    pub fn set_membership(&mut self, position: Position, bytes: Bytes) {
+        self.add_to_digest(keys::MEMBERSHIP, &bytes);
+        self.changes.membership = Some((position, bytes));
+    }
+
+    /// Records a member's name and client URLs.
+    pub fn publish_member(&mut self, member: MemberAttributes) -> Result<(), Refusal> {
+        if self.members().is_removed(member.node) {
+            return Err(Refusal::MemberRemoved);
+        }
+        // A member publishes its attributes at every start, and they are usually unchanged.
+        if self.members().attributes(member.node) != Some(&member) {
+            self.change_members(member.node, |members| members.publish(member));
+        }
+        Ok(())
+    }
+
+    /// Permanently binds a member ID to its data directory.
+    pub fn claim_member(&mut self, node: NodeId, incarnation: u64) -> Result<(), Refusal> {
+        if self.members().is_removed(node) {
+            return Err(Refusal::MemberRemoved);
+        }
+        match self.members().claim(node) {
+            Some(bound) if bound == incarnation => Ok(()),
+            Some(_) => Err(Refusal::MemberKnownElsewhere),
+            None => {
+                self.change_members(node, |members| members.bind(node, incarnation));
+                Ok(())
+            }
+        }
+    }
+
+    /// Deletes a member's attributes and claim, and permanently records its removal.
+    pub fn remove_member(&mut self, node: NodeId) {
+        if !self.members().is_removed(node) {
+            self.change_members(node, |members| members.remove(node));
+        }
+    }
+
+    fn members(&self) -> &Members {
+        let changed = self.changes.members.as_ref();
+        changed.unwrap_or(&self.writer.latest.members)
+    }
+
+    fn change_members(&mut self, node: NodeId, change: impl FnOnce(&mut Members)) {
+        let before = &self.writer.latest.members;
+        let members = self
+            .changes
+            .members
+            .get_or_insert_with(|| (**before).clone());
+        change(members);
+        let mut rows = Vec::new();
+        members.each(|key, row| {
+            if key.ends_with(&node.to_be_bytes()) {
+                rows.push((key.to_vec(), row.to_vec()));
+            }
+        });
+        for (key, row) in rows {
+            self.add_to_digest(&key, &row);
+        }
+    }
+
+    /// The active alarms, including changes made earlier in this batch.
+    pub fn alarms(&self) -> &Alarms {
+        &self.changes.alarms
+    }
+
+    /// Raises or clears an alarm, and returns that alarm. Returns `None` when clearing an alarm that wasn't active.
+    pub fn set_alarm(&mut self, alarm: Alarm, on: bool) -> Option<Alarm> {
+        let was_on = self.changes.alarms.contains(alarm);
+        if was_on != on {
+            self.changes.alarms.set(alarm, on);
+            self.add_to_digest(&alarms::row_key(alarm), &[u8::from(on)]);
+        }
+        (was_on || on).then_some(alarm)
+    }
+
+    /// The feature level at this log position.
+    pub fn level(&self) -> FeatureLevel {
+        self.changes.head.level
+    }
+
+    /// Raises the feature level to `level`. Does nothing if the current level is already at least that high.
+    ///
+    /// Fails with `Error::NewerLevel` if this build doesn't know the level. The member must then stop.
+    pub fn raise_level(&mut self, level: FeatureLevel) -> Result<(), Error> {
+        if level > feature_level::KNOWN {
+            return Err(Error::NewerLevel { found: level });
+        }
+        if level > self.level() {
+            self.changes.head.level = level;
+            self.add_to_digest(LEVEL, &level.to_be_bytes());
+        }
+        Ok(())
+    }
+
+    /// Records the archive's progress, unless the leader of `term` was deposed before this entry. The progress is left
+    /// out of the digest, because members use the digest to tell whether anything else has changed.
+    ///
+    /// Once the archive is encrypted, unencrypted progress is ignored too, so a leader without a key can neither continue
+    /// the timeline nor start another. Only the end of the archive turns encryption off.
+    pub fn set_archived(&mut self, term: u64, archived: Option<Archived>) {
+        let is_allowed = match archived {
+            None => true,
+            Some(new) if new.is_encrypted => self.level() >= feature_level::ARCHIVE_ENCRYPTION,
+            Some(_) => !self.changes.archived.is_some_and(|old| old.is_encrypted),
+        };
+        let applied = self.changes.head.applied;
+        if is_allowed && applied.is_some_and(|entry| entry.term == term) {
+            self.changes.archived = archived;
+        }
+    }
+
+    pub fn set_downgrade(&mut self, target: DowngradeTarget) {
+        if self.changes.downgrade == target {
+            return;
+        }
+        self.add_to_digest(keys::DOWNGRADE, target.as_deref().unwrap_or("").as_bytes());
+        self.changes.downgrade = target;
+    }
+}
+
+/// The memory that one command's range deletes can use. The limit depends only on the feature level, because all
+/// members must reject the same commands. The error in `api/messages/status.rs` quotes it.
+fn delete_bytes_max(level: FeatureLevel) -> u64 {
+    match level {
+        feature_level::LARGER_DELETES.. => 2 << 30,
+        feature_level::LARGE_DELETES..feature_level::LARGER_DELETES => 512 << 20,
+        _ => COMMAND_BYTES_MAX,
+    }
+}
+
+fn change_bytes<B: AsRef<[u8]>>(change: &Change<B>) -> u64 {
+    match change {
+        Change::Put { value, .. } => len(value.as_ref()),
+        Change::Delete => 0,
+    }
+}
+
+fn event_bytes(key: &[u8], value_bytes: u64) -> u64 {
+    len(key) + value_bytes + ROW_BYTES
+}

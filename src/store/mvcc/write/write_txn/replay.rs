@@ -1,0 +1,104 @@
+//! The steps for importing an etcd's history with its original revisions.
+//!
+//! ```text
+//! start_at(C)    the source was compacted to C, so older keys have only their last version
+//! settle         sets or deletes such a version, without an event
+//! replay         adds a change of revision C or later to the current command
+//! compact(C)     runs once revision C is complete
+//! ```
+
+use super::{Live, ROW_BYTES, WriteTxn, len};
+use crate::auth::AuthStore;
+use crate::mvcc::auth::rows;
+use crate::mvcc::leases::pending::PendingLease;
+use crate::mvcc::store::row::{Change, Meta};
+use crate::mvcc::{Error, feature_level};
+use crate::storage::keys;
+use bytes::Bytes;
+use quorate_base::types::{Lease, Revision};
+use std::sync::Arc;
+
+impl WriteTxn<'_> {
+    /// Advances an empty store to the revision before `compacted`, so that the next change gets revision `compacted`.
+    pub fn start_at(&mut self, compacted: Revision) {
+        let head = &mut self.changes.head;
+        let before = compacted - 1;
+        if before > head.revision {
+            head.revision = before;
+            head.compact(before);
+            self.forget_compacted();
+        }
+    }
+
+    /// Jumps to a higher revision. The skipped revisions have no changes.
+    pub fn skip_to(&mut self, revision: Revision) {
+        let head = &mut self.changes.head;
+        head.revision = head.revision.max(revision);
+    }
+
+    /// Sets a key's initial state, without an event. Returns the version that it replaced.
+    pub fn settle(
+        &mut self,
+        key: Bytes,
+        now: Option<(Meta, Bytes)>,
+    ) -> Result<Option<Meta>, Error> {
+        let old = self.old(&key, false)?;
+        let now = now.map(|(meta, value)| Live { meta, value });
+        self.batch_bytes += 3 * len(&key) + now.as_ref().map_or(0, |live| len(&live.value));
+        self.count_live(&key, old.as_ref(), now.as_ref());
+        let was = old.as_ref().map(|old| old.meta.lease);
+        self.changes.overlay.settle(key, was, now);
+        Ok(old.map(|old| old.meta))
+    }
+
+    /// Applies change `sub` of the current command's revision: a put, or a deletion if `now` is `None`. The
+    /// version's numbers are not validated. Returns the version that it replaced.
+    pub fn replay(
+        &mut self,
+        key: Bytes,
+        sub: u32,
+        now: Option<(Meta, Bytes)>,
+    ) -> Result<Option<Meta>, Error> {
+        let old = self.old(&key, false)?;
+        let before = old.as_ref().map(|old| old.meta);
+        let change = match &now {
+            Some((meta, value)) => Change::Put {
+                create: meta.create,
+                version: meta.version,
+                lease: meta.lease,
+                value: value.clone(),
+            },
+            None => Change::Delete,
+        };
+        let now = now.map(|(meta, value)| Live { meta, value });
+        self.sub = sub;
+        self.change(key, old, change, now);
+        Ok(before)
+    }
+
+    /// Imports a lease with its remaining TTL.
+    pub fn settle_lease(&mut self, lease: Lease) {
+        self.changes.head.live_bytes += ROW_BYTES;
+        let now = Some(lease);
+        self.set_lease(lease.id, PendingLease { now, is_new: true });
+    }
+
+    /// Imports all users and roles. Also raises the feature level, because a release without auth would serve this
+    /// state to anyone.
+    pub fn settle_auth(&mut self, auth: AuthStore) -> Result<(), Error> {
+        self.raise_level(feature_level::AUTH)?;
+        self.set_row(keys::AUTH.to_vec(), Some(rows::state_row(auth.state())));
+        for (name, user) in auth.users() {
+            let key = keys::of(keys::USER_PREFIX, name.as_bytes());
+            self.set_row(key, Some(rows::user_row(user)));
+            let key = keys::of(keys::AUTHOR_PREFIX, &user.number.to_be_bytes());
+            self.set_row(key, Some(name.as_bytes().to_vec()));
+        }
+        for (name, role) in auth.roles() {
+            let key = keys::of(keys::ROLE_PREFIX, name.as_bytes());
+            self.set_row(key, Some(rows::role_row(role)));
+        }
+        self.changes.auth = Arc::new(auth);
+        Ok(())
+    }
+}

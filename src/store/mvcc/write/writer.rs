@@ -1,0 +1,222 @@
+//! The [`Writer`]: the store's only writer, owned by the apply thread.
+
+use super::changes::Changes;
+use super::key_filter::KeyFilter;
+use super::metadata_cache::{CachedVersion, MetadataCache};
+use super::overlay::PendingEvent;
+use super::prefetch;
+use super::write_txn::WriteTxn;
+use crate::mvcc::auth;
+use crate::mvcc::cluster::{archived, downgrade};
+use crate::mvcc::count::index::CountIndex;
+use crate::mvcc::hash::digest::Mark;
+use crate::mvcc::store::{Floor, Published, read_head, read_membership};
+use crate::mvcc::{Alarms, Error, Head, KeyCensus, Members, Membership, Store, StoreOptions};
+use crate::storage::Engine;
+use bytes::Bytes;
+use quorate_base::canary::{Canary, planted};
+use std::path::Path;
+use std::sync::Arc;
+
+pub struct Writer {
+    pub(in crate::mvcc) store: Arc<Store>,
+    pub(super) cache: MetadataCache,
+    /// A Bloom filter that contains every live key.
+    pub(super) filter: KeyFilter,
+    pub(super) membership: Option<Membership>,
+    /// The most recently published batch.
+    pub(in crate::mvcc) latest: Published,
+}
+
+impl Writer {
+    /// Frees the cache and the filter. Call it when no more writes are expected.
+    pub fn rest(&mut self) {
+        self.cache = MetadataCache::new(0, 0);
+        self.filter = KeyFilter::matching_all(0);
+    }
+
+    /// Opens or creates the state in `dir`. The time this takes does not depend on the amount of data.
+    pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, Error> {
+        let engine = Engine::open(dir, &options.engine)?;
+        let (latest, membership) = read_latest(&engine)?;
+        let seed = options.hash_seed;
+        let filter = match latest.head.digest.keys {
+            0 => KeyFilter::new(seed),
+            _ => KeyFilter::matching_all(seed),
+        };
+        Ok(Self {
+            store: Arc::new(Store::new(engine, latest.clone(), options)),
+            cache: MetadataCache::new(options.metadata_cache_bytes, seed),
+            filter,
+            membership,
+            latest,
+        })
+    }
+
+    pub fn store(&self) -> &Arc<Store> {
+        &self.store
+    }
+
+    pub fn head(&self) -> &Head {
+        &self.latest.head
+    }
+
+    pub fn membership(&self) -> Option<&Membership> {
+        self.membership.as_ref()
+    }
+
+    /// Whether [`Self::maintain`] has work.
+    pub fn needs_maintenance(&self) -> bool {
+        self.latest
+            .index
+            .as_ref()
+            .is_some_and(CountIndex::has_long_segments)
+    }
+
+    /// Splits the count index's oversized segments. This reads their keys, which takes milliseconds, or longer from
+    /// disk. Until then, counts that end in such a segment are slower.
+    pub fn maintain(&mut self) -> Result<(), Error> {
+        if let Some(index) = self
+            .latest
+            .index
+            .as_mut()
+            .filter(|index| index.has_long_segments())
+        {
+            let cut = index.split_long_segments(&self.store.engine.latest());
+            cut.inspect_err(|error| self.store.record_damage(error))?;
+            self.store.publish_index(index.clone());
+        }
+        Ok(())
+    }
+
+    /// Installs the count index and key filter from `census`. Ignores a census of a store that has since been replaced.
+    pub fn adopt(&mut self, mut census: KeyCensus) -> Result<(), Error> {
+        if !census.is_of(&self.store) {
+            return Ok(());
+        }
+        let followed = census.follow(&self.store.engine.latest(), self.latest.head.revision);
+        followed.inspect_err(|error| self.store.record_damage(error))?;
+        let (index, filter) = census.into_parts();
+        self.filter = filter;
+        self.latest.index = Some(index.clone());
+        self.store.publish_index(index);
+        Ok(())
+    }
+
+    /// Loads the live versions of `keys` into the cache, if reads are slow. Has no other effect.
+    pub fn prefetch<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) -> Result<(), Error> {
+        prefetch::prefetch(self, keys)
+    }
+
+    /// Starts a transaction. Dropping it discards its changes.
+    pub fn begin(&mut self) -> WriteTxn<'_> {
+        self.store.set_in_hand(0);
+        WriteTxn::new(self)
+    }
+
+    /// Writes a transaction's changes as one batch, publishes it, and returns its events. `bytes` is the estimated
+    /// size of the batch.
+    pub(super) fn commit(
+        &mut self,
+        mut changes: Changes,
+        bytes: u64,
+    ) -> Result<Vec<PendingEvent>, Error> {
+        let mut batch = changes.encode(&self.store.engine, bytes);
+        changes.alarms.put_changes(&self.latest.alarms, &mut batch);
+        downgrade::put_change(&self.latest.downgrade, &changes.downgrade, &mut batch);
+        archived::put_change(
+            self.latest.archived.as_ref(),
+            changes.archived.as_ref(),
+            &mut batch,
+        );
+        let marks = changes.marks.iter().map(|mark| &mark.head);
+        let marks: Vec<Mark> = marks.chain([&changes.head]).filter_map(Mark::of).collect();
+        let (mut created, mut deleted) = (Vec::new(), Vec::new());
+        for (key, touched) in changes.overlay.keys() {
+            match (touched.was_live, &touched.now) {
+                (false, Some(_)) => created.push(key),
+                (true, None) => deleted.push(key),
+                (true, Some(_)) | (false, None) => {}
+            }
+        }
+        if let Some(index) = &mut self.latest.index {
+            deleted.iter().try_for_each(|key| index.remove(key))?;
+            index.add_all(&created);
+        }
+        // Updating the filter before the write is safe even if the write fails, because an extra key in the filter is
+        // harmless.
+        for key in &created {
+            self.filter.add(key);
+        }
+        let floor = Floor::of(&changes.head);
+        if floor != *self.latest.floor {
+            self.latest.floor = Arc::new(floor);
+        }
+        let is_raised = self.latest.head.level != changes.head.level;
+        self.latest.head = changes.head;
+        self.latest.alarms = changes.alarms;
+        self.latest.downgrade = changes.downgrade;
+        self.latest.archived = changes.archived;
+        let others = is_raised || !Arc::ptr_eq(&self.latest.auth, &changes.auth);
+        self.latest.auth = changes.auth;
+        self.latest.tokens = changes.tokens;
+        if let Some(members) = changes.members {
+            self.latest.members = Arc::new(members);
+        }
+        if changes.membership.is_some() {
+            self.membership = changes.membership;
+        }
+        let latest = &mut self.latest;
+        self.store.write_and_publish(batch, |sequence| {
+            latest.sequence = sequence;
+            latest.clone()
+        })?;
+        self.store.set_in_hand(0);
+        if others {
+            self.store.announce_auth();
+        }
+        self.store.lease_feed().publish(&changes.leases);
+        let meters = self.store.meters();
+        meters
+            .leases_granted
+            .add(changes.leases.granted.len() as u64);
+        for ttl in &changes.leases.granted {
+            meters.lease_ttls.observe(*ttl);
+        }
+        meters.leases_revoked.add(changes.leases.revoked);
+        self.store.add_marks(marks);
+        self.cache.prefetch(changes.overlay.keys().keys());
+        for (key, touched) in changes.overlay.keys() {
+            let now = touched.now.as_ref();
+            match now.and_then(|live| CachedVersion::of(&live.meta, live.value.len())) {
+                Some(known) => self.cache.put(key, &known),
+                None => self.cache.remove(key),
+            }
+        }
+        Ok(changes.overlay.into_events())
+    }
+}
+
+/// Reads the state to publish, and Raft's membership, from a newly opened engine.
+fn read_latest(engine: &Engine) -> Result<(Published, Option<Membership>), Error> {
+    let view = engine.latest();
+    let mut head = read_head(&view)?;
+    // Planted bug: forget the last revision.
+    if planted(Canary::RevisionReusedAfterCrash) && head.revision > head.compacted + 1 {
+        head.revision -= 1;
+    }
+    let latest = Published {
+        sequence: engine.sequence(),
+        // Only an empty store starts with a count index. Otherwise `KeyCensus` builds the index later.
+        index: (head.digest.keys == 0).then(CountIndex::empty),
+        floor: Arc::new(Floor::of(&head)),
+        alarms: Alarms::read(&view)?,
+        downgrade: downgrade::read(&view)?,
+        archived: archived::read(&view)?,
+        members: Arc::new(Members::read(&view)?),
+        auth: Arc::new(auth::rows::read(&view)?),
+        tokens: auth::tokens::read_rounds(&view)?,
+        head,
+    };
+    Ok((latest, read_membership(&view)?))
+}

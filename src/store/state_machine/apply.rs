@@ -1,0 +1,354 @@
+//! Applies committed entries to the state, in order, on one thread.
+
+use super::codec::{Wanted, decode_batch};
+use super::command::{Command, DeleteRange, FILLED, Fill, Operation, Put};
+use super::outcome::{Outcome, Refusal, Reply};
+use super::{Error, admission, txn, verdict};
+use crate::auth::AuthStore;
+use crate::mvcc::hash::etcd_record::EtcdRecord;
+use crate::mvcc::{
+    self, KeyCensus, PendingEvent, RequestError, Store, StoreOptions, WriteTxn, Writer,
+};
+use bytes::Bytes;
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::{KeyValue, NodeId, Position, RangeEnd, Revision};
+use std::path::Path;
+use std::sync::Arc;
+
+/// A write batch that exceeds this size is committed before the next entry. An entry is never split across batches.
+const BATCH_BYTES: u64 = 8 << 20;
+
+/// A committed log entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Entry {
+    pub position: Position,
+    pub body: EntryBody,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum EntryBody {
+    Blank,
+    Membership {
+        /// The membership, in Raft's encoding.
+        bytes: Bytes,
+        /// The members that this change removes. They can never rejoin.
+        removed: Vec<NodeId>,
+    },
+    /// An encoded batch of commands: see [`super::codec`].
+    Commands(Bytes),
+}
+
+/// Applies entries to the store. After an error, nothing from the failed batch is written, and the member must stop.
+pub struct StateMachine {
+    writer: Writer,
+}
+
+impl StateMachine {
+    /// Opens or creates the state in `dir`. A directory in a newer format is left untouched and causes an error
+    /// ([`Error::is_newer_format`]).
+    pub fn open(dir: &Path, options: &StoreOptions) -> Result<Self, Error> {
+        Ok(Self {
+            writer: Writer::open(dir, options)?,
+        })
+    }
+
+    pub fn store(&self) -> Arc<Store> {
+        Arc::clone(self.writer.store())
+    }
+
+    /// Installs the count index and key filter from a scan of the live keys that ran concurrently with [`Self::apply`].
+    pub fn adopt(&mut self, census: KeyCensus) -> Result<(), Error> {
+        Ok(self.writer.adopt(census)?)
+    }
+
+    pub fn applied(&self) -> Option<Position> {
+        self.writer.head().applied
+    }
+
+    pub fn membership(&self) -> Option<(Position, Bytes)> {
+        self.writer.membership().cloned()
+    }
+
+    /// Applies the entries that follow the last applied one. Returns one list of replies per entry, which is empty if
+    /// the entry has no commands. The changes are visible to readers when this returns.
+    pub fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Vec<Reply>>, Error> {
+        let replies = self.apply_for(entries, |_| true, |_| {})?;
+        self.maintain()?;
+        Ok(replies)
+    }
+
+    /// Like [`Self::apply`], but skips building replies, because a replay has no clients.
+    pub fn apply_unanswered(&mut self, entries: &[Entry]) -> Result<(), Error> {
+        self.apply_for(entries, |_| false, |_| {})?;
+        self.maintain()
+    }
+
+    /// Applies entries up to the first command that would go beyond `revision`, stopping in the middle of an entry if
+    /// necessary. Returns whether there was such a command. No further entries can be applied after that, so this is
+    /// only for restores.
+    pub fn apply_until(&mut self, entries: &[Entry], revision: Revision) -> Result<bool, Error> {
+        for entry in entries {
+            let mut commands = commands(entry)?;
+            // Only applying a command shows whether it creates a revision, so do a trial run. Dropping the transaction
+            // undoes it.
+            let mut trial = self.writer.begin();
+            let replies = apply_entry(&mut trial, entry, commands.clone(), false)?;
+            let Some(beyond) = replies.iter().position(|reply| reply.revision > revision) else {
+                trial.commit()?;
+                continue;
+            };
+            drop(trial);
+            commands.truncate(beyond);
+            let mut txn = self.writer.begin();
+            apply_entry(&mut txn, entry, commands, false)?;
+            txn.commit()?;
+            return Ok(true);
+        }
+        Ok(false)
+    }
+
+    /// Whether [`Self::maintain`] has work.
+    pub fn needs_maintenance(&self) -> bool {
+        self.writer.needs_maintenance()
+    }
+
+    /// Does the work that [`Self::apply_for`] deferred until after the replies are sent. See [`Writer::maintain`].
+    pub fn maintain(&mut self) -> Result<(), Error> {
+        Ok(self.writer.maintain()?)
+    }
+
+    /// Like [`Self::apply`], but skips the reads of entries that no client is waiting for, as etcd does. That applies
+    /// to every entry on a follower and in a replay. `awaited` is called with an index into `entries`. Rejections are
+    /// decided before any such read, so skipping it doesn't affect the state.
+    ///
+    /// `publish` receives each batch's events once the batch is written and readable. It gets whole revisions, in
+    /// order.
+    pub fn apply_for(
+        &mut self,
+        entries: &[Entry],
+        awaited: impl Fn(usize) -> bool,
+        mut publish: impl FnMut(Vec<PendingEvent>),
+    ) -> Result<Vec<Vec<Reply>>, Error> {
+        let batches = entries.iter().map(commands);
+        let batches = batches.collect::<Result<Vec<_>, Error>>()?;
+        self.writer.prefetch(
+            batches
+                .iter()
+                .flatten()
+                .flat_map(|wanted| keys_ended(&wanted.command)),
+        )?;
+        let mut replies = Vec::with_capacity(entries.len());
+        let mut txn = self.writer.begin();
+        for (at, (entry, commands)) in entries.iter().zip(batches).enumerate() {
+            if txn.batch_bytes() > BATCH_BYTES {
+                publish(txn.commit()?);
+                txn = self.writer.begin();
+            }
+            replies.push(apply_entry(&mut txn, entry, commands, awaited(at))?);
+        }
+        if !entries.is_empty() {
+            publish(txn.commit()?);
+        }
+        Ok(replies)
+    }
+}
+
+/// Decodes an entry's commands.
+fn commands(entry: &Entry) -> Result<Vec<Wanted>, Error> {
+    let EntryBody::Commands(bytes) = &entry.body else {
+        return Ok(Vec::new());
+    };
+    let position = entry.position;
+    decode_batch(bytes.clone()).map_err(|source| Error::Entry { position, source })
+}
+
+/// The keys that a command is likely to overwrite or delete. Range deletes are left out, because they read all their
+/// keys in one scan.
+fn keys_ended(command: &Command) -> impl Iterator<Item = &Bytes> {
+    let (own, operations) = match command {
+        Command::Put(put) => (Some(&put.key), &[][..]),
+        Command::DeleteRange(delete) => (only_key(delete), &[][..]),
+        Command::Txn(txn) => (None, &txn.success[..]),
+        _ => (None, &[][..]),
+    };
+    let in_txn = operations.iter().filter_map(|operation| match operation {
+        Operation::Put(put) => Some(&put.key),
+        Operation::DeleteRange(delete) => only_key(delete),
+        _ => None,
+    });
+    own.into_iter().chain(in_txn)
+}
+
+fn only_key(delete: &DeleteRange) -> Option<&Bytes> {
+    (delete.range.end == RangeEnd::Single).then_some(&delete.range.start)
+}
+
+fn apply_entry(
+    txn: &mut WriteTxn<'_>,
+    entry: &Entry,
+    mut commands: Vec<Wanted>,
+    awaited: bool,
+) -> Result<Vec<Reply>, Error> {
+    let position = entry.position;
+    txn.begin_entry(position)?;
+    if let EntryBody::Membership { bytes, removed } = &entry.body {
+        txn.set_membership(position, bytes.clone());
+        for node in removed {
+            txn.remove_member(*node);
+        }
+    }
+    // Planted bug: reorder commands, but only where no client would see the wrong reply.
+    if planted(Canary::ApplyOrderSwapped) && !awaited && commands.len() > 1 {
+        commands.swap(0, 1);
+    }
+    let apply = |wanted| apply_command(txn, wanted, awaited).map_err(Error::from);
+    commands.into_iter().map(apply).collect()
+}
+
+fn apply_command(
+    txn: &mut WriteTxn<'_>,
+    wanted: Wanted,
+    awaited: bool,
+) -> Result<Reply, mvcc::Error> {
+    let done = carry_out(txn, wanted, awaited);
+    let reply = Reply::new(txn.revision(), done)?;
+    txn.finish_command();
+    Ok(reply)
+}
+
+/// Applies one step of importing another cluster's history, which requires the `FILLED` alarm to be active. A step that
+/// doesn't continue the history is rejected, and the earlier steps remain applied.
+fn fill(txn: &mut WriteTxn<'_>, step: Fill) -> Result<(), RequestError> {
+    if !txn.alarms().contains(FILLED) {
+        return Err(Refusal::OtherHistory.into());
+    }
+    let rows = step.rows.into_iter();
+    let records = rows.map(|(key, value)| EtcdRecord::read(&key, value));
+    let records = records.collect::<Result<_, _>>();
+    let records = records.map_err(|_| Refusal::OtherHistory)?;
+    txn.fill(step.compacted, records, step.last.is_some())?;
+    if let Some(auth) = step.last {
+        if *auth != AuthStore::default() {
+            txn.settle_auth(*auth)?;
+        }
+        txn.set_alarm(FILLED, false);
+    }
+    Ok(())
+}
+
+/// Executes one command. A rejected command changes nothing.
+fn carry_out(
+    txn: &mut WriteTxn<'_>,
+    Wanted { caller, command }: Wanted,
+    awaited: bool,
+) -> Result<Outcome, RequestError> {
+    // Check permissions before alarms, so that an alarm never lets a caller skip the check.
+    // Planted bug: trust the API's check, and skip this one.
+    if !planted(Canary::AuthNotCheckedOnApply) {
+        verdict::judge(txn.auth(), txn, &caller, &command)?;
+    }
+    txn.set_author(txn.auth().number(&caller));
+    if let Some(refusal) = admission::refused(txn.alarms(), &command) {
+        return Err(refusal.into());
+    }
+    Ok(match command {
+        Command::Put(put) => Outcome::Put {
+            prev_kv: put_key(txn, put, awaited)?,
+        },
+        Command::DeleteRange(delete) => {
+            let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, awaited)?;
+            Outcome::DeleteRange { deleted, prev_kvs }
+        }
+        Command::Txn(command) => Outcome::Txn(txn::apply(txn, &command, awaited)?),
+        Command::Compact { revision } => {
+            txn.compact(revision)?;
+            Outcome::Compacted
+        }
+        Command::SetUndoRetention {
+            since,
+            retention_ms,
+        } => {
+            txn.set_undo_retention(since, retention_ms)?;
+            Outcome::Compacted
+        }
+        Command::LeaseGrant { id, ttl } => {
+            txn.grant_lease(id, ttl)?;
+            Outcome::LeaseGranted
+        }
+        Command::LeaseRevoke { id, fence } => Outcome::LeaseRevoked {
+            whole: txn.revoke_lease(id, fence)?,
+        },
+        Command::LeaseCheckpoint { term, marks } => {
+            txn.mark_leases(term, &marks)?;
+            Outcome::LeaseCheckpointed
+        }
+        Command::Alarm(change) => Outcome::Alarm(txn.set_alarm(change.alarm, change.on)),
+        Command::Downgrade { target } => {
+            txn.set_downgrade(target);
+            Outcome::DowngradeNoted
+        }
+        Command::Archived { term, archived } => {
+            txn.set_archived(term, archived);
+            Outcome::Published
+        }
+        Command::RaiseLevel { level } => {
+            txn.raise_level(level)?;
+            Outcome::LevelRaised
+        }
+        Command::Fill(step) => {
+            fill(txn, step)?;
+            Outcome::Filled
+        }
+        Command::ChangeAuth(change) => {
+            txn.change_auth(&change)?;
+            Outcome::AuthChanged
+        }
+        Command::IssueToken {
+            id,
+            user,
+            password_at,
+        } => {
+            txn.issue_token(id, &user, password_at)?;
+            Outcome::AuthChanged
+        }
+        Command::AgeTokens { used, next } => {
+            txn.age_tokens(&used, next)?;
+            Outcome::AuthChanged
+        }
+        Command::PublishMember(member) => {
+            txn.publish_member(member)?;
+            Outcome::Published
+        }
+        Command::ClaimMember { node, incarnation } => {
+            txn.claim_member(node, incarnation)?;
+            Outcome::Claimed
+        }
+    })
+}
+
+/// Executes a put. A rejected put changes nothing.
+pub(super) fn put_key(
+    txn: &mut WriteTxn<'_>,
+    put: Put,
+    awaited: bool,
+) -> Result<Option<KeyValue>, RequestError> {
+    if put.lease != 0 && !put.ignore_lease && txn.lease(put.lease)?.is_none() {
+        return Err(Refusal::LeaseNotFound.into());
+    }
+    let wanted = put.prev_kv && awaited;
+    if !put.ignore_value && !put.ignore_lease {
+        return Ok(txn.put(put.key, put.value, put.lease, wanted)?);
+    }
+    let previous = txn.get(&put.key)?.ok_or(Refusal::KeyNotFound)?;
+    let value = if put.ignore_value {
+        previous.value
+    } else {
+        put.value
+    };
+    let lease = if put.ignore_lease {
+        previous.lease
+    } else {
+        put.lease
+    };
+    Ok(txn.put(put.key, value, lease, wanted)?)
+}

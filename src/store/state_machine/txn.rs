@@ -1,0 +1,245 @@
+//! Transactions (etcd `server/etcdserver/txn/txn.go`).
+//!
+//! 1. All compares, including those of nested transactions, see the state from before the transaction. The path through
+//!    the branches is therefore fixed before anything is written.
+//! 2. A dry run checks the path against that same state. The whole transaction is rejected if a range asks for an
+//!    unreadable revision, or a put needs a lease or key that doesn't exist.
+//! 3. The operations run in order and see each other's changes. All changes share one revision.
+//!
+//! If an operation fails after the dry run has passed, the whole transaction is rolled back and rejected.
+
+use super::apply::put_key;
+use super::command::{Compare, CompareTarget, Operation, Relation, Txn};
+use super::outcome::{OperationOutcome, OperationResult, Outcome, Refusal, Reply, TxnOutcome};
+use crate::mvcc::read::range::check_revision_in_txn;
+use crate::mvcc::read::state_cursor::{self, Source};
+use crate::mvcc::store::row::Meta;
+use crate::mvcc::{Error, ReadView, RequestError, WriteTxn};
+use bytes::Bytes;
+use quorate_base::types::{KeyRange, RangeEnd, RangeQuery, RangeResult};
+
+/// The state that compares are evaluated against: a read view or an open write transaction.
+trait Readable {
+    /// Returns the metadata of a key's live version, for compares that don't need the value.
+    fn meta(&self, key: &Bytes) -> Result<Option<Meta>, Error>;
+
+    fn visit(
+        &self,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
+    ) -> Result<(), Error>;
+}
+
+impl Readable for WriteTxn<'_> {
+    fn meta(&self, key: &Bytes) -> Result<Option<Meta>, Error> {
+        WriteTxn::meta(self, key)
+    }
+
+    fn visit(
+        &self,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
+    ) -> Result<(), Error> {
+        WriteTxn::visit(self, range, visit)
+    }
+}
+
+impl Readable for Source<'_> {
+    fn meta(&self, key: &Bytes) -> Result<Option<Meta>, Error> {
+        Ok(self.get(key)?.map(|(meta, _)| meta))
+    }
+
+    fn visit(
+        &self,
+        range: &KeyRange,
+        mut visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
+    ) -> Result<(), Error> {
+        state_cursor::visit(*self, range, &mut visit)
+    }
+}
+
+/// The branch that the compares chose, and the branches chosen for the transactions nested in it.
+struct Path<'t> {
+    succeeded: bool,
+    operations: &'t [Operation],
+    /// One per nested transaction among `operations`, in order.
+    nested: Vec<Path<'t>>,
+}
+
+fn choose<'t>(state: &dyn Readable, txn: &'t Txn) -> Result<Path<'t>, Error> {
+    let mut succeeded = true;
+    for compare in &txn.compare {
+        if !holds(state, compare)? {
+            succeeded = false;
+            break;
+        }
+    }
+    let operations = if succeeded {
+        &txn.success
+    } else {
+        &txn.failure
+    };
+    let mut nested = Vec::new();
+    for operation in operations {
+        if let Operation::Txn(txn) = operation {
+            nested.push(choose(state, txn)?);
+        }
+    }
+    Ok(Path {
+        succeeded,
+        operations,
+        nested,
+    })
+}
+
+/// Every key in the range must satisfy the compare. If the range has no keys, numeric targets count as 0, and a value
+/// compare fails for every relation, even `NotEqual`.
+fn holds(state: &dyn Readable, compare: &Compare) -> Result<bool, Error> {
+    let is_number = !matches!(compare.target, CompareTarget::Value(_));
+    if is_number && compare.range.end == RangeEnd::Single {
+        let meta = state.meta(&compare.range.start)?;
+        return Ok(satisfies(
+            compare,
+            meta.as_ref().map(|meta| (meta, &[][..])),
+        ));
+    }
+    let mut found = false;
+    let mut all = true;
+    state.visit(&compare.range, &mut |meta, value| {
+        found = true;
+        all = satisfies(compare, Some((meta, value)));
+        all
+    })?;
+    Ok(if found { all } else { satisfies(compare, None) })
+}
+
+fn satisfies(compare: &Compare, pair: Option<(&Meta, &[u8])>) -> bool {
+    let number = |number: fn(&Meta) -> i64| pair.map_or(0, |(meta, _)| number(meta));
+    let ordering = match &compare.target {
+        CompareTarget::Version(wanted) => number(|meta| meta.version).cmp(wanted),
+        CompareTarget::Create(wanted) => number(|meta| meta.create).cmp(wanted),
+        CompareTarget::Mod(wanted) => number(|meta| meta.modified).cmp(wanted),
+        CompareTarget::Lease(wanted) => number(|meta| meta.lease).cmp(wanted),
+        CompareTarget::Value(wanted) => match pair {
+            Some((_, value)) => value.cmp(wanted.as_ref()),
+            None => return false,
+        },
+    };
+    match compare.relation {
+        Relation::Equal => ordering.is_eq(),
+        Relation::NotEqual => ordering.is_ne(),
+        Relation::Greater => ordering.is_gt(),
+        Relation::Less => ordering.is_lt(),
+    }
+}
+
+/// Executes a transaction atomically: a rejected one changes nothing. Its ranges are read only if the reply is
+/// `awaited`.
+pub(super) fn apply(
+    txn: &mut WriteTxn<'_>,
+    command: &Txn,
+    awaited: bool,
+) -> Result<TxnOutcome, RequestError> {
+    let path = choose(txn, command)?;
+    check(txn, &path)?;
+    txn.set_savepoint();
+    let result = run(txn, &path, awaited);
+    if result.is_err() {
+        txn.roll_back();
+    }
+    result
+}
+
+/// The dry run, which checks every operation on the path before anything is written, and returns the first failure. If
+/// several operations would fail, other releases may report a different one. That is safe, because a rejection leaves
+/// the state unchanged.
+fn check(txn: &WriteTxn<'_>, path: &Path<'_>) -> Result<(), RequestError> {
+    let mut nested = path.nested.iter();
+    for operation in path.operations {
+        match operation {
+            Operation::Range(query) => txn.check_revision_in_txn(query.revision)?,
+            Operation::Put(put) => {
+                if put.lease != 0 && !put.ignore_lease && txn.lease(put.lease)?.is_none() {
+                    return Err(Refusal::LeaseNotFound.into());
+                }
+                if (put.ignore_value || put.ignore_lease) && txn.get(&put.key)?.is_none() {
+                    return Err(Refusal::KeyNotFound.into());
+                }
+            }
+            Operation::DeleteRange(_) => {}
+            Operation::Txn(_) => nested.next().map_or(Ok(()), |path| check(txn, path))?,
+        }
+    }
+    Ok(())
+}
+
+fn run(txn: &mut WriteTxn<'_>, path: &Path<'_>, awaited: bool) -> Result<TxnOutcome, RequestError> {
+    let mut responses = Vec::with_capacity(path.operations.len());
+    let mut nested = path.nested.iter();
+    for operation in path.operations {
+        let result = match operation {
+            Operation::Range(query) if awaited => OperationResult::Range(txn.range(query)?),
+            // No client is waiting for the reply, so skip the range read. It changes nothing, and can't fail once the
+            // dry run has passed.
+            Operation::Range(_) => OperationResult::Range(RangeResult::default()),
+            Operation::Put(put) => OperationResult::Put {
+                prev_kv: put_key(txn, put.clone(), awaited)?,
+            },
+            Operation::DeleteRange(delete) => {
+                let (deleted, prev_kvs) =
+                    txn.delete_range(&delete.range, delete.prev_kv, awaited)?;
+                OperationResult::DeleteRange { deleted, prev_kvs }
+            }
+            Operation::Txn(_) => match nested.next() {
+                Some(path) => {
+                    let result = OperationResult::Txn(run(txn, path, awaited)?);
+                    // A nested transaction's own header is empty, as in etcd.
+                    responses.push(OperationOutcome {
+                        revision: 0,
+                        result,
+                    });
+                    continue;
+                }
+                None => continue,
+            },
+        };
+        responses.push(OperationOutcome {
+            revision: txn.revision(),
+            result,
+        });
+    }
+    Ok(TxnOutcome {
+        succeeded: path.succeeded,
+        responses,
+    })
+}
+
+/// Executes a read-only transaction against one view. It must contain only ranges. Any other operation is a bug in the
+/// caller, and is ignored.
+pub fn read_only_txn(view: &ReadView<'_>, txn: &Txn) -> Result<Reply, Error> {
+    Reply::new(view.revision(), run_read_only(view, txn).map(Outcome::Txn))
+}
+
+fn run_read_only(view: &ReadView<'_>, txn: &Txn) -> Result<TxnOutcome, RequestError> {
+    let path = choose(&view.source(), txn)?;
+    let ranges = || path.operations.iter().filter_map(as_range);
+    ranges().try_for_each(|query| check_revision_in_txn(view.head(), query.revision))?;
+    let mut responses = Vec::new();
+    for query in ranges() {
+        responses.push(OperationOutcome {
+            revision: view.revision(),
+            result: OperationResult::Range(view.range(query)?),
+        });
+    }
+    Ok(TxnOutcome {
+        succeeded: path.succeeded,
+        responses,
+    })
+}
+
+fn as_range(operation: &Operation) -> Option<&RangeQuery> {
+    match operation {
+        Operation::Range(query) => Some(query),
+        Operation::Put(_) | Operation::DeleteRange(_) | Operation::Txn(_) => None,
+    }
+}

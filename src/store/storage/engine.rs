@@ -1,0 +1,439 @@
+//! Opens, writes, flushes, compacts and checkpoints one RocksDB directory.
+
+use super::background::BackgroundWork;
+use super::keys::Family;
+use super::options::{EngineOptions, FILE_BYTES, durable_only, unlogged, wait_for_flush};
+use super::view::View;
+use super::{Batch, Error, format};
+use rocksdb::checkpoint::Checkpoint;
+use rocksdb::{ColumnFamily, CompactOptions, DB, ErrorKind, LiveFile, properties};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
+
+/// An open RocksDB database.
+///
+/// Invariants: no write uses the write-ahead log, because mixing logged and unlogged writes breaks the atomic flush.
+/// The history floor never decreases while the engine is open.
+pub struct Engine {
+    pub(super) db: DB,
+    dir: PathBuf,
+    history_floor: Arc<AtomicI64>,
+    background: BackgroundWork,
+    damage: OnceLock<String>,
+}
+
+/// The limit on open files for a read-only engine. Setting it makes RocksDB open at most 16 files at startup.
+const FEW_FILES: i32 = 64;
+/// The number of levels in the LSM tree, which is RocksDB's default.
+const LEVELS: usize = 7;
+
+type Families = Vec<(&'static str, rocksdb::Options)>;
+
+/// RocksDB's statistics on its size and write pressure.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    /// The total size of table files and memtables.
+    pub bytes: u64,
+    /// Whether RocksDB is delaying or blocking writes.
+    pub stalled: bool,
+    /// The largest number of memtables waiting for a flush in any family. Writes stop at four.
+    pub immutable_memtables: u64,
+}
+
+impl Engine {
+    /// Opens or creates `dir`. A directory in a newer format is rejected without being modified.
+    pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, Error> {
+        format::check_or_create(dir)?;
+        let (families, history_floor) = Self::families(options)?;
+        let db = DB::open_cf_with_opts(&options.database()?, dir, families)
+            .map_err(Error::engine("open"))?;
+        let engine = Self {
+            db,
+            dir: dir.to_owned(),
+            history_floor,
+            background: options.background,
+            damage: OnceLock::new(),
+        };
+        engine.background.after(&engine, Ok(()))?;
+        Ok(engine)
+    }
+
+    /// Fails if the directory has a newer format. Writes nothing.
+    pub fn check_format(dir: &Path) -> Result<(), Error> {
+        format::check(dir).map(|_| ())
+    }
+
+    /// Opens a directory that has no writer, such as a checkpoint, to read a few rows.
+    pub fn open_read_only(dir: &Path, options: &EngineOptions) -> Result<Self, Error> {
+        format::check(dir)?;
+        let (families, history_floor) = Self::families(options)?;
+        let mut database = options.database()?;
+        database.create_if_missing(false);
+        // Open tables on demand, because there can be thousands.
+        database.set_max_open_files(FEW_FILES);
+        database.set_max_file_opening_threads(1);
+        let db = DB::open_cf_with_opts_for_read_only(&database, dir, families, false)
+            .map_err(Error::engine("open read-only"))?;
+        Ok(Self {
+            db,
+            dir: dir.to_owned(),
+            history_floor,
+            background: BackgroundWork::Concurrent,
+            damage: OnceLock::new(),
+        })
+    }
+
+    fn families(options: &EngineOptions) -> Result<(Families, Arc<AtomicI64>), Error> {
+        let cache = options.cache();
+        let floor = Arc::new(AtomicI64::new(i64::MIN));
+        let families = Family::ALL.into_iter().map(|family| {
+            let options = options.family(family, &cache, &floor)?;
+            Ok((family.name(), options))
+        });
+        Ok((families.collect::<Result<_, Error>>()?, floor))
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// The message of the first corruption that a read found, if any. Corruption is permanent, so this is never
+    /// cleared.
+    pub fn damage(&self) -> Option<&str> {
+        self.damage.get().map(String::as_str)
+    }
+
+    /// Records corruption, including any that was detected outside RocksDB.
+    pub fn record_damage(&self, damage: String) {
+        // Keep the first report.
+        self.damage.set(damage).ok();
+    }
+
+    /// Converts the error from a failed read, and records any corruption.
+    pub(super) fn read_error(&self, action: &'static str, source: rocksdb::Error) -> Error {
+        if source.kind() == ErrorKind::Incomplete {
+            return Error::TooManyTombstones;
+        }
+        if source.kind() == ErrorKind::Corruption {
+            self.record_damage(source.to_string());
+        }
+        Error::Engine { action, source }
+    }
+
+    pub(super) fn family(&self, family: Family) -> &ColumnFamily {
+        self.db
+            .cf_handle(family.name())
+            .expect("every family is opened with the engine")
+    }
+
+    pub fn batch(&self) -> Batch<'_> {
+        self.batch_of(0)
+    }
+
+    /// Creates a batch with capacity for `bytes` of rows. Without preallocation, growing a batch to a megabyte would
+    /// copy about a megabyte in reallocations.
+    pub fn batch_of(&self, bytes: usize) -> Batch<'_> {
+        Batch::new(Family::ALL.map(|family| self.family(family)), bytes)
+    }
+
+    /// Writes a batch atomically. It is visible immediately, and durable after the next flush.
+    pub fn write(&self, batch: Batch<'_>) -> Result<(), Error> {
+        self.db
+            .write_opt(batch.inner, &unlogged())
+            .map_err(Error::engine("write a batch"))
+    }
+
+    /// The sequence number of the newest change.
+    pub fn sequence(&self) -> u64 {
+        self.db.latest_sequence_number()
+    }
+
+    /// A view that later writes do not change.
+    pub fn view(&self) -> View<'_> {
+        View::at_snapshot(self)
+    }
+
+    /// A view that always shows the latest writes, for use by the writer.
+    pub fn latest(&self) -> View<'_> {
+        View::latest(self)
+    }
+
+    /// Reads the value that a row would have after a crash at this moment.
+    pub fn get_durable(&self, family: Family, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
+        self.db
+            .get_cf_opt(&self.family(family), key, &durable_only())
+            .map_err(Error::engine("read a durable row"))
+    }
+
+    /// Returns when everything written before the call is durable.
+    pub fn flush(&self) -> Result<(), Error> {
+        let families = Family::ALL.map(|family| self.family(family));
+        let families: Vec<&&ColumnFamily> = families.iter().collect();
+        let flushed = self.db.flush_cfs_opt(&families, &wait_for_flush());
+        self.background
+            .after(self, flushed.map_err(Error::engine("flush")))
+    }
+
+    /// Cancels running flushes and compactions, and prevents new ones. Reads still work.
+    ///
+    /// RocksDB first flushes any unflushed data, and waits for it. The caller has just flushed, so there is normally
+    /// nothing to wait for. If that flush failed, RocksDB tries the disk again, which can hang.
+    pub fn cancel_background_work(&self) {
+        self.db.cancel_all_background_work(false);
+    }
+
+    /// Copies the state to `dir`, which must not exist, using hard links where possible. This flushes, which takes tens
+    /// of milliseconds, so don't call it on the apply thread.
+    pub fn checkpoint(&self, dir: &Path) -> Result<(), Error> {
+        let checkpoint = Checkpoint::new(&self.db).map_err(Error::engine("start a checkpoint"))?;
+        self.background.before(self)?;
+        // A log size of zero forces a flush. There is no write-ahead log, so the checkpoint would otherwise miss the
+        // rows in the memtables.
+        checkpoint
+            .create_checkpoint_with_log_size(dir, 0)
+            .map_err(Error::engine("create a checkpoint"))?;
+        format::create(dir)
+    }
+
+    /// Removes the files of `events` that lie entirely in `[from, last]`. The range is inclusive, because RocksDB's C
+    /// API has no exclusive variant, so a file that ends at `last` is removed too.
+    ///
+    /// The removal is immediate and permanent, even for open views. The caller must ensure that no view needs the
+    /// files, and that a crash can't revert to a state that does.
+    pub fn drop_event_files(&self, from: &[u8], last: &[u8]) -> Result<(), Error> {
+        let dropped = self
+            .db
+            .delete_file_in_range_cf(&self.family(Family::Events), from, last);
+        self.background
+            .after(self, dropped.map_err(Error::engine("drop event files")))
+    }
+
+    /// Allows compactions to drop versions that ended at or before `floor`, even if a view is open.
+    pub fn raise_history_floor(&self, floor: i64) {
+        self.history_floor.fetch_max(floor, Ordering::AcqRel);
+    }
+
+    /// Rewrites a family's files, dropping deleted rows and history below the floor.
+    pub fn rewrite(&self, family: Family) -> Result<(), Error> {
+        self.background.before(self)?;
+        self.compact(family, None, None)
+    }
+
+    /// How many files a family has. A file that is moving between levels can be counted twice.
+    pub fn files(&self, family: Family) -> Result<u64, Error> {
+        let levels = 0..LEVELS;
+        let files =
+            levels.map(|level| self.property(family, &properties::num_files_at_level(level)));
+        files.sum()
+    }
+
+    /// Merges the run of small files at the end of a family's key range.
+    pub fn merge_last_files(&self, family: Family) -> Result<(), Error> {
+        self.background.before(self)?;
+        let files = self.db.live_files().map_err(Error::engine("list files"))?;
+        let mut files: Vec<LiveFile> = files
+            .into_iter()
+            .filter(|file| file.column_family_name == family.name())
+            .collect();
+        files.sort_by(|a, b| b.start_key.cmp(&a.start_key));
+        let small = files.iter().take_while(|file| file.size < FILE_BYTES / 4);
+        match small.last() {
+            None => Ok(()),
+            Some(first) => self.compact(family, first.start_key.as_deref(), None),
+        }
+    }
+
+    /// Compacts a key range. Other compactions can run at the same time.
+    fn compact(&self, family: Family, from: Option<&[u8]>, to: Option<&[u8]>) -> Result<(), Error> {
+        let mut options = CompactOptions::default();
+        options.set_exclusive_manual_compaction(false);
+        options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+        let family = self.family(family);
+        self.db.compact_range_cf_opt(&family, from, to, &options);
+        self.background.after(self, Ok(()))
+    }
+
+    /// Compacts `current`. During a bulk load, that family is flushed but not compacted, so call this when the load is
+    /// done.
+    pub fn merge(&self) -> Result<(), Error> {
+        let family = self.family(Family::Current);
+        self.db
+            .compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
+        self.background.after(self, Ok(()))
+    }
+
+    /// Moves all of a family's rows to the last level, where files can be dropped.
+    #[cfg(test)]
+    pub(crate) fn compact_to_last_level(&self, family: Family) {
+        self.flush().unwrap();
+        let family = self.family(family);
+        self.db
+            .compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
+    }
+
+    /// Estimates the number of rows in a family.
+    pub fn estimated_rows(&self, family: Family) -> Result<u64, Error> {
+        self.property(family, properties::ESTIMATE_NUM_KEYS)
+    }
+
+    pub fn load(&self) -> Result<Load, Error> {
+        let mut load = Load::default();
+        for family in Family::ALL {
+            load.bytes += self.property(family, properties::LIVE_SST_FILES_SIZE)?;
+            load.bytes += self.property(family, properties::CUR_SIZE_ALL_MEM_TABLES)?;
+            let waiting = self.property(family, properties::NUM_IMMUTABLE_MEM_TABLE)?;
+            load.immutable_memtables = load.immutable_memtables.max(waiting);
+        }
+        load.stalled = self.property(Family::Current, properties::IS_WRITE_STOPPED)? != 0
+            || self.property(Family::Current, properties::ACTUAL_DELAYED_WRITE_RATE)? != 0;
+        Ok(load)
+    }
+
+    fn property(&self, family: Family, name: &properties::PropName) -> Result<u64, Error> {
+        let value = self
+            .db
+            .property_int_value_cf(&self.family(family), name)
+            .map_err(Error::engine("read a property"))?;
+        Ok(value.unwrap_or(0))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{Bounds, Scan, keys};
+    use quorate_base::env::disk::{Disk, read_file, write_file_durably};
+    use quorate_base::env::disk_real::RealDisk;
+
+    #[test]
+    fn small_files_from_sequential_writes_can_be_merged() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = EngineOptions {
+            background: BackgroundWork::Awaited,
+            ..EngineOptions::small()
+        };
+        let engine = Engine::open(dir.path(), &options).unwrap();
+        let append = |revisions: std::ops::Range<i64>| {
+            for revision in revisions {
+                let mut batch = engine.batch();
+                batch.put(Family::Events, &keys::event(revision, 0), b"row");
+                engine.write(batch).unwrap();
+                engine.flush().unwrap();
+            }
+        };
+        append(2..42);
+        // RocksDB moves these files down a level without merging them.
+        assert!(engine.files(Family::Events).unwrap() >= 36);
+        engine.merge_last_files(Family::Events).unwrap();
+        assert_eq!(engine.files(Family::Events).unwrap(), 1);
+        append(42..44);
+        engine.merge_last_files(Family::Events).unwrap();
+        assert_eq!(engine.files(Family::Events).unwrap(), 1);
+        let view = engine.latest();
+        let mut cursor = view
+            .cursor(Family::Events, Bounds::default(), Scan::Short)
+            .unwrap();
+        let mut rows = 0;
+        while cursor.key().is_some() {
+            rows += 1;
+            cursor.advance().unwrap();
+        }
+        assert_eq!(rows, 42);
+    }
+
+    #[test]
+    fn scan_with_a_tombstone_limit_fails_until_a_flush_removes_the_tombstones() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = EngineOptions {
+            background: BackgroundWork::Awaited,
+            ..EngineOptions::small()
+        };
+        let engine = Engine::open(dir.path(), &options).unwrap();
+        let each = |change: &dyn Fn(&mut Batch<'_>, &[u8])| {
+            let mut batch = engine.batch();
+            (0..2000_u32).for_each(|number| change(&mut batch, &number.to_be_bytes()));
+            engine.write(batch).unwrap();
+        };
+        each(&|batch, key| batch.put(Family::Current, key, b"row"));
+        engine.flush().unwrap();
+        assert_eq!(engine.files(Family::Current).unwrap(), 1);
+        each(&|batch, key| batch.delete(Family::Current, key));
+        let looks = |view: View<'_>| {
+            let cursor = view.cursor(Family::Current, Bounds::default(), Scan::Short);
+            cursor.map(|cursor| cursor.key().is_some())
+        };
+        assert!(!looks(engine.view()).unwrap());
+        let given_up = looks(engine.view().with_tombstone_limit());
+        assert!(matches!(given_up, Err(Error::TooManyTombstones)));
+        assert_eq!(engine.damage(), None);
+        engine.flush().unwrap();
+        assert_eq!(engine.files(Family::Current).unwrap(), 0);
+        assert!(!looks(engine.view().with_tombstone_limit()).unwrap());
+    }
+
+    #[test]
+    fn corruption_found_by_a_read_is_recorded() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineOptions::small()).unwrap();
+        let mut batch = engine.batch();
+        batch.put(Family::Events, &keys::event(2, 0), &[7; 4096]);
+        engine.write(batch).unwrap();
+        engine.flush().unwrap();
+        let file = engine.db.live_files().unwrap().remove(0).name;
+        drop(engine);
+        let path = dir.path().join(file.trim_start_matches('/'));
+        let mut bytes = read_file(&RealDisk, &path).unwrap().unwrap();
+        bytes[20] ^= 1;
+        write_file_durably(&RealDisk, &path, &bytes).unwrap();
+        let engine = Engine::open(dir.path(), &EngineOptions::small()).unwrap();
+        let key = keys::event(2, 0);
+        let latest = engine.latest();
+        assert!(latest.get(Family::Meta, &key).is_ok());
+        assert_eq!(engine.damage(), None);
+        assert!(latest.get(Family::Events, &key).is_err());
+        assert!(
+            engine.damage().unwrap().contains("Corruption"),
+            "{:?}",
+            engine.damage()
+        );
+    }
+
+    #[test]
+    fn rocksdb_info_log_has_a_size_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let _engine = Engine::open(dir.path(), &EngineOptions::default()).unwrap();
+        // RocksDB saves its effective options in a file.
+        let names = RealDisk.list(dir.path()).unwrap();
+        let name = names.iter().find(|name| name.starts_with("OPTIONS-"));
+        let options = read_file(&RealDisk, &dir.path().join(name.unwrap())).unwrap();
+        let options = String::from_utf8(options.unwrap()).unwrap();
+        for line in ["max_log_file_size=8388608\n", "keep_log_file_num=2\n"] {
+            assert!(options.contains(line), "{options}");
+        }
+    }
+
+    #[test]
+    fn dropping_event_files_treats_the_range_end_as_inclusive() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Engine::open(dir.path(), &EngineOptions::small()).unwrap();
+        let mut batch = engine.batch();
+        for revision in 2..=6 {
+            batch.put(Family::Events, &keys::event(revision, 0), b"");
+        }
+        engine.write(batch).unwrap();
+        engine.compact_to_last_level(Family::Events);
+        let is_empty = || {
+            let view = engine.latest();
+            let cursor = view.cursor(Family::Events, Bounds::default(), Scan::Short);
+            cursor.unwrap().key().is_none()
+        };
+        let from = keys::event(0, 0);
+        engine
+            .drop_event_files(&from, &keys::event(5, u32::MAX))
+            .unwrap();
+        assert!(!is_empty());
+        engine.drop_event_files(&from, &keys::event(6, 0)).unwrap();
+        assert!(is_empty());
+    }
+}

@@ -1,0 +1,76 @@
+//! Atomic storage of keys and values. This is the only module that uses RocksDB.
+//!
+//! An [`Engine`] is one RocksDB directory with five column families ([`Family`]). It has no write-ahead log, because
+//! the Raft log serves as one. A [`Batch`] is written atomically, and all families are flushed together
+//! (`atomic_flush`). So a crash reverts the whole state to one earlier moment, never to a mixture. This means that a
+//! *written* row may not be *durable* yet. [`Engine::get_durable`] reads only durable rows.
+//!
+//! A [`View`] is a RocksDB snapshot that borrows its engine. `mvcc` uses the snapshot's sequence number to find out
+//! which published batch it shows.
+//!
+//! * [`options`]: RocksDB's options, with the reasons for them.
+//! * [`engine`]: opening, writing, flushing, sizes, and dropping old files.
+//! * `background`: when flushes and compactions run. A simulation waits for them.
+//! * [`batch`]: changes that are written atomically.
+//! * [`view`]: point reads and cursors.
+//! * [`keys`]: the column families and their key layouts.
+//! * [`mod@table_sums`]: the checksums that RocksDB recorded for its table files.
+//! * [`varint`]: variable-length integers.
+//! * [`mod@format`]: the directory's format version, which is checked before RocksDB opens it.
+
+mod background;
+pub mod batch;
+pub mod engine;
+pub mod format;
+pub mod keys;
+pub mod options;
+mod table_sums;
+pub mod varint;
+pub mod view;
+
+pub use background::BackgroundWork;
+pub use batch::Batch;
+pub use engine::Engine;
+pub use keys::Family;
+pub use options::EngineOptions;
+pub use table_sums::table_sums;
+pub use view::{Bounds, Cursor, Pinned, Scan, View};
+
+use std::path::PathBuf;
+
+/// A storage error. All except `TooManyTombstones` are fatal to the member.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("state engine: cannot {action}")]
+    Engine {
+        action: &'static str,
+        #[source]
+        source: rocksdb::Error,
+    },
+    #[error("too many deleted rows for a read that must not block")]
+    TooManyTombstones,
+    #[error("state directory {}: cannot {action}", .path.display())]
+    Io {
+        action: &'static str,
+        path: PathBuf,
+        #[source]
+        source: std::io::Error,
+    },
+    #[error(
+        "state directory {} has format {found}, written by a newer version; this version only \
+         supports up to {supported}", .path.display()
+    )]
+    NewerFormat {
+        path: PathBuf,
+        found: u64,
+        supported: u64,
+    },
+    #[error("state directory {}: its FORMAT file does not contain a number", .path.display())]
+    UnreadableFormat { path: PathBuf },
+}
+
+impl Error {
+    fn engine(action: &'static str) -> impl FnOnce(rocksdb::Error) -> Self {
+        move |source| Self::Engine { action, source }
+    }
+}

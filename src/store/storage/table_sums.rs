@@ -1,0 +1,172 @@
+//! Reads the checksums that RocksDB recorded when it wrote its table files.
+//!
+//! RocksDB computes each table's checksum while writing it (`file_checksum_gen_factory`), and stores it in the
+//! MANIFEST. So we can verify a copy against the original bytes, even if the disk has corrupted the file since, and
+//! without reading the table an extra time. The Rust bindings don't expose the checksums, so this module parses the
+//! MANIFEST. It is a log of records in 32 KiB blocks, and each record is a list of tagged fields (RocksDB
+//! `db/log_format.h`, `db/version_edit.cc`):
+//!
+//! ```text
+//! record   checksum (4), length (2), kind (1: whole, 2: first, 3: middle, 4: last part), bytes
+//! field    tag, then its contents. For a new table, those are:
+//!          level, number, size, smallest key, largest key, smallest and largest sequence number,
+//!          (tag, length, bytes)..., 1
+//! ```
+
+use super::varint::{Input, Malformed};
+use std::collections::BTreeMap;
+
+const BLOCK_BYTES: usize = 32 << 10;
+const HEADER_BYTES: usize = 7;
+/// Tags with this bit can be skipped, because their fields are length-prefixed.
+const SKIPPABLE: u32 = 1 << 13;
+/// Tags within a table's entry: its checksum, the checksum's algorithm, and the end of the entry.
+const CHECKSUM: u32 = 7;
+const CHECKSUM_NAME: u32 = 8;
+const END: u32 = 1;
+/// RocksDB's name for CRC-32C.
+const CRC32C: &[u8] = b"FileChecksumCrc32c";
+
+/// Returns the CRC-32C of every table in a MANIFEST by file name, including deleted tables. Tables written by a build
+/// that didn't record checksums are omitted.
+pub fn table_sums(manifest: &[u8]) -> Result<BTreeMap<String, u32>, Malformed> {
+    let mut sums = BTreeMap::new();
+    let mut record = Vec::new();
+    for block in manifest.chunks(BLOCK_BYTES) {
+        let mut input = Input::new(block);
+        // If a header doesn't fit at the end of a block, the rest is zero padding.
+        while input.rest().len() >= HEADER_BYTES {
+            let [.., low, high, kind] = *input.take(HEADER_BYTES)? else {
+                return Err(Malformed);
+            };
+            let part = input.take(u16::from_le_bytes([low, high]).into())?;
+            match kind {
+                1 | 2 => record.clear(),
+                3 | 4 => {}
+                _ => return Err(Malformed),
+            }
+            record.extend_from_slice(part);
+            if matches!(kind, 1 | 4) {
+                read_record(&record, &mut sums)?;
+            }
+        }
+    }
+    Ok(sums)
+}
+
+fn read_record(record: &[u8], sums: &mut BTreeMap<String, u32>) -> Result<(), Malformed> {
+    let mut input = Input::new(record);
+    while !input.is_empty() {
+        match input.u32()? {
+            // The comparator's name, or a new column family.
+            1 | 201 => drop(input.bytes()?),
+            // Log, file, sequence and column family numbers.
+            2..=4 | 9 | 10 | 200 | 203 | 300 => drop(input.u64()?),
+            // A compaction cursor.
+            5 => {
+                input.u32()?;
+                input.bytes()?;
+            }
+            // A deleted table.
+            6 => {
+                input.u32()?;
+                input.u64()?;
+            }
+            103 => {
+                if let (number, Some(sum)) = read_table(&mut input)? {
+                    sums.insert(format!("{number:06}.sst"), sum);
+                }
+            }
+            // A dropped column family.
+            202 => {}
+            tag if tag & SKIPPABLE != 0 => drop(input.bytes()?),
+            _ => return Err(Malformed),
+        }
+    }
+    Ok(())
+}
+
+fn read_table(input: &mut Input<'_>) -> Result<(u64, Option<u32>), Malformed> {
+    input.u32()?;
+    let number = input.u64()?;
+    input.u64()?;
+    for _key in 0..2 {
+        input.bytes()?;
+    }
+    for _sequence in 0..2 {
+        input.u64()?;
+    }
+    let (mut sum, mut name) = (None, None);
+    loop {
+        match input.u32()? {
+            END => break,
+            CHECKSUM => sum = Some(input.bytes()?),
+            CHECKSUM_NAME => name = Some(input.bytes()?),
+            _ => drop(input.bytes()?),
+        }
+    }
+    let sum = sum.filter(|_| name == Some(CRC32C));
+    let sum = sum.map(|sum| sum.try_into().map(u32::from_be_bytes));
+    Ok((number, sum.transpose().map_err(|_| Malformed)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{Engine, EngineOptions, Family};
+    use crc_fast::{CrcAlgorithm, checksum};
+    use proptest::prelude::*;
+    use quorate_base::env::disk::{Disk, read_file};
+    use quorate_base::env::disk_real::RealDisk;
+    use std::path::Path;
+
+    /// Returns the checksums in the MANIFEST, and the actual checksums of the table files.
+    fn sums(dir: &Path) -> [BTreeMap<String, u32>; 2] {
+        let names = RealDisk.list(dir).unwrap();
+        let read = |name: &String| read_file(&RealDisk, &dir.join(name)).unwrap().unwrap();
+        let manifest = names.iter().find(|name| name.starts_with("MANIFEST-"));
+        let tables = names.iter().filter(|name| name.ends_with(".sst"));
+        let found = tables.map(|name| {
+            let sum = checksum(CrcAlgorithm::Crc32Iscsi, &read(name));
+            (name.clone(), u32::try_from(sum).unwrap())
+        });
+        [
+            table_sums(&read(manifest.unwrap())).unwrap(),
+            found.collect(),
+        ]
+    }
+
+    #[test]
+    fn manifest_checksums_match_the_table_files() {
+        let (dir, copies) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        for round in 0..3u8 {
+            let engine = Engine::open(dir.path(), &EngineOptions::small()).unwrap();
+            // Flush often enough that a MANIFEST record crosses a block boundary.
+            for key in 0..20u8 {
+                let mut batch = engine.batch();
+                for family in Family::ALL {
+                    batch.put(family, &[[round, key]; 150].concat(), &[key; 100]);
+                }
+                engine.write(batch).unwrap();
+                engine.flush().unwrap();
+            }
+            engine.rewrite(Family::Current).unwrap();
+            let copy = copies.path().join(round.to_string());
+            engine.checkpoint(&copy).unwrap();
+            let [told, found] = sums(&copy);
+            assert!(found.len() > 10);
+            for (name, sum) in found {
+                assert_eq!(told.get(&name), Some(&sum), "{name}");
+            }
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn a_garbage_manifest_causes_no_panic(bytes: Vec<u8>, length: u8) {
+            table_sums(&bytes).ok();
+            let record = [&[0, 0, 0, 0, length, 0, 1], bytes.as_slice()].concat();
+            table_sums(&record).ok();
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Point reads and cursors, on a snapshot or on the latest data.
+
+use super::keys::Family;
+use super::{Engine, Error};
+use rocksdb::{DBPinnableSlice, DBRawIteratorWithThreadMode, ReadOptions, Snapshot};
+use std::ops::Deref;
+
+/// A consistent view of an engine.
+pub struct View<'a> {
+    engine: &'a Engine,
+    snapshot: Option<Snapshot<'a>>,
+    /// The number of consecutive tombstones that a cursor can skip before it fails. 0 means no limit.
+    tombstones_max: u64,
+}
+
+/// The most consecutive tombstones that a limited view's cursor skips. Skipping this many takes about 100 us.
+const TOMBSTONES_MAX: u64 = 1024;
+
+/// A value inside RocksDB's memory, not copied.
+pub struct Pinned<'a>(DBPinnableSlice<'a>);
+
+impl Deref for Pinned<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        &self.0
+    }
+}
+
+/// Where a cursor starts and stops. It first seeks to `lower`, but can still move back before it. `upper` is an
+/// exclusive limit.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Bounds {
+    pub lower: Vec<u8>,
+    pub upper: Option<Vec<u8>>,
+}
+
+/// The expected length of a scan, which determines RocksDB's readahead and caching.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scan {
+    /// A few rows.
+    Short,
+    /// A client's range request.
+    List,
+    /// A full scan, which doesn't fill the block cache.
+    Bulk,
+}
+
+impl<'a> View<'a> {
+    pub(super) fn at_snapshot(engine: &'a Engine) -> Self {
+        Self {
+            engine,
+            snapshot: Some(engine.db.snapshot()),
+            tombstones_max: 0,
+        }
+    }
+
+    pub(super) fn latest(engine: &'a Engine) -> Self {
+        Self {
+            engine,
+            snapshot: None,
+            tombstones_max: 0,
+        }
+    }
+
+    /// Adapts the view for a thread that must not block. Its cursors fail with [`Error::TooManyTombstones`] instead of
+    /// skipping thousands of deleted rows.
+    pub fn with_tombstone_limit(self) -> Self {
+        let tombstones_max = TOMBSTONES_MAX;
+        Self {
+            tombstones_max,
+            ..self
+        }
+    }
+
+    /// The sequence number of the newest change that this view shows.
+    pub fn sequence(&self) -> u64 {
+        match &self.snapshot {
+            Some(snapshot) => snapshot.sequence_number(),
+            None => self.engine.sequence(),
+        }
+    }
+
+    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, Error> {
+        let handle = self.engine.family(family);
+        let found = match &self.snapshot {
+            Some(snapshot) => snapshot.get_pinned_cf(&handle, key),
+            None => self.engine.db.get_pinned_cf(&handle, key),
+        };
+        let found = found.map_err(|error| self.engine.read_error("read a row", error));
+        Ok(found?.map(Pinned))
+    }
+
+    /// Returns a cursor positioned at the first row within `bounds`.
+    pub fn cursor(&self, family: Family, bounds: Bounds, scan: Scan) -> Result<Cursor<'_>, Error> {
+        let mut options = ReadOptions::default();
+        match scan {
+            Scan::Short => {}
+            Scan::List => options.set_readahead_size(64 << 10),
+            Scan::Bulk => {
+                options.fill_cache(false);
+                options.set_readahead_size(2 << 20);
+            }
+        }
+        options.set_max_skippable_internal_keys(self.tombstones_max);
+        if let Some(upper) = bounds.upper {
+            options.set_iterate_upper_bound(upper);
+        }
+        let handle = self.engine.family(family);
+        let inner = match &self.snapshot {
+            Some(snapshot) => snapshot.raw_iterator_cf_opt(&handle, options),
+            None => self.engine.db.raw_iterator_cf_opt(&handle, options),
+        };
+        let mut cursor = Cursor {
+            engine: self.engine,
+            inner,
+        };
+        cursor.seek(&bounds.lower)?;
+        Ok(cursor)
+    }
+}
+
+/// Walks the rows of one family in key order.
+pub struct Cursor<'a> {
+    engine: &'a Engine,
+    inner: DBRawIteratorWithThreadMode<'a, rocksdb::DB>,
+}
+
+impl Cursor<'_> {
+    /// Goes to the first row at or after `key`.
+    pub fn seek(&mut self, key: &[u8]) -> Result<(), Error> {
+        self.inner.seek(key);
+        self.check()
+    }
+
+    /// Goes to the last row at or before `key`.
+    pub fn seek_back(&mut self, key: &[u8]) -> Result<(), Error> {
+        self.inner.seek_for_prev(key);
+        self.check()
+    }
+
+    /// Moves to the next row. The cursor must be on a row.
+    pub fn advance(&mut self) -> Result<(), Error> {
+        self.inner.next();
+        self.check()
+    }
+
+    /// Moves to the previous row. The cursor must be on a row.
+    pub fn retreat(&mut self) -> Result<(), Error> {
+        self.inner.prev();
+        self.check()
+    }
+
+    /// The current row, or `None` past the end.
+    pub fn row(&self) -> Option<(&[u8], &[u8])> {
+        self.inner.item()
+    }
+
+    pub fn key(&self) -> Option<&[u8]> {
+        self.inner.key()
+    }
+
+    /// Checks for a read error, which would otherwise look like the end of the rows.
+    fn check(&self) -> Result<(), Error> {
+        if self.inner.valid() {
+            return Ok(());
+        }
+        let status = self.inner.status();
+        status.map_err(|error| self.engine.read_error("scan rows", error))
+    }
+}

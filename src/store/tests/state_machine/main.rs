@@ -1,0 +1,9 @@
+//! Tests of the state machine through its commands.
+#![allow(clippy::unwrap_used, clippy::disallowed_methods, reason = "a test may")]
+#![allow(unreachable_pub, reason = "nothing here is reachable from anywhere")]
+
+mod model;
+
+mod properties;
+mod scenarios;
+mod store;

@@ -1,0 +1,11 @@
+//! Rules for the source tree that neither Cargo nor Clippy can check.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::unwrap_used,
+    reason = "these tests read the source tree"
+)]
+
+mod cycles;
+mod docs;
+mod layers;
+mod source;

@@ -1,0 +1,13 @@
+//! Bootstrapping a cluster, and adding, removing and replacing its members.
+
+mod container;
+mod discovery;
+mod first_start;
+mod force_new_cluster;
+mod interrupted;
+mod membership;
+mod moved;
+mod pod_recovery;
+mod start;
+mod stateful_set;
+mod upgrade;

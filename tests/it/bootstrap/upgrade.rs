@@ -1,0 +1,217 @@
+//! Rolling upgrades from the first release. Also covers the errors that the first release reports once the cluster's
+//! feature level is too high for it (`mvcc/cluster/feature_level.rs`).
+
+use crate::harness::eventually;
+use crate::harness::process::{BINARY, Place, Server, cached, command};
+use quorate::proto::etcdserverpb::AuthUserAddRequest;
+use quorate::proto::etcdserverpb::auth_client::AuthClient;
+use quorate::proto::peer::InspectRequest;
+use quorate::proto::peer::peer_client::PeerClient;
+use quorate_store::mvcc::feature_level::KNOWN;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use tonic::{Code, Status};
+
+fn released() -> PathBuf {
+    cached("released-d5ad30e")
+}
+
+fn serve(program: &Path) -> Command {
+    let mut member = command(program);
+    member.arg("serve");
+    member
+}
+
+fn flags(name: &str, places: &[(&str, &str)], state: &str) -> Vec<String> {
+    let cluster: Vec<_> = places
+        .iter()
+        .map(|(name, url)| format!("{name}={url}"))
+        .collect();
+    let cluster = cluster.join(",");
+    let flags = ["--name", name, "--initial-cluster", &cluster];
+    let mut flags = flags.map(ToOwned::to_owned).to_vec();
+    flags.extend(["--initial-cluster-state".to_owned(), state.to_owned()]);
+    flags
+}
+
+fn words(flags: &[String]) -> Vec<&str> {
+    flags.iter().map(String::as_str).collect()
+}
+
+/// The feature level that a member reports.
+async fn level(member: &Server) -> Option<u32> {
+    let peer = PeerClient::connect(member.place.peer_url.clone()).await;
+    let seen = peer.ok()?.inspect(InspectRequest::default()).await;
+    Some(seen.ok()?.into_inner().level)
+}
+
+/// One field of the `status` command's output.
+fn field(member: &Server, number: usize) -> String {
+    let status = member.text(&["status"]);
+    status.split(", ").nth(number).unwrap().to_owned()
+}
+
+fn leads(member: &Server) -> bool {
+    field(member, 4) == "true"
+}
+
+async fn reaches(member: &Server, wanted: u32) {
+    eventually("a feature level", async || {
+        (level(member).await? == wanted).then_some(())
+    })
+    .await;
+}
+
+async fn add_user(member: &Server) -> Result<(), Status> {
+    let endpoint = format!("http://{}", member.place.endpoint);
+    let mut auth = AuthClient::connect(endpoint).await.unwrap();
+    let request = AuthUserAddRequest {
+        name: "root".to_owned(),
+        ..AuthUserAddRequest::default()
+    };
+    auth.user_add(request).await.map(drop)
+}
+
+async fn assert_retains_history(member: &Server) {
+    eventually("history that survives a compaction", async || {
+        for value in ["then", "now"] {
+            member.text(&["put", "past", value]);
+        }
+        let history = member.text(&["history", "past", "--limit", "1000000"]);
+        let revisions = history.lines().map(|line| line.split_whitespace().next());
+        let revisions: Vec<&str> = revisions.flatten().collect();
+        member.text(&["compaction", revisions[0]]);
+        let mut diff = member.client();
+        diff.args(["diff", "past", "--from", revisions[1], "--to", revisions[0]]);
+        (diff.output().unwrap().stdout == b"~ past\n").then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+#[ignore = "needs a released program"]
+async fn feature_level_rises_when_the_last_member_is_upgraded() {
+    let released = released();
+    let (old, new) = (released.as_path(), Path::new(BINARY));
+    let places: Vec<Place> = (0..3).map(|_| Place::new()).collect();
+    let urls: Vec<String> = places.iter().map(|place| place.peer_url.clone()).collect();
+    let names = ["n1", "n2", "n3"];
+    let listed: Vec<_> = names
+        .into_iter()
+        .zip(urls.iter().map(String::as_str))
+        .collect();
+    let flags_of = |name| flags(name, &listed, "new");
+    let started = names.into_iter().zip(places).map(|(name, place)| {
+        let flags = flags_of(name);
+        Server::spawn(serve(old), place, &words(&flags))
+    });
+    let mut members: Vec<Server> = started.collect();
+    members.iter().for_each(Server::becomes_ready);
+    assert_eq!(members[0].text(&["put", "who", "old"]), "OK\n");
+
+    let bucket = tempfile::tempdir().unwrap();
+    let archive = format!("--archive=file://{}", bucket.path().display());
+    let has_line = || {
+        let mut entries = bucket.path().read_dir().unwrap();
+        entries.any(|entry| entry.unwrap().path().is_dir())
+    };
+    let newer = ["--undo-retention=1h".to_owned(), archive];
+    let keeping = |name| [&flags_of(name)[..], &newer].concat();
+    for number in 0..2 {
+        let flags = keeping(names[number]);
+        members[number].restart_with(serve(new), &words(&flags));
+        members[number].becomes_ready();
+        for (at, member) in members.iter().enumerate() {
+            let value = format!("{number} by {at}");
+            assert_eq!(member.text(&["put", "who", &value]), "OK\n");
+            assert_eq!(members[2].text(&["get", "who"]), format!("who\n{value}\n"));
+        }
+    }
+    // An upgraded leader logs which member it is waiting for.
+    let leader = eventually("a leader", async || members.iter().position(leads)).await;
+    let leader = if leader == 2 {
+        members[2].text(&["move-leader", &field(&members[0], 1)]);
+        0
+    } else {
+        leader
+    };
+    members[leader].wait_for_log("(supports level 0)");
+    assert_eq!(level(&members[leader]).await, Some(0));
+    assert_eq!(members[2].text(&["put", "who", "n3"]), "OK\n");
+    // Auth is unavailable, because the old member doesn't support users.
+    let refused = add_user(&members[leader]).await.unwrap_err();
+    assert_eq!(refused.code(), Code::FailedPrecondition);
+    assert!(refused.message().contains("feature level"), "{refused}");
+
+    assert!(
+        !has_line(),
+        "the old member cannot read the archive's command"
+    );
+
+    let flags_of_third = keeping(names[2]);
+    members[2].restart_with(serve(new), &words(&flags_of_third));
+    members[2].becomes_ready();
+    for member in &members {
+        reaches(member, KNOWN).await;
+    }
+
+    add_user(&members[2]).await.unwrap();
+    eventually("the archive to begin", async || has_line().then_some(())).await;
+    // Undo retention is now enabled too. It had to wait, because the old member would not have accounted for the
+    // retained history.
+    assert_retains_history(&members[0]).await;
+
+    // A member that joins with the old binary gets an error that asks for an upgrade. After the upgrade, it can join.
+    let place = Place::new();
+    let url = place.peer_url.clone();
+    eventually("a healthy cluster", async || {
+        let mut client = members[0].client();
+        client.args(["member", "add", "n4"]);
+        client.arg(format!("--peer-urls={url}"));
+        client.output().unwrap().status.success().then_some(())
+    })
+    .await;
+    let listed = [&listed[..], &[("n4", url.as_str())]].concat();
+    let joining = flags("n4", &listed, "existing");
+    let mut late = Server::spawn(serve(old), place, &words(&joining));
+    let said = late.remaining_log().join("\n");
+    assert!(said.contains("newer") && said.contains("upgrade"), "{said}");
+    late.spawn_again(serve(new), &words(&joining));
+    late.becomes_ready();
+    reaches(&late, KNOWN).await;
+    assert_eq!(late.text(&["get", "who"]), "who\nn3\n");
+}
+
+#[test]
+#[ignore = "needs a released program"]
+fn released_program_refuses_data_with_a_higher_feature_level() {
+    let released = released();
+    let mut member = Server::started(&[]);
+    member.wait_for_log("enabled feature level");
+    assert_eq!(member.text(&["put", "a", "1"]), "OK\n");
+    member.restart_with(serve(&released), &[]);
+    let said = member.remaining_log().join("\n");
+    assert!(said.contains("newer version"), "{said}");
+    member.spawn_again(serve(Path::new(BINARY)), &[]);
+    member.becomes_ready();
+    assert_eq!(member.text(&["get", "a"]), "a\n1\n");
+}
+
+#[test]
+#[ignore = "needs a released program"]
+fn revert_works_against_a_member_that_lacks_the_diff_call() {
+    let released = released();
+    let member = Server::start(serve(&released), &[]);
+    member.text(&["put", "a/1", "old"]);
+    member.text(&["put", "a/2", "old"]);
+    member.text(&["del", "a/1"]);
+    member.text(&["put", "a/2", "new"]);
+    member.text(&["put", "a/3", "new"]);
+    let diff = member.text(&["diff", "--prefix", "a/", "--from", "3"]);
+    assert_eq!(diff, "- a/1\n~ a/2\n+ a/3\n");
+    member.text(&["revert", "--prefix", "a/", "--to", "3", "--yes"]);
+    assert_eq!(
+        member.text(&["get", "--prefix", "a/"]),
+        "a/1\nold\na/2\nold\n"
+    );
+}

@@ -1,0 +1,268 @@
+//! What the command-line client adds to etcdctl: the shell, `ls`, names, hints and the output for terminals.
+
+use crate::harness::eventually;
+use crate::harness::process::{BINARY, Server, command, etcd, free_port, serve};
+use crate::harness::terminal::Terminal;
+use std::os::unix::fs::{PermissionsExt, symlink};
+use std::path::Path;
+
+const PROMPT: &str = "quorate> ";
+
+/// The stdout of a command that succeeds, and prints nothing to stderr.
+fn out(server: &Server, line: &str) -> String {
+    server.text(&Vec::from_iter(line.split(' ')))
+}
+
+/// The stderr of a command that exits with `code`.
+fn err(server: &Server, line: &str, code: i32) -> String {
+    let output = server.client().args(line.split(' ')).output().unwrap();
+    assert_eq!(output.status.code(), Some(code), "{line}: {output:?}");
+    String::from_utf8(output.stderr).unwrap()
+}
+
+#[track_caller]
+fn has(text: &str, expected: &str) {
+    assert!(text.contains(expected), "no {expected:?} in {text:?}");
+}
+
+fn check_ls(server: &Server) {
+    assert_eq!(out(server, "ls"), "");
+    // More than one page.
+    let many = Vec::from_iter((0..1100).map(|number| format!("a/many/{number:04}")));
+    let few = ["/x", "a", "a/", "a/b", "a0"].map(str::to_owned);
+    for keys in many.chunks(125).chain([&few[..]]) {
+        let puts = format!("\nput {} v\n\n\n", keys.join(" v\nput "));
+        assert!(server.txn(&puts).status.success());
+    }
+    assert_eq!(out(server, "ls"), "/\na\na/\na0\n");
+    assert_eq!(out(server, "ls a/"), "a/\na/b\na/many/\n");
+    assert_eq!(out(server, "ls a/many/"), many.join("\n") + "\n");
+    has(&out(server, "ls a/m -w json"), r#""folder":true"#);
+}
+
+#[test]
+fn ls_lists_one_level() {
+    let server = Server::started(&[]);
+    check_ls(&server);
+    let expected = "KEY      SIZE\na/       1 B\na/b      1 B\na/many/  1,100 keys\n";
+    assert_eq!(Terminal::screen(&server, "$Q ls a/"), expected);
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn ls_lists_one_level_of_etcd() {
+    check_ls(&Server::start(command(&etcd()), &["--name=old"]));
+}
+
+#[test]
+fn put_with_a_ttl_leaves_a_lease_only_if_it_succeeds() {
+    let server = Server::started(&[]);
+    has(
+        &err(&server, "put k --ignore-value --ttl 1h", 1),
+        "key not found",
+    );
+    for line in ["put k v --ttl 1h", "put k"] {
+        assert!(!server.txn(&format!("\n{line}\n\n\n")).status.success());
+    }
+    assert_eq!(out(&server, "lease list"), "found 0 leases\n");
+    assert_eq!(out(&server, "put k v --ttl 1h"), "OK\n");
+    let leases = out(&server, "lease list");
+    let lease = out(
+        &server,
+        &format!("lease timetolive --keys {}", leases.lines().last().unwrap()),
+    );
+    has(&lease, "TTL(3600s)");
+    has(&lease, "keys([k])");
+}
+
+#[test]
+fn only_a_terminal_gets_headings_names_and_escaped_text() {
+    let server = Server::started(&["--name=n1"]);
+    out(&server, "put k\x1b[2J v\x1b[2J");
+    assert_eq!(out(&server, "get --prefix k"), "k\x1b[2J\nv\x1b[2J\n");
+    for line in ["$Q ls", "$Q get --prefix k", "$Q history --prefix k"] {
+        let screen = Terminal::screen(&server, line);
+        has(&screen, r"k\x1b[2J");
+        assert!(!screen.contains('\x1b'), "{screen:?}");
+    }
+    for line in ["status", "member list", "endpoint hashkv"] {
+        let screen = Terminal::screen(&server, &format!("$Q {line}"));
+        assert!(
+            screen.starts_with("NAME  ") && screen.contains("\nn1  "),
+            "{screen}"
+        );
+        assert_eq!(out(&server, line).lines().count(), 1);
+    }
+    symlink(BINARY, server.place.data_dir.with_file_name("etcdctl")).unwrap();
+    assert_eq!(
+        Terminal::screen(&server, "~/etcdctl member list"),
+        out(&server, "member list")
+    );
+}
+
+#[test]
+fn a_name_can_replace_a_member_id() {
+    let server = Server::started(&["--name=n1"]);
+    let update = format!("$Q member update n1 --peer-urls {}", server.place.peer_url);
+    has(&Terminal::screen(&server, &update), "Member n1 (");
+    has(&out(&server, "move-leader n1"), "Leadership transferred");
+    has(
+        &err(&server, "member remove n2", 128),
+        "the members are n1 (",
+    );
+    // A member has no name until it starts.
+    out(
+        &server,
+        &format!(
+            "member add n2 --learner --peer-urls http://127.0.0.1:{}",
+            free_port()
+        ),
+    );
+    assert_eq!(server.fails(&["member", "remove", ""]).1, 128);
+}
+
+#[test]
+fn a_name_that_is_also_hex_is_read_as_an_id() {
+    let server = Server::started(&["--name=db1"]);
+    let members = out(&server, "member list");
+    let id = members.split(',').next().unwrap();
+    has(
+        &err(&server, "move-leader db1", 1),
+        &format!("named db1 has the ID {id}."),
+    );
+}
+
+#[test]
+fn mistakes_are_reported() {
+    let server = Server::started(&[]);
+    has(&err(&server, "put a b c", 0), "extra argument \"c\"");
+    has(&err(&server, "get a --prefx", 1), "did you mean --prefix?");
+    for (line, code) in [("put a b", 1), ("elect -l a", 1), ("lease keep-alive 1", 0)] {
+        let line = format!(
+            "{line} --dial-timeout 30s --endpoints {}",
+            server.place.peer_url
+        );
+        has(&err(&server, &line, code), "peer port");
+    }
+    has(&err(&server, "archive lst", 1), "\"archive list\"");
+    has(
+        &Terminal::screen(&server, "$Q get a > /dev/full"),
+        "cannot write the output",
+    );
+    // A watch never gives up, so the message can't be its final error.
+    let line = format!(
+        "exec timeout --foreground 90 $Q watch a --endpoints 127.0.0.1:{}",
+        free_port()
+    );
+    Terminal::run(&server, &line).expect("connection refused. Still trying");
+}
+
+#[test]
+fn help_reaches_every_parser() {
+    for (line, example) in [
+        ("help put", "quorate put "),
+        ("help lease grant", "quorate lease grant "),
+        ("help past diff", "kubectl past diff "),
+        (
+            "--debug -wjson snapshot restore -h",
+            "quorate snapshot restore ",
+        ),
+        (
+            "--endpoints unused:1 archive base -h",
+            "quorate archive base ",
+        ),
+    ] {
+        let output = command(Path::new(BINARY))
+            .args(line.split(' '))
+            .output()
+            .unwrap();
+        let help = String::from_utf8(output.stdout).unwrap();
+        has(help.lines().nth(1).unwrap_or_default(), example);
+    }
+}
+
+#[tokio::test]
+async fn without_a_quorum_the_hints_name_commands_that_work() {
+    let (mut others, _) = Server::three(serve);
+    let server = others.remove(0);
+    for line in [
+        "user add root:pw",
+        "role add root",
+        "user grant-role root root",
+        "auth enable",
+    ] {
+        out(&server, line);
+    }
+    drop(others);
+    eventually("the loss of the quorum", async || {
+        server.page("/health").contains("NO LEADER").then_some(())
+    })
+    .await;
+    let said = err(
+        &server,
+        "endpoint status --user root:pw --command-timeout 3s",
+        2,
+    );
+    for expected in ["quorum", "`quorate doctor`", "/member/admin.sock"] {
+        has(&said, expected);
+    }
+    assert!(!said.contains("endpoint status"), "{said}");
+    let socket = format!(
+        "--endpoints unix://{}/member/admin.sock",
+        server.place.data_dir.display()
+    );
+    has(
+        &out(&server, &format!("member list --consistency s {socket}")),
+        "n1",
+    );
+}
+
+#[test]
+fn shell_completes_survives_ctrl_c_and_keeps_a_private_history() {
+    let server = Server::started(&[]);
+    server.text(&["put", "my app/color", "blue"]);
+    let mut shell = Terminal::run(
+        &server,
+        "trap : INT; $Q shell && $Q shell; echo exit $?; read line",
+    );
+    for (keys, expected, is_interrupted) in [
+        ("ge\tm\t\t\r", "blue", false),
+        ("user add alice:hunter2\r", "created", false),
+        ("set k v\r", "Did you mean", false),
+        ("txn\r", "compares:", true),
+        ("watch --prefix m --rev 1\r", "blue", true),
+        ("del --prefix x -w fields\r", "Deleted", false),
+        // The second shell recalls the first one's last command.
+        ("exit\r", "Tab completes", false),
+        ("\x10\r", "Deleted", false),
+        ("\x04", "exit 0", false),
+    ] {
+        shell.expect(PROMPT);
+        shell.press(keys);
+        shell.expect(expected);
+        if is_interrupted {
+            shell.press("\x03");
+        }
+    }
+    let file = server.place.data_dir.with_file_name(".quorate_history");
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    let history = std::fs::read_to_string(file).unwrap();
+    has(&history, "get \"my app/color\"");
+    assert!(!history.contains("hunter2"), "{history}");
+}
+
+#[test]
+fn piped_shell_stops_at_the_first_error() {
+    let server = Server::started(&[]);
+    let file = server.place.data_dir.with_file_name("script");
+    std::fs::write(
+        &file,
+        "# A comment\nput a '1 2'\ntxn\n\nget a\n\n\nput b\nput c 3\n",
+    )
+    .unwrap();
+    let script = std::fs::File::open(file).unwrap();
+    let output = server.client().arg("shell").stdin(script).output().unwrap();
+    assert_eq!(output.stdout, b"OK\nSUCCESS\n\na\n1 2\n", "{output:?}");
+    assert_eq!(output.status.code(), Some(128));
+    assert_eq!(out(&server, "ls"), "a\n");
+}

@@ -1,0 +1,349 @@
+//! `quorate doctor` in real trouble. `scripts/test doctor` adds slow and half-broken links, disks and processes.
+
+use crate::harness::authority::Authority;
+use crate::harness::process::{BINARY, Place, Server, command, serve};
+use crate::harness::{Cluster, eventually, eventually_within};
+use quorate::proto::quorate::DiagnoseRequest;
+use serde_json::{Value, json};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, SystemTime};
+
+/// Longer than the warnings that a busy test machine causes.
+const TIMEOUT: Duration = Duration::from_secs(120);
+
+/// The variable keeps the command away from the members of other tests.
+fn doctor(member: &Server) -> Command {
+    let mut doctor = command(Path::new(BINARY));
+    doctor
+        .arg("doctor")
+        .env("ETCD_DATA_DIR", &member.place.data_dir);
+    doctor
+}
+
+/// Waits until the diagnosis passes `test`, and returns it with the exit code.
+async fn wait_for(mut doctor: Command, test: impl Fn(&Value) -> bool) -> (Value, i32) {
+    doctor.arg("-w=json");
+    let mut last = Value::Null;
+    eventually_within(TIMEOUT, "the diagnosis", async || {
+        let output = doctor.output().unwrap();
+        let report: Value =
+            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"));
+        if std::mem::replace(&mut last, report["headline"].clone()) != last {
+            println!("{last}");
+        }
+        test(&report).then(|| (report, output.status.code().unwrap()))
+    })
+    .await
+}
+
+async fn first_finding(member: &Server, kind: &str) -> (Value, i32) {
+    let (report, code) = wait_for(doctor(member), |it| it["findings"][0]["kind"] == kind).await;
+    (report["findings"][0].clone(), code)
+}
+
+fn finding<'a>(report: &'a Value, kind: &str) -> Option<&'a Value> {
+    report["findings"]
+        .as_array()?
+        .iter()
+        .find(|it| it["kind"] == kind)
+}
+
+fn enable_auth(member: &Server) {
+    member.run(&["user", "add", "root:s3cret-password"]);
+    member.run(&["user", "grant-role", "root", "root"]);
+    member.run(&["auth", "enable"]);
+}
+
+fn with_quick_passwords() -> Command {
+    let mut program = serve();
+    program.arg("--bcrypt-cost=4");
+    program
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn lost_leader_shows_in_the_diagnosis_the_log_and_the_metrics_until_it_is_removed() {
+    let (mut members, _) = Server::three(serve);
+    let is_safe = |it: &Value| it["headline"] == "All 3 members are healthy. You can lose any one.";
+    let (report, code) = wait_for(doctor(&members[0]), is_safe).await;
+    assert_eq!((code, &report["findings"]), (0, &json!([])));
+    let leader = (0..3)
+        .find(|at| report["members"][at]["role"] == "leader")
+        .unwrap();
+    // A frozen process closes no connections, so nothing but its missing answer shows the fault.
+    members[leader].signal(rustix::process::Signal::STOP);
+    let (frozen, code) = wait_for(doctor(&members[(leader + 1) % 3]), |_| true).await;
+    assert_ne!(code, 0, "{frozen}");
+    members[leader].kill();
+    let survivor = &members[(leader + 1) % 3];
+    let about = format!(r#""kind":"member-down","members":"n{leader}""#);
+    let line = survivor.wait_for_log(&format!(r#""problem found",{about}"#));
+    assert!(line.contains(r#""level":"warn""#), "{line}");
+    survivor.wait_for_log(&format!(r#""previous":"n{leader}""#));
+    let (found, code) = first_finding(survivor, "member-down").await;
+    assert_eq!(
+        (code, &found["members"]),
+        (2, &json!([format!("n{leader}")]))
+    );
+    let metric = r#"quorate_finding{kind="member-down"}"#;
+    assert!(survivor.page("/metrics").contains(&format!("{metric} 2")));
+
+    let id = report["members"][leader]["id"].as_str().unwrap();
+    survivor.run(&["member", "remove", id]);
+    survivor.wait_for_log(&format!(r#""problem ended",{about}"#));
+    assert!(survivor.page("/metrics").contains(&format!("{metric} 0")));
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn lost_quorum_is_diagnosed_although_logins_fail() {
+    let (mut members, _) = Server::three(with_quick_passwords);
+    enable_auth(&members[0]);
+    members[1..].iter_mut().for_each(Server::kill);
+    let line = members[0].wait_for_log(r#""kind":"no-quorum""#);
+    assert!(line.contains(r#""level":"error""#), "{line}");
+    let mut with_login = doctor(&members[0]);
+    with_login.args([
+        "--user=root:s3cret-password",
+        "--endpoints",
+        &members[0].place.endpoint,
+    ]);
+    let (report, code) = wait_for(with_login, |_| true).await;
+    assert_eq!(report["findings"][0]["kind"], "no-quorum");
+    assert_eq!(
+        (code, &report["findings"][0]["members"]),
+        (3, &json!(["n1", "n2"]))
+    );
+    assert_eq!(report["members"][0]["revision"], 1);
+
+    let file = members[0].place.data_dir.with_file_name("bundle.json");
+    let output = doctor(&members[0])
+        .arg("--bundle")
+        .arg(file)
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stderr).contains("No report from n2"),
+        "{output:?}"
+    );
+    members[0].kill();
+    let mut remote = doctor(&members[0]);
+    remote.args([
+        "--command-timeout=1s",
+        "--endpoints",
+        &members[0].place.endpoint,
+    ]);
+    let (report, code) = wait_for(remote, |_| true).await;
+    assert_eq!(
+        (code, &report["headline"]),
+        (3, &json!("No member is responding at these addresses."))
+    );
+}
+
+#[tokio::test]
+async fn printed_commands_repair_a_full_quota() {
+    let member = Server::started(&["--quota-backend-bytes=1000000", "--name=it's \x1b[31m"]);
+    let value = "x".repeat(100_000);
+    while member
+        .client()
+        .args(["put", "k", &value])
+        .output()
+        .unwrap()
+        .status
+        .success()
+    {}
+    assert_eq!(first_finding(&member, "quota-exceeded").await.1, 3);
+    let text = String::from_utf8(doctor(&member).output().unwrap().stdout).unwrap();
+    assert!(!text.contains('\x1b'), "{text}");
+    for line in text
+        .lines()
+        .filter_map(|it| it.strip_prefix("  $ quorate "))
+    {
+        let output = command(Path::new("/bin/sh"))
+            .args(["-c", &format!("\"$0\" {line}"), BINARY])
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+    member.run(&["put", "k", &value]);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn certificate_is_reported_before_and_after_it_expires_and_until_it_is_renewed() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "ca");
+    let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
+    let issue = |end: SystemTime| {
+        authority.issue_as("peer", &["127.0.0.1"], |it| it.not_after = end.into())
+    };
+    let files = issue(now + 29 * day);
+    let places = [(); 3].map(|()| {
+        let mut place = Place::new();
+        place.peer_url = place.peer_url.replace("http:", "https:");
+        place
+    });
+    let cluster = [0, 1, 2]
+        .map(|at| format!("n{at}={}", places[at].peer_url))
+        .join(",");
+    let program = |at: usize| {
+        let mut program = serve();
+        program.args(["--name", &format!("n{at}"), "--initial-cluster", &cluster]);
+        program
+            .arg("--peer-cert-file")
+            .arg(&files.cert)
+            .arg("--peer-key-file")
+            .arg(&files.key);
+        program.arg("--peer-trusted-ca-file").arg(authority.file());
+        program
+    };
+    let start = |(at, place)| Server::spawn(program(at), place, &[]);
+    let mut members = Vec::from_iter(places.into_iter().enumerate().map(start));
+    members.iter().for_each(Server::becomes_ready);
+    members[0].wait_for_log("A certificate expires in 28 days.");
+
+    issue(now - day);
+    let (found, _) = first_finding(&members[0], "certificate-expired").await;
+    assert!(found["evidence"].as_str().unwrap().contains("peer.crt"));
+    for at in [1, 2] {
+        members[at].kill();
+        members[at].spawn_again(program(at), &[]);
+    }
+    for member in &members {
+        member.wait_for_log(r#""kind":"no-quorum""#);
+        let (report, code) = wait_for(doctor(member), |_| true).await;
+        assert_eq!(
+            (code, &report["findings"][0]["kind"]),
+            (3, &json!("certificate-expired"))
+        );
+    }
+    issue(now + 31 * day);
+    wait_for(doctor(&members[0]), |it| it["health"] == "healthy").await;
+}
+
+#[tokio::test]
+async fn slow_disk_under_light_traffic_and_a_different_flag_are_named() {
+    let mut cluster = Cluster::new(3);
+    for number in 0..3 {
+        let mut config = cluster.config(number);
+        config.max_txn_ops += number / 2;
+        cluster.start_with(number, config);
+    }
+    cluster.put(1, "k", "v").await;
+    cluster.gates[1].delay_syncs(Duration::from_millis(400));
+    let evidence = eventually("both findings", async || {
+        cluster.put(0, "k", "v").await;
+        let response = cluster
+            .client(0)
+            .diagnose(DiagnoseRequest {})
+            .await
+            .unwrap();
+        let report: Value = response.json.parse().unwrap();
+        finding(&report, "slow-disk")?["members"]
+            .as_array()?
+            .iter()
+            .find(|it| *it == "n1")?;
+        Some(finding(&report, "settings-differ")?["evidence"].clone())
+    })
+    .await;
+    assert_eq!(
+        evidence,
+        "--max-txn-ops is 129 on n2, and the default on n0 and n1."
+    );
+}
+
+#[test]
+fn bundle_covers_all_members_and_has_no_keys_values_or_secrets() {
+    let (members, _) = Server::three(|| {
+        let mut program = with_quick_passwords();
+        program.args([
+            "--initial-cluster-token=s3cret-token",
+            "--election-timeout=2000",
+        ]);
+        program.env("AWS_SECRET_ACCESS_KEY", "s3cret-key");
+        program
+    });
+    let member = &members[0];
+    member.run(&["put", "s3cret/key", "s3cret-value"]);
+    member.run(&["user", "add", "s3cret-user:pw"]);
+    enable_auth(member);
+    let file = member.place.data_dir.with_file_name("bundle.json");
+    let save = |user: &str| {
+        let mut doctor = doctor(member);
+        doctor.args([
+            "--command-timeout=30s",
+            "--endpoints",
+            &member.place.endpoint,
+            "--user",
+            user,
+            "--bundle",
+        ]);
+        String::from_utf8(doctor.arg(&file).output().unwrap().stderr).unwrap()
+    };
+    assert!(save("s3cret-user:pw").contains("permission denied") && !file.exists());
+    assert!(save("root:s3cret-password").starts_with("Saved"));
+    assert!(save("root:s3cret-password").contains("File exists"));
+    let text = std::fs::read_to_string(&file).unwrap();
+    assert_eq!(
+        text.lines()
+            .find(|it| it.contains("s3cret") || it.contains("$2")),
+        None
+    );
+    let bundle: Value = text.parse().unwrap();
+    for at in 0..3 {
+        let report = &bundle["members"][at]["report"];
+        assert_eq!(report["version"], quorate::config::QUORATE_VERSION);
+        assert!(report["settings"].to_string().contains("bcrypt_cost: 4"));
+        assert!(
+            report["metrics"]
+                .to_string()
+                .contains("etcd_server_has_leader")
+        );
+    }
+}
+
+#[test]
+fn log_begins_with_the_version_and_a_socket_with_a_long_path_is_found() {
+    let mut place = Place::new();
+    place
+        .data_dir
+        .set_file_name("a long name ".repeat(10) + "indeed");
+    let member = Server::spawn(serve(), place, &[]);
+    let first = member.said.recv_timeout(TIMEOUT).unwrap();
+    assert!(
+        first.contains(&format!(
+            r#""version":"{}""#,
+            quorate::config::QUORATE_VERSION
+        )),
+        "{first}"
+    );
+    member.becomes_ready();
+    let socket = member
+        .place
+        .data_dir
+        .canonicalize()
+        .unwrap()
+        .join("member/admin.sock");
+    assert!(quorate::env::local_members::admin_sockets().contains(&socket));
+    let text = String::from_utf8(doctor(&member).output().unwrap().stdout).unwrap();
+    assert!(text.contains("As seen by default"), "{text}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn broken_link_between_followers_is_named() {
+    let script = r#"
+        until report=$("$0" doctor); do :; done
+        set -- $(echo "$report" | awk '$4 == "follower" { print $1 }')
+        curl -sf --noproxy '*' -d "{\"fault\":\"toggle-link\",\"member\":\"$1\",\"other\":\"$2\"}" "$QUORATE_PAGE/dev/fault" || exit
+        until "$0" doctor | grep -x "At risk. The link between $1 and $2 is broken."; do :; done
+    "#;
+    let mut dev = command(Path::new(BINARY));
+    dev.env("PATH", std::env::var_os("PATH").unwrap());
+    let output = dev
+        .args(["dev", "--", "timeout", "120", "sh", "-c", script, BINARY])
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{output:?}");
+}

@@ -1,0 +1,224 @@
+//! How the cluster detects a member whose data was corrupted on disk.
+
+use crate::harness::{Cluster, eventually};
+use quorate::config::Config;
+use quorate::proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate::proto::etcdserverpb::{
+    AlarmMember, AlarmRequest, AlarmType, CompactionRequest, DeleteRangeRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, MoveLeaderRequest, PutRequest, StatusRequest,
+};
+use quorate_store::mvcc::Head;
+use quorate_store::storage::{Engine, EngineOptions, Family, keys};
+use std::path::Path;
+use std::time::Duration;
+use tonic::Code;
+
+/// Changes one row of a stopped member's state.
+async fn tamper(
+    data_dir: &Path,
+    family: Family,
+    key: &[u8],
+    change: impl FnOnce(Vec<u8>) -> Vec<u8>,
+) {
+    let member = data_dir.join("member");
+    let state = std::fs::read_to_string(member.join("state.current")).unwrap();
+    let state = member.join(state.trim());
+    // A hash computation that another member requested can keep the database open briefly after this member has
+    // stopped.
+    let engine = eventually("the state to be unlocked", async || {
+        Engine::open(&state, &EngineOptions::small()).ok()
+    })
+    .await;
+    let view = engine.latest();
+    let row = view.get(family, key).unwrap();
+    let row = row.expect("the row exists").to_vec();
+    drop(view);
+    let row = change(row);
+    let mut batch = engine.batch();
+    batch.put(family, key, &row);
+    engine.write(batch).unwrap();
+    engine.flush().unwrap();
+}
+
+/// Flips the last bit of a row.
+fn flip(mut row: Vec<u8>) -> Vec<u8> {
+    *row.last_mut().unwrap() ^= 1;
+    row
+}
+
+fn checked(cluster: &Cluster, number: usize) -> Config {
+    Config {
+        corrupt_check_time: Some(Duration::from_millis(100)),
+        snapshot_count: 50,
+        ..cluster.config(number)
+    }
+}
+
+async fn a_cluster() -> Cluster {
+    let mut cluster = Cluster::new(3);
+    for number in 0..3 {
+        let config = checked(&cluster, number);
+        cluster.start_with(number, config);
+    }
+    for n in 0..100 {
+        cluster.put(n % 3, &format!("k{n:02}"), "value").await;
+    }
+    let compaction = CompactionRequest {
+        revision: 50,
+        physical: true,
+    };
+    cluster.kv(0).compact(compaction).await.unwrap();
+    cluster.converged().await;
+    cluster
+}
+
+async fn alarms(cluster: &Cluster, number: usize) -> Vec<AlarmMember> {
+    let request = AlarmRequest {
+        action: AlarmAction::Get.into(),
+        ..AlarmRequest::default()
+    };
+    let answer = cluster.maintenance(number).alarm(request).await.unwrap();
+    answer.into_inner().alarms
+}
+
+/// Waits for the first alarm. Checks that it names member `number`, and that all members reject writes.
+async fn assert_detected(cluster: &Cluster, number: usize) {
+    let raised = eventually("an alarm", async || {
+        let alarms = alarms(cluster, 0).await;
+        (!alarms.is_empty()).then_some(alarms)
+    })
+    .await;
+    let expected = AlarmMember {
+        member_id: cluster.member_id(number).await,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    assert_eq!(raised, [expected]);
+    for asked in 0..3 {
+        let put = PutRequest {
+            key: "k".into(),
+            ..PutRequest::default()
+        };
+        let refused = cluster.kv(asked).put(put).await.unwrap_err();
+        assert_eq!(refused.code(), Code::DataLoss);
+        assert_eq!(refused.message(), "etcdserver: corrupt cluster");
+        let grant = LeaseGrantRequest { id: 0, ttl: 60 };
+        let refused = cluster.lease(asked).lease_grant(grant).await.unwrap_err();
+        assert_eq!(refused.message(), "etcdserver: corrupt cluster");
+        let status = cluster.maintenance(asked).status(StatusRequest {}).await;
+        let errors = status.unwrap().into_inner().errors;
+        assert!(errors[0].contains("alarm:CORRUPT"), "{errors:?}");
+        assert_eq!(cluster.get(asked, "k99", false).await.unwrap(), "value");
+    }
+}
+
+/// Makes the members reach the same state by different paths: restarts, leader changes and snapshots, mixed with
+/// leases, deletions and compactions.
+async fn churn(cluster: &mut Cluster) {
+    for round in 0..6 {
+        let (away, here) = (round % 3, (round + 1) % 3);
+        cluster.stop(away);
+        let lease = 100 + i64::try_from(round).unwrap();
+        eventually("a lease", async || {
+            let grant = LeaseGrantRequest { id: lease, ttl: 60 };
+            cluster.lease(here).lease_grant(grant).await.ok()
+        })
+        .await;
+        for n in 0..60 {
+            let put = PutRequest {
+                key: format!("k{:02}", n % 40).into(),
+                value: format!("{round}").into(),
+                lease: if n % 7 == 0 { lease } else { 0 },
+                ..PutRequest::default()
+            };
+            cluster.kv(here).put(put).await.unwrap();
+        }
+        let some = DeleteRangeRequest {
+            key: "k10".into(),
+            range_end: "k15".into(),
+            ..DeleteRangeRequest::default()
+        };
+        let deleted = cluster.kv(here).delete_range(some).await.unwrap();
+        let revision = deleted.into_inner().header.unwrap().revision;
+        if round % 2 == 0 {
+            let revoke = LeaseRevokeRequest { id: lease };
+            cluster.lease(here).lease_revoke(revoke).await.unwrap();
+        }
+        let compaction = CompactionRequest {
+            revision: revision - 30,
+            physical: false,
+        };
+        cluster.kv(here).compact(compaction).await.unwrap();
+        let config = checked(cluster, away);
+        cluster.start_with(away, config);
+        cluster.converged().await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn corruption_alarm_is_raised_only_after_a_value_is_tampered_with() {
+    let mut cluster = a_cluster().await;
+    churn(&mut cluster).await;
+    cluster.put(0, "k16", "value").await;
+    cluster.converged().await;
+    assert_eq!(alarms(&cluster, 0).await, []);
+    let victim = (cluster.leader().await + 1) % 3;
+    cluster.stop(victim);
+    tamper(&cluster.data_dir(victim), Family::Current, b"k16", flip).await;
+    let config = checked(&cluster, victim);
+    cluster.start_with(victim, config);
+    assert_detected(&cluster, victim).await;
+}
+
+#[tokio::test]
+async fn corrupt_leader_is_detected_by_its_digest_alone() {
+    let mut cluster = a_cluster().await;
+    let victim = cluster.leader().await;
+    cluster.stop(victim);
+    // Change only the digest, as if a command had had a different effect on this member. The data stays the same.
+    tamper(&cluster.data_dir(victim), Family::Meta, keys::HEAD, |row| {
+        let mut head = Head::decode(&row).unwrap();
+        head.digest.changes ^= 1;
+        head.encode()
+    })
+    .await;
+    let config = checked(&cluster, victim);
+    cluster.start_with(victim, config);
+    let id = cluster.member_id(victim).await;
+    // Try to make the victim the leader again. If the alarm comes first, it must still name the victim.
+    let request = MoveLeaderRequest { target_id: id };
+    for number in 0..3 {
+        cluster.maintenance(number).move_leader(request).await.ok();
+    }
+    assert_detected(&cluster, victim).await;
+}
+
+#[tokio::test]
+async fn initial_corrupt_check_stops_a_corrupt_member_from_starting() {
+    let mut cluster = Cluster::started(3);
+    for n in 0..20 {
+        cluster.put(n % 3, &format!("k{n:02}"), "value").await;
+    }
+    cluster.converged().await;
+    cluster.stop(2);
+    // Corrupt the row that reads of the current value use. etcd's hash would miss this, because it covers only the
+    // history of events.
+    tamper(&cluster.data_dir(2), Family::Current, b"k10", flip).await;
+    let with_initial_check = |cluster: &Cluster, number| Config {
+        initial_corrupt_check: true,
+        ..cluster.config(number)
+    };
+    let config = with_initial_check(&cluster, 2);
+    cluster.start_with(2, config);
+    let sentence = cluster.take(2).end().unwrap_err().to_string();
+    let ends = "found data inconsistency with peers";
+    assert!(sentence.ends_with(ends), "{sentence}");
+
+    // Without the check, the corrupt member starts. It must not keep a healthy member from starting.
+    cluster.start(2);
+    cluster.put(2, "after", "1").await;
+    cluster.stop(1);
+    let config = with_initial_check(&cluster, 1);
+    cluster.start_with(1, config);
+    cluster.put(1, "again", "1").await;
+}

@@ -1,0 +1,16 @@
+//! Tests that stored data survives. They cover corruption, lost logs, backups, history, and data written by etcd or by
+//! earlier releases.
+
+mod adopt;
+mod backup;
+mod corruption;
+mod etcd_directory;
+mod lost_directory;
+mod lost_log;
+mod past;
+mod past_insight;
+mod past_json;
+mod past_reads;
+mod released;
+mod snapshots;
+mod undo;

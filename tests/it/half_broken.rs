@@ -1,0 +1,82 @@
+//! Members whose disks hang. The simulation covers slow disks and links; these tests add real threads and `/readyz`.
+
+use crate::harness::{Cluster, Gate, eventually, http};
+use quorate::proto::etcdserverpb::PutRequest;
+
+fn put(value: &str) -> PutRequest {
+    PutRequest {
+        key: "a".into(),
+        value: value.to_owned().into(),
+        ..PutRequest::default()
+    }
+}
+
+async fn wait_for_readyz(cluster: &Cluster, number: usize, text: &str) {
+    eventually(text, async || {
+        let answer = http::get(cluster, number, "/readyz").await;
+        answer.body.contains(text).then_some(())
+    })
+    .await;
+}
+
+async fn serving() -> (Cluster, usize) {
+    let cluster = Cluster::started(3);
+    for number in 0..3 {
+        cluster.put(number, "a", "first").await;
+    }
+    let leader = cluster.leader().await;
+    (cluster, leader)
+}
+
+/// Writes through the leader until member `hung` has fallen behind, and checks that it still serves its clients.
+async fn assert_relays(cluster: &Cluster, hung: usize, leader: usize) {
+    for number in 0..200 {
+        cluster.put(leader, "filler", &number.to_string()).await;
+    }
+    wait_for_readyz(cluster, hung, "too far behind the leader").await;
+    cluster.kv(hung).put(put("second")).await.unwrap();
+    for serializable in [false, true] {
+        let value = cluster.get(hung, "a", serializable).await;
+        assert_eq!(value.as_deref(), Some("second"));
+    }
+    cluster.gates[hung].release();
+    eventually("a ready member", async || {
+        let answer = http::get(cluster, hung, "/readyz").await;
+        answer.status.is_success().then_some(())
+    })
+    .await;
+    cluster.converged().await;
+}
+
+#[tokio::test]
+async fn a_follower_whose_disk_hangs_relays_its_calls_until_it_has_caught_up() {
+    let (cluster, leader) = serving().await;
+    let hung = (leader + 1) % 3;
+    cluster.gates[hung].hang();
+    assert_relays(&cluster, hung, leader).await;
+}
+
+#[tokio::test]
+async fn a_leader_whose_disk_hangs_relays_to_its_successor() {
+    let (cluster, hung) = serving().await;
+    cluster.gates[hung].hang();
+    cluster.put((hung + 1) % 3, "a", "unsynced").await;
+    let leader = cluster.leader_instead_of(hung).await;
+    assert_relays(&cluster, hung, leader).await;
+}
+
+#[tokio::test]
+async fn leader_stays_in_place_but_reports_no_commits_while_all_disks_hang() {
+    let (cluster, leader) = serving().await;
+    let term = cluster.inspect(leader).await.unwrap().term;
+    cluster.gates.iter().for_each(Gate::hang);
+    cluster.kv(leader).put(put("late")).await.unwrap_err();
+    for number in 0..3 {
+        wait_for_readyz(&cluster, number, "writes are not committing").await;
+        let value = cluster.get(number, "a", false).await;
+        assert_eq!(value.as_deref(), Some("first"));
+    }
+    cluster.gates.iter().for_each(Gate::release);
+    cluster.kv(leader).put(put("second")).await.unwrap();
+    assert_eq!(cluster.inspect(leader).await.unwrap().term, term);
+}

@@ -1,0 +1,208 @@
+//! An in-memory network that can partition members from their peers.
+//!
+//! Clients can still reach a partitioned member, unless their connections are closed separately with `sever_clients`.
+//! Closing them avoids a deadlock: a stopping member waits for its clients, but clients on the test's thread can't run
+//! while the test waits for the member.
+
+use futures_util::future::{FusedFuture, FutureExt};
+use parking_lot::Mutex;
+use quorate::env::network::{BoxFuture, Listener, Network, Stream};
+use quorate::env::network_memory::MemoryNetwork;
+use std::collections::BTreeSet;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional, duplex};
+use tokio::sync::watch;
+
+const PIPE_BYTES: usize = 1 << 20;
+
+/// The current network partitions. All clones share the same state.
+#[derive(Clone)]
+pub struct Cuts {
+    isolated: Arc<watch::Sender<BTreeSet<usize>>>,
+    /// The members whose client connections are severed.
+    severed: Arc<watch::Sender<BTreeSet<usize>>>,
+    /// The links whose next new connection fails, as `(from, to)`.
+    failing: Arc<Mutex<BTreeSet<(usize, usize)>>>,
+}
+
+impl Default for Cuts {
+    fn default() -> Self {
+        let empty = || Arc::new(watch::channel(BTreeSet::new()).0);
+        Self {
+            isolated: empty(),
+            severed: empty(),
+            failing: Arc::default(),
+        }
+    }
+}
+
+impl Cuts {
+    /// Partitions a member: closes its connections to and from all other members, and refuses new ones.
+    pub fn cut_off(&self, member: usize) {
+        self.isolated.send_modify(|isolated| {
+            isolated.insert(member);
+        });
+    }
+
+    /// Makes the next attempt to connect from one member to another fail. Open connections keep working.
+    pub fn fail_next_dial(&self, from: usize, to: usize) {
+        self.failing.lock().insert((from, to));
+    }
+
+    pub fn heal(&self) {
+        self.isolated.send_replace(BTreeSet::new());
+    }
+
+    /// Makes the member see all its clients disconnect. They can still read what it has already sent.
+    pub fn sever_clients(&self, member: usize) {
+        self.severed.send_modify(|severed| {
+            severed.insert(member);
+        });
+    }
+
+    /// Lets clients connect to the member again.
+    pub fn admit_clients(&self, member: usize) {
+        self.severed.send_modify(|severed| {
+            severed.remove(&member);
+        });
+    }
+}
+
+/// One member's view of the network.
+pub struct CutNetwork {
+    pub member: usize,
+    pub cuts: Cuts,
+    pub inner: MemoryNetwork,
+}
+
+/// The number of the member that has this peer address, or `None` for any other address.
+fn peer(address: &str) -> Option<usize> {
+    let number = address.strip_prefix("peer-")?.split(':').next()?;
+    number.parse().ok()
+}
+
+impl Network for CutNetwork {
+    fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        let Some(other) = peer(address) else {
+            return self.inner.connect(address);
+        };
+        Box::pin(async move {
+            let ends = [self.member, other];
+            let is_cut =
+                move |isolated: &BTreeSet<usize>| ends.iter().any(|end| isolated.contains(end));
+            let mut isolated = self.cuts.isolated.subscribe();
+            if is_cut(&isolated.borrow_and_update()) {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
+            if self.cuts.failing.lock().remove(&(self.member, other)) {
+                return Err(io::ErrorKind::TimedOut.into());
+            }
+            let mut far = self.inner.connect(address).await?;
+            let (near, mut middle) = duplex(PIPE_BYTES);
+            tokio::spawn(async move {
+                tokio::select! {
+                    // Check for a partition first. Otherwise one more request, and even its response, could get through
+                    // after `cut_off` has returned.
+                    biased;
+                    _ = isolated.wait_for(is_cut) => {}
+                    _ = copy_bidirectional(&mut middle, &mut far) => {}
+                }
+            });
+            Ok(Stream::new(near, address.to_owned()))
+        })
+    }
+
+    fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+        if peer(address).is_some() {
+            return self.inner.listen(address);
+        }
+        Box::pin(async move {
+            Ok(Box::new(ClientListener {
+                inner: self.inner.listen(address).await?,
+                member: self.member,
+                severed: self.cuts.severed.subscribe(),
+            }) as Box<dyn Listener>)
+        })
+    }
+}
+
+/// A client listener whose connections can be severed.
+struct ClientListener {
+    inner: Box<dyn Listener>,
+    member: usize,
+    severed: watch::Receiver<BTreeSet<usize>>,
+}
+
+impl Listener for ClientListener {
+    fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
+        Box::pin(async move {
+            let inner = self.inner.accept().await?;
+            let (peer, member) = (inner.peer().to_owned(), self.member);
+            let mut severed = self.severed.clone();
+            let end = async move {
+                // If the sender was dropped, the connection is never severed.
+                if severed.wait_for(|all| all.contains(&member)).await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            };
+            let stream = Severable {
+                inner,
+                end: Box::pin(end.fuse()),
+            };
+            Ok(Stream::new(stream, peer))
+        })
+    }
+
+    fn local_address(&self) -> String {
+        self.inner.local_address()
+    }
+
+    fn connections_max(&self) -> usize {
+        self.inner.connections_max()
+    }
+}
+
+/// The member's end of a client's connection.
+struct Severable<End> {
+    inner: Stream,
+    end: Pin<Box<End>>,
+}
+
+impl<End: FusedFuture<Output = ()>> AsyncRead for Severable<End> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let read = Pin::new(&mut self.inner).poll_read(context, buffer);
+        if read.is_ready() {
+            return read;
+        }
+        // Returning without data signals the end of the stream.
+        if self.end.is_terminated() || self.end.as_mut().poll(context).is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        Poll::Pending
+    }
+}
+
+impl<End> AsyncWrite for Severable<End> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.inner).poll_write(context, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_flush(context)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(context)
+    }
+}

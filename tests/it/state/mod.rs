@@ -1,5 +1,0 @@
-//! The state machine by its commands.
-
-mod machine;
-mod model;
-mod store;
