@@ -117,7 +117,13 @@ class Patroni(Application):
     def check_without_quorum(self) -> None:
         self.insert_and_replicate(FIRST, SECOND)
 
+    def is_in_failsafe_mode(self, node: Node) -> bool:
+        status = self.machine.run("curl", "-fsS", f"http://{self.machine.ip}:{node.api_port}/patroni")
+        return bool(json.loads(status).get("failsafe_mode_is_active"))
+
     def finish(self) -> None:
+        # For one TTL after the outage, the replica follows the primary even without a leader key. A switchover waits only 20 s.
+        self.machine.wait_for("the replica to leave failsafe mode", lambda: not self.is_in_failsafe_mode(SECOND))
         output = self.machine.run(
             "patronictl", "-c", "first.yml", "switchover", "--force", "--leader", FIRST.name, "--candidate", SECOND.name
         )
