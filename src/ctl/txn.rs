@@ -156,7 +156,12 @@ fn parse_parts(text: &str) -> Result<Parts, (Vec<u8>, String)> {
 /// `get`, `put` or `del` with their flags.
 fn parse_operation(line: &str) -> Result<RequestOp, Failure> {
     let invalid = || Failure::invalid_input(format!("invalid txn request: {line}"));
-    let words = go::words(line).ok_or_else(invalid)?;
+    // Scripts keep etcdctl's splitting, in which `del "a/"b` deletes a range.
+    let words = match input::is_shell() {
+        true => go::unambiguous_words(line),
+        false => go::words(line),
+    };
+    let words = words.ok_or_else(invalid)?;
     if words.len() < 2 {
         // This is etcdctl's message, although the line is not a comparison.
         return Err(Failure::invalid_input(format!(

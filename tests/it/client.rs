@@ -266,3 +266,17 @@ fn piped_shell_stops_at_the_first_error() {
     assert_eq!(output.status.code(), Some(128));
     assert_eq!(out(&server, "ls"), "a\n");
 }
+
+#[test]
+fn partly_quoted_key_in_a_shell_transaction_deletes_nothing() {
+    let server = Server::started(&[]);
+    let file = server.place.data_dir.with_file_name("script");
+    std::fs::write(&file, "put b 1\ntxn\n\ndel \"a/\"x\n\n\n").unwrap();
+    let script = std::fs::File::open(file).unwrap();
+    let output = server.client().arg("shell").stdin(script).output().unwrap();
+    has(
+        &String::from_utf8_lossy(&output.stderr),
+        "invalid txn request",
+    );
+    assert_eq!(out(&server, "ls"), "b\n");
+}

@@ -181,7 +181,7 @@ impl DialLog {
         self.0.lock().outcomes.clear();
     }
 
-    /// Forgets the problems of earlier commands. From now on, a terminal is told about a failed connection at once.
+    /// Forgets the problems of earlier commands. From now on, failed connections are reported immediately on a terminal.
     pub(crate) fn begin_command(&self) {
         let mut records = self.0.lock();
         records
