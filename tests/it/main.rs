@@ -33,6 +33,7 @@ mod members;
 mod metrics;
 mod overload;
 mod range_stream;
+mod reclaim;
 mod request_log;
 mod scripts;
 mod service;

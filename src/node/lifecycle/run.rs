@@ -484,7 +484,7 @@ impl OpenMember {
         tasks.spawn(self.links.clone().keep_open(lanes));
         tasks.spawn(raise_when_supported(consensus.clone()));
         let worker = self.env.threads.worker("compactor")?;
-        let compactor = Compactor::new(consensus.store().clone(), worker);
+        let compactor = Compactor::new(consensus.store().clone(), snapshots.clone(), worker);
         tasks.spawn(compactor.clone().run());
         Ok(compactor)
     }

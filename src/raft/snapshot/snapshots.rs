@@ -150,12 +150,12 @@ impl Snapshots {
         }
     }
 
-    /// Makes a snapshot the current one if it is newer. Returns the one to use.
+    /// Makes a snapshot the current one unless it is older. Returns the one to use.
     fn adopt(&self, snapshot: Snapshot) -> Snapshot {
         let mut kept = self.shared.kept.lock();
         let last = &snapshot.meta.last_log_id;
         if let Some(current) = &kept.current
-            && current.meta.last_log_id >= *last
+            && current.meta.last_log_id > *last
         {
             snapshot.snapshot.retire();
             return current.clone();
@@ -220,6 +220,26 @@ impl Snapshots {
         self.worker()
             .run(move || this.build_blocking(&store.load_full()))
             .await?
+    }
+
+    /// Builds a new snapshot if the current one keeps more than `bytes` of tables on disk that the
+    /// store has since dropped. Returns whether it did.
+    pub async fn rebuild_if_pinning(&self, store: SharedStore, bytes: u64) -> io::Result<bool> {
+        let this = self.clone();
+        let rebuild = move || {
+            let (Some(current), store) = (this.current(), store.load_full()) else {
+                return Ok(false);
+            };
+            let live = this.disk().list(store.dir())?;
+            let pinned = current.snapshot.files().iter().filter(|file| {
+                file.name.ends_with(".sst") && live.binary_search(&file.name).is_err()
+            });
+            if pinned.map(|file| file.bytes).sum::<u64>() <= bytes {
+                return Ok(false);
+            }
+            this.build_blocking(&store).map(|_| true)
+        };
+        self.worker().run(rebuild).await?
     }
 
     /// [`Self::build`] on the caller's thread, which must be the worker's.

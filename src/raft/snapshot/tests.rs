@@ -179,6 +179,28 @@ async fn an_older_build_does_not_replace_a_newer_snapshot() {
 }
 
 #[tokio::test]
+async fn snapshot_that_pins_dropped_tables_is_replaced_without_new_entries() {
+    let leader = Fixture::new();
+    let store = leader.applier(3).store();
+    leader.snapshots.build(store.clone()).await.unwrap();
+    store.load().defragment().unwrap();
+    // RocksDB deletes the old tables in the background, but has finished once it is closed.
+    drop(store);
+    let store = leader.applier(3).store();
+    let rebuild = async |bytes| {
+        let rebuilt = leader.snapshots.rebuild_if_pinning(store.clone(), bytes);
+        rebuilt.await.unwrap()
+    };
+    assert!(!rebuild(1 << 20).await, "too little is pinned");
+    assert!(rebuild(0).await);
+    assert!(
+        !rebuild(0).await,
+        "the new snapshot must be the current one"
+    );
+    assert_eq!(leader.disk.list(leader.snapshots.dir()).unwrap().len(), 1);
+}
+
+#[tokio::test]
 async fn install_replaces_the_state_and_snapshot_without_leaving_old_files() {
     let (leader, follower) = (Fixture::new(), Fixture::new());
     let mut applier = follower.applier(2);

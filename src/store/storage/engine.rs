@@ -220,6 +220,23 @@ impl Engine {
         self.compact(family, None, None)
     }
 
+    /// Like [`Self::rewrite`], but only for the files that have keys up to `last`.
+    pub fn rewrite_up_to(&self, family: Family, last: &[u8]) -> Result<(), Error> {
+        self.background.before(self)?;
+        self.compact(family, None, Some(last))
+    }
+
+    pub fn file_bytes(&self, family: Family) -> Result<u64, Error> {
+        self.property(family, properties::LIVE_SST_FILES_SIZE)
+    }
+
+    /// Estimates how many bytes of a family's files hold keys below `end`, including deleted ones.
+    pub fn file_bytes_below(&self, family: Family, end: &[u8]) -> u64 {
+        let (family, ranges) = (self.family(family), [rocksdb::Range::new(&[], end)]);
+        let sizes = self.db.get_approximate_sizes_cf(&family, &ranges);
+        sizes.iter().sum()
+    }
+
     /// How many files a family has. A file that is moving between levels can be counted twice.
     pub fn files(&self, family: Family) -> Result<u64, Error> {
         let levels = 0..LEVELS;
@@ -250,17 +267,31 @@ impl Engine {
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
         let family = self.family(family);
-        self.db.compact_range_cf_opt(&family, from, to, &options);
-        self.background.after(self, Ok(()))
+        self.checked(|| self.db.compact_range_cf_opt(&family, from, to, &options))
+    }
+
+    /// Runs a manual compaction. RocksDB's C API discards its status, so a failure shows only in the error counter.
+    fn checked(&self, compact: impl FnOnce()) -> Result<(), Error> {
+        let errors = || {
+            let count = self.db.property_int_value(properties::BACKGROUND_ERRORS);
+            count.map_err(Error::engine("read a property"))
+        };
+        let before = errors()?;
+        compact();
+        let done = match errors()? == before {
+            true => Ok(()),
+            false => Err(Error::Compaction {
+                log: self.dir.join("LOG"),
+            }),
+        };
+        self.background.after(self, done)
     }
 
     /// Compacts `current`. During a bulk load, that family is flushed but not compacted, so call this when the load is
     /// done.
     pub fn merge(&self) -> Result<(), Error> {
-        let family = self.family(Family::Current);
-        self.db
-            .compact_range_cf(&family, None::<&[u8]>, None::<&[u8]>);
-        self.background.after(self, Ok(()))
+        let (family, unbounded) = (self.family(Family::Current), None::<&[u8]>);
+        self.checked(|| self.db.compact_range_cf(&family, unbounded, unbounded))
     }
 
     /// Moves all of a family's rows to the last level, where files can be dropped.
@@ -373,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn corruption_found_by_a_read_is_recorded() {
+    fn corruption_is_recorded_by_a_read_and_fails_a_rewrite() {
         let dir = tempfile::tempdir().unwrap();
         let engine = Engine::open(dir.path(), &EngineOptions::small()).unwrap();
         let mut batch = engine.batch();
@@ -397,6 +428,8 @@ mod tests {
             "{:?}",
             engine.damage()
         );
+        let rewritten = engine.rewrite(Family::Events);
+        assert!(matches!(rewritten, Err(Error::Compaction { .. })));
     }
 
     #[test]

@@ -38,7 +38,7 @@ pub use view::{Bounds, Cursor, Pinned, Scan, View};
 
 use std::path::PathBuf;
 
-/// A storage error. All except `TooManyTombstones` are fatal to the member.
+/// A storage error. All except `TooManyTombstones` and `Compaction` are fatal to the member.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("state engine: cannot {action}")]
@@ -47,6 +47,8 @@ pub enum Error {
         #[source]
         source: rocksdb::Error,
     },
+    #[error("state engine: a compaction failed; see {}", .log.display())]
+    Compaction { log: PathBuf },
     #[error("too many deleted rows for a read that must not block")]
     TooManyTombstones,
     #[error("state directory {}: cannot {action}", .path.display())]

@@ -18,6 +18,7 @@
 //! [`Floor`]: super::store::Floor
 //! [`UndoRetention`]: super::head::UndoRetention
 
+use super::reclaim::Deletions;
 use super::{Published, Store};
 use crate::mvcc::Error;
 use crate::mvcc::hash::hash_kv::Abandoned;
@@ -28,13 +29,14 @@ use quorate_base::types::Revision;
 #[derive(Debug)]
 pub struct Cleaned {
     /// Events below this revision have been removed.
-    events: Revision,
+    pub(super) events: Revision,
     /// The last history floor passed to the engine. The engine can drop versions that ended at or before it.
-    history: Revision,
+    pub(super) history: Revision,
     /// The revision up to which obsolete history rows are assumed to have been removed by a rewrite.
-    rewritten: Revision,
+    pub(super) rewritten: Revision,
     /// Number of event files left after the last merge.
     joined: u64,
+    pub(super) deletions: Deletions,
 }
 
 impl Cleaned {
@@ -47,6 +49,7 @@ impl Cleaned {
             history: 0,
             rewritten: oldest.max(0),
             joined: 0,
+            deletions: Deletions::default(),
         }
     }
 }
@@ -75,6 +78,7 @@ impl Store {
         // Holding this lock also ensures that only one removal step runs at a time.
         let mut cleaned = self.cleaned.lock();
         let head = self.published().head.clone();
+        cleaned.deletions.observe(head.live_bytes);
         if self.compaction_hashes.is_due() {
             let view = self.view()?;
             self.compaction_hashes.make(&view, &Abandoned::default());

@@ -5,12 +5,14 @@
 //! * [`head`]: the store's own metadata row, and the rule for when events can be dropped.
 //! * [`meta_rows`]: iterating over the `meta` rows that share a prefix.
 //! * [`compaction`]: removing compacted data from disk.
+//! * `reclaim`: rewriting the files that a large deletion or compaction has left mostly dead.
 //! * [`meters`]: the store's metrics.
 
 pub mod compaction;
 pub mod head;
 pub(in crate::mvcc) mod meta_rows;
 pub mod meters;
+mod reclaim;
 pub mod row;
 #[allow(
     clippy::module_inception,

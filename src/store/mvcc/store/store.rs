@@ -176,6 +176,10 @@ impl Store {
         }
     }
 
+    pub fn dir(&self) -> &Path {
+        self.engine.dir()
+    }
+
     /// The feed of granted and revoked leases.
     pub fn lease_feed(&self) -> &LeaseFeed {
         &self.lease_feed

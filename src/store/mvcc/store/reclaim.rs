@@ -1,0 +1,116 @@
+//! Rewrites the files that a large deletion or compaction has left mostly dead.
+//!
+//! RocksDB compacts only as new writes arrive, so a quiet store would keep those files for weeks. A rewrite runs only
+//! if it frees a fair share of what it has to copy, so its cost is proportional to the deleted data.
+
+use super::Store;
+use crate::mvcc::Error;
+use crate::storage::{Family, keys};
+use quorate_base::types::Revision;
+
+/// Less dead data than this isn't worth a rewrite.
+const DEAD_BYTES_MIN: u64 = 8 << 20;
+
+/// Tracks how much has been deleted since the keys were last rewritten.
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    live_bytes_peak: u64,
+    /// The history floor that was last checked. Each compaction gets one check.
+    checked: Revision,
+    /// The last rewrite had to keep the deleted values that were still readable. They are dead from this floor on.
+    repeat_at: Option<Revision>,
+}
+
+impl Deletions {
+    pub(super) fn observe(&mut self, live_bytes: u64) {
+        self.live_bytes_peak = self.live_bytes_peak.max(live_bytes);
+    }
+
+    /// Uses two estimates, because a restart forgets the peak, and compression hides dead data in the files' size.
+    fn are_large(&self, live_bytes: u64, file_bytes: u64) -> bool {
+        let shrunk = self.live_bytes_peak.saturating_sub(live_bytes);
+        let oversized = file_bytes.saturating_sub(2 * live_bytes);
+        shrunk.max(oversized) >= DEAD_BYTES_MIN.max(live_bytes / 4)
+    }
+}
+
+impl Store {
+    /// Rewrites the files that are worth it, and returns whether there were any. A rewrite whose output might exceed
+    /// `room` bytes is left for a later call. Blocks, so never call it on the apply thread.
+    pub fn reclaim(&self, room: u64) -> Result<bool, Error> {
+        let events = self.reclaim_events(room)?;
+        Ok(self.reclaim_keys(room)? || events)
+    }
+
+    /// Dropping files misses those that were flushed recently, and the one that holds the floor.
+    fn reclaim_events(&self, room: u64) -> Result<bool, Error> {
+        let floor = keys::event(self.cleaned.lock().events, 0);
+        let dead = self.engine.file_bytes_below(Family::Events, &floor);
+        let kept = self.engine.file_bytes(Family::Events)?.saturating_sub(dead);
+        // The file with the range tombstone also has the newest events, so the rewrite can include all that are kept.
+        if dead < DEAD_BYTES_MIN.max(kept / 4) || kept > room {
+            return Ok(false);
+        }
+        self.engine.rewrite_up_to(Family::Events, &floor)?;
+        Ok(true)
+    }
+
+    fn reclaim_keys(&self, room: u64) -> Result<bool, Error> {
+        let mut cleaned = self.cleaned.lock();
+        let (head, floor) = (self.head(), cleaned.history);
+        let deletions = &mut cleaned.deletions;
+        if deletions.checked == floor {
+            return Ok(false);
+        }
+        let current = self.engine.file_bytes(Family::Current)?;
+        let are_large = deletions.are_large(head.live_bytes, current);
+        if !are_large && deletions.repeat_at.is_none_or(|at| floor < at) {
+            deletions.checked = floor;
+            return Ok(false);
+        }
+        let has_history = floor < head.revision;
+        let history = match has_history {
+            true => self.engine.file_bytes(Family::History)?,
+            false => 0,
+        };
+        if current.min(head.live_bytes) + history > room {
+            return Ok(false);
+        }
+        // Record this first, so that a rewrite that fails isn't repeated until the next compaction.
+        deletions.checked = floor;
+        if are_large {
+            self.engine.rewrite(Family::Current)?;
+            deletions.live_bytes_peak = head.live_bytes;
+        }
+        self.engine.rewrite(Family::History)?;
+        deletions.repeat_at = (are_large && has_history).then_some(head.revision);
+        cleaned.rewritten = floor;
+        Ok(true)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn keys_are_rewritten_only_if_that_frees_a_fair_share() {
+        // Each row has the peak of the live data, the live data and the files, in MiB.
+        for (peak, live, files, expected) in [
+            (1000, 900, 1000, false),
+            (1000, 800, 1000, true),
+            (1000, 500, 100, true),
+            (7, 0, 7, false),
+            (100, 100, 200, false),
+            (100, 100, 1000, true),
+        ] {
+            let mut deletions = Deletions::default();
+            deletions.observe(peak * MIB);
+            deletions.observe(live * MIB);
+            let are_large = deletions.are_large(live * MIB, files * MIB);
+            assert_eq!(are_large, expected, "{peak} {live} {files}");
+        }
+    }
+}
