@@ -22,6 +22,7 @@ mod doctor;
 mod durability;
 mod half_broken;
 mod http;
+mod kubectl_aftermath;
 mod kubectl_habits;
 mod kubectl_past;
 mod kubectl_reading;

@@ -160,11 +160,33 @@ fn warn_of_differences(plan: &mut Plan, location: &Location, manifest: &Object) 
         return;
     };
     let (kind, is_new) = (manifest.built_in_kind(), !found.exists);
+    let has_port = |service: &Object, port: &Value| {
+        service
+            .items("/spec/ports")
+            .iter()
+            .any(|it| it["nodePort"] == *port)
+    };
+    let mut ports = found
+        .object
+        .items("/spec/ports")
+        .iter()
+        .map(|it| &it["nodePort"]);
+    let loses_port = ports.any(|port| {
+        port.is_number()
+            && !found
+                .now
+                .iter()
+                .chain([manifest])
+                .any(|it| has_port(it, port))
+    });
     let address = "/spec/clusterIP";
     if kind == "Service" && is_new && found.object.text(address) != manifest.text(address) {
         let after =
             ", because Kubernetes had assigned the old one. Assigned node ports change too.";
         plan.list("! There is a new cluster IP for ", location, after);
+    } else if kind == "Service" && loses_port {
+        let text = "gets another node port, because Kubernetes had assigned the old one.";
+        plan.warn(location, text);
     }
     if kind == "Service" && is_new && manifest.text("/spec/type") == "LoadBalancer" {
         plan.warn(

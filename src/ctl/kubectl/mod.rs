@@ -14,6 +14,7 @@
 //! | [`patterns`] [`consumers`] | repeated changes; the workloads that use a ConfigMap, Secret or claim |
 //! | [`roots`] [`plan`] [`manifests`] | what a restore starts from; its report; its YAML and how to apply that |
 //! | [`volumes`] [`owners`] [`obstacles`] | what became of a claim's disk; owner references; what would make the apply fail |
+//! | [`helm`] | a release's records and hooks |
 //! | [`text`] | values, tables and commands for a terminal |
 
 mod access;
@@ -25,6 +26,7 @@ mod consumers;
 mod diff;
 mod file;
 mod get;
+mod helm;
 mod history;
 mod live;
 mod manifests;

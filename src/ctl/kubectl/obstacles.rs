@@ -23,6 +23,9 @@ pub(super) async fn clear(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<()
         if timeline.is_live && ![CLAIMS, VOLUMES].contains(&location.folder.as_str()) {
             overwrite(plan, &location);
         }
+        if location.folder == CLAIMS {
+            keep_size(plan, &location);
+        }
     }
     if plan.objects.keys().any(|it| it.folder == SERVICES) {
         warn_of_taken_addresses(timeline, plan).await?;
@@ -45,6 +48,18 @@ fn wait_for_deletion(plan: &mut Plan, location: &Location, is_live: bool) {
         .filter_map(Value::as_str)
         .collect::<Vec<_>>()
         .join(", ");
+    let conditions = found.now.as_ref().map(|it| it.items("/status/conditions"));
+    let blocked = conditions
+        .unwrap_or_default()
+        .iter()
+        .find(|it| it["type"] == "NamespaceFinalizersRemaining" && it["status"] == "True");
+    if let Some(message) = blocked
+        .and_then(|it| it["message"].as_str())
+        .filter(|_| is_live)
+    {
+        let text = format!("can't come back until its deletion finishes. {message}.");
+        plan.warn(location, &text);
+    }
     if !is_live {
         let text = "was still being deleted when the snapshot was taken. Wait until it is gone, or add --live.";
         return plan.warn(location, text);
@@ -59,6 +74,23 @@ fn wait_for_deletion(plan: &mut Plan, location: &Location, is_live: bool) {
         arguments(location)
     );
     plan.run(Stage::Wait, wait);
+}
+
+/// Kubernetes doesn't shrink a claim.
+fn keep_size(plan: &mut Plan, claim: &Location) {
+    let size = |it: &Object| it.text("/spec/resources/requests/storage").to_owned();
+    if let Some(found) = plan
+        .objects
+        .get_mut(claim)
+        .filter(|it| it.exists && !it.is_replaced())
+        && let Some(now) = found.now.as_ref().map(size)
+        && now != size(&found.object)
+    {
+        found
+            .object
+            .set("/spec/resources/requests", "storage", now.as_str());
+        plan.warn(claim, &format!("was resized, and keeps its size of {now}."));
+    }
 }
 
 /// Prepares an existing object for its earlier version.
@@ -114,6 +146,9 @@ fn without_additions(old: &Object, now: &Object) -> Option<Value> {
         let (mut target, mut value) = (&mut patch, &old.0);
         for step in &difference.path {
             match step {
+                // A block that was added goes as a whole, because an empty one is often invalid. Annotations go one by
+                // one, because some are Kubernetes' own.
+                _ if value.is_null() && difference.name(0) != "metadata" => break,
                 Step::Field(name) if target.is_object() || target.is_null() => {
                     (target, value) = (&mut target[name.as_str()], &value[name.as_str()]);
                 }

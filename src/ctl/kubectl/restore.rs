@@ -34,12 +34,22 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
     let namespaces = timeline
         .history_since(&namespaces, timeline.oldest())
         .await?;
-    let roots = roots::find(timeline, &target, at, &namespaces).await?;
     let mut plan = Plan::default();
     plan.only_missing = options.missing;
+    let found = roots::find(timeline, &target, at, &namespaces, &mut plan).await;
+    if found.is_err() {
+        // The disks could be gone by the time that the user has corrected the command. If they can't be read either,
+        // the first error is the one to report.
+        let namespace = target.namespace_in_effect();
+        volumes::print_endangered(timeline, namespace).await.ok();
+    }
+    let roots = found?;
     let living = add_contents(timeline, &mut plan, &roots, at.is_none()).await?;
     let wanted: BTreeSet<_> = plan.objects.keys().cloned().collect();
     add_prerequisites(timeline, &mut plan, &namespaces).await?;
+    report_half_deleted(timeline, &mut plan, |it| {
+        wanted.contains(it) || !target.is_named()
+    });
     owners::detach(&mut plan);
     leave_dependents_alone(&mut plan, &roots, &living);
     let is_named = |it: &Location| roots.contains_key(it) && target.is_named();
@@ -113,6 +123,11 @@ async fn add_contents(
         if let Some(contents) = contents(location, object) {
             below.extend(history.locations().filter(|it| contents.contains(it)));
             containers.push((contents, revision));
+            if is_deletion && revision < timeline.newest() && !timeline.is_continuous(revision + 1)
+            {
+                let text = "was deleted during a gap in the history. What was added or changed in that gap is missing.";
+                plan.warn(location, text);
+            }
         }
         below.retain(|it| history.version_at(it, revision).is_some());
         for next in below {
@@ -140,6 +155,26 @@ async fn add_contents(
         warn_of_prelude(timeline, plan, &history, gone, *revision);
     }
     Ok(living)
+}
+
+/// A namespace, a definition or an owner that is deleted in the foreground outlives its contents. If it was already
+/// terminating, the history may lack any of them.
+fn report_half_deleted(
+    timeline: &Timeline<'_>,
+    plan: &mut Plan,
+    needs_contents: impl Fn(&Location) -> bool,
+) {
+    let half_deleted = plan.objects.iter().filter(|(at, Found { object, .. })| {
+        let mut finalizers = object.items("/metadata/finalizers").iter();
+        let goes_last =
+            contents(at, Some(object)).is_some() || finalizers.any(|it| it == "foregroundDeletion");
+        goes_last && object.is_terminating() && needs_contents(at)
+    });
+    for location in half_deleted.map(|it| it.0.clone()).collect::<Vec<_>>() {
+        timeline.mark_incomplete(&location, &"already half deleted at that time");
+        let text = "was already being deleted, so whatever went first is missing. Pass an older snapshot with --file, or choose an earlier time.";
+        plan.warn(&location, text);
+    }
 }
 
 /// What a namespace or a definition contains.

@@ -1,12 +1,14 @@
 //! The objects that the user asked to restore, and the revision to take each one from.
 
 use super::clock::When;
+use super::helm::{self, deployed, uninstall};
 use super::history::History;
+use super::plan::Plan;
 use super::target::Target;
 use super::text::note;
 use super::timeline::Timeline;
 use crate::kubernetes::location::NAMESPACES;
-use crate::kubernetes::manifest::{self, CLAIMS, VOLUMES};
+use crate::kubernetes::manifest::{CLAIMS, VOLUMES};
 use crate::kubernetes::{Location, Selection, resource};
 use crate::outcome::Failure;
 use quorate_base::types::Revision;
@@ -30,6 +32,7 @@ pub(super) async fn find(
     target: &Target,
     at: Option<Revision>,
     namespaces: &History<'_>,
+    plan: &mut Plan,
 ) -> Result<Roots, Failure> {
     let from = at.unwrap_or(timeline.oldest());
     let history = target.history_since(timeline, from).await?;
@@ -73,12 +76,12 @@ pub(super) async fn find(
         None if at.is_some() || !history.locations().any(exists) => {
             return Err(target.not_found_at(timeline, at).await);
         }
-        None => {
-            return Err(Failure::error(format!(
-                "found no deletion of {} since {}. Choose a version with --at, or pass an older snapshot with --file",
-                target.describe(),
-                timeline.moment_text(timeline.oldest())
-            )));
+        None => return Err(search.nothing_is_gone()),
+    }
+    if let Some(earliest) = roots.values().min().filter(|_| target.release.is_some()) {
+        helm::warn_of_hooks(plan, &history, target, *earliest);
+        if let Some(at) = at {
+            helm::warn_of_additions(plan, &history, target, at);
         }
     }
     Ok(roots)
@@ -104,6 +107,28 @@ pub(super) fn last_intact(
 }
 
 impl Search<'_> {
+    /// The error for a selection whose objects all exist. Only the user knows whether recreated ones should be replaced.
+    fn nothing_is_gone(&self) -> Failure {
+        let (timeline, history, target) = (self.timeline, self.history, self.target);
+        let existing = history.locations().filter(|it| history.is_intact(it));
+        let deletions = existing.filter_map(|it| {
+            history
+                .deletion(it)
+                .filter(|at| target.may_match(history, it, at - 1))
+        });
+        let deletion = helm::last_uninstall(history, target).or_else(|| deletions.min());
+        let what = target.describe();
+        Failure::error(match deletion.and_then(|it| timeline.available(it - 1)) {
+            Some(before) => format!(
+                "{what} were deleted, but have been created again. To go back to before the deletion, add --at {before}"
+            ),
+            None => format!(
+                "found no deletion of {what} since {}. Choose a version with --at, or pass an older snapshot with --file",
+                timeline.moment_text(timeline.oldest())
+            ),
+        })
+    }
+
     fn before_deletion(&self, location: &Location) -> Option<Revision> {
         let (timeline, history) = (self.timeline, self.history);
         let is_named = self.target.is_named();
@@ -171,29 +196,4 @@ fn volume_of(history: &History<'_>, claim: &Location, revision: Revision) -> Opt
 fn has_lost_volume(history: &History<'_>, claim: &Location, volumes: Option<&History<'_>>) -> bool {
     let found = volumes.zip(volume_of(history, claim, Revision::MAX));
     found.is_some_and(|(all, it)| !all.versions(&it).is_empty() && !all.is_intact(&it))
-}
-
-/// When `helm uninstall` began, if the object is a record that it has marked.
-fn uninstall(history: &History<'_>, record: &Location) -> Option<Revision> {
-    if !record.name.starts_with("sh.helm.release.") {
-        return None;
-    }
-    let versions = history.versions(record).iter().rev();
-    let stored = versions.skip_while(|it| it.value.is_none());
-    let marked = stored.take_while(|it| {
-        let version = history.decode(record, it);
-        matches!(version, Some(Ok(object)) if manifest::is_uninstalled(&object))
-    });
-    // Without an earlier version, there is nothing to go back to.
-    let first = marked.last()?.revision;
-    history.version_at(record, first - 1).map(|_| first)
-}
-
-/// When an install or an upgrade last wrote one of Helm's records.
-fn deployed(history: &History<'_>, record: &Location) -> Option<Revision> {
-    let found = history.versions(record).iter().rev().find(|it| {
-        let version = history.decode(record, it);
-        matches!(version, Some(Ok(object)) if !manifest::is_uninstalled(&object) && !object.is_terminating())
-    });
-    found.map(|it| it.revision)
 }

@@ -236,7 +236,7 @@ impl Target {
     }
 
     /// The selected namespace, unless the resource types are known to be cluster-scoped.
-    fn namespace_in_effect(&self) -> Option<&String> {
+    pub(super) fn namespace_in_effect(&self) -> Option<&String> {
         let is_cluster_wide = |part: &Selection| {
             part.folder
                 .as_deref()

@@ -6,7 +6,7 @@
 
 use super::history::History;
 use super::plan::{Plan, Stage};
-use super::text::{arguments, shell_word};
+use super::text::{arguments, note, shell_word};
 use super::timeline::Timeline;
 use super::{consumers, owners, roots};
 use crate::kubernetes::manifest::{CLAIMS, VOLUMES};
@@ -98,6 +98,42 @@ pub(super) async fn rebind(
     Ok(())
 }
 
+/// Warns about the disks that are about to be destroyed, in one namespace or in all.
+pub(super) async fn print_endangered(
+    timeline: &Timeline<'_>,
+    namespace: Option<&String>,
+) -> Result<(), Failure> {
+    if !timeline.is_live {
+        return Ok(());
+    }
+    let [volumes, claims] = [VOLUMES, CLAIMS].map(Selection::folder);
+    let volumes = timeline.history_since(&volumes, timeline.newest()).await?;
+    let claims = timeline.history_since(&claims, timeline.newest()).await?;
+    for (volume, claim) in endangered(&volumes, &claims) {
+        if namespace.is_none_or(|it| *it == claim.namespace) {
+            let (claim, now) = (arguments(&claim), patch(volume, RETAIN));
+            note(&format!(
+                "! {claim} is about to lose its disk. To keep that, run this now: {now}"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The volumes whose claim is deleted and whose policy destroys the disk, each with that claim.
+fn endangered<'h>(
+    volumes: &'h History<'_>,
+    claims: &'h History<'_>,
+) -> impl Iterator<Item = (&'h Location, Location)> {
+    volumes.locations().filter_map(|location| {
+        let volume = volumes.current(location)?.ok()?;
+        let claim = claim_of(&volume);
+        let is_released = !claims.is_intact(&claim) || volume.text("/status/phase") == "Released";
+        let is_destroyed = !is_retained(&volume) && !volume.text(CLAIM_UID).is_empty();
+        (is_released && is_destroyed).then_some((location, claim))
+    })
+}
+
 fn is_retained(volume: &Object) -> bool {
     volume.text("/spec/persistentVolumeReclaimPolicy") == "Retain"
 }
@@ -156,21 +192,22 @@ impl Disks<'_> {
     /// Warns about disks in the same namespaces that are about to be destroyed, although the user didn't select their claims.
     fn warn_of_neighbors(&self, plan: &mut Plan, pairs: &[Pair]) {
         let namespaces: BTreeSet<_> = plan.objects.keys().map(|it| it.namespace.clone()).collect();
-        let others = self.volumes.locations().filter(|_| self.timeline.is_live);
-        for location in others.filter(|at| !pairs.iter().any(|it| it.volume == **at)) {
-            if let Some(Ok(volume)) = self.volumes.current(location)
-                && let claim = claim_of(&volume)
-                && namespaces.contains(&claim.namespace)
-                && !is_retained(&volume)
-                && !volume.text(CLAIM_UID).is_empty()
-                && (!self.claims.is_intact(&claim) || volume.text("/status/phase") == "Released")
+        let endangered = endangered(self.volumes, self.claims).filter(|_| self.timeline.is_live);
+        for (volume, claim) in endangered {
+            if !namespaces.contains(&claim.namespace) || pairs.iter().any(|it| it.volume == *volume)
             {
-                let now = patch(location, RETAIN);
-                let text = format!(
-                    "is not selected, but is about to lose its disk. To keep that, run this now: {now}"
-                );
-                plan.warn_first(&claim, &text);
+                continue;
             }
+            let now = patch(volume, RETAIN);
+            let danger = match plan.objects.contains_key(&claim) {
+                true => "also had another disk, which is about to be destroyed",
+                false => "is not selected, but is about to lose its disk",
+            };
+            plan.warn_first(
+                &claim,
+                &format!("{danger}. To keep that, run this now: {now}"),
+            );
+            plan.run(Stage::SaveDisks, now);
         }
     }
 
@@ -210,7 +247,7 @@ impl Disks<'_> {
         if let Some(other) = replacement {
             if plan.only_missing || !self.timeline.is_live {
                 let text = format!(
-                    "was created again without its volume {name}. To get that back, run this with --live and without --missing."
+                    "was created again without its volume {name}. To get that back, run this on the live etcd, without --missing."
                 );
                 plan.warn(&pair.claim, &text);
                 plan.leave_out(&pair.claim, "still there");
