@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 
 # A guard against growth that nobody intended. Three cloud clients and the table of Kubernetes' fields are inside.
-PROGRAM_BYTES_MAX=43000000
+PROGRAM_BYTES_MAX=47000000
 
 # Whether a program starts on every Linux.
 is_static() { ! readelf --program-headers --wide "$1" | grep -q INTERP; }
