@@ -135,9 +135,10 @@ pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     );
     let mut rows: Vec<Row> = Vec::new();
     let mut interrupted = false;
-    for (at, name) in names.iter().enumerate() {
+    // The last faults in the list take longer than their share. Run them first, so that the others can make up for it.
+    for (at, name) in names.iter().enumerate().rev() {
         let left = budget.saturating_sub(begun.elapsed());
-        let turn = left / u32::try_from(names.len() - at).unwrap_or(u32::MAX);
+        let turn = left / u32::try_from(at + 1).unwrap_or(u32::MAX);
         let seconds = turn.saturating_sub(OVERHEAD).as_secs();
         let row = if interrupted {
             uniform_row(name, Cell::NotRun, INTERRUPTED)
@@ -146,13 +147,14 @@ pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
         {
             uniform_row(name, Cell::NotRun, "over the budget")
         } else {
-            println!("\n{} of {}: {name}", at + 1, names.len());
+            println!("\n{} of {}: {name}", rows.len() + 1, names.len());
             let seconds = seconds.clamp(*SECONDS.start(), *SECONDS.end());
             one(&base, name, at, seconds, &dir).await?
         };
         interrupted |= row.note == INTERRUPTED;
         rows.push(row);
     }
+    rows.reverse();
     let matrix = Matrix {
         cluster: base.cluster.to_string(),
         nodes: base.nodes,
