@@ -34,6 +34,8 @@ def snapshots(release: Release) -> None:
     release.run_job("my-etcd-snapshotter", "first")
     [first] = saved.iterdir()
     say(f"the CronJob saved {first.name}")
+    # Names have the time to the minute, as in Bitnami's image, so the second Job could otherwise replace this file.
+    first = first.rename(saved / "restored-from")
 
     old_password = release.password()
     release.uninstall()
