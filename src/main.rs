@@ -1,12 +1,10 @@
 //! The `quorate` binary. It only calls [`quorate::program`].
 
-use std::process::ExitCode;
-use tikv_jemallocator::Jemalloc;
+mod jemalloc;
 
-/// jemalloc also replaces `malloc` for RocksDB's C++ code. It saves a tenth of a put's CPU time (docs/performance.md).
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
+use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    jemalloc::register();
     quorate::program::run()
 }

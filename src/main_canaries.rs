@@ -1,12 +1,11 @@
 //! `quorate-canaries`: the same binary with the bug that `QUORATE_CANARY` names planted in it.
 
-use std::process::ExitCode;
-use tikv_jemallocator::Jemalloc;
+mod jemalloc;
 
-#[global_allocator]
-static ALLOCATOR: Jemalloc = Jemalloc;
+use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    jemalloc::register();
     match quorate_base::canary::plant_from_environment() {
         Ok(()) => quorate::program::run(),
         Err(error) => quorate::program::fail(&error.to_string(), 2),

@@ -5,6 +5,7 @@
 //! | [`types`] | revisions, keys, member IDs and other shared types |
 //! | [`config`] | flags, variables and configuration files |
 //! | [`mod@env`] | the network, disk, clock, randomness and threads, as values that the simulation replaces |
+//! | [`memory`] | a member's memory budget, and the reservations against it |
 //! | [`telemetry`] | logs and metrics |
 //! | [`tls`] | certificates and TLS sessions |
 //! | [`sha256`] | the checksum of backups |
@@ -16,6 +17,7 @@ pub mod canary;
 pub mod commit;
 pub mod config;
 pub mod env;
+pub mod memory;
 pub mod sha256;
 pub mod telemetry;
 pub mod tls;

@@ -20,6 +20,14 @@ pub enum NodeError {
     /// A queue is full. The request was not executed.
     #[error("too many requests")]
     TooManyRequests,
+    #[error(
+        "the response needs more than the {allowed_mib} MiB that this member's memory limit of {limit_mib} MiB leaves \
+         for it; read the range in pages (set a limit), or raise the memory limit"
+    )]
+    ResponseTooLarge {
+        allowed_mib: usize,
+        limit_mib: usize,
+    },
     /// The state machine rejected the request, for example because the revision is compacted.
     #[error(transparent)]
     Refused(#[from] Refusal),

@@ -52,6 +52,7 @@ impl Node {
             identity: running.identity.clone(),
             meters: Arc::default(),
             quota_bytes: config.quota_bytes,
+            memory: running.memory.clone(),
             consensus: consensus.clone(),
             clock: env.clock.clone(),
             randomness: env.randomness.clone(),

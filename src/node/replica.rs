@@ -3,6 +3,7 @@
 use super::error::NodeError;
 use super::meters::NodeMeters;
 use quorate_base::env::{Clock, Randomness};
+use quorate_base::memory::Memory;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{self as raft, Consensus, DiskSpace, LeaderWatch, Member, MemberNode};
@@ -27,6 +28,7 @@ pub struct Replica {
     pub meters: Arc<NodeMeters>,
     /// This member refuses writes that would take the state beyond this size.
     pub quota_bytes: Option<u64>,
+    pub memory: Arc<Memory>,
     pub(super) consensus: Consensus,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) randomness: Arc<dyn Randomness>,

@@ -6,6 +6,7 @@ use crate::http::{Site, Starting};
 use quorate_base::config::Config;
 use quorate_base::env::local_members::ADMIN_SOCKET;
 use quorate_base::env::{Env, Listener};
+use quorate_base::memory::Budget;
 use quorate_node::{Node, Progress};
 use std::future::pending;
 use std::sync::Arc;
@@ -47,6 +48,7 @@ impl Front {
             gates: [(); 3].map(|()| {
                 Gate::closed(starting(progress, None), config.max_concurrent_streams)
                     .with_keepalive(config.grpc_keepalive)
+                    .with_budget(Budget::of(config, env))
             }),
             addresses: Vec::new(),
             progress: progress.clone(),

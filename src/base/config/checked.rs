@@ -11,7 +11,9 @@ use super::given::Given;
 use super::logging;
 use super::paths;
 use super::tls;
-use super::{AutoCompaction, ClusterState, Config, Keepalive, REQUEST_BYTES_MAX, parse_duration};
+use super::{
+    AutoCompaction, ClusterState, Config, Keepalive, MemoryLimit, REQUEST_BYTES_MAX, parse_duration,
+};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -27,6 +29,8 @@ const HEARTBEATS_PER_ELECTION_MIN: u64 = 5;
 const SNAPSHOT_COUNT: u64 = 10_000;
 /// etcd's default quota, 2 GiB.
 const QUOTA_BYTES: u64 = 2 << 30;
+/// A smaller number was probably meant as megabytes.
+const MEMORY_BYTES_MIN: u64 = 64 << 20;
 /// The shortest auto-compaction retention. The current revision is sampled ten times per retention period, so a shorter
 /// one would sample too often.
 const RETENTION_MIN: Duration = Duration::from_millis(100);
@@ -98,6 +102,7 @@ pub(super) fn config(
             Some(count) => count,
         },
         quota_bytes: quota(given)?,
+        memory_limit: memory_limit(given)?,
         auto_compaction: auto_compaction(given)?,
         undo_retention: undo_retention(given)?,
         archive: archive::settings(given)?,
@@ -332,6 +337,20 @@ fn auto_compaction(given: &mut Given) -> Result<AutoCompaction, ConfigError> {
             Err(wrong(format!("{text:?} is shorter than {RETENTION_MIN:?}")))
         }
         mode => Ok(mode),
+    }
+}
+
+fn memory_limit(given: &Given) -> Result<MemoryLimit, ConfigError> {
+    let flag = "memory-limit-bytes";
+    let bytes: i64 = given.number(flag)?.unwrap_or(0);
+    match u64::try_from(bytes) {
+        Err(_) => Ok(MemoryLimit::None),
+        Ok(0) => Ok(MemoryLimit::Cgroup),
+        Ok(bytes @ MEMORY_BYTES_MIN..) => Ok(MemoryLimit::Bytes(bytes)),
+        Ok(_) => {
+            let reason = format!("less than {MEMORY_BYTES_MIN} bytes (64 MiB)");
+            Err(ConfigError::invalid(flag, given.text_or(flag, ""), reason))
+        }
     }
 }
 

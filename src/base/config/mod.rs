@@ -90,6 +90,15 @@ pub const QUORATE_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// transaction of minimal ranges), and must fit in one peer message together with the rest of its batch.
 pub const REQUEST_BYTES_MAX: usize = 24 << 20;
 
+/// How much memory a member plans with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MemoryLimit {
+    /// The limit of the process's cgroup, if it has one.
+    Cgroup,
+    Bytes(u64),
+    None,
+}
+
 /// A checked configuration: every URL parsed, every default filled in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -134,6 +143,7 @@ pub struct Config {
     pub snapshot_count: u64,
     /// The data size at which writes are rejected. `None` means no quota.
     pub quota_bytes: Option<u64>,
+    pub memory_limit: MemoryLimit,
     pub auto_compaction: AutoCompaction,
     /// How long compacted history is retained for undo. It takes effect when this member is the leader. `None` means
     /// that the flag isn't set.

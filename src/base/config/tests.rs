@@ -563,6 +563,11 @@ fn invalid_settings_give_one_sentence_errors() {
             1,
         ),
         (
+            &["--memory-limit-bytes=512"],
+            "invalid value \"512\" for --memory-limit-bytes: less than 67108864 bytes (64 MiB)",
+            1,
+        ),
+        (
             &["--undo-retention=10ms"],
             "invalid value \"10ms\" for --undo-retention: shorter than 1s",
             1,

@@ -9,9 +9,8 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The free space below which a disk counts as full: an eighth of its capacity, between 32 and 256 MiB. This reserve is
-/// for the log, which still accepts deletes and compactions and grows 16 MiB at a time, and for RocksDB, which writes a
-/// new file before deleting the old ones.
+/// The fixed part of the disk reserve: an eighth of the capacity, between 32 and 256 MiB. It is for the writes that arrive
+/// before the alarm takes effect, and for deletes after that.
 pub fn free_bytes_min(capacity_bytes: u64) -> u64 {
     (capacity_bytes / 8).clamp(32 << 20, 256 << 20)
 }
@@ -85,6 +84,16 @@ pub trait DiskFile: Send + Sync {
     /// The file descriptor, or `None` for a simulated file.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
+    }
+    /// Takes disk space for the first `len` bytes, without writing them.
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        let file = self.descriptor().ok_or(io::ErrorKind::Unsupported)?;
+        Ok(rustix::fs::fallocate(
+            file,
+            rustix::fs::FallocateFlags::empty(),
+            0,
+            len,
+        )?)
     }
     fn set_len(&self, len: u64) -> io::Result<()>;
     fn len(&self) -> io::Result<u64>;

@@ -14,6 +14,7 @@
 //! | [`disk`] [`disk_real`] | the file system operations that the Raft log needs |
 //! | `disk_direct` [`AlignedBuffer`] | direct I/O, and aligned memory for it |
 //! | [`clock`] [`process`] | wall-clock time and randomness; the process's resource usage |
+//! | [`cgroup`] [`allocator`] | the process's memory limit; returns freed memory near it |
 //! | [`local_members`] | finds the members that run on this machine |
 //! | [`supervisor`] | status notifications to systemd |
 //! | [`user`] | the user that the process runs as |
@@ -27,6 +28,8 @@
 //! | [`disk_memory`] | a disk in memory whose power can be cut |
 
 mod aligned_buffer;
+pub mod allocator;
+pub mod cgroup;
 pub mod clock;
 pub mod disk;
 mod disk_direct;

@@ -13,20 +13,19 @@
 //! The member clears its alarm once a majority has space again.
 
 use super::disk_alarm::DiskAlarm;
+use super::disk_reserve::{DiskReserve, Space};
 use crate::membership::hand_over;
 use crate::{Node, NodeError};
-use quorate_base::env::disk::free_bytes_min;
-use quorate_base::env::{Disk, Worker};
+use quorate_base::env::Worker;
 use quorate_base::types::NodeId;
 use quorate_raft::{DiskSpace, Role};
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Time between checks. Even at a gigabyte a second, a check happens before the reserve is used up.
+/// Time between checks. It shrinks near the reserve, so that even the fastest load can't get far into it unnoticed.
 const INTERVAL: Duration = Duration::from_millis(250);
+const INTERVAL_MIN: Duration = Duration::from_millis(25);
+const BYTES_PER_SECOND_MAX: u32 = 2 << 30;
 /// The alarm isn't raised for offline members until they have been offline this long, however little space is left.
 /// This is needed because all other members appear to be offline just after a start.
 const ABSENCE_MAX: Duration = Duration::from_secs(10);
@@ -36,8 +35,7 @@ const RECOVERY_MIN: Duration = Duration::from_secs(3);
 
 /// Monitors the disk that holds the data directory.
 pub(super) struct DiskWatch {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) data_dir: PathBuf,
+    pub(super) reserve: DiskReserve,
     /// Disk queries run on this worker, because they can block indefinitely.
     pub(super) worker: Worker,
     pub(super) time_limit: Duration,
@@ -46,18 +44,27 @@ pub(super) struct DiskWatch {
 impl DiskWatch {
     /// Runs until the node has stopped, or it is dropped. An alarm that is disarmed too early is raised again.
     pub(super) async fn run(self, node: &Node) {
-        let (disk, worker) = (self.disk.clone(), self.worker.clone());
-        let Ok(mut alarm) = DiskAlarm::load(node, disk, worker, &self.data_dir).await else {
+        let (disk, worker) = (self.reserve.disk.clone(), self.worker.clone());
+        let Ok(mut alarm) = DiskAlarm::load(node, disk, worker, &self.reserve.data_dir).await
+        else {
             return;
         };
         let mut is_readable = true;
         let mut streaks = Streaks::default();
         loop {
-            let (disk, dir) = (self.disk.clone(), self.data_dir.clone());
-            match self.worker.run(move || Space::of(&*disk, &dir)).await {
+            let (reserve, store) = (self.reserve.clone(), node.replica.store());
+            let queued = node.writes.queued_bytes() as u64;
+            let mut interval = INTERVAL;
+            match self.worker.run(move || reserve.check(&store, queued)).await {
                 Err(_) => return,
                 Ok(Ok(space)) => {
                     is_readable = true;
+                    if !self.reserve.is_simulated
+                        && let Some(spare) = space.free.checked_sub(space.wanted)
+                    {
+                        interval = (Duration::from_secs(spare) / BYTES_PER_SECOND_MAX)
+                            .clamp(INTERVAL_MIN, INTERVAL);
+                    }
                     node.replica.meters.free_bytes.set(space.free);
                     let adjusted = self.adjust(node, space, &mut streaks, &mut alarm);
                     if adjusted.await.is_err() {
@@ -70,7 +77,7 @@ impl DiskWatch {
                     }
                 }
             }
-            sleep(INTERVAL).await;
+            sleep(interval).await;
         }
     }
 
@@ -139,13 +146,6 @@ impl DiskWatch {
         }
         Ok(())
     }
-}
-
-#[derive(Clone, Copy)]
-struct Space {
-    free: u64,
-    /// The disk counts as full if it has fewer free bytes than this.
-    wanted: u64,
 }
 
 /// The other voters, as this member sees them.
@@ -246,13 +246,6 @@ impl Others {
 }
 
 impl Space {
-    fn of(disk: &dyn Disk, dir: &Path) -> io::Result<Self> {
-        Ok(Self {
-            free: disk.free_bytes(dir)?,
-            wanted: free_bytes_min(disk.capacity_bytes(dir)?),
-        })
-    }
-
     fn plan(self, before: DiskSpace, others: &Others) -> Plan {
         // Recovery needs a quarter more space, so that the missed entries don't fill the disk again immediately.
         let enough = match before {

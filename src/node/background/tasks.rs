@@ -1,5 +1,6 @@
 //! Runs the background tasks.
 
+use super::disk_reserve::DiskReserve;
 use super::disk_space::DiskWatch;
 use super::{auto_compaction, corrupt_check, undo_retention};
 use crate::Node;
@@ -18,8 +19,12 @@ pub struct BackgroundTasks {
 impl BackgroundTasks {
     pub fn new(node: Arc<Node>, config: &Config, env: &Env) -> anyhow::Result<Self> {
         let disk_space = DiskWatch {
-            disk: env.disk.clone(),
-            data_dir: config.data_dir.clone(),
+            reserve: DiskReserve {
+                disk: env.disk.clone(),
+                data_dir: config.data_dir.clone(),
+                compactor: node.compactor.clone(),
+                is_simulated: env.threads.is_inline(),
+            },
             worker: env.threads.worker("disk-watch")?,
             time_limit: config.request_timeout(),
         };

@@ -10,10 +10,11 @@ use super::{
 };
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
-use crate::upkeep::{Compactor, Housekeeping, LogLimits, raise_when_supported};
+use crate::upkeep::{Ballast, Compactor, Housekeeping, LogLimits, raise_when_supported};
 use anyhow::Context;
 use quorate_base::config::Config;
-use quorate_base::env::{Env, Listener, Worker, process};
+use quorate_base::env::{Env, Listener, Worker, allocator, process};
+use quorate_base::memory::{Budget, Memory};
 use quorate_base::types::Position;
 use quorate_raft::log::{LogOptions, SegmentedLog};
 use quorate_raft::{
@@ -22,7 +23,7 @@ use quorate_raft::{
     last_membership, members_of, probe,
 };
 use quorate_store::state_machine::{StateMachine, StateOptions};
-use quorate_store::storage::BackgroundWork;
+use quorate_store::storage::{BackgroundWork, COMPACTION_BYTES_MAX};
 use quorate_store::watch::Hub;
 use std::sync::Arc;
 use std::time::Duration;
@@ -49,6 +50,7 @@ pub struct Running {
     pub consensus: Consensus,
     pub links: Links,
     pub hub: Arc<Hub>,
+    pub memory: Arc<Memory>,
     /// The peer port, for calls that the API's side answers.
     pub peers: PeerService,
     pub compactor: Compactor,
@@ -114,6 +116,7 @@ struct OpenMember {
     pins: Pins,
     links: Links,
     timers: Timers,
+    memory: Arc<Memory>,
     log: SegmentedLog,
     closer: Worker,
     progress: Progress,
@@ -138,6 +141,7 @@ impl OpenMember {
     ) -> anyhow::Result<(Self, DataDir)> {
         progress.set_stage("opening the data directory");
         let disk = env.disk.clone();
+        Ballast::new(disk.clone(), &config.data_dir).release_if_full();
         let (cluster, node) = start_mode.identity();
         let mut data_dir = DataDir::open(
             &config.data_dir,
@@ -169,7 +173,14 @@ impl OpenMember {
         let links = Links::new(pins.clone(), env.network.clone(), addresses, times);
         let closer = env.threads.worker("close")?;
         let log_dir = data_dir.member_dir.join("log");
-        let log = SegmentedLog::open(&log_dir, &disk, &env.threads, LogOptions::default())
+        let budget = Budget::of(&config, &env);
+        if let Some(bytes) = budget.limit {
+            tracing::info!(bytes, "sizing caches and queues for the memory limit");
+            allocator::keep_within(bytes)?;
+        }
+        let mut log_options = LogOptions::default();
+        log_options.cache_bytes = budget.buffer(log_options.cache_bytes);
+        let log = SegmentedLog::open(&log_dir, &disk, &env.threads, log_options)
             .context("cannot open the Raft log")?;
         data_dir.reassign(cluster, node, !log.is_pristine())?;
         let member = Self {
@@ -180,6 +191,7 @@ impl OpenMember {
             pins,
             links,
             timers,
+            memory: Memory::new(budget),
             log,
             closer,
             progress,
@@ -218,7 +230,7 @@ impl OpenMember {
         }
 
         self.progress.set_stage("replaying the log");
-        let hub = Arc::new(Hub::default());
+        let hub = Arc::new(Hub::within(&self.memory));
         let snapshots = state.snapshots.clone();
         let (disk, mark) = (
             self.env.disk.clone(),
@@ -246,6 +258,7 @@ impl OpenMember {
             consensus: consensus.clone(),
             links: self.links.clone(),
             hub: hub.clone(),
+            memory: self.memory.clone(),
             peers,
             compactor,
             reconfigurer,
@@ -270,10 +283,14 @@ impl OpenMember {
         let mut options = StateOptions {
             hash_seed: env.randomness.next_u64(),
             in_use,
-            ..StateOptions::default()
+            ..StateOptions::default().within(self.memory.budget)
         };
         if env.threads.is_inline() {
             options.engine.background = BackgroundWork::Awaited;
+        } else {
+            // The disk's monitor resumes them once it knows that they fit.
+            let free = env.disk.free_bytes(member_dir);
+            options.engine.starts_paused = free.is_ok_and(|free| free < 2 * COMPACTION_BYTES_MAX);
         }
         options.engine.stagger_flushes(self.me.node);
         let dir = StateDir::new(member_dir.clone(), env.disk.clone(), options);
@@ -484,7 +501,13 @@ impl OpenMember {
         tasks.spawn(self.links.clone().keep_open(lanes));
         tasks.spawn(raise_when_supported(consensus.clone()));
         let worker = self.env.threads.worker("compactor")?;
-        let compactor = Compactor::new(consensus.store().clone(), snapshots.clone(), worker);
+        let ballast = Ballast::new(self.env.disk.clone(), &self.config.data_dir);
+        let compactor = Compactor::new(
+            consensus.store().clone(),
+            snapshots.clone(),
+            worker,
+            ballast,
+        );
         tasks.spawn(compactor.clone().run());
         Ok(compactor)
     }

@@ -24,6 +24,7 @@ const QUEUE_BYTES_MAX: usize = 64 << 20;
 pub(crate) struct Proposer {
     queue: mpsc::Sender<Proposal>,
     queued_bytes: Arc<AtomicUsize>,
+    bytes_max: usize,
 }
 
 impl Proposer {
@@ -42,6 +43,11 @@ impl Proposer {
         let proposer = Self {
             queue,
             queued_bytes,
+            bytes_max: availability
+                .replica
+                .memory
+                .budget
+                .proposals(QUEUE_BYTES_MAX),
         };
         (proposer, Batcher::new(intake, availability, links))
     }
@@ -64,7 +70,7 @@ impl Proposer {
             return false;
         }
         let (waiting, _) = self.waiting();
-        waiting >= QUEUE_COMMANDS_MAX || (queued + bytes > QUEUE_BYTES_MAX && queued > 0)
+        waiting >= QUEUE_COMMANDS_MAX || (queued + bytes > self.bytes_max && queued > 0)
     }
 
     /// Queues one command and waits for its reply.

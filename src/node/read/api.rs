@@ -1,15 +1,12 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
-use super::read_cost::is_short;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
 use crate::replica::Replica;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::Worker;
-use quorate_base::types::{RangeQuery, RangeResult, Revision};
-use quorate_store::mvcc::{self, ReadView, RequestError, Store};
-use quorate_store::state_machine::command::Txn;
-use quorate_store::state_machine::{Caller, Reply, read_only_txn, verdict};
+use quorate_store::mvcc::{self, ReadView, RequestError};
+use quorate_store::state_machine::Caller;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
 
@@ -18,6 +15,8 @@ pub struct Reads {
     pub(crate) availability: Arc<AvailabilityWatch>,
     /// The thread for reads that can take long.
     pub(crate) readers: Worker,
+    /// Held by the list that is next in line for memory.
+    pub(super) next_list: tokio::sync::Mutex<()>,
 }
 
 impl Reads {
@@ -26,46 +25,8 @@ impl Reads {
             replica: availability.replica.clone(),
             availability: availability.clone(),
             readers,
+            next_list: tokio::sync::Mutex::default(),
         }
-    }
-
-    /// Reads a range, after a barrier unless it is `serializable`. The result, the returned revision and the
-    /// permissions that are checked all come from the same view.
-    pub async fn range(
-        &self,
-        caller: &Caller,
-        query: RangeQuery,
-        serializable: bool,
-        deadline: Instant,
-    ) -> Result<(Revision, RangeResult), NodeError> {
-        self.current_enough(serializable, deadline).await?;
-        let store = self.replica.store();
-        if is_short(&query, || store.is_counted()) {
-            match read_range(&store, caller, &query, true) {
-                // Even a short range is slow if it has to skip many deleted keys.
-                Err(RequestError::Failed(error)) if error.is_tombstone_limit() => {}
-                outcome => return outcome.map_err(read_error),
-            }
-        }
-        let caller = caller.clone();
-        let read = move || read_range(&store, &caller, &query, false);
-        self.on_readers(read, deadline).await
-    }
-
-    /// Answers a transaction that holds only ranges (no nested transaction) from one view.
-    pub async fn read_only_txn(
-        &self,
-        caller: &Caller,
-        txn: Txn,
-        serializable: bool,
-        deadline: Instant,
-    ) -> Result<Reply, NodeError> {
-        self.current_enough(serializable, deadline).await?;
-        self.read(caller, deadline, move |view, caller| {
-            verdict::judge_txn(view.auth(), view, caller, &txn)?;
-            Ok(read_only_txn(view, &txn)?)
-        })
-        .await
     }
 
     /// Returns once this member's state includes everything acknowledged before the call.
@@ -102,7 +63,7 @@ impl Reads {
         self.on_readers(move || read(&store.view()?, &caller), deadline)
     }
 
-    async fn on_readers<T: Send + 'static>(
+    pub(super) async fn on_readers<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
         deadline: Instant,
@@ -112,28 +73,6 @@ impl Reads {
         let outcome = timeout_at(deadline, self.readers.run(read)).await?;
         outcome.map_err(|_| NodeError::Stopped)?.map_err(read_error)
     }
-}
-
-/// Reads a range. Also returns the revision of the view that it was read from.
-fn read_range(
-    store: &Store,
-    caller: &Caller,
-    query: &RangeQuery,
-    must_be_quick: bool,
-) -> Result<(Revision, RangeResult), RequestError> {
-    let view = store.view()?;
-    let view = match must_be_quick {
-        true => view.with_tombstone_limit(),
-        false => view,
-    };
-    verdict::may_read(view.auth(), caller, &query.range)?;
-    let found = view.range(query);
-    // Count rejected reads too, but not failed ones. A failed inline read is retried on the readers' thread and counted
-    // there.
-    if !matches!(found, Err(RequestError::Failed(_))) {
-        store.meters().ranges.increment();
-    }
-    Ok((view.revision(), found?))
 }
 
 pub(super) fn read_error(error: RequestError) -> NodeError {

@@ -152,11 +152,11 @@ impl Backups {
         let abandoned = waiting.abandoned();
         let snapshots = &self.snapshots;
         let (store, disk) = (self.replica.store(), snapshots.disk().clone());
-        let path = snapshots.temporary();
+        let (path, budget) = (snapshots.temporary(), self.replica.memory.budget);
         let begin = move || {
             let view = HeldView::of(store).map_err(io::Error::other)?;
             let revision = view.view().revision();
-            let export = Export::begin(view, disk, &path, &abandoned)?;
+            let export = Export::begin(view, disk, &path, budget, &abandoned)?;
             io::Result::Ok(export.map(|export| (revision, export)))
         };
         let begun = self.hasher.run(begin).await??;

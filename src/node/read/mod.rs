@@ -5,8 +5,10 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | [`api`] | [`Reads`]: ranges and read-only transactions |
+//! | [`api`] | [`Reads`]: barriers, and the readers' thread |
+//! | [`ranges`] | ranges and read-only transactions |
 //! | [`read_cost`] | which reads are short |
+//! | [`turn`] | large reads wait for memory |
 //! | [`range_stream`] | a range that is sent while it is read |
 //! | [`hashing`] | [`Hashes`] of the whole state |
 //! | [`insight`] | the key tree, its history and its size, for browsing |
@@ -17,12 +19,15 @@ mod backup;
 mod hashing;
 mod insight;
 mod range_stream;
+mod ranges;
 mod read_cost;
+mod turn;
 
 pub use api::Reads;
 pub use backup::{Backup, BackupFailure, BackupFormat, Backups};
 pub use hashing::Hashes;
 pub use insight::{ChangesQuery, Level, MassDeletions, PastChange, PastPut, PrefixUsage};
 pub use range_stream::RangeStream;
+pub use turn::ReadLimits;
 
 pub(super) use api::unreadable;

@@ -2,6 +2,7 @@
 
 use super::api::{Reads, read_error};
 use crate::NodeError;
+use quorate_base::memory::{Pool, Reservation};
 use quorate_base::types::{KeyRange, RangeQuery, Revision};
 use quorate_store::mvcc::{HeldView, Piece, Pieces, RequestError, Store};
 use quorate_store::state_machine::{Caller, verdict};
@@ -12,6 +13,8 @@ use tokio::time::Instant;
 /// enough that the overhead of each read is small.
 const FIRST_PAIRS_MAX: usize = 10;
 const PIECE_BYTES: usize = 128 << 10;
+/// What is reserved before a piece is read. Its last value can be large.
+const PIECE_ESTIMATE_BYTES: usize = 2 << 20;
 
 /// A range that is being streamed. Dropping it cancels the read.
 pub struct RangeStream {
@@ -79,11 +82,15 @@ impl RangeStream {
     }
 
     /// Returns the next piece, or `None` after the last one, an error or a canceled call.
-    pub async fn next_piece(&mut self) -> Result<Option<Piece>, NodeError> {
+    pub async fn next_piece(&mut self) -> Result<Option<(Piece, Option<Reservation>)>, NodeError> {
         let Some(mut rest) = self.rest.take() else {
             return Ok(None);
         };
         let _slot = self.reads.replica.meters.long_read()?;
+        let mut reservation = self.reads.replica.memory.reserve_if_limited(Pool::Streams);
+        if let Some(reservation) = &mut reservation {
+            reservation.wait_for(PIECE_ESTIMATE_BYTES).await;
+        }
         let (store, pairs_max) = (self.reads.replica.store(), self.pairs_max);
         let read = move || {
             let piece = rest.next(store, pairs_max);
@@ -94,7 +101,7 @@ impl RangeStream {
         let piece = piece.map_err(read_error)?;
         self.pairs_max = usize::MAX;
         self.rest = piece.end.is_none().then_some(rest);
-        Ok(Some(piece))
+        Ok(Some((piece, reservation)))
     }
 
     /// Releases the view, so that a slow client doesn't pin disk space. The next piece is read from a new view at the

@@ -1,14 +1,18 @@
 //! Maintains the state's files: frees the space of compacted revisions, and merges small files. This is invisible to
 //! readers, and each member does it independently.
 
+use super::ballast::Ballast;
 use quorate_base::env::Worker;
 use quorate_base::env::disk::free_bytes_min;
 use quorate_raft::{SharedStore, Snapshots};
+use quorate_store::mvcc::Store;
 use quorate_store::mvcc::store::compaction::Step;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, timeout};
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// The time between attempts to reclaim space. A compaction or a defragmentation triggers one immediately.
@@ -21,33 +25,52 @@ pub struct Compactor {
     store: SharedStore,
     snapshots: Snapshots,
     worker: Worker,
-    defragmentation: Arc<Defragmentation>,
+    ballast: Ballast,
+    requests: Arc<Requests>,
 }
 
 #[derive(Default)]
-struct Defragmentation {
-    is_running: AtomicBool,
-    has_just_ended: AtomicBool,
+struct Requests {
+    arrived: Notify,
+    is_defragmenting: watch::Sender<bool>,
+    is_space_short: AtomicBool,
 }
 
 impl Compactor {
-    pub(crate) fn new(store: SharedStore, snapshots: Snapshots, worker: Worker) -> Self {
+    pub(crate) fn new(
+        store: SharedStore,
+        snapshots: Snapshots,
+        worker: Worker,
+        ballast: Ballast,
+    ) -> Self {
         Self {
             store,
             snapshots,
             worker,
-            defragmentation: Arc::default(),
+            ballast,
+            requests: Arc::default(),
         }
     }
 
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let mut reclaimed = Instant::now();
+        let mut compacted = self.store.load().head().compacted;
         loop {
-            sleep(PAUSE).await;
-            let mut is_due = reclaimed.elapsed() >= RECLAIM_INTERVAL;
-            let now = self.store.load_full();
-            match self.worker.run(move || now.remove_compacted()).await {
+            timeout(PAUSE, self.requests.arrived.notified()).await.ok();
+            let defragments = self.is_defragmenting();
+            let is_urgent =
+                self.requests.is_space_short.swap(false, Ordering::AcqRel) || defragments;
+            let mut is_due = is_urgent || reclaimed.elapsed() >= RECLAIM_INTERVAL;
+            let (now, ballast) = (self.store.load_full(), self.ballast.clone());
+            let before = std::mem::replace(&mut compacted, now.head().compacted);
+            let remove = move || {
+                if defragments || compacted != before {
+                    ballast.release_if_full();
+                }
+                now.remove_compacted()
+            };
+            match self.worker.run(remove).await {
                 Ok(Ok(Step::Idle | Step::Waiting)) => {}
                 Ok(Ok(Step::Removed)) => {
                     tracing::info!("finished scheduled compaction");
@@ -64,32 +87,32 @@ impl Compactor {
                 Ok(Err(error)) => tracing::warn!(%error, "cannot merge small event files"),
                 Err(_) => return,
             }
-            let ended = &self.defragmentation.has_just_ended;
-            if ended.swap(false, Ordering::AcqRel) || is_due {
-                if let Err(error) = self.reclaim().await {
+            if is_due {
+                if let Err(error) = self.reclaim(defragments, is_urgent).await {
                     tracing::warn!(error = format!("{error:#}"), "cannot reclaim disk space");
                 }
                 reclaimed = Instant::now();
+            }
+            if defragments {
+                self.requests.is_defragmenting.send_replace(false);
             }
         }
     }
 
     /// Rewrites mostly dead files. The Raft snapshot has hard links to the old ones, so it must be replaced too.
-    async fn reclaim(&self) -> anyhow::Result<()> {
-        let (store, disk) = (self.store.load_full(), self.snapshots.disk().clone());
-        let dir = self.snapshots.dir().to_owned();
+    async fn reclaim(&self, defragments: bool, is_urgent: bool) -> anyhow::Result<()> {
+        let (store, snapshots) = (self.store.load_full(), self.snapshots.clone());
         let rewrite = move || {
-            let free = disk.free_bytes(&dir)?;
-            // Stay out of the reserve, unless the disk is already full and only a rewrite can help.
-            let reserve = free_bytes_min(disk.capacity_bytes(&dir)?);
-            let usable = free.checked_sub(reserve).unwrap_or(free);
-            // A row moves down one level at a time, so two new copies of it can exist at once.
-            if store.reclaim(usable / 2)? {
+            if defragments {
+                defragment(&store, room(&snapshots)?);
+            }
+            if store.reclaim(room(&snapshots)?)? {
                 tracing::info!("rewrote files to reclaim disk space");
             }
             anyhow::Ok(store.sizes()?.on_disk)
         };
-        let tolerated = PINNED_BYTES_MIN.max(self.worker.run(rewrite).await?? / 4);
+        let on_disk = self.worker.run(rewrite).await??;
+        let tolerated = PINNED_BYTES_MIN.max(if is_urgent { 0 } else { on_disk / 4 });
         let store = self.store.clone();
         if self.snapshots.rebuild_if_pinning(store, tolerated).await? {
             tracing::info!("rebuilt the snapshot to reclaim disk space");
@@ -97,24 +120,58 @@ impl Compactor {
         Ok(())
     }
 
-    /// Starts rewriting every file without its deleted rows, unless that is already running. Blocks no request.
-    pub fn defragment(&self) {
-        if self.defragmentation.is_running.swap(true, Ordering::AcqRel) {
-            return;
-        }
-        let (store, state) = (self.store.load_full(), self.defragmentation.clone());
-        self.worker.post(move || {
-            tracing::info!("starting defragment");
-            match store.defragment() {
-                Ok(()) => tracing::info!("finished defragment"),
-                Err(error) => tracing::warn!(%error, "failed to defragment"),
-            }
-            state.has_just_ended.store(true, Ordering::Release);
-            state.is_running.store(false, Ordering::Release);
-        });
+    /// Reclaims space now, even if there is little to gain.
+    pub(crate) fn hurry(&self) {
+        self.requests.is_space_short.store(true, Ordering::Release);
+        self.requests.arrived.notify_one();
+    }
+
+    /// Rewrites every file without its deleted rows, unless that is already running, and waits for the end. The work
+    /// blocks no request, and continues if this future is dropped.
+    pub async fn defragment(&self) {
+        let state = &self.requests.is_defragmenting;
+        state.send_replace(true);
+        self.requests.arrived.notify_one();
+        state
+            .subscribe()
+            .wait_for(|is_running| !is_running)
+            .await
+            .ok();
     }
 
     pub fn is_defragmenting(&self) -> bool {
-        self.defragmentation.is_running.load(Ordering::Acquire)
+        *self.requests.is_defragmenting.borrow()
+    }
+}
+
+/// How many bytes a rewrite may keep.
+fn room(snapshots: &Snapshots) -> io::Result<u64> {
+    let (disk, dir) = (snapshots.disk(), snapshots.dir());
+    let (free, reserve) = (
+        disk.free_bytes(dir)?,
+        free_bytes_min(disk.capacity_bytes(dir)?),
+    );
+    // Stay out of the reserve, unless the disk is so full that only a rewrite can help.
+    let usable = free.saturating_sub(reserve).max(free.min(reserve));
+    // A row moves down one level at a time, so two new copies of it can exist at once.
+    Ok(usable / 2)
+}
+
+fn defragment(store: &Store, room: u64) {
+    tracing::info!("starting defragment");
+    // A recent value is stored twice: under its key, and as an event.
+    let done =
+        store.sizes().and_then(
+            |sizes| match sizes.on_disk.min(2 * sizes.logical_in_use) <= room {
+                true => store.defragment().map(|()| true),
+                false => Ok(false),
+            },
+        );
+    match done {
+        Ok(true) => tracing::info!("finished defragment"),
+        Ok(false) => tracing::warn!(
+            "not enough disk space to defragment all files; rewriting only mostly dead ones"
+        ),
+        Err(error) => tracing::warn!(%error, "failed to defragment"),
     }
 }

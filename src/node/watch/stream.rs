@@ -2,6 +2,7 @@
 
 use crate::NodeError;
 use crate::read::{Reads, unreadable};
+use quorate_base::memory::Pool;
 use quorate_store::mvcc;
 use quorate_store::watch::catch_up::{self, Caught, Plan};
 use quorate_store::watch::{Ask, Created, Hub, Next, Notice, Refused, Stream, WatchId};
@@ -35,6 +36,8 @@ type Work = Pin<Box<dyn Future<Output = io::Result<Result<Done, mvcc::Error>>> +
 
 enum Done {
     Step(Plan, Caught),
+    /// The step must be read again, once this many bytes of memory are free.
+    NoRoom(Plan, usize),
     /// The previous values of a notice have been read.
     Completed,
 }
@@ -85,7 +88,7 @@ impl WatchStream {
                         return Ok(notice);
                     }
                 }
-                Next::Behind(plan) => self.step(plan),
+                Next::Behind(plan) => self.step(plan, None),
                 Next::Closed => return Err(NodeError::Stopped),
             }
         }
@@ -98,6 +101,10 @@ impl WatchStream {
         let done = done.map_err(|_| NodeError::Stopped)?;
         match done.map_err(|error| unreadable(&error))? {
             Done::Completed => Ok(self.incomplete.take()),
+            Done::NoRoom(plan, needed) => {
+                self.step(plan, Some(needed));
+                Ok(None)
+            }
             Done::Step(plan, caught) => {
                 self.stream.caught_up(plan, caught);
                 Ok(None)
@@ -106,12 +113,23 @@ impl WatchStream {
     }
 
     /// Reads past events from the store for the watchers that are behind.
-    fn step(&mut self, plan: Plan) {
-        // Load the store after the plan was made, so that it holds everything that the hub has distributed.
-        let store = self.reads.replica.store();
-        self.work = Some(self.on_readers(move || {
-            let caught = catch_up::read(&store.view()?, &plan)?;
-            Ok(Done::Step(plan, caught))
+    fn step(&mut self, plan: Plan, needed: Option<usize>) {
+        let reads = self.reads.clone();
+        self.work = Some(Box::pin(async move {
+            let mut reservation = reads.replica.memory.reserve_if_limited(Pool::Streams);
+            if let (Some(reservation), Some(needed)) = (&mut reservation, needed) {
+                reservation.wait_for(needed).await;
+            }
+            // Load the store after the plan was made, so that it holds everything that the hub has distributed.
+            let store = reads.replica.store();
+            let read = move || {
+                let caught = catch_up::read(&store.view()?, &plan)?;
+                Ok(match reservation.map(|it| caught.reserve(it)) {
+                    Some(Err(needed)) => Done::NoRoom(plan, needed),
+                    Some(Ok(())) | None => Done::Step(plan, caught),
+                })
+            };
+            reads.readers.run(read).await
         }));
     }
 

@@ -26,6 +26,7 @@ mod grpc;
 mod messages;
 mod services;
 
+pub use calls::response_memory::FromGateway;
 pub use calls::rpc::{Kind, Rpc};
 pub use calls::{EtcdService, Limits};
 pub use connection::gate::{Admission, Gate, Port};
@@ -34,7 +35,9 @@ pub use connection::listen::serve;
 pub use connection::serving_threads::ServingThreads;
 pub use dispatch::RPCS;
 pub use grpc::encoded::Encoded;
+pub use grpc::eviction::Evictable;
 pub use grpc::framing::{ReplyBody, drain, framed};
 pub use grpc::meters::{CallMeter, CallMeters};
+pub use grpc::upload::Upload;
 pub use messages::logged::{NotLogged, logged_command};
 pub use messages::status::refusal_for;

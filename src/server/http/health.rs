@@ -8,7 +8,7 @@ use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{KeyRange, RangeQuery};
-use quorate_node::{Node, NodeError};
+use quorate_node::{Node, NodeError, ReadLimits};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -81,7 +81,10 @@ impl Health {
         };
         let deadline = Instant::now() + self.read_timeout;
         let me = self.node.replica.internal_caller();
-        let read = self.node.reads.range(&me, query, serializable, deadline);
+        let read = self
+            .node
+            .reads
+            .range(&me, query, serializable, ReadLimits::until(deadline));
         match read.await {
             // A rejection from the store also shows that it is readable.
             Ok(_) | Err(NodeError::Refused(_)) => Ok(()),

@@ -7,6 +7,7 @@ pub use super::staging::{Filled, Made};
 use anyhow::{Context, ensure};
 use quorate_base::config::Config;
 use quorate_base::env::{Disk, DiskFile, Env, disk};
+use quorate_base::memory::Budget;
 use quorate_base::types::Revision;
 use quorate_node::data_dir::{RESTORING, sync_parent};
 use quorate_node::{InitialCluster, NewCluster};
@@ -206,7 +207,7 @@ pub fn open_as_etcd(backup: &Path, disk: &Arc<dyn Disk>) -> anyhow::Result<Box<d
     let writer = Writer::open(&state, &StateOptions::default())?;
     let view = HeldView::of(writer.store().clone())?;
     let (sorting, never) = (dir.path().join("sorting"), Abandoned::default());
-    let export = Export::begin(view, disk.clone(), &sorting, &never)?;
+    let export = Export::begin(view, disk.clone(), &sorting, Budget::default(), &never)?;
     let mut export = export.context("the conversion was interrupted")?;
     // The file stays readable after its directory is removed.
     let (file, mut written) = (disk.create(&dir.path().join("etcd"))?, 0);

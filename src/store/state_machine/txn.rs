@@ -16,6 +16,7 @@ use crate::mvcc::read::state_cursor::{self, Source};
 use crate::mvcc::store::row::Meta;
 use crate::mvcc::{Error, ReadView, RequestError, WriteTxn};
 use bytes::Bytes;
+use quorate_base::memory::Allowance;
 use quorate_base::types::{KeyRange, RangeEnd, RangeQuery, RangeResult};
 
 /// The state that compares are evaluated against: a read view or an open write transaction.
@@ -216,11 +217,22 @@ fn run(txn: &mut WriteTxn<'_>, path: &Path<'_>, awaited: bool) -> Result<TxnOutc
 
 /// Executes a read-only transaction against one view. It must contain only ranges. Any other operation is a bug in the
 /// caller, and is ignored.
-pub fn read_only_txn(view: &ReadView<'_>, txn: &Txn) -> Result<Reply, Error> {
-    Reply::new(view.revision(), run_read_only(view, txn).map(Outcome::Txn))
+pub fn read_only_txn(
+    view: &ReadView<'_>,
+    txn: &Txn,
+    allowance: &mut Allowance<'_>,
+) -> Result<Reply, Error> {
+    Reply::new(
+        view.revision(),
+        run_read_only(view, txn, allowance).map(Outcome::Txn),
+    )
 }
 
-fn run_read_only(view: &ReadView<'_>, txn: &Txn) -> Result<TxnOutcome, RequestError> {
+fn run_read_only(
+    view: &ReadView<'_>,
+    txn: &Txn,
+    allowance: &mut Allowance<'_>,
+) -> Result<TxnOutcome, RequestError> {
     let path = choose(&view.source(), txn)?;
     let ranges = || path.operations.iter().filter_map(as_range);
     ranges().try_for_each(|query| check_revision_in_txn(view.head(), query.revision))?;
@@ -228,7 +240,7 @@ fn run_read_only(view: &ReadView<'_>, txn: &Txn) -> Result<TxnOutcome, RequestEr
     for query in ranges() {
         responses.push(OperationOutcome {
             revision: view.revision(),
-            result: OperationResult::Range(view.range(query)?),
+            result: OperationResult::Range(view.range_within(query, allowance)?),
         });
     }
     Ok(TxnOutcome {

@@ -8,7 +8,7 @@ use super::{Batch, Error, format};
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{ColumnFamily, CompactOptions, DB, ErrorKind, LiveFile, properties};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// An open RocksDB database.
@@ -21,6 +21,7 @@ pub struct Engine {
     history_floor: Arc<AtomicI64>,
     background: BackgroundWork,
     damage: OnceLock<String>,
+    pub(super) is_paused: AtomicBool,
 }
 
 /// The limit on open files for a read-only engine. Setting it makes RocksDB open at most 16 files at startup.
@@ -54,6 +55,7 @@ impl Engine {
             history_floor,
             background: options.background,
             damage: OnceLock::new(),
+            is_paused: options.starts_paused.into(),
         };
         engine.background.after(&engine, Ok(()))?;
         Ok(engine)
@@ -81,6 +83,7 @@ impl Engine {
             history_floor,
             background: BackgroundWork::Concurrent,
             damage: OnceLock::new(),
+            is_paused: options.starts_paused.into(),
         })
     }
 
@@ -321,7 +324,11 @@ impl Engine {
         Ok(load)
     }
 
-    fn property(&self, family: Family, name: &properties::PropName) -> Result<u64, Error> {
+    pub(super) fn property(
+        &self,
+        family: Family,
+        name: &properties::PropName,
+    ) -> Result<u64, Error> {
         let value = self
             .db
             .property_int_value_cf(&self.family(family), name)

@@ -11,6 +11,7 @@
 //! * [`options`]: RocksDB's options, with the reasons for them.
 //! * [`engine`]: opening, writing, flushing, sizes, and dropping old files.
 //! * `background`: when flushes and compactions run. A simulation waits for them.
+//! * `headroom`: the disk space that they need.
 //! * [`batch`]: changes that are written atomically.
 //! * [`view`]: point reads and cursors.
 //! * [`keys`]: the column families and their key layouts.
@@ -22,6 +23,7 @@ mod background;
 pub mod batch;
 pub mod engine;
 pub mod format;
+mod headroom;
 pub mod keys;
 pub mod options;
 mod table_sums;
@@ -31,6 +33,7 @@ pub mod view;
 pub use background::BackgroundWork;
 pub use batch::Batch;
 pub use engine::Engine;
+pub use headroom::{COMPACTION_BYTES_MAX, Headroom};
 pub use keys::Family;
 pub use options::EngineOptions;
 pub use table_sums::table_sums;

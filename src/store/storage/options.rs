@@ -57,6 +57,8 @@ pub struct EngineOptions {
     /// Whether a member is serving from this engine. If so, flushes and compactions run at low priority, and `current`
     /// is compacted continuously. Otherwise it is compacted only by [`Engine::merge`](super::Engine::merge).
     pub serves: bool,
+    /// Whether compactions wait for [`Engine::pause_compactions`](super::Engine::pause_compactions) to allow them.
+    pub starts_paused: bool,
 }
 
 impl Default for EngineOptions {
@@ -66,6 +68,7 @@ impl Default for EngineOptions {
             memtable_bytes: 16 * MIB,
             background: BackgroundWork::Concurrent,
             serves: true,
+            starts_paused: false,
         }
     }
 }
@@ -78,6 +81,7 @@ impl EngineOptions {
             memtable_bytes: MIB,
             background: BackgroundWork::Concurrent,
             serves: true,
+            starts_paused: false,
         }
     }
 
@@ -162,7 +166,9 @@ impl EngineOptions {
         options.set_max_bytes_for_level_base(128 * MIB as u64);
         options.set_level_compaction_dynamic_level_bytes(true);
         options.set_compression_type(DBCompressionType::Lz4);
-        options.set_disable_auto_compactions(!self.serves && family == Family::Current);
+        options.set_disable_auto_compactions(
+            self.starts_paused || (!self.serves && family == Family::Current),
+        );
         if matches!(family, Family::Current | Family::Lease) {
             options.add_compact_on_deletion_collector_factory(
                 DELETED_ROWS_MAX,

@@ -1,13 +1,14 @@
 //! Reads stored events for watchers that are behind. One scan serves several watchers of a stream, in steps that
 //! are bounded in revisions and bytes.
 
-use super::event::{Event, Events};
+use super::event::{Event, Events, reserve};
 use super::interests::{Interest, Interests};
 use super::limits::Limits;
 use super::queue::Notice;
 use super::stream::WatchId;
 use crate::mvcc::{Change, Error, ReadView};
 use quorate_base::canary::{Canary, LOST_REVISIONS, planted};
+use quorate_base::memory::Reservation;
 use quorate_base::types::Revision;
 use std::sync::Arc;
 
@@ -39,6 +40,20 @@ pub struct Caught {
     pub(super) compacted: Revision,
     /// The first revision that was not read.
     pub(super) next: Revision,
+    /// The memory of all events that were found.
+    bytes: usize,
+}
+
+impl Caught {
+    /// Counts the events against `reservation` for as long as they live. If there is no room, returns how much they need.
+    pub fn reserve(&self, mut reservation: Reservation) -> Result<(), usize> {
+        reserve(&mut reservation, self.bytes)?;
+        let reservation = Arc::new(reservation);
+        for events in self.found.iter().filter_map(|(_, notice)| notice.events()) {
+            events.hold(reservation.clone());
+        }
+        Ok(())
+    }
 }
 
 impl Plan {
@@ -106,6 +121,7 @@ pub fn read(view: &ReadView<'_>, plan: &Plan) -> Result<Caught, Error> {
         lost: lost.iter().map(|planned| planned.serial).collect(),
         compacted,
         next,
+        bytes: walk.bytes,
     })
 }
 
@@ -115,6 +131,7 @@ struct Walk {
     matches: Vec<Match>,
     /// Each watcher's index in `matches`.
     places: Vec<usize>,
+    bytes: usize,
 }
 
 impl Walk {
@@ -144,6 +161,7 @@ impl Walk {
             interests,
             matches,
             places,
+            bytes: 0,
         }
     }
 
@@ -155,13 +173,13 @@ impl Walk {
         until: Revision,
     ) -> Result<Revision, Error> {
         let mut cursor = view.events(from)?;
-        let (mut revisions, mut bytes, mut last) = (0, 0, from - 1);
+        let (mut revisions, mut last) = (0, from - 1);
         while let Some((revision, event)) = cursor.event()? {
             if revision > until {
                 break;
             }
             if revision != last {
-                if revisions >= self.limits.step_revisions || bytes >= self.limits.step_bytes {
+                if revisions >= self.limits.step_revisions || self.bytes >= self.limits.step_bytes {
                     return Ok(revision);
                 }
                 revisions += 1;
@@ -191,7 +209,7 @@ impl Walk {
                 if with_previous {
                     read_previous(view, &event)?;
                 }
-                bytes += event.bytes();
+                self.bytes += event.bytes();
             }
             cursor.advance()?;
         }

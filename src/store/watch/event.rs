@@ -2,6 +2,7 @@
 
 use crate::mvcc::Change;
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_base::memory::{Reservation, SMALL_BYTES};
 use quorate_base::types::{KeyValue, Revision};
 use std::sync::{Arc, OnceLock};
 
@@ -106,6 +107,8 @@ pub struct Events {
     list: Vec<Arc<Event>>,
     bytes: usize,
     encoded: [OnceLock<Arc<[Bytes]>>; 2],
+    /// Set if the member has a memory limit.
+    reservation: OnceLock<Arc<Reservation>>,
 }
 
 impl Events {
@@ -115,6 +118,7 @@ impl Events {
         (!list.is_empty()).then_some(Self {
             list,
             bytes,
+            reservation: OnceLock::new(),
             encoded: [OnceLock::new(), OnceLock::new()],
         })
     }
@@ -128,6 +132,14 @@ impl Events {
         self.bytes
     }
 
+    pub fn reservation(&self) -> Option<&Arc<Reservation>> {
+        self.reservation.get()
+    }
+
+    pub(super) fn hold(&self, reservation: Arc<Reservation>) {
+        self.reservation.get_or_init(|| reservation);
+    }
+
     pub fn first_revision(&self) -> Revision {
         self.list.first().map_or(0, |event| event.revision)
     }
@@ -139,7 +151,10 @@ impl Events {
     /// The events at or after revision `from`.
     pub(super) fn since(&self, from: Revision) -> Option<Self> {
         let start = self.list.partition_point(|event| event.revision < from);
-        Self::new(self.list[start..].to_vec())
+        Some(Self {
+            reservation: self.reservation.clone(),
+            ..Self::new(self.list[start..].to_vec())?
+        })
     }
 
     /// The list in the API's encoding. Computed once for all watchers that share it.
@@ -151,4 +166,13 @@ impl Events {
         let slot = &self.encoded[usize::from(with_previous)];
         slot.get_or_init(|| encode(self)).clone()
     }
+}
+
+/// Reserves memory for `bytes` of events and their encoding. If there is no room, returns the size that it asked for.
+pub(super) fn reserve(reservation: &mut Reservation, bytes: usize) -> Result<(), usize> {
+    let needed = 2 * bytes;
+    if bytes <= SMALL_BYTES {
+        reservation.resize(needed);
+    }
+    reservation.try_resize(needed).then_some(()).ok_or(needed)
 }

@@ -7,6 +7,7 @@ use super::registry::Registry;
 use super::stream::{Ask, Created, Next, Refused, Stream, WatchId};
 use crate::mvcc::PendingEvent;
 use parking_lot::{Mutex, MutexGuard};
+use quorate_base::memory::Memory;
 use quorate_base::types::Revision;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -84,6 +85,19 @@ impl Hub {
             registry: Mutex::new(Registry::new(limits)),
             ..Self::default()
         }
+    }
+
+    /// Creates a hub whose queues count against a member's memory.
+    pub fn within(memory: &Arc<Memory>) -> Self {
+        let (budget, usual) = (memory.budget, Limits::default());
+        let hub = Self::new(Limits {
+            inbox_bytes: budget.buffer(usual.inbox_bytes),
+            queue_bytes: budget.per_stream(usual.queue_bytes),
+            step_bytes: budget.per_stream(usual.step_bytes),
+            ..usual
+        });
+        hub.registry.lock().memory = budget.limit.map(|_| memory.clone());
+        hub
     }
 
     /// Publishes the events of a batch that was just written and is visible to readers. Batches must hold whole

@@ -8,13 +8,14 @@
 //! * Events queued for a watcher that is catching up are older than its `next`.
 
 use super::catch_up::{Caught, Plan, Planned};
-use super::event::{Event, Events};
+use super::event::{Event, Events, reserve};
 use super::interests::{Interest, Interests};
 use super::limits::Limits;
 use super::queue::{ALL, Notice, Queue, count};
 use super::stream::{Ask, Created, Next, Refused, WatchId};
 use crate::mvcc::{Change, PendingEvent};
 use quorate_base::canary::{Canary, planted};
+use quorate_base::memory::{Memory, Pool};
 use quorate_base::types::{RangeEnd, Revision};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -56,6 +57,8 @@ pub(super) struct Registry {
     pub(super) published: Revision,
     pub(super) closed: bool,
     pub(super) events_sent: u64,
+    /// Set if the member has a memory limit.
+    pub(super) memory: Option<Arc<Memory>>,
     limits: Limits,
     interests: Interests,
     groups: HashMap<u64, Group>,
@@ -332,7 +335,7 @@ impl Registry {
         }
     }
 
-    /// Queues a group's matched events for its synced watchers. A watcher whose queue is full starts catching up.
+    /// Queues a group's matched events for its synced watchers. A watcher that has no room starts catching up.
     fn deliver(&mut self, number: u64) {
         let Some(group) = self.groups.get_mut(&number) else {
             return;
@@ -340,6 +343,15 @@ impl Registry {
         let Some(events) = Events::new(std::mem::take(&mut group.matched)) else {
             return;
         };
+        let has_room = self.memory.as_ref().is_none_or(|memory| {
+            // The previous values aren't loaded yet. They usually have the same size.
+            let mut watchers = group.synced.iter().filter_map(|it| self.watchers.get(it));
+            let versions = 1 + usize::from(watchers.any(|it| it.with_previous));
+            let mut reservation = memory.reserve(Pool::Events);
+            let reserved = reserve(&mut reservation, versions * events.bytes());
+            events.hold(Arc::new(reservation));
+            reserved.is_ok()
+        });
         let events = Arc::new(events);
         let mut behind = Vec::new();
         for &serial in &group.synced {
@@ -360,7 +372,7 @@ impl Registry {
                 revision: last,
             };
             let queue = self.streams.get_mut(&watcher.stream);
-            if queue.is_some_and(|queue| queue.push(serial, notice, &self.limits)) {
+            if has_room && queue.is_some_and(|queue| queue.push(serial, notice, &self.limits)) {
                 watcher.queued += 1;
                 watcher.next = last + 1;
             } else {

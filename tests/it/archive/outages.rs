@@ -6,25 +6,13 @@ use super::{
     Archive, BEHIND, QUICK, between, caught_up, leads, metric, succeeded, wait_for_metric,
 };
 use crate::harness::eventually;
-use crate::harness::process::{Place, Server, command, failure, serve};
+use crate::harness::process::{Place, Server, failure, on_small_disk, serve};
 use quorate::client::Client;
 use quorate::env::Env;
 use quorate::proto::etcdserverpb::PutRequest;
 use rustix::process::Signal;
 use std::path::Path;
 use std::process::Command;
-
-/// Wraps `program` so that it sees a tmpfs of `size` at `dir`. This needs user namespaces.
-fn on_small_disk(dir: &Path, size: &str, program: &Command) -> Command {
-    let mut outer = command(Path::new("/usr/bin/unshare"));
-    let script = format!("/bin/mount -t tmpfs -o size={size} small \"$0\" && exec \"$@\"");
-    outer
-        .args(["--map-root-user", "--mount", "/bin/sh", "-c", &script])
-        .arg(dir);
-    outer.arg(program.get_program()).args(program.get_args());
-    outer.envs(program.get_envs().filter_map(|it| Some((it.0, it.1?))));
-    outer
-}
 
 fn assert_small_disks_work() {
     let trial = on_small_disk(Path::new("/tmp"), "1m", &Command::new("/bin/true")).status();

@@ -301,3 +301,15 @@ pub fn failure(output: &Output) -> (String, i32) {
             .expect("the process was killed by a signal"),
     )
 }
+
+/// Wraps `program` so that it sees a tmpfs of `size` at `dir`. This needs user namespaces.
+pub fn on_small_disk(dir: &Path, size: &str, program: &Command) -> Command {
+    let mut outer = command(Path::new("/usr/bin/unshare"));
+    let script = format!("/bin/mount -t tmpfs -o size={size} small \"$0\" && exec \"$@\"");
+    outer
+        .args(["--map-root-user", "--mount", "/bin/sh", "-c", &script])
+        .arg(dir);
+    outer.arg(program.get_program()).args(program.get_args());
+    outer.envs(program.get_envs().filter_map(|it| Some((it.0, it.1?))));
+    outer
+}

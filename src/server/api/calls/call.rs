@@ -9,12 +9,15 @@ use super::writers::Client;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::{credentials, status};
 use http::HeaderMap;
-use quorate_node::{Credentials, Node};
+use quorate_node::{Credentials, Node, ReadLimits};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use tonic::Status;
+
+/// The gateway holds a response as a message, and as JSON with base64.
+const GATEWAY_COPIES: usize = 3;
 
 /// A call in progress.
 #[derive(Clone)]
@@ -126,6 +129,16 @@ impl Call {
     /// The size of the encoded request, or 0 for a stream.
     pub(in crate::api) fn message_bytes(&self) -> usize {
         self.info.message_bytes
+    }
+
+    /// The limits for a read whose result is in memory `copies` times while it is encoded.
+    pub(in crate::api) fn read_limits(&self, copies: usize) -> ReadLimits {
+        let memory = &self.info.memory;
+        ReadLimits {
+            deadline: self.deadline.at,
+            client_deadline: self.info.client_deadline,
+            copies: copies + usize::from(memory.is_for_gateway) * GATEWAY_COPIES,
+        }
     }
 
     /// A fresh server-side deadline for a stream's next operation.

@@ -13,6 +13,7 @@
 //! | [`refusal`] | paces the retries of calls that this member cannot serve |
 //! | [`audit_entry`] | a call's line in the audit log |
 //! | [`request_log`] | logs slow calls |
+//! | [`response_memory`] | counts large responses until they are sent |
 //! | [`writers`] | recent writes, counted by client |
 
 mod audit_entry;
@@ -20,6 +21,7 @@ mod call;
 mod refusal;
 mod relay;
 pub(super) mod request_log;
+pub(super) mod response_memory;
 pub(super) mod rpc;
 mod service;
 mod streamed;

@@ -2,6 +2,7 @@
 //! (etcd's `v3rpc/interceptor.go`), and a slow read as `apply request took too long` (`txn/util.go`). Slow log entries
 //! are reported by the code that applies them.
 
+use super::response_memory::ResponseMemory;
 use crate::api::calls::Call;
 use crate::api::messages::{content, txn_decoding};
 use bytes::Bytes;
@@ -27,6 +28,9 @@ pub(in crate::api) struct RequestInfo {
     /// When the request was fully received.
     pub(in crate::api) begun: Instant,
     pub(in crate::api) message_bytes: usize,
+    /// When a unary call's client gives up, which can be after the server's request timeout.
+    pub(in crate::api) client_deadline: Option<Instant>,
+    pub(in crate::api) memory: ResponseMemory,
     text: Text,
 }
 
@@ -54,6 +58,8 @@ impl RequestInfo {
             path,
             begun,
             message_bytes: message.len(),
+            client_deadline: None,
+            memory: ResponseMemory::default(),
             text,
         }
     }

@@ -6,10 +6,12 @@ use super::writers::{OwnCounters, Writers};
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::Metadata;
 use crate::api::grpc::meters::CallMeters;
+use crate::api::grpc::upload::Upload;
 use crate::api::messages::{credentials, status};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use quorate_base::config::Config;
+use quorate_base::memory::Pool;
 use quorate_base::telemetry::audit::AuditLog;
 use quorate_node::Node;
 use quorate_store::auth::ROOT;
@@ -193,6 +195,17 @@ impl EtcdService {
             let is_confirmed = |until| Instant::now() < until && node.availability.is_frozen();
             caller.as_ref().is_some_and(is_known) || confirmed_until.is_some_and(is_confirmed)
         })
+    }
+
+    /// Starts counting a request's memory.
+    pub fn upload(&self) -> Upload {
+        Upload::new(
+            self.inner
+                .node
+                .replica
+                .memory
+                .reserve_if_limited(Pool::Requests),
+        )
     }
 
     /// The maximum size of a request message.

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use futures_util::future::Either;
 use http::{Request, Response};
 use http_body::Body;
+use quorate_base::memory::Pool;
 use quorate_base::types::OWN_FORMAT;
 use quorate_node::{Availability, NodeError};
 use quorate_store::state_machine::Caller;
@@ -127,7 +128,7 @@ impl EtcdService {
         };
         let messages = Messages::new(&head.headers, body, limits.receive_bytes_max());
         let messages = messages.counted(metered.inbound());
-        let node = self.inner.node.clone();
+        let (node, make_evictable) = (self.inner.node.clone(), self.eviction(rpc));
         let begun = Instant::now();
         let shown = credentials::extract(&head.headers, self.inner.common_name.as_ref());
         let call = Call {
@@ -182,7 +183,23 @@ impl EtcdService {
                 }
             }
         });
-        framing::reply_stream(answers.counted(metered))
+        framing::reply_stream(answers.counted(metered)).map(make_evictable)
+    }
+
+    /// Returns the wrapper for a stream's body. Only watches, observers and range streams can hold much memory.
+    fn eviction(&self, rpc: &Rpc) -> impl FnOnce(ReplyBody) -> ReplyBody + use<> {
+        let reservation = self
+            .inner
+            .node
+            .replica
+            .memory
+            .reserve_if_limited(Pool::Streams);
+        let is_large = matches!(rpc.names().1, "Watch" | "Observe" | "RangeStream");
+        let client = self.inner.remote.clone();
+        move |body| match reservation {
+            Some(reservation) if is_large => body.evictable(Arc::new(reservation), client),
+            _ => body,
+        }
     }
 }
 

@@ -4,10 +4,12 @@ use super::audit_entry::AuditEntry;
 use super::call::Call;
 use super::relay;
 use super::request_log::{self, RequestInfo};
+use super::response_memory::FromGateway;
 use super::rpc::{Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::framing::{self, Metadata, ReplyBody};
+use crate::api::grpc::upload::Upload;
 use crate::api::messages::status::{self, Library};
 use bytes::Bytes;
 use http::request::Parts;
@@ -39,9 +41,11 @@ impl EtcdService {
         Handling: Future<Output = Result<Answer, Status>>,
     {
         let (metered, rule) = (self.inner.meters.begin(rpc.path), rpc.rule);
+        let is_from_gateway = request.extensions().get::<FromGateway>().is_some();
         let (Parts { headers, .. }, body) = request.into_parts();
         let answer = async {
-            let (mut received, bytes) = self.receive(&headers, body, rpc).await?;
+            let (mut received, bytes, _upload) =
+                self.receive(&headers, body, rpc, is_from_gateway).await?;
             metered.received(bytes.len());
             // A separate scope, so that the future doesn't reserve space for the local response while it relays.
             let (failure, record) = {
@@ -89,7 +93,7 @@ impl EtcdService {
                 match answer {
                     Ok(answer) => {
                         record.decide(None);
-                        return Ok(framing::reply(&answer));
+                        return Ok(received.reply(answer));
                     }
                     Err(status) => (status, record),
                 }
@@ -120,7 +124,8 @@ impl EtcdService {
         headers: &HeaderMap,
         mut body: B,
         rpc: &'static Rpc,
-    ) -> Result<(Call, Bytes), Status>
+        is_from_gateway: bool,
+    ) -> Result<(Call, Bytes, Upload), Status>
     where
         B: Body<Data = Bytes> + Unpin,
     {
@@ -130,7 +135,12 @@ impl EtcdService {
         let asked = metadata.as_ref().ok().and_then(|parsed| parsed.timeout);
         let arrival_timeout = asked.map_or(ARRIVAL_TIMEOUT, |asked| asked.min(ARRIVAL_TIMEOUT));
         let limit = limits.receive_bytes_max();
-        let bytes = framing::read_message(headers, &mut body, limit, arrival_timeout).await?;
+        let mut upload = match is_from_gateway {
+            true => Upload::default(),
+            false => self.upload(),
+        };
+        let bytes =
+            framing::read_message(headers, &mut body, limit, arrival_timeout, &mut upload).await?;
         let metadata = metadata?;
         let left = asked.map(|asked| asked.saturating_sub(arrived.elapsed()));
         let begun = Instant::now();
@@ -141,23 +151,32 @@ impl EtcdService {
             }
             return Err(status);
         }
+        let mut info = RequestInfo::new(rpc.path, begun, &bytes);
+        info.client_deadline = left.and_then(|left| begun.checked_add(left));
+        info.memory.is_for_gateway = is_from_gateway;
         Ok((
             Call {
                 service: self,
                 rpc,
                 deadline,
-                info: Arc::new(RequestInfo::new(rpc.path, begun, &bytes)),
+                info: Arc::new(info),
                 caller: Caller::Nobody,
                 credentials: None,
                 record: AuditEntry::default(),
                 wants_own_format: false,
             },
             bytes,
+            upload,
         ))
     }
 }
 
 impl Call {
+    fn reply(&self, answer: impl Message + 'static) -> Response<ReplyBody> {
+        let (memory, client) = (&self.node().replica.memory, &self.service.inner.remote);
+        self.info.memory.reply(answer, memory, client.as_ref())
+    }
+
     /// Handles a call that failed on this member: relays it to the leader if possible, or else returns the error.
     async fn relay_or_refuse(
         &self,
@@ -171,7 +190,7 @@ impl Call {
             let answer = service.relay_unary(path, headers, message).await;
             record.decide_relayed(answer.as_ref().err());
             match answer {
-                Ok(answer) => return Ok(framing::reply(&answer)),
+                Ok(answer) => return Ok(self.reply(answer)),
                 Err(status) => failure = status,
             }
         } else {

@@ -17,6 +17,7 @@ use crate::api::calls::{EtcdService, host};
 use http::Request;
 use parking_lot::Mutex;
 use quorate_base::config::Keepalive;
+use quorate_base::memory::Budget;
 use quorate_base::types::HAS_ALTERNATIVES;
 use std::collections::VecDeque;
 use std::future::{Future, pending};
@@ -82,6 +83,7 @@ pub struct Gate {
     /// `--max-concurrent-streams`
     pub(super) streams_max: Option<u32>,
     pub(super) keepalive: Option<Keepalive>,
+    pub(super) budget: Budget,
 }
 
 /// A client that is about to reconnect. The next connection from its host is assumed to be that client.
@@ -106,6 +108,7 @@ impl Gate {
             created: Instant::now(),
             reconnecting: Arc::default(),
             streams_max,
+            budget: Budget::default(),
             keepalive: Some(Keepalive::default()),
         }
     }
@@ -113,6 +116,10 @@ impl Gate {
     /// Sets the keepalive settings. With `None`, clients are never pinged.
     pub fn with_keepalive(self, keepalive: Option<Keepalive>) -> Self {
         Self { keepalive, ..self }
+    }
+
+    pub fn with_budget(self, budget: Budget) -> Self {
+        Self { budget, ..self }
     }
 
     /// Creates a gate that is already open, for a port that is ready from the start.

@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
+use quorate_base::memory::{Budget, WAITING_REQUESTS_MAX};
 use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io;
@@ -31,8 +32,10 @@ const TIMEOUTS: Timeouts = Timeouts {
 /// The read buffer of an HTTP/1.1 connection. It limits the size of a request's head, and of each read of a body.
 const HTTP1_BUFFER_BYTES: usize = 64 * 1024;
 /// The flow-control window of a stream. It fits a request of the maximum size without a window update.
-const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
-const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+const STREAM_WINDOW_BYTES: usize = 2 * 1024 * 1024;
+const CONNECTION_WINDOW_BYTES: usize = 8 * 1024 * 1024;
+/// How much of one response HTTP/2 buffers. This is hyper's default.
+const SEND_BUFFER_BYTES: usize = 400 * 1024;
 /// How many requests a client can cancel before this member has accepted them. Exceeding this is treated as an attack
 /// (CVE-2023-44487), and closes the connection with all its calls. The default of 20 is too low: a normal client soon
 /// exceeds it if its deadlines expire while the member stalls.
@@ -114,6 +117,10 @@ async fn serve_connection(
     mut stop: watch::Receiver<bool>,
     timeouts: Timeouts,
 ) {
+    if gate.budget.limit.is_some() {
+        // cgroups count socket buffers too.
+        stream.limit_unsent_bytes();
+    }
     let client = HttpClient {
         address: stream.peer().into(),
         is_secure: stream.is_secure(),
@@ -189,10 +196,9 @@ async fn serve_http2(
         .max_concurrent_streams(streams_max)
         .max_header_list_size(HEADER_LIST_BYTES_MAX)
         .max_pending_accept_reset_streams(CANCELLED_MAX)
-        .initial_stream_window_size(STREAM_WINDOW_BYTES)
-        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .keep_alive_interval(keepalive.map(|it| it.interval))
         .keep_alive_timeout(keepalive.unwrap_or_default().timeout);
+    size_buffers(&mut builder, gate.budget);
     let (opening, buffer) = buffered(opening);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(opening), service));
     tokio::select! {
@@ -205,6 +211,19 @@ async fn serve_http2(
     }
     connection.as_mut().graceful_shutdown();
     poll_fn(|context| buffer.turn(connection.as_mut(), context)).await
+}
+
+fn size_buffers(builder: &mut http2::Builder<TokioExecutor>, budget: Budget) {
+    let stream = budget.per_stream(STREAM_WINDOW_BYTES);
+    let connection = match budget.limit {
+        // Requests that wait for memory must not use up the window, or they would block the ones that have it.
+        Some(_) => 2 * WAITING_REQUESTS_MAX * stream,
+        None => CONNECTION_WINDOW_BYTES,
+    };
+    builder
+        .initial_stream_window_size(u32::try_from(stream).ok())
+        .initial_connection_window_size(u32::try_from(connection).ok())
+        .max_send_buf_size(budget.per_stream(SEND_BUFFER_BYTES));
 }
 
 /// Serves HTTP/1.1 requests one at a time. The protocol has no pings, so a connection that is idle for too long is

@@ -4,15 +4,19 @@
 //! The response is encoded once, into a buffer of the exact size. The size limit is checked as soon as the five-byte
 //! prefix arrives, before the rest of the message is buffered.
 
+use crate::api::grpc::eviction::{BoxedBody, Evictable};
 use crate::api::grpc::stream::ReplyReceiver;
+use crate::api::grpc::upload::Upload;
 use bytes::{BufMut, Bytes, BytesMut};
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, Response, StatusCode};
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt;
 use prost::Message;
+use quorate_base::memory::Reservation;
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tonic::{Code, Status};
@@ -135,11 +139,12 @@ pub(in crate::api) async fn read_message<B>(
     body: &mut B,
     limit: usize,
     time_limit: Duration,
+    upload: &mut Upload,
 ) -> Result<Bytes, Status>
 where
     B: Body<Data = Bytes> + Unpin,
 {
-    let read = tokio::time::timeout(time_limit, read_whole(headers, body, limit))
+    let read = tokio::time::timeout(time_limit, read_whole(headers, body, limit, upload))
         .await
         .unwrap_or_else(|_| {
             Err(Status::deadline_exceeded(
@@ -173,14 +178,19 @@ where
         .unwrap_or_default();
 }
 
-async fn read_whole<B>(headers: &HeaderMap, body: &mut B, limit: usize) -> Result<Bytes, Status>
+async fn read_whole<B>(
+    headers: &HeaderMap,
+    body: &mut B,
+    limit: usize,
+    upload: &mut Upload,
+) -> Result<Bytes, Status>
 where
     B: Body<Data = Bytes> + Unpin,
 {
     let mut whole = Bytes::new();
     let mut gathered = BytesMut::new();
     let mut expected = None;
-    while let Some(data) = next_data(body).await? {
+    while let Some(data) = upload.receive(next_data(body)).await?? {
         if whole.is_empty() && gathered.is_empty() {
             whole = data;
         } else {
@@ -203,6 +213,7 @@ where
         if expected.is_none() {
             let encoding = headers.get(GRPC_ENCODING);
             expected = read_prefix(encoding, held, limit)?.map(|length| length + PREFIX_BYTES);
+            upload.admit(expected.unwrap_or(0)).await?;
         }
         if expected.is_some_and(|expected| held.len() > expected) {
             return Err(Status::internal(
@@ -291,16 +302,20 @@ pub(in crate::api) fn malformed(error: &prost::DecodeError) -> Status {
     Status::internal(format!("grpc: error unmarshalling request: {error}"))
 }
 
-/// A message with its prefix, in one buffer of exactly its size.
-pub fn framed<M: Message>(message: &M) -> Result<Bytes, Status> {
-    let length = message.encoded_len();
+fn length_prefix(length: usize) -> Result<i32, Status> {
     // etcd also limits responses to 2 GiB.
-    let prefix = i32::try_from(length).map_err(|_| {
+    i32::try_from(length).map_err(|_| {
         Status::resource_exhausted(format!(
             "grpc: trying to send message larger than max ({length} vs. {})",
             i32::MAX
         ))
-    })?;
+    })
+}
+
+/// A message with its prefix, in one buffer of exactly its size.
+pub fn framed<M: Message>(message: &M) -> Result<Bytes, Status> {
+    let length = message.encoded_len();
+    let prefix = length_prefix(length)?;
     let mut buffer = BytesMut::with_capacity(PREFIX_BYTES + length);
     buffer.put_u8(0);
     buffer.put_i32(prefix);
@@ -318,6 +333,21 @@ fn respond(body: ReplyBody) -> Response<ReplyBody> {
 pub(in crate::api) fn reply<M: Message>(message: &M) -> Response<ReplyBody> {
     match framed(message) {
         Ok(bytes) => respond(ReplyBody(BodyState::Message(bytes))),
+        Err(status) => refuse(&status),
+    }
+}
+
+/// Like [`reply`], for a message of `length` bytes that `pieces` encodes on demand.
+pub(in crate::api) fn reply_in_pieces(
+    length: usize,
+    pieces: impl Iterator<Item = Bytes> + Send + 'static,
+) -> Response<ReplyBody> {
+    match length_prefix(length) {
+        Ok(prefix) => {
+            let prefix = Bytes::from([&[0][..], &prefix.to_be_bytes()].concat());
+            let pieces = Box::new(std::iter::once(prefix).chain(pieces));
+            respond(ReplyBody(BodyState::Pieces(PREFIX_BYTES + length, pieces)))
+        }
         Err(status) => refuse(&status),
     }
 }
@@ -354,15 +384,34 @@ pub struct ReplyBody(BodyState);
 enum BodyState {
     Stream(ReplyReceiver),
     Message(Bytes),
+    /// A message of this size that is encoded while it is sent.
+    Pieces(usize, Box<dyn Iterator<Item = Bytes> + Send>),
+    /// Wraps another state, and remembers the size of its message.
+    Evictable(Option<usize>, BoxedBody),
     Trailers,
     End,
 }
 
 impl ReplyBody {
+    /// See [`Evictable::new`].
+    pub(in crate::api) fn evictable(
+        self,
+        reservation: Arc<Reservation>,
+        client: Option<Arc<str>>,
+    ) -> Self {
+        let bytes = self.message_bytes();
+        Self(BodyState::Evictable(
+            bytes,
+            Box::pin(Evictable::new(self, reservation, client)),
+        ))
+    }
+
     /// The size of a unary response's message, including its prefix.
     pub(in crate::api) fn message_bytes(&self) -> Option<usize> {
         match &self.0 {
             BodyState::Message(bytes) => Some(bytes.len()),
+            BodyState::Pieces(bytes, _) => Some(*bytes),
+            BodyState::Evictable(bytes, _) => *bytes,
             BodyState::Stream(_) | BodyState::Trailers | BodyState::End => None,
         }
     }
@@ -376,6 +425,14 @@ impl Body for ReplyBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        if let BodyState::Evictable(_, body) = &mut self.0 {
+            return body.as_mut().poll_frame(context);
+        }
+        if let BodyState::Pieces(_, pieces) = &mut self.0
+            && let Some(piece) = pieces.next()
+        {
+            return Poll::Ready(Some(Ok(Frame::data(piece))));
+        }
         if let BodyState::Stream(answers) = &mut self.0 {
             let frame = match answers.poll_next(context) {
                 Poll::Pending => return Poll::Pending,
@@ -394,12 +451,12 @@ impl Body for ReplyBody {
             return Poll::Ready(Some(Ok(frame)));
         }
         match std::mem::replace(&mut self.0, BodyState::End) {
-            BodyState::Stream(_) => Poll::Ready(None),
+            BodyState::Stream(_) | BodyState::Evictable(..) => Poll::Ready(None),
             BodyState::Message(bytes) => {
                 self.0 = BodyState::Trailers;
                 Poll::Ready(Some(Ok(Frame::data(bytes))))
             }
-            BodyState::Trailers => {
+            BodyState::Trailers | BodyState::Pieces(..) => {
                 let mut trailers = HeaderMap::with_capacity(1);
                 trailers.insert(GRPC_STATUS, OK);
                 Poll::Ready(Some(Ok(Frame::trailers(trailers))))
@@ -454,6 +511,7 @@ mod tests {
             &mut body,
             LIMIT,
             Duration::from_secs(60),
+            &mut Upload::default(),
         ))
     }
 
@@ -462,7 +520,13 @@ mod tests {
         let time_limit = Duration::from_millis(1);
         let headers = HeaderMap::new();
         let mut silence = StreamBody::new(stream::pending::<Piece>());
-        let read = block_on(read_message(&headers, &mut silence, LIMIT, time_limit));
+        let read = block_on(read_message(
+            &headers,
+            &mut silence,
+            LIMIT,
+            time_limit,
+            &mut Upload::default(),
+        ));
         assert_eq!(read.unwrap_err().code(), Code::DeadlineExceeded);
     }
 
@@ -491,6 +555,7 @@ mod tests {
             &mut body,
             LIMIT,
             time_limit,
+            &mut Upload::default(),
         ))
         .unwrap();
         assert_eq!(message.as_ptr(), pointer.wrapping_add(PREFIX_BYTES));

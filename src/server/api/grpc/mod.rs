@@ -9,11 +9,15 @@
 //! | [`framing`] | unary calls: frames, limits, metadata, trailers |
 //! | [`stream`] | streaming calls |
 //! | [`encoded`] | messages that are passed on without decoding |
+//! | [`upload`] | large requests wait for memory |
+//! | [`eviction`] | slow clients give their memory back |
 //! | [`meters`] | metrics for each RPC |
 //! | [`deadline`] | a call's deadline |
 
 pub(super) mod deadline;
 pub(super) mod encoded;
+pub(super) mod eviction;
 pub(super) mod framing;
 pub(super) mod meters;
 pub(super) mod stream;
+pub(super) mod upload;

@@ -6,6 +6,7 @@
 //! The response body owns the task. When the client cancels or the connection closes, the body is dropped, and the task
 //! is aborted at its next await. So a task must release its resources in `Drop`.
 
+use crate::api::grpc::eviction::reserved;
 use crate::api::grpc::framing::{self, GRPC_ENCODING, PREFIX_BYTES};
 use crate::api::grpc::meters::{Frames, InboundMeter, Metered};
 use bytes::{Buf, Bytes, BytesMut};
@@ -13,6 +14,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use http::header::{HeaderMap, HeaderValue};
 use http_body::Body;
 use prost::Message;
+use quorate_base::memory::Reservation;
 use std::future::Future;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -112,6 +114,23 @@ impl Replies {
             Ok(framed) => self.send_framed(framed).await,
             Err(refused) => self.queue.send(Err(refused)).await.map_err(|_| Gone),
         }
+    }
+
+    /// Like `send`, but counts the message against `reservation` until the client has taken it.
+    pub(in crate::api) async fn send_reserved<M: Message>(
+        &self,
+        message: M,
+        mut reservation: Option<Reservation>,
+    ) -> Result<(), Gone> {
+        let Ok(framed) = framing::framed(&message) else {
+            return self.send(&message).await;
+        };
+        drop(message);
+        if let Some(reservation) = &mut reservation {
+            reservation.resize(framed.len());
+        }
+        self.send_framed(reserved(framed, reservation.map(Arc::new)))
+            .await
     }
 
     /// Sends bytes that are already framed: whole messages, or the next part of one.

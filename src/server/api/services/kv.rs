@@ -25,9 +25,10 @@ pub(in crate::api) async fn range(
     let read = call
         .node()
         .reads
-        .range(&call.caller, query, serializable, call.deadline.at);
+        .range(&call.caller, query, serializable, call.read_limits(1));
     let answer = match read.await {
-        Ok((revision, result)) => {
+        Ok(((revision, result), reservation)) => {
+            call.info.memory.keep(reservation);
             let header = header::at(call.node(), revision);
             Ok(convert::range_response(header, result))
         }
@@ -79,9 +80,11 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
         return txn_response(&call, propose(&call, Command::Txn(txn)).await?);
     };
     let reads = &call.node().reads;
-    let read = reads.read_only_txn(&call.caller, txn, read.serializable, call.deadline.at);
+    // Unlike a range, this response is encoded as a whole.
+    let read = reads.read_only_txn(&call.caller, txn, read.serializable, call.read_limits(2));
     let answer = match read.await {
-        Ok(reply) => {
+        Ok((reply, reservation)) => {
+            call.info.memory.keep(reservation);
             let done = reply.result.map_err(status::refused);
             done.and_then(|outcome| txn_response(&call, (reply.revision, outcome)))
         }

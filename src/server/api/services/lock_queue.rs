@@ -19,6 +19,7 @@ use bytes::Bytes;
 use quorate_base::types::{
     KeyRange, KeyValue, LeaseId, RangeQuery, Revision, SortOrder, SortTarget,
 };
+use quorate_node::ReadLimits;
 use quorate_node::{Node, NodeError};
 use quorate_store::state_machine::command::{
     Compare, CompareTarget, DeleteRange, Operation, Put, Relation, Txn,
@@ -97,9 +98,10 @@ pub(in crate::api) async fn read(
     let read = call
         .node()
         .reads
-        .range(&call.caller, query, false, deadline.at)
+        .range(&call.caller, query, false, ReadLimits::until(deadline.at))
         .await;
-    let (revision, found) = read.map_err(|error| passed_on(&status::failed(error, deadline)))?;
+    let ((revision, found), _) =
+        read.map_err(|error| passed_on(&status::failed(error, deadline)))?;
     Ok((revision, found.kvs.into_iter().next()))
 }
 

@@ -56,17 +56,18 @@ pub(in crate::api) fn status(
     }))
 }
 
-/// Starts defragmentation in the background, without blocking other requests. As in etcd, the response has no header.
-#[allow(
-    clippy::needless_pass_by_value,
-    reason = "the shape that every call has"
-)]
-pub(in crate::api) fn defragment(
+/// Waits for the defragmentation for half of the call's time. A longer one continues in the background, because it
+/// blocks no request. As in etcd, the response has no header.
+pub(in crate::api) async fn defragment(
     call: Call,
     _request: DefragmentRequest,
-) -> std::future::Ready<Result<DefragmentResponse, Status>> {
-    call.node().compactor.defragment();
-    std::future::ready(Ok(DefragmentResponse { header: None }))
+) -> Result<DefragmentResponse, Status> {
+    let deadline = call.info.client_deadline.unwrap_or(call.deadline.at);
+    let patience = (deadline - call.info.begun) / 2;
+    tokio::time::timeout(patience, call.node().compactor.defragment())
+        .await
+        .ok();
+    Ok(DefragmentResponse { header: None })
 }
 
 /// Transfers leadership from this member, which must be the leader. As in etcd, the response has no header.

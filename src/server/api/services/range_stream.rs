@@ -4,6 +4,7 @@
 use crate::api::calls::Call;
 use crate::api::grpc::stream::{Gone, Replies};
 use crate::api::messages::{convert, header, status, validate};
+use quorate_base::memory::Pool;
 use quorate_base::types::SortTarget;
 use quorate_proto::etcdserverpb::{RangeRequest, RangeStreamResponse};
 use std::pin::pin;
@@ -31,15 +32,25 @@ pub(in crate::api) async fn range_stream(
     // A sort target other than the key implies ascending order, as in `Range`. Sorting needs all pairs at once.
     if query.sort_target != SortTarget::Key {
         let node = call.node();
+        let mut turn = node.replica.memory.reserve_if_limited(Pool::Streams);
+        // The response will count against the streams' pool, and can fill it.
+        if let (Some(turn), Some(all)) = (&mut turn, node.replica.memory.budget.pool(Pool::Streams))
+        {
+            turn.wait_for(all).await;
+        }
         let read = node
             .reads
-            .range(&call.caller, query, serializable, deadline.at);
-        let (revision, result) = read.await.map_err(failed)?;
+            .range(&call.caller, query, serializable, call.read_limits(2));
+        let ((revision, result), reservation) = read.await.map_err(failed)?;
         call.audit_allowed();
         let message = RangeStreamResponse {
             range_response: Some(convert::range_response(header::at(node, revision), result)),
         };
-        replies.send(&message).await.unwrap_or_default();
+        replies
+            .send_reserved(message, turn)
+            .await
+            .unwrap_or_default();
+        drop(reservation);
         return Ok(());
     }
     let begun = call
@@ -47,12 +58,12 @@ pub(in crate::api) async fn range_stream(
         .reads
         .range_stream(&call.caller, query, serializable, deadline.at);
     let mut range = begun.await.map_err(failed)?;
-    while let Some(piece) = range.next_piece().await.map_err(failed)? {
+    while let Some((piece, reservation)) = range.next_piece().await.map_err(failed)? {
         call.audit_allowed();
         let is_last = piece.end.is_some();
         let header = || header::at(call.node(), range.revision());
         let message = convert::range_piece(piece, header);
-        let sent = replies.send(&message).await;
+        let sent = replies.send_reserved(message, reservation).await;
         if is_last || sent == Err(Gone) {
             return Ok(());
         }

@@ -9,6 +9,7 @@
 //! fragments of a response share one header. The response for a compacted revision has revision 0.
 
 use crate::api::calls::Call;
+use crate::api::grpc::eviction::reserved;
 use crate::api::grpc::stream::{Gone, Messages, Replies};
 use crate::api::messages::{audited, header, status, watch_encoding};
 use bytes::Bytes;
@@ -307,7 +308,7 @@ impl Session {
         // The planted bug sends each event in a separate response.
         if planted(Canary::TxnNotAtomicInWatch) {
             for message in watch_encoding::fragments(&head, events, with_previous, 0) {
-                self.send(&head, &message).await?;
+                self.send(&head, &message, events).await?;
             }
             return Ok(());
         }
@@ -317,19 +318,29 @@ impl Session {
             let last = messages.len() - 1;
             for (number, message) in messages.iter().enumerate() {
                 head.fragment = number < last;
-                self.send(&head, message).await?;
+                self.send(&head, message, events).await?;
             }
             return Ok(());
         }
-        self.send(&head, &watch_encoding::events(events, with_previous))
-            .await
+        self.send(
+            &head,
+            &watch_encoding::events(events, with_previous),
+            events,
+        )
+        .await
     }
 
-    async fn send(&mut self, head: &WatchResponse, events: &[Bytes]) -> Result<(), Gone> {
+    async fn send(
+        &mut self,
+        head: &WatchResponse,
+        encoded: &[Bytes],
+        events: &Events,
+    ) -> Result<(), Gone> {
         // The message exceeds gRPC's size limit, so end the stream. The client treats that as a lost connection, and
         // resumes from its last revision.
-        let framed = watch_encoding::framed(head, events).map_err(|_| Gone)?;
+        let framed = watch_encoding::framed(head, encoded).map_err(|_| Gone)?;
         for piece in framed {
+            let piece = reserved(piece, events.reservation().cloned());
             self.replies.send_framed(piece).await?;
         }
         Ok(())

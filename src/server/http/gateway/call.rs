@@ -1,11 +1,13 @@
 //! Calls a gRPC service in-process, as if the call had arrived over HTTP/2. The service's own validation, permissions,
 //! deadlines and audit logging therefore apply.
 
-use crate::api::{EtcdService, HttpBody, framed};
+use crate::api::{EtcdService, FromGateway, HttpBody, framed};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::{Method, Request, StatusCode, Uri, Version};
 use http_body_util::Full;
 use prost::Message;
+use quorate_base::memory::Reservation;
+use std::sync::Arc;
 use tonic::codec::Codec;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -15,19 +17,22 @@ const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Headers with this prefix are passed on as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
 
-/// Calls `path`. Returns the first response, if there is one, and the stream of the remaining ones.
+/// Calls `path`. Returns the first response, if there is one, the stream of the remaining ones, and the memory that
+/// is reserved for a large response.
 pub(super) async fn call<A: Message + Default + 'static>(
     service: EtcdService,
     path: &'static str,
     metadata: HeaderMap,
     question: HttpBody,
-) -> Result<(Option<A>, Streaming<A>), Status> {
+) -> Result<(Option<A>, Streaming<A>, Option<Arc<Reservation>>), Status> {
     let mut call = Request::new(question);
     *call.method_mut() = Method::POST;
     *call.version_mut() = Version::HTTP_2;
     *call.uri_mut() = Uri::from_static(path);
     *call.headers_mut() = metadata;
-    let answered = service.answer(call).await;
+    call.extensions_mut().insert(FromGateway);
+    let mut answered = service.answer(call).await;
+    let reservation = answered.extensions_mut().remove();
     let refused = Status::from_header_map(answered.headers());
     if let Some(status) = refused.filter(|status| status.code() != Code::Ok) {
         return Err(status);
@@ -38,7 +43,7 @@ pub(super) async fn call<A: Message + Default + 'static>(
     );
     let mut messages =
         Streaming::new_response(decoder, body, StatusCode::OK, None, Some(usize::MAX));
-    Ok((messages.message().await?, messages))
+    Ok((messages.message().await?, messages, reservation))
 }
 
 /// Sends one request on behalf of the client that sent these headers. Returns the first response and the stream of the
@@ -50,7 +55,7 @@ pub(in crate::http) async fn ask<A: Message + Default + 'static>(
     question: &impl Message,
 ) -> Result<(A, Streaming<A>), Status> {
     let question = Box::pin(Full::new(framed(question)?));
-    let (first, rest) = call(service, path, metadata(asked)?, question).await?;
+    let (first, rest, _) = call(service, path, metadata(asked)?, question).await?;
     Ok((first.ok_or_else(no_response)?, rest))
 }
 

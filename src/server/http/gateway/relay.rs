@@ -5,13 +5,15 @@ use super::call;
 use super::methods::{Method, Methods};
 use super::objects::Objects;
 use super::refusal;
-use crate::api::{Encoded, EtcdService, HttpBody, HttpClient, Kind};
+use crate::api::{Encoded, EtcdService, Evictable, HttpBody, HttpClient, Kind, Upload};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
-use http::header::HeaderName;
+use http::header::{CONTENT_LENGTH, HeaderName};
 use http::{Method as Verb, Request, Response, StatusCode};
+use http_body::Body;
 use http_body_util::{BodyExt, Empty, Full};
 use hyper::body::Incoming;
+use quorate_base::memory::SMALL_BYTES;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -81,25 +83,38 @@ impl Gateway {
     ) -> Result<Response<HttpBody>, Status> {
         let (head, body) = request.into_parts();
         let metadata = call::metadata(&head.headers)?;
+        let mut upload = self.service.upload();
         let question = if method.rpc.kind == Kind::BidiStream {
             request_stream(method.clone(), body, self.json_bytes_max).await?
         } else {
-            let json = timeout(ARRIVAL_TIMEOUT, read(body, self.json_bytes_max)).await;
+            let json = timeout(
+                ARRIVAL_TIMEOUT,
+                read_counted(body, self.json_bytes_max, &mut upload),
+            )
+            .await;
             let json = json.map_err(|_| {
                 Status::deadline_exceeded("quorate: the request did not arrive in time")
             })??;
             let frame = method.question(&json).map_err(Status::invalid_argument)?;
             Box::pin(Full::new(frame))
         };
-        let service = self.service.for_client(client.address, None);
-        let (first, messages) = call::call(service, method.rpc.path, metadata, question).await?;
+        let service = self.service.for_client(client.address.clone(), None);
+        let (first, messages, reservation) =
+            call::call(service, method.rpc.path, metadata, question).await?;
         let mut response = if matches!(method.rpc.kind, Kind::ServerStream | Kind::BidiStream) {
             response::streamed(response::JSON, lines(method.clone(), first, messages))
         } else {
             let Encoded(message) = first.ok_or_else(call::no_response)?;
             let mut json = Vec::with_capacity(2 * message.len());
             written(method, message, &mut json)?;
-            response::whole(StatusCode::OK, response::JSON, json)
+            let length = json.len();
+            let mut whole = response::whole(StatusCode::OK, response::JSON, json);
+            // The length lets the client notice an eviction.
+            whole.headers_mut().insert(CONTENT_LENGTH, length.into());
+            whole.map(|body| match reservation {
+                Some(it) => Box::pin(Evictable::new(body, it, Some(client.address))),
+                None => body,
+            })
         };
         response
             .headers_mut()
@@ -117,9 +132,22 @@ fn written(method: &Method, message: Bytes, out: &mut Vec<u8>) -> Result<(), Sta
 
 /// Reads a whole body, up to `bytes_max`. The data is copied into one buffer, because holding on to many tiny frames
 /// would use far more memory than their payload.
-pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, Status> {
+pub async fn read(body: Incoming, bytes_max: usize) -> Result<Vec<u8>, Status> {
+    read_counted(body, bytes_max, &mut Upload::default()).await
+}
+
+async fn read_counted(
+    mut body: Incoming,
+    bytes_max: usize,
+    upload: &mut Upload,
+) -> Result<Vec<u8>, Status> {
+    let announced = body
+        .size_hint()
+        .exact()
+        .and_then(|it| usize::try_from(it).ok());
+    let expected = announced.unwrap_or(bytes_max).min(bytes_max);
     let mut whole = Vec::new();
-    while let Some(frame) = body.frame().await {
+    while let Some(frame) = upload.receive(body.frame()).await? {
         let frame = frame.map_err(|_| Status::cancelled("the client disconnected"))?;
         if let Ok(data) = frame.into_data() {
             if whole.len() + data.len() > bytes_max {
@@ -127,6 +155,12 @@ pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Vec<u8>, Statu
                 return Err(Status::resource_exhausted(format!(
                     "quorate: the request is larger than {bytes_max} bytes"
                 )));
+            }
+            if whole.len() + data.len() > SMALL_BYTES
+                && let Err(refusal) = upload.admit(expected).await
+            {
+                discard(body, bytes_max).await;
+                return Err(refusal);
             }
             whole.extend_from_slice(&data);
         }

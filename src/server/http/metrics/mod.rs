@@ -12,11 +12,13 @@
 //! | [`watching`] | watchers and their events |
 //! | [`network`] | peers: bytes, round trips, failures |
 //! | [`calls`] | gRPC calls, as in go-grpc-prometheus |
+//! | [`memory`] | the memory budget |
 //! | [`process`] | the process's resource usage |
 
 mod archive;
 mod calls;
 mod leases;
+mod memory;
 mod network;
 mod process;
 mod server;
@@ -55,6 +57,7 @@ pub(super) fn text(
         );
     }
     monitor.write_metrics(&mut page);
+    memory::write(&mut page, &health.node.replica.memory);
     process::write(&mut page);
     page.into_text()
 }

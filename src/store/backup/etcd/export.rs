@@ -24,6 +24,7 @@ use crate::mvcc::{self, Change, HeldView, Meta, ReadView};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use quorate_base::env::Disk;
+use quorate_base::memory::Budget;
 use quorate_base::sha256::Sha256;
 use quorate_base::types::Lease;
 use quorate_proto::authpb;
@@ -53,10 +54,11 @@ impl Export {
         view: HeldView,
         disk: Arc<dyn Disk>,
         path: &Path,
+        budget: Budget,
         abandoned: &Abandoned,
     ) -> io::Result<Option<Self>> {
         let state = view.view();
-        let kept = sorted(state, Sorter::new(disk, path), abandoned)?;
+        let kept = sorted(state, Sorter::new(disk, path, budget), abandoned)?;
         let leases: Arc<[Lease]> = state.leases().map_err(failed)?.into();
         let mut measure = Layout::measure();
         let mut walk = Walk::new(&kept, &leases)?;

@@ -5,6 +5,7 @@
 
 use super::row::Place;
 use quorate_base::env::{Disk, DiskFile};
+use quorate_base::memory::Budget;
 use std::cmp::Ordering;
 use std::io;
 use std::mem;
@@ -56,7 +57,7 @@ pub(super) struct Sorter {
 
 impl Sorter {
     /// `path` is an unused path for the spill file.
-    pub(super) fn new(disk: Arc<dyn Disk>, path: &Path) -> Self {
+    pub(super) fn new(disk: Arc<dyn Disk>, path: &Path, budget: Budget) -> Self {
         Self {
             disk,
             path: path.to_owned(),
@@ -64,7 +65,7 @@ impl Sorter {
             runs: Vec::new(),
             held: Vec::new(),
             held_bytes: 0,
-            run_bytes: RUN_BYTES,
+            run_bytes: budget.buffer(RUN_BYTES),
         }
     }
 
@@ -239,7 +240,7 @@ mod tests {
             let disk = Arc::new(MemoryDisk::default());
             let mut sorter = Sorter {
                 run_bytes,
-                ..Sorter::new(disk.clone(), Path::new("/sort"))
+                ..Sorter::new(disk.clone(), Path::new("/sort"), Budget::default())
             };
             for n in 0..1000_u32 {
                 let place = (i64::from(n * 7 % 1000), n % 3);

@@ -15,6 +15,7 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_base::env::Disk;
 use quorate_base::env::disk_real::RealDisk;
+use quorate_base::memory::Budget;
 use quorate_base::types::{KeyRange, Position, RangeEnd, RangeQuery};
 use quorate_proto::mvccpb::KeyValue;
 use serde_json::Value;
@@ -233,7 +234,8 @@ fn import_then_export_reproduces_etcds_rows() {
         let view = HeldView::of(member.writer.store().clone()).unwrap();
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let sort = dir.path().join("sort");
-        let export = Export::begin(view, disk, &sort, &Abandoned::default()).unwrap();
+        let export =
+            Export::begin(view, disk, &sort, Budget::default(), &Abandoned::default()).unwrap();
         let mut export = export.unwrap();
         let to = dir.path().join(name);
         let file = RealDisk.create(&to).unwrap();
@@ -281,7 +283,13 @@ fn export_buffer_stays_small_with_large_values() {
     }
     let view = HeldView::of(writer.store().clone()).unwrap();
     let sort = dir.path().join("sort");
-    let export = Export::begin(view, Arc::new(RealDisk), &sort, &Abandoned::default());
+    let export = Export::begin(
+        view,
+        Arc::new(RealDisk),
+        &sort,
+        Budget::default(),
+        &Abandoned::default(),
+    );
     let mut export = export.unwrap().unwrap();
     assert!(export.remaining() > 40 * VALUE_BYTES as u64);
     while export.next_piece().unwrap().is_some() {

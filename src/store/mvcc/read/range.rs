@@ -4,7 +4,7 @@
 //! 1. `count` is the number of live keys in the range at the revision. It ignores the limit and the filters.
 //! 2. Keys are filtered, sorted, and truncated to the limit. `more` reports whether any were truncated.
 //!
-//! Only sorting needs all keys in memory. Otherwise the scan stops at one key past the limit, and the count comes
+//! Only sorting needs to scan all keys. Otherwise the scan stops at one key past the limit, and the count comes
 //! from the index. We keep one of etcd's quirks: with no sort order and a sort target other than the key, it sorts
 //! only the first limit + 1 keys in key order.
 
@@ -14,6 +14,7 @@ use crate::mvcc::store::row::Meta;
 use crate::mvcc::{Error, Head, Refusal};
 use crate::storage::Scan;
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_base::memory::Allowance;
 use quorate_base::types::{
     KeyValue, RangeEnd, RangeQuery, RangeResult, Revision, SortOrder, SortTarget,
 };
@@ -119,6 +120,15 @@ impl Filters {
 
 /// Executes `query`. The caller must have checked its revision.
 pub fn range(state: &CountedSource<'_>, query: &RangeQuery) -> Result<RangeResult, Error> {
+    range_within(state, query, &mut Allowance::default())
+}
+
+/// Like [`range`], but the caller must discard the result if `allowance` then reports a shortfall.
+pub(super) fn range_within(
+    state: &CountedSource<'_>,
+    query: &RangeQuery,
+    allowance: &mut Allowance<'_>,
+) -> Result<RangeResult, Error> {
     let at = match query.revision {
         revision if revision <= 0 || revision == state.revision => At::Latest,
         revision => At::Revision(revision),
@@ -133,9 +143,27 @@ pub fn range(state: &CountedSource<'_>, query: &RangeQuery) -> Result<RangeResul
     }
     let filters = Filters::new(query);
     if at == At::Latest && matches!(query.range.end, RangeEnd::Single) {
-        return single(state, query, &filters);
+        let mut found = single(state, query, &filters)?;
+        found
+            .kvs
+            .retain(|kv| allowance.take(pair_bytes(&kv.key, &kv.value)));
+        return Ok(found);
     }
-    list(state, query, at, &filters)
+    list(state, query, at, &filters, allowance)
+}
+
+/// A pair's memory, with some room for the unused parts of its list and its arena.
+fn pair_bytes(key: &[u8], value: &[u8]) -> usize {
+    key.len() + value.len() + size_of::<KeyValue>() / 2 * 3
+}
+
+/// Which of the pairs that pass the filters a scan keeps.
+#[derive(Clone, Copy)]
+enum Wanted {
+    /// The first ones in key order.
+    First(usize),
+    /// At least the first ones in the query's order.
+    Top(usize),
 }
 
 fn list(
@@ -143,6 +171,7 @@ fn list(
     query: &RangeQuery,
     at: At,
     filters: &Filters,
+    allowance: &mut Allowance<'_>,
 ) -> Result<RangeResult, Error> {
     let limit = usize::try_from(query.limit).unwrap_or(0);
     let by_key = query.sort_target == SortTarget::Key;
@@ -152,12 +181,15 @@ fn list(
         // etcd's quirk: truncate in key order before sorting, but only if there is no filter.
         SortOrder::None => !by_key && !filters.is_off,
     };
-    let wanted = if limit == 0 || needs_all {
-        usize::MAX
-    } else {
-        limit.saturating_add(1)
+    let wanted = match limit {
+        0 => Wanted::First(usize::MAX),
+        _ if needs_all => Wanted::Top(limit.saturating_add(1)),
+        _ => Wanted::First(limit.saturating_add(1)),
     };
-    let (mut kvs, all) = first_pairs(state, query, at, filters, wanted)?;
+    let (mut kvs, all) = collect(state, query, at, filters, wanted, allowance)?;
+    if allowance.shortfall().is_some() {
+        return Ok(RangeResult::default());
+    }
     let count = match all {
         Some(count) => count,
         None => state.count(&query.range, at)?,
@@ -186,14 +218,14 @@ fn list(
     Ok(RangeResult { kvs, more, count })
 }
 
-/// Returns the first `wanted` pairs that pass the filters, in key order. Also returns the number of keys in the
-/// range if the scan reached its end.
-fn first_pairs(
+/// Returns the wanted pairs. Also returns the number of keys in the range if the scan reached its end.
+fn collect(
     state: &CountedSource<'_>,
     query: &RangeQuery,
     at: At,
     filters: &Filters,
-    wanted: usize,
+    wanted: Wanted,
+    allowance: &mut Allowance<'_>,
 ) -> Result<(Vec<KeyValue>, Option<i64>), Error> {
     let scan = if matches!(query.range.end, RangeEnd::Single) {
         Scan::Short
@@ -204,8 +236,8 @@ fn first_pairs(
     let with_value = !query.keys_only || query.sort_target == SortTarget::Value;
     let mut arena = Arena::default();
     let mut kvs = Vec::new();
-    let mut seen = 0i64;
-    while kvs.len() < wanted {
+    let (mut seen, mut passed) = (0i64, 0);
+    while !allowance.has_given_up() {
         let Some(found) = cursor.next_live()? else {
             return Ok((kvs, Some(seen)));
         };
@@ -213,13 +245,32 @@ fn first_pairs(
         if !filters.pass(&found.meta) {
             continue;
         }
-        let (key, value) = match with_value {
-            true => state
-                .source
-                .with_value(&found, |value| arena.copy(found.key, value))?,
-            false => arena.copy(found.key, &[]),
+        let mut keep = |value: &[u8]| {
+            let fits = allowance.take(pair_bytes(found.key, value));
+            fits.then(|| arena.copy(found.key, value))
         };
-        kvs.push(found.meta.key_value(key, value));
+        let kept = match with_value {
+            true => state.source.with_value(&found, keep)?,
+            false => keep(&[]),
+        };
+        kvs.extend(kept.map(|(key, value)| found.meta.key_value(key, value)));
+        passed += 1;
+        match wanted {
+            Wanted::First(first) if passed >= first => break,
+            Wanted::First(_) => {}
+            // It never holds more pairs than this, so they are enough for an estimate.
+            Wanted::Top(top) if passed / 2 >= top && allowance.shortfall().is_some() => break,
+            Wanted::Top(top) => {
+                // A pair that stays must not keep the dropped ones in memory.
+                arena = Arena::default();
+                if kvs.len() / 2 >= top {
+                    sort(&mut kvs, query.sort_order, query.sort_target);
+                    let dropped = kvs.drain(top..).map(|kv| pair_bytes(&kv.key, &kv.value));
+                    allowance.give_back(dropped.sum());
+                    passed = top;
+                }
+            }
+        }
     }
     Ok((kvs, None))
 }

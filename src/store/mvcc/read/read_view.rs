@@ -2,7 +2,7 @@
 
 use super::events::EventCursor;
 use super::history::superseded;
-use super::range::{check_revision, range};
+use super::range::{check_revision, range_within};
 use super::state_cursor::{At, Source, StateCursor};
 use crate::auth::AuthStore;
 use crate::mvcc::count::at_revision::CountedSource;
@@ -15,6 +15,7 @@ use crate::mvcc::store::row::{Meta, read_current};
 use crate::mvcc::{Error, Head, RequestError};
 use crate::storage::{Scan, View};
 use bytes::Bytes;
+use quorate_base::memory::Allowance;
 use quorate_base::types::{
     KeyRange, KeyValue, Lease, LeaseId, Position, RangeEnd, RangeQuery, RangeResult, Revision,
 };
@@ -84,8 +85,17 @@ impl<'a> ReadView<'a> {
     }
 
     pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, RequestError> {
+        self.range_within(query, &mut Allowance::default())
+    }
+
+    /// The caller must discard the result if `allowance` then reports a shortfall.
+    pub fn range_within(
+        &self,
+        query: &RangeQuery,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<RangeResult, RequestError> {
         check_revision(&self.published.head, query.revision)?;
-        Ok(range(&self.counted_source(), query)?)
+        Ok(range_within(&self.counted_source(), query, allowance)?)
     }
 
     /// Returns a cursor at the first event of revision `from` or later. All events at or after the compacted

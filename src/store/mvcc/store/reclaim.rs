@@ -5,7 +5,7 @@
 
 use super::Store;
 use crate::mvcc::Error;
-use crate::storage::{Family, keys};
+use crate::storage::{Family, Headroom, keys};
 use quorate_base::types::Revision;
 
 /// Less dead data than this isn't worth a rewrite.
@@ -35,6 +35,15 @@ impl Deletions {
 }
 
 impl Store {
+    pub fn headroom(&self) -> Result<Headroom, Error> {
+        Ok(self.engine.headroom()?)
+    }
+
+    /// See [`Engine::pause_compactions`](crate::storage::Engine::pause_compactions).
+    pub fn pause_compactions(&self, pause: bool) -> Result<bool, Error> {
+        Ok(self.engine.pause_compactions(pause)?)
+    }
+
     /// Rewrites the files that are worth it, and returns whether there were any. A rewrite whose output might exceed
     /// `room` bytes is left for a later call. Blocks, so never call it on the apply thread.
     pub fn reclaim(&self, room: u64) -> Result<bool, Error> {

@@ -17,6 +17,7 @@ use crate::storage::{Engine, EngineOptions, Family, View, keys};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_base::memory::Budget;
 use quorate_base::types::{Position, Revision};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -42,6 +43,14 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
+    /// Shrinks the caches and write buffers to their shares of `budget`.
+    pub fn within(mut self, budget: Budget) -> Self {
+        self.engine.block_cache_bytes = budget.block_cache(self.engine.block_cache_bytes);
+        self.engine.memtable_bytes = budget.memtable(self.engine.memtable_bytes);
+        self.metadata_cache_bytes = budget.metadata_cache(self.metadata_cache_bytes);
+        self
+    }
+
     /// Options for bulk loading a store that has no readers yet. The cache is larger, because looking up an
     /// overwritten key in unmerged files is slow.
     pub fn filling() -> Self {

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use quorate_base::env::disk_real::RealDisk;
+use quorate_base::memory::Budget;
 use quorate_base::types::{KeyRange, Position, RangeEnd, RangeQuery, RangeResult, Revision};
 use quorate_store::backup::etcd::Export;
 use quorate_store::mvcc::hash::deep_hash::deep_hash;
@@ -376,7 +377,13 @@ fn exported(member: &mut TestStore) -> Vec<u8> {
     let store = member.machine().store();
     let held = HeldView::of(store).unwrap();
     let sort = member.root.path().join("sort");
-    let export = Export::begin(held, Arc::new(RealDisk), &sort, &Abandoned::default());
+    let export = Export::begin(
+        held,
+        Arc::new(RealDisk),
+        &sort,
+        Budget::default(),
+        &Abandoned::default(),
+    );
     let mut export = export.unwrap().unwrap();
     let mut bytes = Vec::new();
     while let Some(piece) = export.next_piece().unwrap() {

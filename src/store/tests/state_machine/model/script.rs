@@ -211,7 +211,9 @@ impl goldenscript::Runner for Script {
             "read_txn" => {
                 let txn = parse::txn(&words)?;
                 let store = self.machine()?.store();
-                let reply = quorate_store::state_machine::read_only_txn(&store.view()?, &txn)?;
+                let unlimited = &mut quorate_base::memory::Allowance::default();
+                let reply =
+                    quorate_store::state_machine::read_only_txn(&store.view()?, &txn, unlimited)?;
                 Ok(render::reply(&reply))
             }
             // Puts many keys, given a prefix, a count and a value size.

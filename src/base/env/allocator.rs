@@ -1,0 +1,60 @@
+//! Makes the allocator return freed memory at once while the process is near its limit.
+//!
+//! jemalloc keeps freed pages for ten seconds, which is faster. But under large messages they can exceed the memory
+//! that is in use.
+#![allow(
+    clippy::disallowed_methods,
+    reason = "env is the one home of threads and files"
+)]
+
+use parking_lot::Mutex;
+use std::time::Duration;
+use std::{fs, io, thread};
+
+/// The fastest growth that the checks must keep up with.
+const BYTES_PER_SECOND_MAX: u32 = 2 << 30;
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+static SET_EAGER: Mutex<Option<fn(bool)>> = Mutex::new(None);
+
+/// Registers the function that turns the immediate return of memory on and off. Only a binary knows its allocator.
+pub fn register(set_eager: fn(bool)) {
+    *SET_EAGER.lock() = Some(set_eager);
+}
+
+/// Watches the process's memory until it exits. Does nothing if no allocator is registered, or it is already watched.
+pub fn keep_within(limit: usize) -> io::Result<()> {
+    let Some(set_eager) = SET_EAGER.lock().take() else {
+        return Ok(());
+    };
+    let watch = move || {
+        let mut was_eager = false;
+        loop {
+            let spare = (limit / 2).checked_sub(anonymous_bytes().unwrap_or(0));
+            // Repeat it, because new threads can bring new arenas.
+            if spare.is_none() || was_eager {
+                set_eager(spare.is_none());
+            }
+            was_eager = spare.is_none();
+            let time_left =
+                spare.map(|bytes| Duration::from_secs(bytes as u64) / BYTES_PER_SECOND_MAX);
+            thread::sleep(
+                time_left
+                    .unwrap_or(INTERVAL_MAX)
+                    .clamp(INTERVAL_MIN, INTERVAL_MAX),
+            );
+        }
+    };
+    thread::Builder::new()
+        .name("allocator".to_owned())
+        .spawn(watch)
+        .map(drop)
+}
+
+/// Resident memory without mapped files, which the kernel can drop.
+fn anonymous_bytes() -> Option<usize> {
+    let statm = fs::read_to_string("/proc/self/statm").ok()?;
+    let pages = |field| statm.split(' ').nth(field)?.parse::<usize>().ok();
+    Some(pages(1)?.saturating_sub(pages(2)?) * rustix::param::page_size())
+}

@@ -1,0 +1,71 @@
+//! Reserves memory for a read whose size isn't known beforehand.
+
+use super::{Pool, Reservation, SMALL_BYTES};
+
+/// A read asks before it keeps each row. After a refusal its result is useless, but it goes on counting, so that its
+/// caller knows how much to wait for. The default allows everything.
+#[derive(Default)]
+pub struct Allowance<'r> {
+    reservation: Option<&'r mut Reservation>,
+    /// How many copies of the result will exist before it is sent.
+    copies: usize,
+    /// A larger result can never be sent.
+    bytes_max: Option<usize>,
+    measures_lists: bool,
+    needed: usize,
+    is_exceeded: bool,
+}
+
+impl<'r> Allowance<'r> {
+    pub fn new(reservation: &'r mut Reservation, copies: usize) -> Self {
+        let budget = reservation.memory().budget;
+        Self {
+            bytes_max: budget.limit.and(budget.pool(Pool::Lists)),
+            reservation: Some(reservation),
+            copies,
+            ..Self::default()
+        }
+    }
+
+    /// Lets a refused read go on counting even if it is a list.
+    pub fn measuring_lists(self, measures_lists: bool) -> Self {
+        Self {
+            measures_lists,
+            ..self
+        }
+    }
+
+    /// Whether a refused read should stop counting.
+    pub fn has_given_up(&self) -> bool {
+        let is_list = |it: &&mut Reservation| it.pool_for(self.needed) == Pool::Lists;
+        self.is_exceeded
+            && (self.can_never_fit()
+                || (!self.measures_lists && self.reservation.as_ref().is_some_and(is_list)))
+    }
+
+    /// Counts `bytes`, and returns whether the read may keep them.
+    pub fn take(&mut self, bytes: usize) -> bool {
+        self.needed += bytes * self.copies;
+        self.is_exceeded |= self.can_never_fit();
+        if let Some(reservation) = &mut self.reservation
+            && !self.is_exceeded
+            && self.needed > reservation.bytes().max(SMALL_BYTES * self.copies)
+        {
+            self.is_exceeded = !reservation.try_resize(self.needed);
+        }
+        !self.is_exceeded
+    }
+
+    pub fn give_back(&mut self, bytes: usize) {
+        self.needed -= bytes * self.copies;
+    }
+
+    pub fn can_never_fit(&self) -> bool {
+        self.bytes_max.is_some_and(|max| self.needed > max)
+    }
+
+    /// If the result is incomplete, returns the size of the reservation that it needs.
+    pub fn shortfall(&self) -> Option<usize> {
+        self.is_exceeded.then_some(self.needed)
+    }
+}

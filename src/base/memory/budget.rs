@@ -1,0 +1,109 @@
+//! Divides a member's memory limit. `docs/memory.md` lists the shares.
+
+use crate::config::{Config, MemoryLimit};
+use crate::env::{Env, cgroup};
+
+const MIB: usize = 1 << 20;
+
+/// A message of up to this size never waits for memory.
+pub const SMALL_BYTES: usize = 32 << 10;
+/// How many large requests can wait for memory. Each has already sent one flow-control window.
+pub const WAITING_REQUESTS_MAX: usize = 256;
+
+/// Each kind of message has its own pool, so that it never waits behind another kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pool {
+    Requests,
+    /// A reservation moves on to `Lists` once it needs more than a quarter of this pool.
+    Responses,
+    Lists,
+    /// New events. Nothing waits here: a watcher that finds no room reads its events from the store.
+    Events,
+    /// What watches and range streams read from the store. A stream keeps its queued `Events` while it waits here, so
+    /// sharing one pool would deadlock.
+    Streams,
+}
+
+impl Pool {
+    pub const ALL: [Self; 5] = [
+        Self::Requests,
+        Self::Responses,
+        Self::Lists,
+        Self::Events,
+        Self::Streams,
+    ];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Requests => "requests",
+            Self::Responses => "responses",
+            Self::Lists => "lists",
+            Self::Events => "events",
+            Self::Streams => "streams",
+        }
+    }
+}
+
+/// Each method takes the size that is usual without a limit, and returns the size to use.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Budget {
+    pub limit: Option<usize>,
+}
+
+impl Budget {
+    pub fn of(config: &Config, env: &Env) -> Self {
+        let limit = match config.memory_limit {
+            MemoryLimit::Bytes(bytes) => Some(bytes),
+            // A simulation must not depend on the machine that it runs on.
+            MemoryLimit::Cgroup if !env.threads.is_inline() => cgroup::memory_limit(),
+            MemoryLimit::Cgroup | MemoryLimit::None => None,
+        };
+        let limit = limit.and_then(|limit| usize::try_from(limit).ok());
+        Self { limit }
+    }
+
+    fn share(self, divisor: usize, usual: usize) -> usize {
+        self.limit.map_or(usual, |limit| usual.min(limit / divisor))
+    }
+
+    pub fn block_cache(self, usual: usize) -> usize {
+        self.share(16, usual)
+    }
+
+    /// The size of one memtable. About ten can be full at once.
+    pub fn memtable(self, usual: usize) -> usize {
+        self.share(96, usual)
+    }
+
+    pub fn metadata_cache(self, usual: usize) -> usize {
+        self.share(32, usual)
+    }
+
+    pub fn proposals(self, usual: usize) -> usize {
+        self.share(16, usual)
+    }
+
+    /// The log's cache, the watchers' inbox, or the sorting buffer of one backup.
+    pub fn buffer(self, usual: usize) -> usize {
+        self.share(64, usual)
+    }
+
+    /// A buffer that every stream has. It is never smaller than HTTP/2's default window.
+    pub fn per_stream(self, usual: usize) -> usize {
+        self.share(4096, usual).max(64 << 10)
+    }
+
+    /// The size of a pool, or `None` if its messages aren't counted.
+    pub fn pool(self, pool: Pool) -> Option<usize> {
+        Some(match (self.limit, pool) {
+            (None, Pool::Responses) => 64 * MIB,
+            (None, Pool::Lists) => 256 * MIB,
+            (None, _) => return None,
+            // A write is copied several times on its way through the log.
+            (Some(limit), Pool::Requests) => (limit / 48).min(32 * MIB),
+            (Some(limit), Pool::Responses | Pool::Events | Pool::Streams) => limit / 24,
+            // The caches stop growing, which leaves more for lists.
+            (Some(limit), Pool::Lists) => (limit / 4).max(limit.saturating_sub(512 * MIB) / 2),
+        })
+    }
+}

@@ -1,0 +1,211 @@
+//! Counts the memory of messages in flight, and makes large ones wait their turn.
+
+use super::{Budget, Pool};
+use crate::telemetry::metrics::{Counter, Gauge, GaugeGuard};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+use tokio::sync::{Mutex, Notify};
+
+pub struct Memory {
+    pub budget: Budget,
+    /// Calls that were ended because their client was too slow while memory was short.
+    pub evictions: Counter,
+    pools: [State; Pool::ALL.len()],
+    became_short: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    capacity: usize,
+    used: AtomicUsize,
+    waiting: Gauge,
+    /// Held by the first waiter. The lock is fair, so it orders the others.
+    turn: Mutex<()>,
+    freed: Notify,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Level {
+    pub used: usize,
+    pub waiting: u64,
+}
+
+impl Memory {
+    pub fn new(budget: Budget) -> Arc<Self> {
+        Arc::new(Self {
+            budget,
+            evictions: Counter::default(),
+            pools: Pool::ALL.map(|pool| State {
+                capacity: budget.pool(pool).unwrap_or(usize::MAX),
+                ..State::default()
+            }),
+            became_short: Notify::new(),
+        })
+    }
+
+    /// Returns an empty reservation.
+    pub fn reserve(self: &Arc<Self>, pool: Pool) -> Reservation {
+        Reservation {
+            memory: self.clone(),
+            pool,
+            bytes: 0,
+            has_waited: false,
+        }
+    }
+
+    pub fn reserve_if_limited(self: &Arc<Self>, pool: Pool) -> Option<Reservation> {
+        self.budget.limit.map(|_| self.reserve(pool))
+    }
+
+    pub fn level(&self, pool: Pool) -> Level {
+        let state = self.state(pool);
+        Level {
+            used: state.used.load(SeqCst),
+            waiting: state.waiting.value(),
+        }
+    }
+
+    /// Counts a waiter until the result is dropped. Meanwhile, newcomers can't take memory from the pool.
+    pub fn count_waiter(&self, pool: Pool) -> GaugeGuard<'_> {
+        let waiting = self.state(pool).waiting.raised();
+        self.became_short.notify_waiters();
+        waiting
+    }
+
+    fn state(&self, pool: Pool) -> &State {
+        &self.pools[pool as usize]
+    }
+
+    fn is_short(&self, pool: Pool) -> bool {
+        let (level, capacity) = (self.level(pool), self.state(pool).capacity);
+        match pool {
+            Pool::Events => level.used > capacity / 4 * 3,
+            // A watch holds memory from both pools.
+            Pool::Streams if self.is_short(Pool::Events) => true,
+            _ => level.waiting > 0 || level.used > capacity,
+        }
+    }
+
+    /// Returns when others need the memory that the users of `pool` hold.
+    pub async fn shortage(&self, pool: Pool) {
+        loop {
+            let changed = self.became_short.notified();
+            if self.is_short(pool) {
+                return;
+            }
+            changed.await;
+        }
+    }
+}
+
+/// Bytes that count against a pool until this is dropped.
+pub struct Reservation {
+    memory: Arc<Memory>,
+    pool: Pool,
+    bytes: usize,
+    has_waited: bool,
+}
+
+impl Reservation {
+    pub fn memory(&self) -> &Arc<Memory> {
+        &self.memory
+    }
+
+    pub fn pool(&self) -> Pool {
+        self.pool
+    }
+
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn pool_for(&self, bytes: usize) -> Pool {
+        match self.pool {
+            Pool::Responses if bytes > self.memory.state(Pool::Responses).capacity / 4 => {
+                Pool::Lists
+            }
+            pool => pool,
+        }
+    }
+
+    /// Changes the size even if the pool is full, for memory that is already in use.
+    pub fn resize(&mut self, bytes: usize) {
+        self.resize_within(bytes, usize::MAX);
+    }
+
+    /// Changes the size if there is room and nobody is waiting for it. Returns whether it did.
+    pub fn try_resize(&mut self, bytes: usize) -> bool {
+        let state = self.memory.state(self.pool_for(bytes));
+        match self.has_waited {
+            // The data may have grown during the wait. That mustn't send its reader to the back of the queue forever.
+            true => self.resize_within(bytes, state.capacity.saturating_add(state.capacity / 8)),
+            false if bytes > self.bytes && state.waiting.value() > 0 => false,
+            false => self.resize_within(bytes, state.capacity),
+        }
+    }
+
+    /// Gives up what it holds, so that waiters can't block each other, and waits its turn for `bytes`. Cancel-safe.
+    pub async fn wait_for(&mut self, bytes: usize) {
+        self.resize(0);
+        self.has_waited = false;
+        if !self.try_resize(bytes) {
+            let memory = self.memory.clone();
+            let state = memory.state(self.pool_for(bytes));
+            let _waiting = memory.count_waiter(self.pool_for(bytes));
+            let _turn = state.turn.lock().await;
+            while !self.resize_within(bytes, state.capacity) {
+                state.freed.notified().await;
+            }
+        }
+        self.has_waited = true;
+    }
+
+    /// A reservation that is larger than `capacity` is granted once the pool is nearly empty. Small messages don't wait,
+    /// so it might never be entirely empty.
+    fn resize_within(&mut self, bytes: usize, capacity: usize) -> bool {
+        let pool = self.pool_for(bytes);
+        let kept = if pool == self.pool {
+            self.bytes.min(bytes)
+        } else {
+            0
+        };
+        if bytes > kept {
+            let grow = |used: usize| {
+                let others = used - kept;
+                (others + bytes <= capacity || others <= capacity / 16).then_some(others + bytes)
+            };
+            if self
+                .memory
+                .state(pool)
+                .used
+                .fetch_update(SeqCst, SeqCst, grow)
+                .is_err()
+            {
+                return false;
+            }
+            if self.memory.is_short(pool) {
+                self.memory.became_short.notify_waiters();
+            }
+        }
+        if self.bytes > kept {
+            let state = self.memory.state(self.pool);
+            state.used.fetch_sub(self.bytes - kept, SeqCst);
+            state.freed.notify_one();
+        }
+        (self.pool, self.bytes) = (pool, bytes);
+        true
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.resize(0);
+    }
+}
+
+impl fmt::Debug for Reservation {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} bytes of {}", self.bytes, self.pool.name())
+    }
+}

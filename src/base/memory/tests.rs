@@ -1,0 +1,77 @@
+use super::*;
+use futures_util::FutureExt;
+use std::sync::Arc;
+
+const MIB: usize = 1 << 20;
+
+/// The pool for lists has 64 MiB.
+fn memory() -> Arc<Memory> {
+    Memory::new(Budget {
+        limit: Some(256 * MIB),
+    })
+}
+
+fn holding(memory: &Arc<Memory>, bytes: usize) -> Option<Reservation> {
+    let mut reservation = memory.reserve(Pool::Responses);
+    reservation.try_resize(bytes).then_some(reservation)
+}
+
+#[test]
+fn lists_wait_in_order_while_smaller_responses_pass() {
+    let memory = memory();
+    let held = holding(&memory, 40 * MIB).unwrap();
+    let mut shortage = Box::pin(memory.shortage(Pool::Lists));
+    assert!((&mut shortage).now_or_never().is_none());
+    let [mut first, mut second] = [(); 2].map(|()| memory.reserve(Pool::Responses));
+    let mut first_wait = Box::pin(first.wait_for(60 * MIB));
+    let mut second_wait = Box::pin(second.wait_for(10 * MIB));
+    assert!((&mut first_wait).now_or_never().is_none());
+    assert!((&mut second_wait).now_or_never().is_none());
+    assert!(shortage.now_or_never().is_some());
+    assert!(holding(&memory, 10 * MIB).is_none());
+    assert!(holding(&memory, MIB).is_some());
+    drop(held);
+    assert!(first_wait.now_or_never().is_some());
+    assert!((&mut second_wait).now_or_never().is_none());
+    assert!(first.try_resize(61 * MIB), "it has waited its turn");
+    drop(first);
+    assert!(second_wait.now_or_never().is_some());
+    drop(second);
+    for pool in Pool::ALL {
+        assert_eq!(
+            memory.level(pool),
+            Level {
+                used: 0,
+                waiting: 0
+            }
+        );
+    }
+}
+
+#[test]
+fn canceled_wait_blocks_nobody() {
+    let memory = memory();
+    let _held = holding(&memory, 40 * MIB).unwrap();
+    let mut canceled = memory.reserve(Pool::Responses);
+    assert!(canceled.wait_for(60 * MIB).now_or_never().is_none());
+    assert!(holding(&memory, 10 * MIB).is_some());
+}
+
+#[test]
+fn refused_read_learns_how_much_it_needs() {
+    let memory = memory();
+    let _held = holding(&memory, 40 * MIB).unwrap();
+    let mut reservation = memory.reserve(Pool::Responses);
+    let mut allowance = Allowance::new(&mut reservation, 2);
+    assert_eq!((0..32).filter(|_| allowance.take(MIB)).count(), 12);
+    assert_eq!(allowance.shortfall(), Some(64 * MIB));
+    assert!(!allowance.can_never_fit());
+    assert!(!allowance.take(1) && allowance.can_never_fit());
+    assert_eq!(memory.level(Pool::Responses).used, 0);
+}
+
+#[test]
+fn any_size_fits_without_a_limit() {
+    let mut reservation = Memory::new(Budget::default()).reserve(Pool::Responses);
+    assert!(Allowance::new(&mut reservation, 4).take(2000 * MIB));
+}

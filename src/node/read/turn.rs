@@ -1,0 +1,119 @@
+//! Makes a large read wait for the memory that its response needs.
+//!
+//! A read's size isn't known beforehand. So it first runs with whatever is free. If that is too little, it waits for the
+//! size that it has measured, and runs again on a new view. A list is measured only once it is next in line. Otherwise a
+//! hundred of them would keep the readers' thread from everything else.
+
+use super::api::Reads;
+use crate::NodeError;
+use quorate_base::memory::{Allowance, Budget, Pool, Reservation};
+use quorate_store::mvcc::{RequestError, Store};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+
+/// Without a memory limit, waiting only flattens peaks, and must not make a read fail. So a read goes ahead after this
+/// long, or after a quarter of its client's timeout.
+const UNLIMITED_WAIT_MAX: Duration = Duration::from_secs(10);
+
+/// How long a read may take, and what its response costs.
+#[derive(Clone, Copy, Debug)]
+pub struct ReadLimits {
+    /// The wait for memory doesn't count against this deadline, because twenty lists in a row can take longer.
+    pub deadline: Instant,
+    pub client_deadline: Option<Instant>,
+    /// How many copies of the result will exist before it is sent.
+    pub copies: usize,
+}
+
+impl ReadLimits {
+    /// When the wait for memory ends.
+    fn patience(self, budget: Budget) -> Option<Instant> {
+        if budget.limit.is_some() {
+            return self.client_deadline;
+        }
+        let now = Instant::now();
+        let share = self
+            .client_deadline
+            .map_or(Duration::MAX, |deadline| (deadline - now) / 4);
+        Some(now + share.min(UNLIMITED_WAIT_MAX))
+    }
+
+    pub fn until(deadline: Instant) -> Self {
+        Self {
+            deadline,
+            client_deadline: Some(deadline),
+            copies: 1,
+        }
+    }
+}
+
+enum Attempt<T> {
+    Done(T, Reservation),
+    Needs(usize),
+    UnmeasuredList,
+    NeverFits,
+}
+
+impl Reads {
+    /// Runs `read` on the readers' thread until its result fits.
+    pub(super) async fn in_turn<T: Send + 'static>(
+        &self,
+        mut limits: ReadLimits,
+        read: impl Fn(&Store, &mut Allowance<'_>) -> Result<T, RequestError> + Send + Sync + 'static,
+    ) -> Result<(T, Reservation), NodeError> {
+        let (memory, read) = (&self.replica.memory, Arc::new(read));
+        let mut reservation = memory.reserve(Pool::Responses);
+        let (mut is_exempt, mut place) = (false, None);
+        let patience = limits.patience(memory.budget);
+        loop {
+            let is_next = place.is_some();
+            let (store, read) = (self.replica.store(), read.clone());
+            let attempt = move || {
+                let mut allowance = match is_exempt {
+                    true => Allowance::default(),
+                    false => {
+                        Allowance::new(&mut reservation, limits.copies).measuring_lists(is_next)
+                    }
+                };
+                let result = read(&store, &mut allowance)?;
+                Ok(match allowance.shortfall() {
+                    None => Attempt::Done(result, reservation),
+                    Some(_) if allowance.can_never_fit() => Attempt::NeverFits,
+                    Some(_) if allowance.has_given_up() => Attempt::UnmeasuredList,
+                    Some(bytes) => Attempt::Needs(bytes),
+                })
+            };
+            let bytes = match self.on_readers(attempt, limits.deadline).await? {
+                Attempt::Done(result, reservation) => return Ok((result, reservation)),
+                Attempt::NeverFits => return Err(too_large(memory.budget)),
+                Attempt::Needs(bytes) => Some(bytes),
+                Attempt::UnmeasuredList => None,
+            };
+            let (_slot, begun) = (self.replica.meters.long_read()?, Instant::now());
+            reservation = memory.reserve(Pool::Responses);
+            let turn = async {
+                match bytes {
+                    Some(bytes) => reservation.wait_for(bytes).await,
+                    None => {
+                        let _waiting = memory.count_waiter(Pool::Lists);
+                        place = Some(self.next_list.lock().await);
+                    }
+                }
+            };
+            match (patience, memory.budget.limit) {
+                (None, _) => turn.await,
+                (Some(until), Some(_)) => timeout_at(until, turn).await?,
+                (Some(until), None) => is_exempt = timeout_at(until, turn).await.is_err(),
+            }
+            limits.deadline += begun.elapsed();
+        }
+    }
+}
+
+fn too_large(budget: Budget) -> NodeError {
+    NodeError::ResponseTooLarge {
+        allowed_mib: budget.pool(Pool::Lists).unwrap_or(0) >> 20,
+        limit_mib: budget.limit.unwrap_or(0) >> 20,
+    }
+}

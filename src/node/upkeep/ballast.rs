@@ -1,0 +1,58 @@
+//! A file that only holds disk space, in case another program takes all the rest.
+//!
+//! RocksDB must write before it can open or drop anything. So the file is removed when a member with a full disk starts
+//! or compacts. Removing it earlier would just feed the other program.
+
+use quorate_base::env::Disk;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+const BYTES_MIN: u64 = 4 << 20;
+/// Enough to flush full memtables.
+const BYTES_MAX: u64 = 64 << 20;
+
+#[derive(Clone)]
+pub(crate) struct Ballast {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+}
+
+impl Ballast {
+    pub(crate) fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> Self {
+        let path = data_dir.join("member/ballast");
+        Self { disk, path }
+    }
+
+    /// Grows the file along with the state, if that takes less than half of the `spare` bytes.
+    pub(crate) fn keep(&self, state_bytes: u64, spare: u64) -> io::Result<()> {
+        let bytes = (2 * state_bytes)
+            .clamp(BYTES_MIN, BYTES_MAX)
+            .next_power_of_two();
+        if spare < 2 * bytes {
+            return Ok(());
+        }
+        let file = match self.disk.exists(&self.path)? {
+            true => self.disk.open(&self.path)?,
+            false => self.disk.create(&self.path)?,
+        };
+        match file.len()? {
+            held if held < bytes => file.allocate(bytes),
+            held if held > 4 * bytes => file.set_len(bytes),
+            _ => Ok(()),
+        }
+    }
+
+    pub(crate) fn release_if_full(&self) {
+        let release = || {
+            if self.disk.exists(&self.path)? && self.disk.free_bytes(&self.path)? < BYTES_MAX {
+                self.disk.remove_file(&self.path)?;
+                tracing::warn!("the disk is full; removed the ballast file to make room");
+            }
+            io::Result::Ok(())
+        };
+        if let Err(error) = release() {
+            tracing::warn!(%error, "cannot remove the ballast file");
+        }
+    }
+}

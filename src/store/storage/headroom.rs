@@ -1,0 +1,84 @@
+//! How much free disk space RocksDB's background work needs.
+
+use super::{Engine, Error, Family};
+use rocksdb::properties;
+use std::sync::atomic::Ordering;
+
+/// A compaction takes at most 25 files, or all flushed files and the level below them.
+pub const COMPACTION_BYTES_MAX: u64 = 1 << 30;
+/// Events arrive in order, so their files usually move down without being rewritten.
+const EVENT_COMPACTION_BYTES_MAX: u64 = 256 << 20;
+
+/// Sizes in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Headroom {
+    /// The table files that the state consists of.
+    pub tables: u64,
+    /// The rows that are only in memory so far.
+    pub flushes: u64,
+    /// The most that one compaction writes before it deletes its inputs. Only one runs at a time.
+    pub compaction: u64,
+}
+
+impl Engine {
+    pub fn headroom(&self) -> Result<Headroom, Error> {
+        let mut headroom = Headroom::default();
+        for family in Family::ALL {
+            let bytes = self.file_bytes(family)?;
+            let rewritten = bytes.min(match family {
+                Family::Events => EVENT_COMPACTION_BYTES_MAX,
+                _ => COMPACTION_BYTES_MAX,
+            });
+            headroom.tables += bytes;
+            headroom.flushes += self.property(family, properties::CUR_SIZE_ALL_MEM_TABLES)?;
+            headroom.compaction = headroom.compaction.max(rewritten);
+        }
+        Ok(headroom)
+    }
+
+    /// Stops or resumes starting automatic compactions. A running one finishes. Returns whether that is a change.
+    pub fn pause_compactions(&self, pause: bool) -> Result<bool, Error> {
+        if self.is_paused.swap(pause, Ordering::Relaxed) == pause {
+            return Ok(false);
+        }
+        let option = [(
+            "disable_auto_compactions",
+            if pause { "true" } else { "false" },
+        )];
+        // RocksDB applies an option before it saves it, so try all families even if the disk is full.
+        let results =
+            Family::ALL.map(|family| self.db.set_options_cf(&self.family(family), &option));
+        let saved: Result<(), _> = results.into_iter().collect();
+        saved
+            .map(|()| true)
+            .map_err(Error::engine("save an option"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{BackgroundWork, EngineOptions};
+
+    #[test]
+    fn paused_engine_takes_writes_and_compacts_when_it_resumes() {
+        let dir = tempfile::tempdir().unwrap();
+        let options = EngineOptions {
+            background: BackgroundWork::Awaited,
+            starts_paused: true,
+            ..EngineOptions::small()
+        };
+        let engine = Engine::open(dir.path(), &options).unwrap();
+        // RocksDB normally stops writes at 36 flushed files.
+        for _ in 0..40 {
+            let mut batch = engine.batch();
+            batch.put(Family::Current, b"key", &[7; 4096]);
+            engine.write(batch).unwrap();
+            engine.flush().unwrap();
+        }
+        assert!(engine.headroom().unwrap().compaction > 40 * 4096);
+        assert!(engine.pause_compactions(false).unwrap());
+        engine.flush().unwrap();
+        assert_eq!(engine.files(Family::Current).unwrap(), 1);
+    }
+}

@@ -1,0 +1,138 @@
+//! A member whose disk really fills up stays up, starts again, and lets the operator free space.
+
+use crate::harness::eventually;
+use crate::harness::process::{Place, Server, command, on_small_disk, serve};
+use futures_util::future::join_all;
+use quorate::proto::etcdserverpb::PutRequest;
+use quorate::proto::etcdserverpb::kv_client::KvClient;
+use rand::RngCore;
+use std::io::{Read, Write};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Stdio};
+
+/// A tmpfs that outlives a member. A process keeps its namespace alive until its input closes.
+struct SmallDisk {
+    keeper: Child,
+    path: PathBuf,
+}
+
+impl SmallDisk {
+    fn with_member(size: &str) -> (Self, Server) {
+        let mut place = Place::new();
+        let dir = place.data_dir.parent().unwrap();
+        let mut keeper = on_small_disk(dir, size, &command(Path::new("/bin/cat")));
+        let keeper = keeper
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let path = PathBuf::from(format!("/proc/{}/root{}", keeper.id(), dir.display()));
+        let mut disk = Self { keeper, path };
+        // The echo shows that the mount is done.
+        disk.keeper
+            .stdin
+            .as_mut()
+            .unwrap()
+            .write_all(b"\n")
+            .unwrap();
+        disk.keeper
+            .stdout
+            .as_mut()
+            .unwrap()
+            .read_exact(&mut [0])
+            .unwrap();
+        place.data_dir = disk.path.join("data");
+        let server = Server::spawn(serve(), place, &[]);
+        server.becomes_ready();
+        (disk, server)
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        self.keeper.wait().ok();
+    }
+}
+
+/// Twelve clients write up to `count` incompressible megabytes each. Returns the errors that stopped them.
+async fn load(server: &Server, count: usize) -> Vec<String> {
+    let mut value = vec![0; 1 << 20];
+    rand::rng().fill_bytes(&mut value);
+    let value = bytes::Bytes::from(value);
+    let endpoint =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", server.place.endpoint));
+    let kv = KvClient::new(endpoint.unwrap().connect().await.unwrap());
+    let writers = (0..12).map(async |writer| {
+        for number in 0..count {
+            let request = PutRequest {
+                key: format!("k/{writer}/{number}").into(),
+                value: value.clone(),
+                ..PutRequest::default()
+            };
+            if let Err(status) = kv.clone().put(request).await {
+                return Some(status.message().to_owned());
+            }
+        }
+        None
+    });
+    join_all(writers).await.into_iter().flatten().collect()
+}
+
+async fn recovers_after_deleting(server: &Server) {
+    let deleted = server.run(&["del", "k/", "--prefix", "-w", "json"]);
+    let deleted: serde_json::Value = serde_json::from_slice(&deleted).unwrap();
+    server.run(&["compaction", &deleted["header"]["revision"].to_string()]);
+    server.run(&["defrag"]);
+    eventually("the alarm to clear", async || {
+        server.text(&["alarm", "list"]).is_empty().then_some(())
+    })
+    .await;
+    server.run(&["put", "after", "1"]);
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn bulk_load_ends_with_an_alarm_before_the_disk_is_full() {
+    let (_disk, server) = SmallDisk::with_member("800m");
+    assert_eq!(
+        load(&server, 100).await,
+        ["etcdserver: mvcc: database space exceeded"; 12]
+    );
+    // There is no room for a second copy of the data.
+    server.run(&["defrag"]);
+    recovers_after_deleting(&server).await;
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn member_recovers_from_a_disk_without_a_free_byte() {
+    for restarts in [false, true] {
+        let (disk, mut server) = SmallDisk::with_member("700m");
+        assert_eq!(load(&server, 5).await, [""; 0]);
+        let ballast = server.place.data_dir.join("member/ballast");
+        eventually("the ballast", async || {
+            (ballast.metadata().ok()?.len() == 64 << 20).then_some(())
+        })
+        .await;
+        // This waits for running flushes, which would fail.
+        server.run(&["defrag", "--command-timeout=120s"]);
+        assert_eq!(load(&server, 1).await, [""; 0]);
+        if restarts {
+            server.kill();
+        }
+        let mut other = std::fs::File::create(disk.path.join("other")).unwrap();
+        std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
+        if restarts {
+            server.spawn_again(serve(), &[]);
+        }
+        server.wait_for_log("alarm NOSPACE raised");
+        assert_eq!(
+            server
+                .text(&["get", "k/", "--prefix", "--keys-only"])
+                .matches("k/")
+                .count(),
+            60
+        );
+        recovers_after_deleting(&server).await;
+    }
+}

@@ -1,0 +1,214 @@
+//! Large messages wait their turn for memory, and slow clients can't keep it. `scripts/test memory` measures real use.
+
+use crate::harness::http::{get, post};
+use crate::harness::watching::{Watching, all};
+use crate::harness::{Cluster, eventually};
+use futures_util::future::join_all;
+use quorate::config::{Config, MemoryLimit};
+use quorate::proto::etcdserverpb::range_request::SortOrder;
+use quorate::proto::etcdserverpb::request_op::Request;
+use quorate::proto::etcdserverpb::{
+    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tonic::{Code, Status};
+
+const VALUE_BYTES: usize = 500_000;
+const KEYS: usize = 40;
+
+/// One member, whose lists can have 16 MiB.
+async fn limited() -> Cluster {
+    let mut cluster = Cluster::new(1);
+    let config = Config {
+        memory_limit: MemoryLimit::Bytes(64 << 20),
+        ..cluster.config(0)
+    };
+    cluster.start_with(0, config);
+    cluster.put(0, "small", "1").await;
+    cluster
+}
+
+/// Writes 20 MB at once on one connection, although only two of these requests fit in memory.
+async fn fill(cluster: &Cluster) {
+    let kv = cluster.kv(0);
+    let puts = (0..KEYS).map(async |number| {
+        let request = PutRequest {
+            key: format!("k{number:02}").into(),
+            value: vec![7; VALUE_BYTES].into(),
+            ..PutRequest::default()
+        };
+        kv.clone().put(request).await.unwrap();
+    });
+    join_all(puts).await;
+}
+
+fn first(limit: i64) -> RangeRequest {
+    RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        limit,
+        ..RangeRequest::default()
+    }
+}
+
+async fn list(cluster: &Cluster, request: RangeRequest) -> Result<RangeResponse, Status> {
+    let mut kv = cluster.kv(0).max_decoding_message_size(usize::MAX);
+    Ok(kv.range(request).await?.into_inner())
+}
+
+/// The sum over all labels.
+async fn metric(cluster: &Cluster, name: &str) -> u64 {
+    let page = get(cluster, 0, "/metrics").await.body;
+    let lines = page.lines().filter(|line| line.starts_with(name));
+    let values = lines.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap());
+    values.reduce(|a, b| a + b).unwrap()
+}
+
+async fn all_is_returned(cluster: &Cluster) {
+    eventually("all reservations to end", async || {
+        (metric(cluster, "quorate_memory_reserved_bytes").await == 0).then_some(())
+    })
+    .await;
+}
+
+async fn start_post(
+    cluster: &Cluster,
+    path: &str,
+    length: usize,
+    body: &str,
+) -> quorate::env::Stream {
+    let mut stream = cluster.connect(0).await;
+    let request =
+        format!("POST {path} HTTP/1.1\r\nhost: member\r\ncontent-length: {length}\r\n\r\n{body}");
+    stream.write_all(request.as_bytes()).await.unwrap();
+    eventually("a reservation", async || {
+        (metric(cluster, "quorate_memory_reserved_bytes").await > 0).then_some(())
+    })
+    .await;
+    stream
+}
+
+#[tokio::test]
+async fn lists_that_fit_only_one_at_a_time_all_finish() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    for page in join_all((0..8).map(|_| list(&cluster, first(20)))).await {
+        let page = page.unwrap();
+        assert_eq!((page.kvs.len(), page.more, page.count), (20, true, 40));
+        assert!(page.kvs.iter().all(|kv| kv.value.len() == VALUE_BYTES));
+    }
+    all_is_returned(&cluster).await;
+}
+
+#[tokio::test]
+async fn response_that_can_never_fit_is_rejected_with_the_limit() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    let operation = RequestOp {
+        request: Some(Request::RequestRange(first(1))),
+    };
+    let txn = TxnRequest {
+        success: vec![operation; 100],
+        ..TxnRequest::default()
+    };
+    for status in [
+        list(&cluster, first(0)).await.map(drop),
+        cluster.kv(0).txn(txn).await.map(drop),
+    ] {
+        let status = status.unwrap_err();
+        assert_eq!(status.code(), Code::ResourceExhausted);
+        assert!(
+            status.message().contains("limit of 64 MiB") && status.message().contains("in pages"),
+            "{status}"
+        );
+    }
+    let json = post(
+        &cluster,
+        0,
+        "/v3/kv/range",
+        r#"{"key":"aw==","range_end":"bA==","limit":20}"#,
+    )
+    .await;
+    assert_eq!(json.status, 429);
+
+    // These scan the same keys, but keep little.
+    let keys = RangeRequest {
+        keys_only: true,
+        ..first(0)
+    };
+    assert_eq!(list(&cluster, keys).await.unwrap().kvs.len(), KEYS);
+    let last = RangeRequest {
+        sort_order: SortOrder::Descend.into(),
+        ..first(1)
+    };
+    assert_eq!(list(&cluster, last).await.unwrap().kvs[0].key, "k39");
+    all_is_returned(&cluster).await;
+}
+
+#[tokio::test]
+async fn stalled_reader_is_cut_off_when_another_list_waits() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    let body = r#"{"key":"aw==","range_end":"bA==","limit":6}"#;
+    let mut stalled = start_post(&cluster, "/v3/kv/range", body.len(), body).await;
+    stalled.read_u8().await.unwrap();
+    cluster.put(0, "small", "2").await;
+    assert_eq!(
+        cluster.get(0, "k00", false).await.unwrap().len(),
+        VALUE_BYTES
+    );
+    assert_eq!(metric(&cluster, "quorate_memory_evictions_total").await, 0);
+
+    assert_eq!(list(&cluster, first(20)).await.unwrap().kvs.len(), 20);
+    assert_eq!(metric(&cluster, "quorate_memory_evictions_total").await, 1);
+    let mut received = String::new();
+    let rest = tokio::time::timeout(
+        crate::harness::TIMEOUT,
+        stalled.read_to_string(&mut received),
+    );
+    assert!(rest.await.unwrap().unwrap() < 6 * VALUE_BYTES);
+    assert!(received.contains("content-length: 400"));
+    all_is_returned(&cluster).await;
+}
+
+#[tokio::test]
+async fn stalled_upload_is_cut_off_when_other_writes_wait() {
+    let cluster = limited().await;
+    let mut stalled = start_post(&cluster, "/v3/kv/put", 1_000_000, &" ".repeat(40_000)).await;
+    fill(&cluster).await;
+    let mut status = [0; 12];
+    stalled.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 503");
+    all_is_returned(&cluster).await;
+}
+
+#[tokio::test]
+async fn watcher_gets_every_event_although_stalled_ones_hold_the_memory() {
+    let cluster = limited().await;
+    let open = async || {
+        let mut watching = Watching::open(&cluster, 0).await;
+        watching
+            .create(WatchCreateRequest {
+                start_revision: 3,
+                ..all()
+            })
+            .await;
+        assert!(watching.next().await.created);
+        watching
+    };
+    let stalled = [open().await, open().await];
+    let mut reading = open().await;
+    let (live, ()) = tokio::join!(reading.events(KEYS), fill(&cluster));
+    let revisions = live
+        .iter()
+        .map(|event| event.kv.as_ref().unwrap().mod_revision);
+    assert_eq!(revisions.collect::<Vec<_>>(), (3..43).collect::<Vec<_>>());
+    let stalled = (stalled, open().await, open().await);
+    assert!(open().await.events(KEYS).await == live);
+    eventually("an eviction", async || {
+        (metric(&cluster, "quorate_memory_evictions_total").await > 0).then_some(())
+    })
+    .await;
+    drop(stalled);
+    all_is_returned(&cluster).await;
+}
