@@ -266,6 +266,22 @@ part_adoption() {
     QUORATE_BIN="$SHIPPED" "$LAB" move "${BUSY[@]}" --report target/partition/adoption
 }
 
+# under_hard_limits PROGRAM BENCH_OPTION...: runs the benchmark with each member in its own cgroup, below the caller's.
+under_hard_limits() (
+    LIMITED_GROUP="/sys/fs/cgroup/memory$(sed -n 's/^[0-9]*:memory://p' /proc/self/cgroup)/quorate-$BASHPID"
+    export LIMITED_GROUP LIMITED_PROGRAM="$1"
+    mkdir "$LIMITED_GROUP" || skip "hard memory limits need root and cgroup v1"
+    trap 'find "$LIMITED_GROUP" -depth -type d -delete' EXIT
+    QUORATE_BIN="$ROOT/scripts/lib/in-cgroup" "$OPTIMIZED_LAB" bench --peer none --rounds 1 --dir "$SMOKE_DIR" "${@:2}"
+)
+
+part memory full alone "checks that members with a hard limit of 256 MiB survive hundreds of greedy and slow clients"
+prepare_memory() { build_optimized; }
+part_memory() {
+    build_release
+    under_hard_limits "$SHIPPED" --only "crowd${LONG:+,sizing}"
+}
+
 part packages full alone "checks that a release packs reproducibly, is signed, and can be installed, started and removed"
 part_packages() {
     smoke_release

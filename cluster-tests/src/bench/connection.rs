@@ -106,6 +106,36 @@ impl Connection {
         })
     }
 
+    /// Makes a call, and returns once its response begins. Nothing more is read.
+    pub async fn unread(
+        &self,
+        path: &str,
+        message: &impl prost::Message,
+    ) -> Result<RecvStream, tonic::Status> {
+        let call = async {
+            let host = self.origin.authority().context("no host")?;
+            let request = Request::post(format!("http://{host}{path}"))
+                .header("content-type", "application/grpc")
+                .body(())?;
+            let (response, mut body) = self
+                .requests
+                .clone()
+                .ready()
+                .await?
+                .send_request(request, false)?;
+            let length = u32::try_from(message.encoded_len())?.to_be_bytes();
+            body.send_data(
+                [&[0][..], &length, &message.encode_to_vec()]
+                    .concat()
+                    .into(),
+                true,
+            )?;
+            anyhow::Ok(response.await?.into_body())
+        };
+        call.await
+            .map_err(|error| tonic::Status::unknown(error.to_string()))
+    }
+
     pub fn kv(&self) -> KvClient<Self> {
         KvClient::with_origin(self.clone(), self.origin.clone())
             .max_decoding_message_size(usize::MAX)

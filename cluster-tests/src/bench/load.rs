@@ -123,7 +123,7 @@ async fn put_all(kv: &mut KvClient<Connection>, request: TxnRequest) -> Result<(
     }
 }
 
-fn put_op(key: Bytes, value: Bytes) -> RequestOp {
+pub fn put_op(key: Bytes, value: Bytes) -> RequestOp {
     RequestOp {
         request: Some(Op::RequestPut(PutRequest {
             key,

@@ -148,6 +148,18 @@ pub fn resident_bytes(process: &mut Process) -> Result<u64> {
     Ok(pages.parse::<u64>().context("statm without numbers")? * PAGE_BYTES)
 }
 
+/// The highest resident memory so far, in bytes.
+pub fn peak_resident_bytes(process: &mut Process) -> Result<u64> {
+    let pid = process.pid().context("the process has exited")?;
+    let status =
+        std::fs::read_to_string(format!("/proc/{pid}/status")).context("read its status")?;
+    let peak = status
+        .split_whitespace()
+        .skip_while(|word| *word != "VmHWM:")
+        .nth(1);
+    Ok(peak.context("the process has exited")?.parse::<u64>()? << 10)
+}
+
 /// CPU time of the current process.
 pub fn own_cpu_time() -> Result<Duration> {
     cpu_time_of("self")

@@ -89,7 +89,7 @@ async fn puts(connections: &[Connection], duration: Duration) -> Result<Outcome>
 }
 
 /// Adds and starts a member. Returns its number.
-async fn join(servers: &mut Running) -> Result<usize> {
+pub(super) async fn join(servers: &mut Running) -> Result<usize> {
     let mut client = servers.connect(servers.leader).await?.cluster();
     let cluster = servers.cluster()?;
     let node = cluster.prepare_member().await?;

@@ -2,16 +2,20 @@
 
 mod archive;
 mod cores;
+mod crowd;
 mod failover;
 mod growth;
 mod join;
+mod kubernetes;
 mod latency;
 mod lease;
+mod limited;
 mod load;
 mod million;
 mod overload;
 mod pages;
 mod secured;
+mod sizing;
 mod steady;
 mod upkeep;
 mod watch;
@@ -57,6 +61,12 @@ pub enum Scenario {
     Pages,
     /// The overhead of archiving for puts, with a healthy, slow or unreachable bucket (row 24).
     Archive,
+    /// Puts of 10 kB, and a mix of guarded updates, watchers and paged lists.
+    Kubernetes,
+    /// Hundreds of greedy and slow clients, on members with 256 MiB. Runs only if it is named.
+    Crowd,
+    /// The rows of the sizing table, up to 10 GB, while a member is replaced. Runs only if it is named.
+    Sizing,
 }
 
 impl fmt::Display for Scenario {
@@ -67,7 +77,7 @@ impl fmt::Display for Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Load,
         Self::Latency,
         Self::Million,
@@ -82,19 +92,23 @@ impl Scenario {
         Self::Secured,
         Self::Pages,
         Self::Archive,
+        Self::Kubernetes,
     ];
     /// The scenarios that fit in three minutes.
     pub const QUICK: [Self; 4] = [Self::Load, Self::Watch, Self::Lease, Self::Failover];
 
     /// Whether the scenario runs only in the first round. These are slow, and their figures depend on size, not timing.
     pub fn runs_once(self) -> bool {
-        matches!(self, Self::Join | Self::Growth)
+        matches!(self, Self::Join | Self::Growth | Self::Sizing)
     }
 
     pub fn applies_to(self, system: System) -> bool {
         match system {
             System::Quorate => true,
-            System::Etcd => !matches!(self, Self::Join | Self::Cores | Self::Pages | Self::Archive),
+            System::Etcd => !matches!(
+                self,
+                Self::Join | Self::Cores | Self::Pages | Self::Archive | Self::Crowd | Self::Sizing
+            ),
             // The empty server stores nothing, so only the basic load scenario applies to it.
             System::Empty => self == Self::Load,
         }
@@ -116,6 +130,9 @@ impl Scenario {
             Self::Cores => cores::measure(setup).await,
             Self::Secured => secured::measure(setup).await,
             Self::Pages => pages::measure(setup).await,
+            Self::Kubernetes => kubernetes::measure(setup).await,
+            Self::Crowd => crowd::measure(setup).await,
+            Self::Sizing => sizing::measure(setup).await,
             Self::Archive => archive::measure(setup).await,
         }
     }

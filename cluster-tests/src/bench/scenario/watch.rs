@@ -37,21 +37,13 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let received = Arc::new(AtomicU64::new(0));
     // Watchers share connections, but each has its own stream.
     let connections = servers.connections(&[1], WATCHERS).await?;
-    let mut watchers = watch(&connections, &received).await?;
+    let mut watchers = watch(&connections, WATCHERS, &received).await?;
     let before = servers.spent()?;
     let start = Instant::now();
     let (_, outcome) = closed_loop(writers, setup.duration).await?;
     let outcome = outcome.ensure_no_errors()?;
     let expected = outcome.latencies_us.len() * WATCHERS as u64;
-    until(
-        "every watcher to be told every put",
-        CLUSTER_TIMEOUT,
-        async || match received.load(Ordering::Relaxed) {
-            all if all >= expected => Attempt::Ready(()),
-            some => Attempt::NotYet(format!("{some} of {expected}")),
-        },
-    )
-    .await?;
+    wait_for_events(&received, expected).await?;
     let wall = start.elapsed().as_secs_f64();
     let after = servers.spent()?;
     let all = received.load(Ordering::Relaxed);
@@ -73,9 +65,13 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
 }
 
 /// Opens one stream per watcher, and counts the events they receive.
-async fn watch(connections: &[Connection], received: &Arc<AtomicU64>) -> Result<JoinSet<()>> {
+pub(super) async fn watch(
+    connections: &[Connection],
+    count: usize,
+    received: &Arc<AtomicU64>,
+) -> Result<JoinSet<()>> {
     let mut watchers = JoinSet::new();
-    for connection in connections.iter().cycle().take(WATCHERS) {
+    for connection in connections.iter().cycle().take(count) {
         let (requests, queue) = mpsc::channel(1);
         let create = WatchCreateRequest {
             key: Bytes::from_static(b"bench/"),
@@ -100,4 +96,16 @@ async fn watch(connections: &[Connection], received: &Arc<AtomicU64>) -> Result<
         });
     }
     Ok(watchers)
+}
+
+pub(super) async fn wait_for_events(received: &AtomicU64, expected: u64) -> Result<()> {
+    until(
+        "every watcher to receive every put",
+        CLUSTER_TIMEOUT,
+        async || match received.load(Ordering::Relaxed) {
+            all if all >= expected => Attempt::Ready(()),
+            some => Attempt::NotYet(format!("{some} of {expected}")),
+        },
+    )
+    .await
 }
