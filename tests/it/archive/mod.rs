@@ -95,7 +95,8 @@ impl Archive {
     }
 
     fn logs(&self) -> Vec<PathBuf> {
-        self.objects(|name| name.starts_with("000"))
+        // An upload has a suffix such as `#1` until it is complete.
+        self.objects(|name| name.starts_with("000") && !name.contains('#'))
     }
 }
 
