@@ -2,7 +2,7 @@
 
 use super::{Pool, Reservation, SMALL_BYTES};
 
-/// A read asks before it keeps each row. After a refusal its result is useless, but it goes on counting, so that its
+/// A read reserves memory for each row. If that fails, it drops the remaining rows but still counts them, so that its
 /// caller knows how much to wait for. The default allows everything.
 #[derive(Default)]
 pub struct Allowance<'r> {
