@@ -1,7 +1,7 @@
 //! The workloads that use a ConfigMap, a Secret or a claim.
 
+use super::apply;
 use super::clock::When;
-use super::manifests;
 use super::plan::{Plan, Stage};
 use super::text::{arguments, printable, shell_word};
 use super::timeline::Timeline;
@@ -175,6 +175,6 @@ fn scale_down(plan: &mut Plan, location: &Location, workload: &Object) {
     if !plan.objects.contains_key(location) {
         plan.run(Stage::Start, scale(replicas, "Delete"));
         let entries = managers::of(workload, &manifest::of(workload.clone()));
-        manifests::give_back(plan, location, &entries);
+        apply::give_back(plan, location, &entries);
     }
 }

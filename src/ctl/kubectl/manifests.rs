@@ -1,27 +1,18 @@
-//! The manifests of a plan, and the commands that apply them.
-//!
-//! `kubectl apply`, `create` and `replace` all overwrite the last-applied annotation, and the next apply from git would then
-//! remove every field that git doesn't have. Only a server-side apply keeps it. That makes one manager own every field, so
-//! objects that had other managers get those back with a patch. Text that a server-side apply would damage needs
-//! one of the other commands, and a patch for the annotation.
+//! The manifests of a plan, and how they will differ from the original objects.
 
+use super::apply::add_commands;
 use super::owners;
-use super::plan::{Found, Plan, Stage};
-use super::text::{note, shell_word};
+use super::plan::{Found, Plan};
+use super::text::note;
 use super::timeline::Timeline;
 use crate::kubernetes::location::DEFINITIONS;
-use crate::kubernetes::{Location, Object, Selection, definition, managers, manifest, resource};
+use crate::kubernetes::{Location, Object, Selection, definition, manifest, resource};
 use crate::outcome::Failure;
 use quorate_base::types::Revision;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::BTreeMap;
 
-/// The field manager for objects that record none.
-const NO_MANAGER: &str = "kubectl-past";
-/// Linux limits one argument to 128 KiB.
-pub(super) const PATCH_BYTES_MAX: usize = 120 << 10;
-
-type Manifests = BTreeMap<Location, Object>;
+pub(super) type Manifests = BTreeMap<Location, Object>;
 
 /// The manifests for `restore`, in the order to apply them.
 pub(super) async fn restored(
@@ -44,7 +35,7 @@ pub(super) async fn restored(
         }
         warn_of_differences(plan, location, manifest);
     }
-    add_commands(plan, &manifests);
+    add_commands(plan, &mut manifests);
     let mut manifests: Vec<_> = manifests.into_values().collect();
     manifests.sort_by_key(manifest::rank);
     Ok(manifests)
@@ -69,7 +60,7 @@ pub(super) async fn shown(
         );
     }
     if advises && !manifests.is_empty() {
-        add_commands(&mut plan, &manifests);
+        add_commands(&mut plan, &mut manifests.clone());
         let needs_more = |it: &Object| {
             it.built_in_kind().starts_with("PersistentVolume")
                 || manifest::remove_duplicates(&mut it.clone())
@@ -210,184 +201,5 @@ fn warn_of_differences(plan: &mut Plan, location: &Location, manifest: &Object) 
         let text =
             format!("is stored as {version}. If kubectl rejects that, change its apiVersion.");
         plan.warn(location, &text);
-    }
-}
-
-fn add_commands(plan: &mut Plan, manifests: &Manifests) {
-    let recorded = (plan.objects.iter().zip(manifests.values())).map(|((at, found), manifest)| {
-        (at.clone(), managers::of(&found.object, manifest), manifest)
-    });
-    let recorded: Vec<_> = recorded.collect();
-    // The API server rewrites the last-applied annotation for the manager `kubectl`.
-    let has_annotation = manifests
-        .values()
-        .any(|it| manifest::last_applied(it).is_some());
-    let mut counts = BTreeMap::<_, u64>::new();
-    for (_, entries, _) in &recorded {
-        let name = entries.first().and_then(|it| it["manager"].as_str());
-        if let Some(name) =
-            name.filter(|it| !it.is_empty() && (*it != "kubectl" || !has_annotation))
-        {
-            *counts.entry(name).or_default() += 1;
-        }
-    }
-    let manager = counts.into_iter().max_by_key(|it| it.1);
-    let manager = manager.map_or(NO_MANAGER, |it| it.0);
-    let method = Method::of(plan, manifests);
-    for (location, entries, manifest) in &recorded {
-        let changes_annotation = match method {
-            Method::ServerSide => false,
-            Method::Create => manifest::last_applied(manifest).is_some(),
-            Method::PlainApply => true,
-        };
-        if changes_annotation {
-            give_back_annotation(plan, location, manifest);
-        }
-        let loses_apply =
-            method != Method::ServerSide && entries.iter().any(|it| it["operation"] == "Apply");
-        let found = plan.objects.get(location).filter(|it| it.exists);
-        let now = found.and_then(|it| it.now.as_ref());
-        let has_others = now.is_some_and(|now| managers::of(now, manifest) != *entries);
-        let is_settled = entries.is_empty() && manager == NO_MANAGER;
-        let is_enough = is_settled || managers::is_enough(manager, entries, manifest);
-        if has_others || changes_annotation || loses_apply || !is_enough {
-            give_back(plan, location, entries);
-        }
-    }
-    let manager = shell_word(manager);
-    let command = method.command();
-    let apply = format!("kubectl {command} --field-manager={manager} -f FILE");
-    let mut last = apply.clone();
-    let definitions = manifests.keys().filter(|it| it.folder == DEFINITIONS);
-    let definitions: Vec<_> = definitions.map(|it| shell_word(&it.name)).collect();
-    if !definitions.is_empty() && manifests.values().any(|it| it.built_in_kind().is_empty()) {
-        let names = definitions.join(" ");
-        let wait = format!("kubectl wait --for=condition=Established --timeout=10m crd {names}");
-        plan.run(
-            Stage::Apply,
-            format!("{apply}    # errors about custom resources are expected"),
-        );
-        plan.run(Stage::Apply, wait);
-        if method == Method::Create {
-            last += "    # errors about existing objects are expected";
-        }
-    }
-    plan.run(Stage::Apply, last);
-}
-
-/// The kubectl command that sends the manifests.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Method {
-    ServerSide,
-    /// Unlike a client-side apply, this also works for objects that are too large for an annotation.
-    Create,
-    PlainApply,
-}
-
-impl Method {
-    fn of(plan: &Plan, manifests: &Manifests) -> Self {
-        if manifests.values().all(manifest::survives_server_side_apply) {
-            Self::ServerSide
-        } else if plan.objects.values().any(|it| it.exists) {
-            Self::PlainApply
-        } else {
-            Self::Create
-        }
-    }
-
-    fn command(self) -> &'static str {
-        match self {
-            Self::ServerSide => "apply --server-side --force-conflicts",
-            Self::Create => "create",
-            Self::PlainApply => "apply",
-        }
-    }
-}
-
-/// Adds the command that sets or removes an object's last-applied annotation.
-fn give_back_annotation(plan: &mut Plan, location: &Location, manifest: &Object) {
-    let annotations = json!({manifest::LAST_APPLIED: manifest::last_applied(manifest)});
-    let patch = ascii_json(&json!({"metadata": {"annotations": annotations}}));
-    if manifest.built_in_kind() == "Secret" && manifest::last_applied(manifest).is_some() {
-        let text = "gets a new last-applied annotation, because a command would show its values. The next apply may remove fields.";
-        plan.warn(location, text);
-    } else if patch.len() > PATCH_BYTES_MAX {
-        let text = "gets a new last-applied annotation, because its own is too long for a command. The next apply may remove fields.";
-        plan.warn(location, text);
-    } else {
-        plan.patch(Stage::Link, location, shell_word(&patch));
-    }
-}
-
-/// JSON that a terminal shows, and a user copies, without changing it.
-fn ascii_json(value: &Value) -> String {
-    let escaped = |unit: u16| match u8::try_from(unit) {
-        Ok(byte @ ..0x7f) => char::from(byte).to_string(),
-        _ => format!("\\u{unit:04x}"),
-    };
-    value.to_string().encode_utf16().map(escaped).collect()
-}
-
-/// Adds the command that sets an object's `managedFields`.
-pub(super) fn give_back(plan: &mut Plan, location: &Location, entries: &[Value]) {
-    // The API server ignores an empty list, and clears the field for a list with one empty entry.
-    let entries = if entries.is_empty() {
-        json!([{}])
-    } else {
-        json!(entries)
-    };
-    let patch = ascii_json(&json!({"metadata": {"managedFields": entries}}));
-    if patch.len() > PATCH_BYTES_MAX {
-        let text = "has too many fields to give back to their managers. The next server-side apply may report conflicts.";
-        plan.warn(location, text);
-    } else {
-        plan.patch(Stage::Managers, location, shell_word(&patch));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// The commands for one object that `kubectl apply` had written.
-    fn commands(kind: &str, text: &str, exists: bool) -> Vec<String> {
-        let annotations = json!({manifest::LAST_APPLIED: text});
-        let metadata = json!({"name": "a", "annotations": annotations});
-        let object = Object(json!({"apiVersion": "v1", "kind": kind, "metadata": metadata}));
-        let location = Location::new("configmaps", "shop", "a");
-        let mut found = Found::new(object.clone(), 1);
-        found.exists = exists;
-        let mut plan = Plan::default();
-        plan.objects.insert(location.clone(), found);
-        add_commands(&mut plan, &Manifests::from([(location, object)]));
-        plan.commands()
-    }
-
-    #[test]
-    fn commands_never_contain_the_annotation_of_a_secret() {
-        let commands = commands("Secret", "hunter2\u{85}", false).concat();
-        assert!(commands.starts_with("kubectl create"), "{commands}");
-        assert!(!commands.contains("hunter2"), "{commands}");
-    }
-
-    #[test]
-    fn text_that_yaml_would_damage_avoids_the_server_side_apply() {
-        for text in ["é", "\u{1b}", "\u{2028}"] {
-            let commands = commands("ConfigMap", text, false);
-            assert!(commands[0].starts_with("kubectl apply --server-side"));
-        }
-        for (text, escaped) in [
-            ("\u{7f}", r#""\u007f""#),
-            ("\u{85}😀", r#""\u0085\ud83d\ude00""#),
-            ("\u{ffff}", r#""\uffff""#),
-        ] {
-            for (exists, command) in [(false, "create"), (true, "apply")] {
-                let commands = commands("ConfigMap", text, exists);
-                let expected = format!("kubectl {command} --field-manager=kubectl-past -f FILE");
-                assert_eq!(commands[0], expected);
-                assert!(commands[1].contains(escaped), "{commands:?}");
-                assert!(commands[2].contains("managedFields"), "{commands:?}");
-            }
-        }
     }
 }

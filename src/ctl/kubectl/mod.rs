@@ -12,13 +12,14 @@
 //! | [`clock`] [`history`] [`change`] | when a revision was written; the versions of objects; what happened to one |
 //! | [`get`] [`diff`] [`changes`] [`restore`] [`answer`] | the commands, and what they return |
 //! | [`patterns`] [`consumers`] | repeated changes; the workloads that use a ConfigMap, Secret or claim |
-//! | [`roots`] [`plan`] [`manifests`] | what a restore starts from; its report; its YAML and how to apply that |
+//! | [`roots`] [`plan`] [`manifests`] [`apply`] | what a restore starts from; its report; its YAML; how to apply that |
 //! | [`volumes`] [`owners`] [`obstacles`] | what became of a claim's disk; owner references; what would make the apply fail |
 //! | [`helm`] | a release's records and hooks |
 //! | [`text`] | values, tables and commands for a terminal |
 
 mod access;
 mod answer;
+mod apply;
 mod change;
 mod changes;
 mod clock;

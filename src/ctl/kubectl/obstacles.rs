@@ -1,6 +1,6 @@
 //! What would make the apply fail, or succeed with the wrong result.
 
-use super::manifests::PATCH_BYTES_MAX;
+use super::apply::PATCH_BYTES_MAX;
 use super::plan::{Found, Plan, Stage};
 use super::text::{arguments, shell_word};
 use super::timeline::Timeline;

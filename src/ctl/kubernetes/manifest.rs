@@ -5,6 +5,7 @@ use super::difference::Step;
 use super::managers::is_requested;
 use super::object::Object;
 use serde_json::Value;
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 pub const VOLUMES: &str = "persistentvolumes";
@@ -48,6 +49,11 @@ const ORDER: &[&str] = &[
 pub fn rank(object: &Object) -> Option<usize> {
     let place = |kind| ORDER.iter().position(|listed| *listed == kind);
     place(object.built_in_kind()).or_else(|| place("*"))
+}
+
+/// Whether the object is applied before, with or after workloads and custom resources.
+pub fn order_among_workloads(object: &Object) -> Ordering {
+    rank(object).cmp(&ORDER.iter().position(|kind| *kind == "*"))
 }
 
 /// Whether Kubernetes creates the object by itself, so that restoring it would be useless or harmful.
