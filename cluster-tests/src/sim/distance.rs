@@ -5,6 +5,7 @@
 use super::channels;
 use super::simulated_cluster::SimulatedCluster;
 use super::world::{Setup, World};
+use crate::cluster::link_state::{LinkState, LinkStates};
 use crate::cluster::members::{ClusterMembers, wait_serving};
 use crate::observe::STATUS_TIMEOUT;
 use anyhow::{Result, ensure};
@@ -34,13 +35,27 @@ pub struct Distance {
 }
 
 impl Distance {
+    /// The observer stays close to every member, because its own timeouts are short.
+    fn links(&self) -> LinkStates {
+        let mut links = LinkStates::clear();
+        let distant = LinkState {
+            delay_ms: u64::from(self.round_trip_ms / 2),
+            ..LinkState::default()
+        };
+        for from in NODES {
+            for to in NODES.into_iter().filter(|to| *to != from) {
+                links.worsen(from, to, &distant);
+            }
+        }
+        links
+    }
+
     /// Runs in this thread, with the members' files under `root`.
     pub fn simulate(&self, root: &Path, set_clock: fn(u64)) -> Result<()> {
-        let one_way_us = u64::from(self.round_trip_ms) * 500;
         let setup = Setup {
             seed: self.seed,
             nodes: NODES.len(),
-            latency_us: (one_way_us, one_way_us + JITTER_US),
+            latency_us: (0, JITTER_US),
             disk_us: (1000, 2000),
             snapshot_count: 10_000,
             heartbeat_ms: 0,
@@ -51,6 +66,7 @@ impl Distance {
             root: root.to_owned(),
         };
         let mut world = World::new(setup, set_clock)?;
+        world.fabric().set_links(&self.links());
         channels::connect_through(Arc::new(world.network()))?;
         let (sender, mut verdict) = oneshot::channel();
         let watch = watch_leader(world.cluster(), Duration::from_secs(self.seconds));

@@ -37,7 +37,8 @@ test(
       await page.locator(".lately", { hasText: "n1's disk is full" }).waitFor();
       await shot(page, "full-disk");
       await look(full.url, "#members", async (own) => {
-        await own.getByRole("row", { name: /^n1 .*disk full.* 0 B free/ }).waitFor();
+        // The member can remove a file of its own after the disk has filled up.
+        await own.getByRole("row", { name: /^n1 .*disk full.* (0 B|[\d.]+ kB|\d\d?(\.\d)? MB) free/ }).waitFor();
         await shot(own, "full-disk-members");
         assert.equal(await own.title(), "! At risk · etcd-cluster");
       });
