@@ -111,7 +111,7 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
         assert_eq!(load(&server, 5).await, [""; 0]);
         let ballast = server.place.data_dir.join("member/ballast");
         eventually("the ballast", async || {
-            (ballast.metadata().ok()?.len() == 64 << 20).then_some(())
+            (ballast.metadata().ok()?.len() >= 64 << 20).then_some(())
         })
         .await;
         // This waits for running flushes, which would fail.

@@ -380,6 +380,48 @@ async fn nospace_alarm_is_raised_when_a_majority_of_disks_are_full() {
     cluster.converged().await;
 }
 
+#[tokio::test]
+async fn member_without_room_for_its_snapshot_counts_as_full() {
+    let mut cluster = Cluster::started_with_snapshots(3, 10);
+    cluster.put(0, "a", "1").await;
+    cluster.converged().await;
+    cluster.stop(2);
+    cluster.put(0, "a", "2").await;
+    let mut value = vec![0; 100_000];
+    for number in 0..100 {
+        rand::fill(&mut value[..]);
+        let request = PutRequest {
+            key: format!("k{number}").into(),
+            value: value.clone().into(),
+            ..PutRequest::default()
+        };
+        cluster.kv(0).put(request).await.unwrap();
+    }
+    // The reserve is 32 MiB.
+    cluster.gates[2].shrink(38 << 20);
+    cluster.gates[1].occupy(u64::MAX);
+    let full = of(cluster.member_id(1).await, AlarmType::Nospace);
+    cluster.start(2);
+    alarms_become(&cluster, 0, &[full]).await;
+    let delete = DeleteRangeRequest {
+        key: "a".into(),
+        ..DeleteRangeRequest::default()
+    };
+    assert_eq!(
+        cluster
+            .kv(0)
+            .delete_range(delete)
+            .await
+            .unwrap()
+            .into_inner()
+            .deleted,
+        1
+    );
+    cluster.gates[2].shrink(1 << 30);
+    alarms_become(&cluster, 0, &[]).await;
+    cluster.put(2, "a", "3").await;
+}
+
 async fn alarms_become(cluster: &Cluster, number: usize, expected: &[AlarmMember]) {
     eventually(&format!("the alarms {expected:?}"), async || {
         let mut maintenance = cluster.maintenance(number);

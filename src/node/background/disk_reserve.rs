@@ -36,10 +36,12 @@ impl DiskReserve {
     pub(super) fn check(&self, store: &Store, queued: u64) -> io::Result<Space> {
         let fixed = free_bytes_min(self.disk.capacity_bytes(&self.data_dir)?);
         let free = self.disk.free_bytes(&self.data_dir)?;
+        // A member that can't take the snapshot that it needs is of no use to a quorum, and the others must know that.
+        let for_snapshot = self.compactor.snapshots.free_bytes_wanted();
         if self.is_simulated {
             return Ok(Space {
                 free,
-                wanted: fixed,
+                wanted: fixed.max(for_snapshot),
             });
         }
         let needs = store.headroom().map_err(io::Error::other)?;
@@ -69,7 +71,10 @@ impl DiskReserve {
         }
         // Files may have been removed during the count.
         let free = free.max(self.disk.free_bytes(&self.data_dir)?);
-        Ok(Space { free, wanted })
+        Ok(Space {
+            free,
+            wanted: wanted.max(for_snapshot),
+        })
     }
 
     /// The size of the tables of the state and its snapshots. Hard links have the same name, and count once. Errors are

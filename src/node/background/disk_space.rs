@@ -117,7 +117,7 @@ impl DiskWatch {
         };
         if disk_space != before {
             consensus.set_disk_space(disk_space);
-            let (free, wanted) = (space.free, space.wanted);
+            let (free, wanted) = (space.free, space.wanted_for_recovery());
             match disk_space {
                 DiskSpace::Enough => tracing::info!(free, wanted, "disk space has recovered"),
                 DiskSpace::LowButNeeded => tracing::warn!(
@@ -246,11 +246,15 @@ impl Others {
 }
 
 impl Space {
+    /// Recovery needs a quarter more space, so that the missed entries don't fill the disk again immediately.
+    fn wanted_for_recovery(self) -> u64 {
+        self.wanted.saturating_add(self.wanted / 4)
+    }
+
     fn plan(self, before: DiskSpace, others: &Others) -> Plan {
-        // Recovery needs a quarter more space, so that the missed entries don't fill the disk again immediately.
         let enough = match before {
             DiskSpace::Enough => self.wanted,
-            DiskSpace::LowButNeeded | DiskSpace::Standby => self.wanted + self.wanted / 4,
+            DiskSpace::LowButNeeded | DiskSpace::Standby => self.wanted_for_recovery(),
         };
         let majority = others.voters / 2 + 1;
         if self.free >= enough {

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const BYTES_MIN: u64 = 4 << 20;
-/// Enough to flush full memtables.
-const BYTES_MAX: u64 = 64 << 20;
+/// Enough for two flushes of full memtables: the one that failed, and the rows that arrived during it.
+const BYTES_MAX: u64 = 128 << 20;
 
 #[derive(Clone)]
 pub(crate) struct Ballast {
@@ -29,6 +29,11 @@ impl Ballast {
         let bytes = (2 * state_bytes)
             .clamp(BYTES_MIN, BYTES_MAX)
             .next_power_of_two();
+        let bytes = if spare < 2 * bytes {
+            bytes.min(BYTES_MAX / 2)
+        } else {
+            bytes
+        };
         if spare < 2 * bytes {
             return Ok(());
         }
@@ -45,7 +50,10 @@ impl Ballast {
 
     pub(crate) fn release_if_full(&self) {
         let release = || {
-            if self.disk.exists(&self.path)? && self.disk.free_bytes(&self.path)? < BYTES_MAX {
+            if self.disk.exists(&self.path)?
+                && self.disk.free_bytes(&self.path)?
+                    < self.disk.open(&self.path)?.len()?.max(BYTES_MAX / 2)
+            {
                 self.disk.remove_file(&self.path)?;
                 tracing::warn!("the disk is full; removed the ballast file to make room");
             }

@@ -2,6 +2,7 @@
 //! readers, and each member does it independently.
 
 use super::ballast::Ballast;
+use anyhow::Context;
 use quorate_base::env::Worker;
 use quorate_base::env::disk::free_bytes_min;
 use quorate_raft::{SharedStore, Snapshots};
@@ -23,7 +24,7 @@ const PINNED_BYTES_MIN: u64 = 8 << 20;
 #[derive(Clone)]
 pub struct Compactor {
     store: SharedStore,
-    snapshots: Snapshots,
+    pub(crate) snapshots: Snapshots,
     worker: Worker,
     ballast: Ballast,
     requests: Arc<Requests>,
@@ -32,8 +33,15 @@ pub struct Compactor {
 #[derive(Default)]
 struct Requests {
     arrived: Notify,
-    is_defragmenting: watch::Sender<bool>,
+    defragmentation: watch::Sender<Defragmentation>,
     is_space_short: AtomicBool,
+}
+
+#[derive(Default)]
+struct Defragmentation {
+    is_running: bool,
+    /// Why the last one failed, if it did.
+    error: Option<String>,
 }
 
 impl Compactor {
@@ -88,13 +96,18 @@ impl Compactor {
                 Err(_) => return,
             }
             if is_due {
-                if let Err(error) = self.reclaim(defragments, is_urgent).await {
-                    tracing::warn!(error = format!("{error:#}"), "cannot reclaim disk space");
+                let outcome = self.reclaim(defragments, is_urgent).await;
+                let error = outcome.err().map(|error| format!("{error:#}"));
+                if let Some(error) = &error {
+                    tracing::warn!(error, "cannot reclaim disk space");
+                }
+                if defragments {
+                    self.requests.defragmentation.send_replace(Defragmentation {
+                        is_running: false,
+                        error,
+                    });
                 }
                 reclaimed = Instant::now();
-            }
-            if defragments {
-                self.requests.is_defragmenting.send_replace(false);
             }
         }
     }
@@ -103,21 +116,23 @@ impl Compactor {
     async fn reclaim(&self, defragments: bool, is_urgent: bool) -> anyhow::Result<()> {
         let (store, snapshots) = (self.store.load_full(), self.snapshots.clone());
         let rewrite = move || {
-            if defragments {
-                defragment(&store, room(&snapshots)?);
-            }
+            // The later steps matter even more if this one fails halfway.
+            let defragmented = match defragments {
+                true => defragment(&store, room(&snapshots)?).context("failed to defragment"),
+                false => Ok(()),
+            };
             if store.reclaim(room(&snapshots)?)? {
                 tracing::info!("rewrote files to reclaim disk space");
             }
-            anyhow::Ok(store.sizes()?.on_disk)
+            anyhow::Ok((store.sizes()?.on_disk, defragmented))
         };
-        let on_disk = self.worker.run(rewrite).await??;
+        let (on_disk, defragmented) = self.worker.run(rewrite).await??;
         let tolerated = PINNED_BYTES_MIN.max(if is_urgent { 0 } else { on_disk / 4 });
         let store = self.store.clone();
         if self.snapshots.rebuild_if_pinning(store, tolerated).await? {
             tracing::info!("rebuilt the snapshot to reclaim disk space");
         }
-        Ok(())
+        defragmented
     }
 
     /// Reclaims space now, even if there is little to gain.
@@ -128,19 +143,21 @@ impl Compactor {
 
     /// Rewrites every file without its deleted rows, unless that is already running, and waits for the end. The work
     /// blocks no request, and continues if this future is dropped.
-    pub async fn defragment(&self) {
-        let state = &self.requests.is_defragmenting;
-        state.send_replace(true);
+    pub async fn defragment(&self) -> Result<(), String> {
+        let mut state = self.requests.defragmentation.subscribe();
+        self.requests
+            .defragmentation
+            .send_modify(|it| it.is_running = true);
         self.requests.arrived.notify_one();
-        state
-            .subscribe()
-            .wait_for(|is_running| !is_running)
-            .await
-            .ok();
+        let ended = state.wait_for(|it| !it.is_running).await;
+        ended
+            .ok()
+            .and_then(|it| it.error.clone())
+            .map_or(Ok(()), Err)
     }
 
     pub fn is_defragmenting(&self) -> bool {
-        *self.requests.is_defragmenting.borrow()
+        self.requests.defragmentation.borrow().is_running
     }
 }
 
@@ -157,21 +174,17 @@ fn room(snapshots: &Snapshots) -> io::Result<u64> {
     Ok(usable / 2)
 }
 
-fn defragment(store: &Store, room: u64) {
+fn defragment(store: &Store, room: u64) -> anyhow::Result<()> {
     tracing::info!("starting defragment");
+    let sizes = store.sizes()?;
     // A recent value is stored twice: under its key, and as an event.
-    let done =
-        store.sizes().and_then(
-            |sizes| match sizes.on_disk.min(2 * sizes.logical_in_use) <= room {
-                true => store.defragment().map(|()| true),
-                false => Ok(false),
-            },
-        );
-    match done {
-        Ok(true) => tracing::info!("finished defragment"),
-        Ok(false) => tracing::warn!(
+    if sizes.on_disk.min(2 * sizes.logical_in_use) <= room {
+        store.defragment()?;
+        tracing::info!("finished defragment");
+    } else {
+        tracing::warn!(
             "not enough disk space to defragment all files; rewriting only mostly dead ones"
-        ),
-        Err(error) => tracing::warn!(%error, "failed to defragment"),
+        );
     }
+    Ok(())
 }

@@ -371,10 +371,15 @@ pub(super) fn prepare(
     let missing = missing.fold(0, u64::saturating_add);
     let free = disk.free_bytes(&data)?;
     let reserve = free_bytes_min(disk.capacity_bytes(&data)?);
-    if free < missing.saturating_add(reserve) {
+    let wanted = missing.saturating_add(reserve);
+    // A refusal removes the partial files, so the next attempt needs room for those too.
+    let afresh = wanted.saturating_add(held.iter().sum());
+    snapshots.set_free_bytes_wanted((free < wanted).then_some(afresh));
+    if free < wanted {
         disk.remove_dir_all(&snapshots.dir().join(name))?;
-        let why =
-            format!("not enough disk space for a snapshot: {missing} bytes needed, {free} free");
+        let why = format!(
+            "not enough disk space for a snapshot: {wanted} bytes needed, including the reserve, and {free} free"
+        );
         return Err(io::Error::new(io::ErrorKind::StorageFull, why));
     }
     Ok(held)

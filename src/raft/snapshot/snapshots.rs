@@ -20,7 +20,9 @@ use quorate_store::mvcc::Store;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::time::Instant;
 
 /// openraft's snapshot type: the metadata and the directory.
 pub(crate) type Snapshot = SnapshotOf<TypeConfig, SnapshotDir>;
@@ -36,7 +38,18 @@ struct Shared {
     resources: Resources,
     randomness: Arc<dyn Randomness>,
     kept: Mutex<Kept>,
+    refusal: Mutex<Option<Refusal>>,
 }
+
+/// The last offered snapshot didn't fit on the disk.
+#[derive(Clone, Copy)]
+struct Refusal {
+    free_bytes_wanted: u64,
+    at: Instant,
+}
+
+/// A member on standby gets no offers. So it must forget a refusal, to learn whether the snapshot has become smaller.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(30);
 
 /// Invariant: `current`, if set, is not older than `floor`.
 #[derive(Default)]
@@ -102,8 +115,23 @@ impl Snapshots {
                 resources,
                 randomness,
                 kept,
+                refusal: Mutex::default(),
             }),
         })
+    }
+
+    /// How much free space this member needs for a snapshot that it has recently refused, or else 0.
+    pub fn free_bytes_wanted(&self) -> u64 {
+        let refusal = *self.shared.refusal.lock();
+        let recent = refusal.filter(|it| it.at.elapsed() < REFUSAL_LIFETIME);
+        recent.map_or(0, |it| it.free_bytes_wanted)
+    }
+
+    pub(super) fn set_free_bytes_wanted(&self, bytes: Option<u64>) {
+        *self.shared.refusal.lock() = bytes.map(|free_bytes_wanted| Refusal {
+            free_bytes_wanted,
+            at: Instant::now(),
+        });
     }
 
     pub fn current(&self) -> Option<Snapshot> {

@@ -64,10 +64,10 @@ pub(in crate::api) async fn defragment(
 ) -> Result<DefragmentResponse, Status> {
     let deadline = call.info.client_deadline.unwrap_or(call.deadline.at);
     let patience = (deadline - call.info.begun) / 2;
-    tokio::time::timeout(patience, call.node().compactor.defragment())
-        .await
-        .ok();
-    Ok(DefragmentResponse { header: None })
+    match tokio::time::timeout(patience, call.node().compactor.defragment()).await {
+        Ok(Err(why)) => Err(Status::internal(format!("quorate: {why}"))),
+        Ok(Ok(())) | Err(_) => Ok(DefragmentResponse { header: None }),
+    }
 }
 
 /// Transfers leadership from this member, which must be the leader. As in etcd, the response has no header.
