@@ -172,6 +172,28 @@ async fn stalled_reader_is_cut_off_when_another_list_waits() {
 }
 
 #[tokio::test]
+async fn write_that_returns_large_values_waits_for_memory() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    let body = r#"{"key":"aw==","range_end":"bA==","limit":6}"#;
+    let mut stalled = start_post(&cluster, "/v3/kv/range", body.len(), body).await;
+    stalled.read_u8().await.unwrap();
+    let put = PutRequest {
+        key: "small".into(),
+        ..PutRequest::default()
+    };
+    let operations = [Request::RequestPut(put), Request::RequestRange(first(20))];
+    let txn = TxnRequest {
+        success: operations.map(|it| RequestOp { request: Some(it) }).into(),
+        ..TxnRequest::default()
+    };
+    let mut kv = cluster.kv(0).max_decoding_message_size(usize::MAX);
+    assert_eq!(kv.txn(txn).await.unwrap().into_inner().responses.len(), 2);
+    assert_eq!(metric(&cluster, "quorate_memory_evictions_total").await, 1);
+    all_is_returned(&cluster).await;
+}
+
+#[tokio::test]
 async fn stalled_upload_is_cut_off_when_other_writes_wait() {
     let cluster = limited().await;
     let mut stalled = start_post(&cluster, "/v3/kv/put", 1_000_000, &" ".repeat(40_000)).await;

@@ -120,7 +120,7 @@ impl Reservation {
         self.bytes
     }
 
-    pub(super) fn pool_for(&self, bytes: usize) -> Pool {
+    pub fn pool_for(&self, bytes: usize) -> Pool {
         match self.pool {
             Pool::Responses if bytes > self.memory.state(Pool::Responses).capacity / 4 => {
                 Pool::Lists

@@ -9,6 +9,7 @@
 //! | [`ranges`] | ranges and read-only transactions |
 //! | [`read_cost`] | which reads are short |
 //! | [`turn`] | large reads wait for memory |
+//! | [`reply_size`] | so do writes that return large values |
 //! | [`range_stream`] | a range that is sent while it is read |
 //! | [`hashing`] | [`Hashes`] of the whole state |
 //! | [`insight`] | the key tree, its history and its size, for browsing |
@@ -21,6 +22,7 @@ mod insight;
 mod range_stream;
 mod ranges;
 mod read_cost;
+mod reply_size;
 mod turn;
 
 pub use api::Reads;
@@ -28,6 +30,6 @@ pub use backup::{Backup, BackupFailure, BackupFormat, Backups};
 pub use hashing::Hashes;
 pub use insight::{ChangesQuery, Level, MassDeletions, PastChange, PastPut, PrefixUsage};
 pub use range_stream::RangeStream;
-pub use turn::ReadLimits;
+pub use turn::{ClientQueues, ReadLimits};
 
 pub(super) use api::unreadable;

@@ -18,7 +18,7 @@ impl Reads {
         caller: &Caller,
         query: RangeQuery,
         serializable: bool,
-        limits: ReadLimits,
+        limits: ReadLimits<'_>,
     ) -> Result<((Revision, RangeResult), Reservation), NodeError> {
         self.current_enough(serializable, limits.deadline).await?;
         if is_short(&query, || self.replica.store().is_counted()) {
@@ -45,7 +45,7 @@ impl Reads {
         caller: &Caller,
         txn: Txn,
         serializable: bool,
-        limits: ReadLimits,
+        limits: ReadLimits<'_>,
     ) -> Result<(Reply, Reservation), NodeError> {
         self.current_enough(serializable, limits.deadline).await?;
         let caller = caller.clone();

@@ -24,16 +24,19 @@ pub(super) fn is_short(query: &RangeQuery, is_counted: impl FnOnce() -> bool) ->
 
 /// Whether a list has a small limit, and no filter or sort order that makes it scan more keys than it returns.
 fn is_short_list(query: &RangeQuery) -> bool {
-    let filters = [
+    (1..=SHORT_LIST_PAIRS_MAX).contains(&query.limit)
+        && query.sort_order != SortOrder::Descend
+        && query.sort_target == SortTarget::Key
+        && !has_filter(query)
+}
+
+pub(super) fn has_filter(query: &RangeQuery) -> bool {
+    [
         query.min_mod_revision,
         query.max_mod_revision,
         query.min_create_revision,
         query.max_create_revision,
-    ];
-    (1..=SHORT_LIST_PAIRS_MAX).contains(&query.limit)
-        && query.sort_order != SortOrder::Descend
-        && query.sort_target == SortTarget::Key
-        && filters == [0; 4]
+    ] != [0; 4]
 }
 
 #[cfg(test)]

@@ -10,23 +10,42 @@ use quorate_base::memory::{Allowance, Budget, Pool, Reservation};
 use quorate_store::mvcc::{RequestError, Store};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout_at};
 
 /// Without a memory limit, waiting only flattens peaks, and must not make a read fail. So a read goes ahead after this
 /// long, or after a quarter of its client's timeout.
 const UNLIMITED_WAIT_MAX: Duration = Duration::from_secs(10);
 
+/// A connection's calls wait here, so that only one of each kind is in the member's queue. Otherwise everybody would wait
+/// for hundreds of calls of one stalled client.
+#[derive(Debug, Default)]
+pub struct ClientQueues {
+    responses: Mutex<()>,
+    lists: Mutex<()>,
+}
+
 /// How long a read may take, and what its response costs.
 #[derive(Clone, Copy, Debug)]
-pub struct ReadLimits {
+pub struct ReadLimits<'c> {
     /// The wait for memory doesn't count against this deadline, because twenty lists in a row can take longer.
     pub deadline: Instant,
     pub client_deadline: Option<Instant>,
     /// How many copies of the result will exist before it is sent.
     pub copies: usize,
+    pub queues: Option<&'c ClientQueues>,
 }
 
-impl ReadLimits {
+impl<'c> ReadLimits<'c> {
+    /// Waits until this is its connection's first call that needs memory from `pool`.
+    pub(super) async fn first_of_client(self, pool: Pool) -> Option<MutexGuard<'c, ()>> {
+        let queue = match pool {
+            Pool::Lists => &self.queues?.lists,
+            _ => &self.queues?.responses,
+        };
+        Some(queue.lock().await)
+    }
+
     /// When the wait for memory ends.
     fn patience(self, budget: Budget) -> Option<Instant> {
         if budget.limit.is_some() {
@@ -44,6 +63,7 @@ impl ReadLimits {
             deadline,
             client_deadline: Some(deadline),
             copies: 1,
+            queues: None,
         }
     }
 }
@@ -59,7 +79,7 @@ impl Reads {
     /// Runs `read` on the readers' thread until its result fits.
     pub(super) async fn in_turn<T: Send + 'static>(
         &self,
-        mut limits: ReadLimits,
+        mut limits: ReadLimits<'_>,
         read: impl Fn(&Store, &mut Allowance<'_>) -> Result<T, RequestError> + Send + Sync + 'static,
     ) -> Result<(T, Reservation), NodeError> {
         let (memory, read) = (&self.replica.memory, Arc::new(read));
@@ -94,9 +114,14 @@ impl Reads {
             reservation = memory.reserve(Pool::Responses);
             let turn = async {
                 match bytes {
-                    Some(bytes) => reservation.wait_for(bytes).await,
+                    Some(bytes) if is_next => reservation.wait_for(bytes).await,
+                    Some(bytes) => {
+                        let _first = limits.first_of_client(Pool::Responses).await;
+                        reservation.wait_for(bytes).await;
+                    }
                     None => {
                         let _waiting = memory.count_waiter(Pool::Lists);
+                        let _first = limits.first_of_client(Pool::Lists).await;
                         place = Some(self.next_list.lock().await);
                     }
                 }

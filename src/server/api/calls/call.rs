@@ -132,13 +132,21 @@ impl Call {
     }
 
     /// The limits for a read whose result is in memory `copies` times while it is encoded.
-    pub(in crate::api) fn read_limits(&self, copies: usize) -> ReadLimits {
+    pub(in crate::api) fn read_limits(&self, copies: usize) -> ReadLimits<'_> {
         let memory = &self.info.memory;
         ReadLimits {
             deadline: self.deadline.at,
             client_deadline: self.info.client_deadline,
             copies: copies + usize::from(memory.is_for_gateway) * GATEWAY_COPIES,
+            queues: Some(&self.service.inner.queues),
         }
+    }
+
+    /// Starts the server's timeout again, but keeps the client's deadline.
+    pub(in crate::api) fn renewed_deadline(&self) -> Deadline {
+        let now = Instant::now();
+        let left = self.info.client_deadline.map(|it| it - now);
+        Deadline::new(now, left, self.limits().request_timeout)
     }
 
     /// A fresh server-side deadline for a stream's next operation.

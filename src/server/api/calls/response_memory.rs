@@ -26,7 +26,7 @@ pub(in crate::api) struct ResponseMemory {
 }
 
 impl ResponseMemory {
-    /// Keeps the reservation that a read made for this call's response.
+    /// Keeps the reservation that was made for this call's response.
     pub(in crate::api) fn keep(&self, reservation: Reservation) {
         if reservation.bytes() > 0 {
             *self.reservation.lock() = Some(reservation);
@@ -49,16 +49,15 @@ impl ResponseMemory {
         let Some(bytes) = response.body().message_bytes() else {
             return response;
         };
-        let reservation = match reservation {
-            Some(reservation) => reservation,
-            None if bytes <= SMALL_BYTES => return response,
-            // A write's response can't wait, but it can make reads wait.
-            None => {
-                let mut reservation = memory.reserve(Pool::Responses);
-                reservation.resize(bytes);
-                reservation
-            }
-        };
+        if bytes <= SMALL_BYTES {
+            return response;
+        }
+        let mut reservation = reservation.unwrap_or_else(|| memory.reserve(Pool::Responses));
+        // A write's reservation was only an estimate. It can't wait for more, but it can make others wait.
+        let is_encoded = !self.is_for_gateway && !(&message as &dyn Any).is::<RangeResponse>();
+        if is_encoded || bytes > reservation.bytes() {
+            reservation.resize(bytes);
+        }
         if self.is_for_gateway {
             response.extensions_mut().insert(Arc::new(reservation));
             return response;

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use quorate_base::config::Config;
 use quorate_base::memory::Pool;
 use quorate_base::telemetry::audit::AuditLog;
-use quorate_node::Node;
+use quorate_node::{ClientQueues, Node};
 use quorate_store::auth::ROOT;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +85,7 @@ pub(super) struct Inner {
     pub(super) writers: Arc<Writers>,
     /// Only this client's connection takes the lock, so it is never contended.
     pub(super) own_counters: Mutex<OwnCounters>,
+    pub(super) queues: ClientQueues,
     pub(super) refused: Mutex<RefusedCalls>,
 }
 
@@ -107,6 +108,7 @@ impl EtcdService {
                 audit,
                 writers: Arc::new(Writers::new(Instant::now())),
                 own_counters: Mutex::default(),
+                queues: ClientQueues::default(),
                 refused: Mutex::default(),
             }),
         }
@@ -146,6 +148,7 @@ impl EtcdService {
             audit: audit.clone(),
             writers: writers.clone(),
             own_counters: Mutex::default(),
+            queues: ClientQueues::default(),
             refused: Mutex::default(),
         };
         Self {

@@ -145,12 +145,22 @@ pub(in crate::api) async fn propose(
         call.count_write();
     }
     let node = call.node();
+    let mut deadline = call.deadline;
+    if let Some(bytes) = node.reads.large_reply_bytes(&call.caller, &command) {
+        // Boxed, so that it doesn't enlarge the future of every put.
+        let reserved = Box::pin(node.reads.reserve_reply(bytes, call.read_limits(1))).await;
+        call.info
+            .memory
+            .keep(reserved.map_err(|error| status::failed(error, deadline))?);
+        // The wait counts only against the client's deadline.
+        deadline = call.renewed_deadline();
+    }
     let proposed = node
         .writes
-        .propose(&call.caller, command, call.deadline.at)
+        .propose(&call.caller, command, deadline.at)
         .await;
     node.replica.meters.writes.observe(call.info.elapsed());
-    let reply = proposed.map_err(|error| status::failed(error, call.deadline))?;
+    let reply = proposed.map_err(|error| status::failed(error, deadline))?;
     match reply.result.map_err(status::refused)? {
         Outcome::TooLong { bytes } => Err(status::answer_too_long(bytes)),
         outcome => Ok((reply.revision, outcome)),
