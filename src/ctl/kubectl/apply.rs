@@ -5,7 +5,6 @@
 //! objects that had other managers get those back with a patch. An object with text that a server-side apply would damage
 //! needs one of the other commands, and a patch for the annotation.
 
-use super::manifests::Manifests;
 use super::plan::{Plan, Stage};
 use super::text::shell_word;
 use crate::kubernetes::location::DEFINITIONS;
@@ -20,6 +19,8 @@ const NO_MANAGER: &str = "kubectl-past";
 const BATCH_LABEL: &str = "kubectl-past/batch";
 /// Linux limits one argument to 128 KiB.
 pub(super) const PATCH_BYTES_MAX: usize = 120 << 10;
+
+pub(super) type Manifests = BTreeMap<Location, Object>;
 
 pub(super) fn add_commands(plan: &mut Plan, manifests: &mut Manifests) {
     let recorded = (plan.objects.iter().zip(manifests.values())).map(|((at, found), manifest)| {

@@ -1,6 +1,6 @@
 //! The manifests of a plan, and how they will differ from the original objects.
 
-use super::apply::add_commands;
+use super::apply::{Manifests, add_commands};
 use super::owners;
 use super::plan::{Found, Plan};
 use super::text::note;
@@ -11,8 +11,6 @@ use crate::outcome::Failure;
 use quorate_base::types::Revision;
 use serde_json::Value;
 use std::collections::BTreeMap;
-
-pub(super) type Manifests = BTreeMap<Location, Object>;
 
 /// The manifests for `restore`, in the order to apply them.
 pub(super) async fn restored(
