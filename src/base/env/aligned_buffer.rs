@@ -30,6 +30,21 @@ impl AlignedBuffer {
         }
     }
 
+    /// Joins `parts`, and fills the rest of the last block with zeros.
+    pub(super) fn padded(parts: &[&[u8]]) -> Self {
+        let length = parts
+            .iter()
+            .map(|part| part.len())
+            .sum::<usize>()
+            .next_multiple_of(BLOCK);
+        let mut buffer = Self::with_capacity(length);
+        for part in parts {
+            buffer.bytes.extend_from_slice(part);
+        }
+        buffer.bytes.resize(buffer.start + length, 0);
+        buffer
+    }
+
     /// Replaces the contents with the next `count` bytes of a stream. Exceeding the capacity works, but can make the
     /// buffer slower to write.
     ///
@@ -67,6 +82,16 @@ mod tests {
     use tokio::io::AsyncWriteExt;
 
     const TIMEOUT: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn padded_buffer_consists_of_whole_aligned_blocks() {
+        for (length, zeros) in [(0, BLOCK - 2), (BLOCK - 2, 0), (40 * BLOCK - 1, BLOCK - 1)] {
+            let body = vec![7; length];
+            let buffer = AlignedBuffer::padded(&[&[1, 2], &body]);
+            assert!(*buffer == [vec![1, 2], body, vec![0; zeros]].concat());
+            assert_eq!(buffer.as_ptr().align_offset(BLOCK), 0);
+        }
+    }
 
     #[tokio::test]
     async fn fill_replaces_the_contents_and_stays_aligned() {

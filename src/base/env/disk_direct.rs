@@ -8,16 +8,13 @@
     reason = "env is the one home of the real file system"
 )]
 
-use super::aligned_buffer::BLOCK;
+use super::aligned_buffer::{AlignedBuffer, BLOCK};
 use parking_lot::Mutex;
 use rustix::fs::OFlags;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
-
-/// The largest buffer that an open file keeps between writes.
-const KEPT_BYTES_MAX: usize = 64 * 1024;
 
 /// Opens a second handle to a file, whose writes bypass the page cache. Fails if the file system doesn't support that.
 pub(super) fn reopen(file: &File, flags: OFlags) -> io::Result<File> {
@@ -37,8 +34,6 @@ pub(super) struct DirectFile {
 /// The last write.
 #[derive(Default)]
 struct Staged {
-    /// Whole blocks, starting at the first aligned address.
-    buffer: Vec<u8>,
     /// The offset at which the write ended, and the contents of its last block up to that offset.
     end: u64,
     tail: Vec<u8>,
@@ -68,31 +63,15 @@ impl DirectFile {
             staged.tail.resize(before, 0);
             by.read_exact_at(&mut staged.tail, start)?;
         }
-        let length = (before + bytes.len()).next_multiple_of(BLOCK);
-        let Staged { buffer, end, tail } = &mut *staged;
-        if buffer.len() < length + BLOCK {
-            // Allocate instead of resizing: the old contents aren't needed, and the allocator provides zeroed memory
-            // without writing to it.
-            *buffer = vec![0; length.next_power_of_two() + BLOCK];
-        }
-        let aligned = buffer.as_ptr().align_offset(BLOCK);
-        let blocks = buffer
-            .get_mut(aligned..aligned + length)
-            .ok_or_else(|| io::Error::other("cannot allocate aligned memory"))?;
-        let (head, rest) = blocks.split_at_mut(before);
-        let (middle, behind) = rest.split_at_mut(bytes.len());
-        head.copy_from_slice(tail);
-        middle.copy_from_slice(bytes);
-        behind.fill(0);
+        let Staged { end, tail } = &mut *staged;
+        let blocks = AlignedBuffer::padded(&[tail, bytes]);
         // Invalidate the cached last block until the write has succeeded.
         *end = 0;
-        self.file.write_all_at(blocks, start)?;
+        self.file.write_all_at(&blocks, start)?;
         *end = offset + bytes.len() as u64;
         let whole = (before + bytes.len()) / BLOCK * BLOCK;
         tail.clear();
         tail.extend_from_slice(&blocks[whole..before + bytes.len()]);
-        buffer.truncate(KEPT_BYTES_MAX);
-        buffer.shrink_to(KEPT_BYTES_MAX);
         Ok(())
     }
 }
