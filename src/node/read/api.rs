@@ -1,5 +1,6 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
+use super::queue::ReadQueue;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
 use crate::replica::Replica;
@@ -8,6 +9,7 @@ use quorate_base::env::Worker;
 use quorate_store::mvcc::{self, ReadView, RequestError};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 pub struct Reads {
@@ -15,16 +17,25 @@ pub struct Reads {
     pub(crate) availability: Arc<AvailabilityWatch>,
     /// The thread for reads that can take long.
     pub(crate) readers: Worker,
+    queue: ReadQueue,
+    /// The thread that reads for watchers, so that they and lists don't wait for each other.
+    pub(crate) watch_reader: Worker,
     /// Held by the list that is next in line for memory.
     pub(super) next_list: tokio::sync::Mutex<()>,
 }
 
 impl Reads {
-    pub(crate) fn new(availability: &Arc<AvailabilityWatch>, readers: Worker) -> Self {
+    pub(crate) fn new(
+        availability: &Arc<AvailabilityWatch>,
+        readers: Worker,
+        watch_reader: Worker,
+    ) -> Self {
         Self {
             replica: availability.replica.clone(),
             availability: availability.clone(),
+            queue: ReadQueue::new(readers.clone()),
             readers,
+            watch_reader,
             next_list: tokio::sync::Mutex::default(),
         }
     }
@@ -60,18 +71,24 @@ impl Reads {
         read: impl FnOnce(&ReadView<'_>, &Caller) -> Result<T, RequestError> + Send + 'static,
     ) -> impl Future<Output = Result<T, NodeError>> {
         let (store, caller) = (self.replica.store(), caller.clone());
-        self.on_readers(move || read(&store.view()?, &caller), deadline)
+        self.on_readers(
+            move || read(&store.view()?, &caller),
+            deadline - Instant::now(),
+            Some(deadline),
+        )
     }
 
     pub(super) async fn on_readers<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
-        deadline: Instant,
+        stall_timeout: Duration,
+        deadline: Option<Instant>,
     ) -> Result<T, NodeError> {
         let _slot = self.replica.meters.long_read()?;
-        // A read that times out or is cancelled is skipped when its turn comes.
-        let outcome = timeout_at(deadline, self.readers.run(read)).await?;
-        outcome.map_err(|_| NodeError::Stopped)?.map_err(read_error)
+        self.queue
+            .run(read, stall_timeout, deadline)
+            .await?
+            .map_err(read_error)
     }
 }
 

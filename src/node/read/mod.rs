@@ -8,6 +8,7 @@
 //! | [`api`] | [`Reads`]: barriers, and the readers' thread |
 //! | [`ranges`] | ranges and read-only transactions |
 //! | [`read_cost`] | which reads are short |
+//! | [`queue`] | long reads wait for the readers' thread |
 //! | [`turn`] | large reads wait for memory |
 //! | [`reply_size`] | so do writes that return large values |
 //! | [`range_stream`] | a range that is sent while it is read |
@@ -19,6 +20,7 @@ mod api;
 mod backup;
 mod hashing;
 mod insight;
+mod queue;
 mod range_stream;
 mod ranges;
 mod read_cost;

@@ -28,7 +28,7 @@ pub struct ClientQueues {
 /// How long a read may take, and what its response costs.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadLimits<'c> {
-    /// The wait for memory doesn't count against this deadline, because twenty lists in a row can take longer.
+    /// Waiting for memory or for other reads doesn't count against this, because twenty lists in a row can take longer.
     pub deadline: Instant,
     pub client_deadline: Option<Instant>,
     /// How many copies of the result will exist before it is sent.
@@ -79,13 +79,14 @@ impl Reads {
     /// Runs `read` on the readers' thread until its result fits.
     pub(super) async fn in_turn<T: Send + 'static>(
         &self,
-        mut limits: ReadLimits<'_>,
+        limits: ReadLimits<'_>,
         read: impl Fn(&Store, &mut Allowance<'_>) -> Result<T, RequestError> + Send + Sync + 'static,
     ) -> Result<(T, Reservation), NodeError> {
         let (memory, read) = (&self.replica.memory, Arc::new(read));
         let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
         let patience = limits.patience(memory.budget);
+        let stall_timeout = limits.deadline - Instant::now();
         loop {
             let is_next = place.is_some();
             let (store, read) = (self.replica.store(), read.clone());
@@ -104,13 +105,16 @@ impl Reads {
                     Some(bytes) => Attempt::Needs(bytes),
                 })
             };
-            let bytes = match self.on_readers(attempt, limits.deadline).await? {
+            let bytes = match self
+                .on_readers(attempt, stall_timeout, limits.client_deadline)
+                .await?
+            {
                 Attempt::Done(result, reservation) => return Ok((result, reservation)),
                 Attempt::NeverFits => return Err(too_large(memory.budget)),
                 Attempt::Needs(bytes) => Some(bytes),
                 Attempt::UnmeasuredList => None,
             };
-            let (_slot, begun) = (self.replica.meters.long_read()?, Instant::now());
+            let _slot = self.replica.meters.long_read()?;
             reservation = memory.reserve(Pool::Responses);
             let turn = async {
                 match bytes {
@@ -131,7 +135,6 @@ impl Reads {
                 (Some(until), Some(_)) => timeout_at(until, turn).await?,
                 (Some(until), None) => is_exempt = timeout_at(until, turn).await.is_err(),
             }
-            limits.deadline += begun.elapsed();
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The watchers of one client. Notices come from the hub, or from the readers' thread for watchers that are behind.
+//! The watchers of one client. Notices come from the hub, or from the watch reader for watchers that are behind.
 
 use crate::NodeError;
 use crate::read::{Reads, unreadable};
@@ -11,7 +11,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 
-/// Maximum number of previous values to read inline. More are read on the readers' thread.
+/// Maximum number of previous values to read inline. More are read on the watch reader.
 const INLINE_PREVIOUS_MAX: usize = 8;
 
 /// Distributes events to the streams, on the API's runtime, until the member stops.
@@ -31,7 +31,7 @@ pub struct WatchStream {
     incomplete: Option<Notice>,
 }
 
-/// A job on the readers' thread. The stream owns it, not the caller's future, so that `next` is cancel-safe.
+/// A job on the watch reader. The stream owns it, not the caller's future, so that `next` is cancel-safe.
 type Work = Pin<Box<dyn Future<Output = io::Result<Result<Done, mvcc::Error>>> + Send>>;
 
 enum Done {
@@ -129,12 +129,12 @@ impl WatchStream {
                     Some(Ok(())) | None => Done::Step(plan, caught),
                 })
             };
-            reads.readers.run(read).await
+            reads.watch_reader.run(read).await
         }));
     }
 
     /// Fills in the previous values, which a notice from memory lacks. A few are read inline. If there are many, this
-    /// starts a job on the readers' thread and returns `None`.
+    /// starts a job on the watch reader and returns `None`.
     fn complete(&mut self, notice: Notice) -> Result<Option<Notice>, NodeError> {
         let Notice::Events {
             events,
@@ -161,13 +161,13 @@ impl WatchStream {
             read().map_err(|error| unreadable(&error))?;
             return Ok(Some(notice));
         }
-        self.work = Some(self.on_readers(move || read().map(|()| Done::Completed)));
+        self.work = Some(self.on_reader(move || read().map(|()| Done::Completed)));
         self.incomplete = Some(notice);
         Ok(None)
     }
 
-    fn on_readers(&self, job: impl FnOnce() -> Result<Done, mvcc::Error> + Send + 'static) -> Work {
-        let readers = self.reads.readers.clone();
-        Box::pin(async move { readers.run(job).await })
+    fn on_reader(&self, job: impl FnOnce() -> Result<Done, mvcc::Error> + Send + 'static) -> Work {
+        let reader = self.reads.watch_reader.clone();
+        Box::pin(async move { reader.run(job).await })
     }
 }
