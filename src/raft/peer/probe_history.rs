@@ -56,18 +56,25 @@ impl ProbeHistory {
             error: error.unwrap_or_default(),
             is_heard: since.is_some() && self.received.1,
             slow_ms: self.slow_round_trip(heartbeat).map_or(0, millis),
+            spikes: self.spikes(heartbeat).count() as u64,
         }
     }
 
+    fn spikes(&self, heartbeat: Duration) -> impl Iterator<Item = Duration> {
+        self.round_trips
+            .iter()
+            .copied()
+            .filter(move |it| *it > SPIKE.max(heartbeat))
+    }
+
     fn slow_round_trip(&self, heartbeat: Duration) -> Option<Duration> {
-        let all = || self.round_trips.iter().copied();
         let median = |mut slow: Vec<Duration>, least| {
             slow.sort_unstable();
             (slow.len() >= least).then(|| slow[slow.len() / 2])
         };
-        let kept = Vec::from_iter(all());
+        let kept = Vec::from_iter(self.round_trips.iter().copied());
         let mut runs = kept.split(|it| *it <= heartbeat);
-        let spikes = all().filter(|it| *it > SPIKE.max(heartbeat)).collect();
+        let spikes = self.spikes(heartbeat).collect();
         runs.find_map(|run| median(run.to_vec(), SLOW_IN_A_ROW))
             .or_else(|| median(spikes, SPIKES_MIN))
     }

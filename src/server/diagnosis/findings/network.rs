@@ -7,6 +7,9 @@ use crate::diagnosis::text::{agreeing, duration_text, listed};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
 use std::collections::BTreeSet;
 
+/// This many spikes, in both directions together, are too few for a finding. But they show which end of a slow link is at fault.
+const HINT_SPIKES: u64 = 2;
+
 /// A caller and the member that it calls.
 type Link<'a> = (&'a MemberState, &'a MemberState);
 
@@ -111,7 +114,16 @@ pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
         delay(from, to) > 0 && is_prompt(from) && is_prompt(to)
     });
     let (from, to) = slow.iter().max_by_key(|(from, to)| delay(from, to))?;
-    let (blamed, headline) = blame(cluster, &slow, "slow");
+    // Losses are random, so one member's links don't all become slow at the same time.
+    let spikes = |from: &MemberState, to: &MemberState| link(from, to).map_or(0, |it| it.spikes);
+    let suspect = links(cluster, |from, to| {
+        let has_spikes = spikes(from, to).saturating_add(spikes(to, from)) >= HINT_SPIKES;
+        (has_spikes || delay(from, to) > 0) && is_prompt(from) && is_prompt(to)
+    });
+    let (blamed, headline) = match blame(cluster, &suspect, "slow") {
+        (blamed, headline) if blamed.len() == 1 => (blamed, headline),
+        _ => blame(cluster, &slow, "slow"),
+    };
     Some(Finding {
         headline,
         evidence: format!(

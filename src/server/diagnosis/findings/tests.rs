@@ -91,6 +91,25 @@ impl Frame {
 }
 
 #[test]
+fn spikes_on_another_link_show_which_end_of_a_slow_link_is_at_fault() {
+    let mut frame = healthy(3);
+    let mut after = |from, peer, slow_ms, spikes| {
+        frame.report(from).links.push(LinkCondition {
+            peer,
+            slow_ms,
+            spikes,
+            ..LinkCondition::default()
+        });
+        frame.diagnosed().headline
+    };
+    let one_link = "The link between n1 and n3 is slow.";
+    assert_eq!(after(1, 2, 0, 1), healthy(3).diagnosed().headline);
+    assert_eq!(after(1, 3, 400, 5), one_link);
+    assert_eq!(after(2, 1, 0, 1), "n1's links to other members are slow.");
+    assert_eq!(after(2, 3, 0, 2), one_link);
+}
+
+#[test]
 fn redundancy_is_promised_only_if_every_voter_confirms_its_links() {
     assert_eq!(
         healthy(5).diagnosed().headline,
@@ -281,6 +300,7 @@ fn any_reports_give_findings_with_a_headline_and_a_next_step() {
                 peer: any(),
                 failing_ms: any().checked_sub(1),
                 slow_ms: any(),
+                spikes: any(),
                 is_heard: any() == 0,
                 error: String::new(),
             };
