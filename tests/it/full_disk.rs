@@ -17,8 +17,7 @@ struct SmallDisk {
 }
 
 impl SmallDisk {
-    fn with_member(size: &str) -> (Self, Server) {
-        let mut place = Place::new();
+    fn under(place: &mut Place, size: &str) -> Self {
         let dir = place.data_dir.parent().unwrap();
         let mut keeper = on_small_disk(dir, size, &command(Path::new("/bin/cat")));
         let keeper = keeper
@@ -42,6 +41,21 @@ impl SmallDisk {
             .read_exact(&mut [0])
             .unwrap();
         place.data_dir = disk.path.join("data");
+        disk
+    }
+
+    /// Takes all but `free` bytes, until the file is closed.
+    fn leave(&self, free: u64) -> std::fs::File {
+        let space = rustix::fs::statvfs(&self.path).unwrap();
+        let file = tempfile::tempfile_in(&self.path).unwrap();
+        let bytes = space.f_bavail * space.f_frsize - free;
+        rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
+        file
+    }
+
+    fn with_member(size: &str) -> (Self, Server) {
+        let mut place = Place::new();
+        let disk = Self::under(&mut place, size);
         let server = Server::spawn(serve(), place, &[]);
         server.becomes_ready();
         (disk, server)
@@ -135,4 +149,41 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
         );
         recovers_after_deleting(&server).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
+    let mut places = [(); 3].map(|()| Place::new());
+    let disks = places.each_mut().map(|it| SmallDisk::under(it, "900m"));
+    let (mut members, flags) = Server::three_at(places, serve);
+    let follows = |it: &Server| it.page("/metrics").contains("\netcd_server_is_leader 0");
+    let late = members.iter().position(follows).unwrap();
+    let other = (late + 1) % 3;
+    members[late].kill();
+    let value = vec![b'v'; 1 << 20];
+    for number in 0..100 {
+        let mut put = members[other].client();
+        let mut put = put
+            .args(["put", &format!("k/{number}")])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .spawn()
+            .unwrap();
+        put.stdin.take().unwrap().write_all(&value).unwrap();
+        assert!(put.wait().unwrap().success());
+    }
+    let fillers = disks.each_ref().map(|it| it.leave(100 << 20));
+    members[late].spawn_again(serve(), &flags[late].each_ref().map(String::as_str));
+    members[late].wait_for_log("needs more disk space to catch up");
+    assert_eq!(members[other].text(&["del", "k/0"]), "1\n");
+
+    drop(fillers);
+    eventually("the member to catch up", async || {
+        let metrics = members[late].page("/metrics");
+        metrics
+            .contains("\netcd_debugging_mvcc_current_revision 102\n")
+            .then_some(())
+    })
+    .await;
 }

@@ -14,12 +14,16 @@ use std::sync::Arc;
 
 /// A value is written to the log, under its key, and as an event.
 const COPIES: u64 = 3;
+/// Missed entries leave this much free. The log grows by whole segments of 16 MiB.
+const BACKLOG_MARGIN_BYTES: u64 = 24 << 20;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Space {
     pub(super) free: u64,
     /// The disk counts as full if it has fewer free bytes than this.
     pub(super) wanted: u64,
+    /// How many bytes of missed entries still fit, even if they use up most of the reserve.
+    pub(super) backlog_room: u64,
 }
 
 #[derive(Clone)]
@@ -32,8 +36,8 @@ pub(super) struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// `queued` is the size of the commands that aren't in the log yet. Blocks.
-    pub(super) fn check(&self, store: &Store, queued: u64) -> io::Result<Space> {
+    /// `queued` is the size of the commands that aren't in the log yet, and `unapplied` of those that are only there. Blocks.
+    pub(super) fn check(&self, store: &Store, queued: u64, unapplied: u64) -> io::Result<Space> {
         let fixed = free_bytes_min(self.disk.capacity_bytes(&self.data_dir)?);
         let free = self.disk.free_bytes(&self.data_dir)?;
         // A member that can't take the snapshot that it needs is of no use to a quorum, and the others must know that.
@@ -42,10 +46,12 @@ impl DiskReserve {
             return Ok(Space {
                 free,
                 wanted: fixed.max(for_snapshot),
+                backlog_room: u64::MAX,
             });
         }
         let needs = store.headroom().map_err(io::Error::other)?;
-        let pending = COPIES * queued + needs.flushes + needs.compaction;
+        let unwritten = COPIES * queued + (COPIES - 1) * unapplied + needs.flushes;
+        let pending = unwritten + needs.compaction;
         let pauses = free < fixed / 2 + pending;
         match store.pause_compactions(pauses) {
             Ok(true) if pauses => {
@@ -74,6 +80,7 @@ impl DiskReserve {
         Ok(Space {
             free,
             wanted: wanted.max(for_snapshot),
+            backlog_room: free.saturating_sub(unwritten + BACKLOG_MARGIN_BYTES) / COPIES,
         })
     }
 

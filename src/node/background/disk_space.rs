@@ -54,8 +54,15 @@ impl DiskWatch {
         loop {
             let (reserve, store) = (self.reserve.clone(), node.replica.store());
             let queued = node.writes.queued_bytes() as u64;
+            let consensus = &node.replica.consensus;
+            let applied = *consensus.applied().borrow();
+            let unapplied = consensus.log().bytes_after(applied);
             let mut interval = INTERVAL;
-            match self.worker.run(move || reserve.check(&store, queued)).await {
+            match self
+                .worker
+                .run(move || reserve.check(&store, queued, unapplied))
+                .await
+            {
                 Err(_) => return,
                 Ok(Ok(space)) => {
                     is_readable = true;
@@ -65,6 +72,7 @@ impl DiskWatch {
                         interval = (Duration::from_secs(spare) / BYTES_PER_SECOND_MAX)
                             .clamp(INTERVAL_MIN, INTERVAL);
                     }
+                    consensus.set_backlog_room(space.backlog_room);
                     node.replica.meters.free_bytes.set(space.free);
                     let adjusted = self.adjust(node, space, &mut streaks, &mut alarm);
                     if adjusted.await.is_err() {
@@ -119,6 +127,9 @@ impl DiskWatch {
             consensus.set_disk_space(disk_space);
             let (free, wanted) = (space.free, space.wanted_for_recovery());
             match disk_space {
+                DiskSpace::Enough if free < node.compactor.snapshots.free_bytes_last_wanted() => {
+                    tracing::info!(free, "checking whether the leader's snapshot fits now");
+                }
                 DiskSpace::Enough => tracing::info!(free, wanted, "disk space has recovered"),
                 DiskSpace::LowButNeeded => tracing::warn!(
                     free,
@@ -286,7 +297,12 @@ mod tests {
             with_space,
             offline,
         };
-        Space { free, wanted: 100 }.plan(before, &others)
+        Space {
+            free,
+            wanted: 100,
+            ..Space::default()
+        }
+        .plan(before, &others)
     }
 
     #[test]
@@ -342,7 +358,11 @@ mod tests {
                 with_space,
                 offline: 2 - with_space,
             };
-            let space = Space { free, wanted: 100 };
+            let space = Space {
+                free,
+                wanted: 100,
+                ..Space::default()
+            };
             let plan = space.plan(DiskSpace::LowButNeeded, &others);
             let step = streaks.step(space, plan, &others, start + Duration::from_secs(second));
             assert_eq!(step, expected, "second {second}");
@@ -357,7 +377,11 @@ mod tests {
             with_space: 0,
             offline: 0,
         };
-        let full = Space { free: 0, wanted: 9 };
+        let full = Space {
+            free: 0,
+            wanted: 9,
+            ..Space::default()
+        };
         assert_eq!(full.plan(DiskSpace::Enough, &others), Plan::StandBy);
     }
 

@@ -72,6 +72,15 @@ impl Index {
         (first, first + self.slots.len() as u64)
     }
 
+    /// The size of an entry, or 0 if there is none at this index.
+    pub(super) fn payload_bytes(&self, index: u64) -> u64 {
+        match self.get(index) {
+            Some((_, Ok(payload))) => payload.len() as u64,
+            Some((_, Err(place))) => place.payload_bytes.into(),
+            None => 0,
+        }
+    }
+
     /// Initializes the index of a log whose earlier segments were removed.
     pub(super) fn start_after(&mut self, purged: Option<Position>, last: Option<Position>) {
         self.purged = purged;

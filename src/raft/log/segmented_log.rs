@@ -350,17 +350,22 @@ impl SegmentedLog {
         let (first, end) = inner.index.range();
         let (mut entries, mut bytes) = (0, 0);
         for index in (first..end).rev() {
-            bytes += match inner.index.get(index) {
-                Some((_, Ok(payload))) => payload.len() as u64,
-                Some((_, Err(place))) => place.payload_bytes.into(),
-                None => 0,
-            };
+            bytes += inner.index.payload_bytes(index);
             if entries == entries_max || bytes > bytes_max {
                 break;
             }
             entries += 1;
         }
         entries
+    }
+
+    /// The total size of the entries after index `after`.
+    pub fn bytes_after(&self, after: u64) -> u64 {
+        let inner = self.shared.inner.lock();
+        let (first, end) = inner.index.range();
+        (first.max(after + 1)..end)
+            .map(|index| inner.index.payload_bytes(index))
+            .sum()
     }
 
     /// How long the oldest operation that is not durable yet has been waiting.

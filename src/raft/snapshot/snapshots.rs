@@ -127,6 +127,14 @@ impl Snapshots {
         recent.map_or(0, |it| it.free_bytes_wanted)
     }
 
+    /// Like [`Self::free_bytes_wanted`], however long ago the refusal was.
+    pub fn free_bytes_last_wanted(&self) -> u64 {
+        self.shared
+            .refusal
+            .lock()
+            .map_or(0, |it| it.free_bytes_wanted)
+    }
+
     pub(super) fn set_free_bytes_wanted(&self, bytes: Option<u64>) {
         *self.shared.refusal.lock() = bytes.map(|free_bytes_wanted| Refusal {
             free_bytes_wanted,

@@ -127,7 +127,13 @@ impl Server {
 
     /// A running cluster of three, and the flags of each member.
     pub fn three(program: impl Fn() -> Command) -> (Vec<Self>, [[String; 2]; 3]) {
-        let places = [(); 3].map(|()| Place::new());
+        Self::three_at([(); 3].map(|()| Place::new()), program)
+    }
+
+    pub fn three_at(
+        places: [Place; 3],
+        program: impl Fn() -> Command,
+    ) -> (Vec<Self>, [[String; 2]; 3]) {
         let cluster = [0, 1, 2]
             .map(|number| format!("n{number}={}", places[number].peer_url))
             .join(",");

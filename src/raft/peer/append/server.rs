@@ -125,12 +125,19 @@ where
             self.merge_into(&mut request);
         }
         let last = request.entries.last().map(|entry| entry.log_id.index);
-        if last.is_some() && self.consensus.disk_space() == DiskSpace::Standby {
+        let committed = request.leader_commit.as_ref().map(|at| at.index);
+        // A request that brings this member up to date isn't limited, because it may hold the deletes that free space.
+        let overflows = || {
+            last < committed
+                && !self
+                    .consensus
+                    .take_backlog_room(payload_bytes(&request) as u64)
+        };
+        if last.is_some() && (self.consensus.disk_space() == DiskSpace::Standby || overflows()) {
             return Err(Status::resource_exhausted(
                 "no space left on this member's disk",
             ));
         }
-        let committed = request.leader_commit.as_ref().map(|at| at.index);
         self.limit.wait(last, committed).await?;
         self.consensus.election().renew(&request.vote);
         Ok(Some(request))
