@@ -27,6 +27,8 @@ use tonic::transport::server::Connected;
 /// The HTTP/2 windows must hold the appends that are in flight during one round trip.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+/// The caller sends each frame with its own system call, so the default of 16 KiB makes large entries expensive.
+const FRAME_BYTES_MAX: u32 = 256 << 10;
 /// Calling peers ping more often than this, and replace a dead connection themselves. The server's pings only serve to
 /// free dead connections.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
@@ -89,6 +91,7 @@ async fn serve_connection(stream: Stream, service: PeerService) {
         .max_pending_accept_reset_streams(65_536)
         .keep_alive_interval(PING_INTERVAL)
         .keep_alive_timeout(LinkTimes::PING_TIMEOUT)
+        .max_frame_size(FRAME_BYTES_MAX)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
     let (stream, buffer) = buffered(stream);
