@@ -176,13 +176,14 @@ OWN_CRATES=(base client container ctl dev node raft server store)
 
 # The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more
 # load. A few optimizations are enough for our own crates, and what did not change since the last time is not compiled again.
+# Arguments go to Cargo, and must then select the programs.
 build_optimized() {
     local crate light=()
     setup_build
     for crate in "${OWN_CRATES[@]}"; do
         light+=(--config "profile.release.package.quorate-$crate.opt-level=1")
     done
-    CARGO_INCREMENTAL=1 cargo build --release --locked --workspace --features quorate/canaries --bins "${light[@]}"
+    CARGO_INCREMENTAL=1 cargo build --release --locked --workspace --features quorate/canaries "${light[@]}" "${@:---bins}"
 }
 
 # The programs that ship are static, with glibc and libstdc++ inside. They are at $SHIPPED and $SHIPPED_LAB afterward.
@@ -211,17 +212,14 @@ build_static() {
         archives+=" \"$("$(cxx)" -print-file-name="lib$name.a")\""
     done
     printf 'GROUP(%s )\n' "$archives" > "$library/libstdc++.a"
-    # Each codegen unit has its own copy of the generic code that it uses. With 16 per crate, the program is a fifth larger.
-    local units=()
-    for name in "${OWN_CRATES[@]}" proto; do
-        units+=(--config "profile.release.package.quorate-$name.codegen-units=1")
-    done
+    # A call passes through hundreds of small functions in h2, hyper and tokio, which only link-time optimization inlines.
+    local whole=(--config profile.release.lto=true --config profile.release.codegen-units=1)
     # Without --target, the flags would also apply to procedural macros, which cannot be static. Paths and dates of the build
     # must not show in the program. A panic ends the process anyway (src/program.rs), so the unwinding code is left out.
     SOURCE_DATE_EPOCH=0 ROCKSDB_LIB_DIR="$library" ROCKSDB_STATIC=1 JEMALLOC_SYS_WITH_LG_PAGE="$(largest_page)" CARGO_PROFILE_RELEASE_PANIC=abort \
         QUORATE_COMMIT="$(git describe --always --dirty --abbrev=12 --exclude '*' 2> /dev/null || true)" \
         RUSTFLAGS="-C target-feature=+crt-static --remap-path-prefix=$home=/cargo --remap-path-prefix=$TARGET=/target" \
-        cargo build --release --locked --workspace --target "$(rust_target)" "${units[@]}" "$@"
+        cargo build --release --locked --workspace --target "$(rust_target)" "${whole[@]}" "$@"
 }
 
 # jemalloc works with pages up to the size that it is compiled for. arm64 kernels use 4, 16 or 64 KiB.
