@@ -7,7 +7,7 @@ use crate::diagnosis::text::{agreeing, duration_text, listed};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
 use std::collections::BTreeSet;
 
-/// This many spikes, in both directions together, are too few for a finding. But they show which end of a slow link is at fault.
+/// This many spikes are too few for a finding. But they show which end of a slow link is at fault.
 const HINT_SPIKES: u64 = 2;
 
 /// A caller and the member that it calls.
@@ -117,7 +117,7 @@ pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
     // Losses are random, so one member's links don't all become slow at the same time.
     let spikes = |from: &MemberState, to: &MemberState| link(from, to).map_or(0, |it| it.spikes);
     let suspect = links(cluster, |from, to| {
-        let has_spikes = spikes(from, to).saturating_add(spikes(to, from)) >= HINT_SPIKES;
+        let has_spikes = spikes(from, to) >= HINT_SPIKES;
         (has_spikes || delay(from, to) > 0) && is_prompt(from) && is_prompt(to)
     });
     let (blamed, headline) = match blame(cluster, &suspect, "slow") {

@@ -105,7 +105,7 @@ fn spikes_on_another_link_show_which_end_of_a_slow_link_is_at_fault() {
     let one_link = "The link between n1 and n3 is slow.";
     assert_eq!(after(1, 2, 0, 1), healthy(3).diagnosed().headline);
     assert_eq!(after(1, 3, 400, 5), one_link);
-    assert_eq!(after(2, 1, 0, 1), "n1's links to other members are slow.");
+    assert_eq!(after(2, 1, 0, 2), "n1's links to other members are slow.");
     assert_eq!(after(2, 3, 0, 2), one_link);
 }
 
