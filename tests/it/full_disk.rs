@@ -176,6 +176,14 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     let fillers = disks.each_ref().map(|it| it.leave(100 << 20));
     members[late].spawn_again(serve(), &flags[late].each_ref().map(String::as_str));
     members[late].wait_for_log("needs more disk space to catch up");
+    eventually("the alarm, and the entries that fit", async || {
+        let metrics = members[late].page("/metrics");
+        let keys = metrics
+            .lines()
+            .find_map(|it| it.strip_prefix("etcd_debugging_mvcc_keys_total "))?;
+        (keys != "0" && members[other].text(&["alarm", "list"]).contains("NOSPACE")).then_some(())
+    })
+    .await;
     assert_eq!(members[other].text(&["del", "k/0"]), "1\n");
 
     drop(fillers);

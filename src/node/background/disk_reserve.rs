@@ -1,7 +1,7 @@
 //! Works out how much disk space a member must keep free, and keeps RocksDB within it.
 //!
-//! The reserve covers everything that is still written after the member stops accepting data: queued commands, flushes,
-//! and the largest compaction.
+//! The reserve covers everything that is still written after the member stops accepting data: queued commands,
+//! unapplied entries, flushes, and the largest compaction.
 
 use crate::upkeep::{Ballast, Compactor};
 use quorate_base::env::Disk;
@@ -36,7 +36,8 @@ pub(super) struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// `queued` is the size of the commands that aren't in the log yet, and `unapplied` of those that are only there. Blocks.
+    /// `queued` is the size of the commands that aren't in the log yet. `unapplied` is the size of the log entries that
+    /// aren't applied yet. Blocks.
     pub(super) fn check(&self, store: &Store, queued: u64, unapplied: u64) -> io::Result<Space> {
         let fixed = free_bytes_min(self.disk.capacity_bytes(&self.data_dir)?);
         let free = self.disk.free_bytes(&self.data_dir)?;
