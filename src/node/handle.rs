@@ -70,11 +70,7 @@ impl Node {
         };
         let (availability, recovery) = AvailabilityWatch::new(replica.clone(), barrier, to_leader);
         let (proposer, batcher) = Proposer::new(availability.clone(), batch_links.clone(), peers);
-        let reads = Arc::new(Reads::new(
-            &availability,
-            env.threads.worker("readers")?,
-            env.threads.worker("watch-reader")?,
-        ));
+        let reads = Arc::new(Reads::new(&availability, &*env.threads)?);
         let writes = Arc::new(Writes::new(reads.clone(), proposer));
 
         // Start the background tasks of those components.

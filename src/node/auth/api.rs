@@ -71,7 +71,7 @@ impl Authenticator {
             in_use: auth.in_use.clone(),
             consensus: auth.replica.consensus.clone(),
             proposer: auth.writes.proposer.clone(),
-            readers: auth.reads.readers.clone(),
+            reader: auth.reads.own_reader.clone(),
         };
         tasks.spawn(expiry.run(config.auth_token_ttl));
         Ok(auth)
@@ -83,7 +83,7 @@ impl Authenticator {
     pub async fn has_current_auth(&self) -> bool {
         let consensus = self.replica.consensus.clone();
         let search = move || consensus.has_unapplied(|it| matches!(it, Command::ChangeAuth(_)));
-        matches!(self.reads.readers.run(search).await, Ok(Ok(false)))
+        matches!(self.reads.own_reader.run(search).await, Ok(Ok(false)))
     }
 
     /// Users and roles, including every change that was acknowledged before the call.

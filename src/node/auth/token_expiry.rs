@@ -1,7 +1,7 @@
 //! Token expiry: members report which tokens are in use, and the leader expires the rest.
 //!
 //! The state can hold hundreds of thousands of tokens, and applying a command must be quick. So each command names a
-//! limited number, and the search for expired ones runs on the readers' thread.
+//! limited number, and the search for expired ones runs on another thread.
 
 use super::tokens::InUse;
 use crate::propose::Proposer;
@@ -21,7 +21,7 @@ pub(super) struct TokenExpiry {
     pub(super) in_use: Arc<InUse>,
     pub(super) consensus: Consensus,
     pub(super) proposer: Proposer,
-    pub(super) readers: Worker,
+    pub(super) reader: Worker,
 }
 
 impl TokenExpiry {
@@ -83,7 +83,7 @@ impl TokenExpiry {
             }
             let round = store.token_rounds().round;
             let page = self
-                .readers
+                .reader
                 .run(move || store.tokens(after.as_ref(), TOKENS_PER_STEP))
                 .await??;
             let over = page.iter().filter(|(_, token)| token.is_over(round));

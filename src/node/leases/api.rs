@@ -64,8 +64,8 @@ impl Leases {
         let (questions, rounds) = ask_leader(shared.clone(), links);
         tasks.spawn(rounds.run());
         tasks.spawn(PeerQuestions::new(shared.clone(), peers).run());
-        let readers = reads.readers.clone();
-        tasks.spawn(Expiry { shared, readers }.run());
+        let reader = reads.own_reader.clone();
+        tasks.spawn(Expiry { shared, reader }.run());
         Self {
             replica,
             reads,

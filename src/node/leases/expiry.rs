@@ -30,7 +30,7 @@ const RETRY: Duration = Duration::from_millis(500);
 
 pub(super) struct Expiry {
     pub(super) shared: Arc<Shared>,
-    pub(super) readers: Worker,
+    pub(super) reader: Worker,
 }
 
 impl Expiry {
@@ -77,7 +77,7 @@ impl Expiry {
             }
         }));
         let read = store.clone();
-        let leases = self.readers.run(move || read.view()?.leases()).await;
+        let leases = self.reader.run(move || read.view()?.leases()).await;
         match leases.ok()? {
             Ok(leases) => {
                 tracing::info!(term, leases = leases.len(), "started tracking lease expiry");

@@ -1,23 +1,23 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
-use super::queue::ReadQueue;
+use super::queue::{ReadQueue, Wait};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
 use crate::replica::Replica;
 use quorate_base::canary::{Canary, planted};
-use quorate_base::env::Worker;
+use quorate_base::env::{Threads, Worker};
 use quorate_store::mvcc::{self, ReadView, RequestError};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 pub struct Reads {
     pub(crate) replica: Arc<Replica>,
     pub(crate) availability: Arc<AvailabilityWatch>,
     /// The thread for reads that can take long.
-    pub(crate) readers: Worker,
-    queue: ReadQueue,
+    pub(super) queue: ReadQueue,
+    /// The thread that reads leases and tokens, which must not wait behind lists.
+    pub(crate) own_reader: Worker,
     /// The thread that reads for watchers, so that they and lists don't wait for each other.
     pub(crate) watch_reader: Worker,
     /// Held by the list that is next in line for memory.
@@ -27,17 +27,16 @@ pub struct Reads {
 impl Reads {
     pub(crate) fn new(
         availability: &Arc<AvailabilityWatch>,
-        readers: Worker,
-        watch_reader: Worker,
-    ) -> Self {
-        Self {
+        threads: &dyn Threads,
+    ) -> std::io::Result<Self> {
+        Ok(Self {
             replica: availability.replica.clone(),
             availability: availability.clone(),
-            queue: ReadQueue::new(readers.clone()),
-            readers,
-            watch_reader,
+            queue: ReadQueue::new(threads.worker("readers")?),
+            own_reader: threads.worker("own-reader")?,
+            watch_reader: threads.worker("watch-reader")?,
             next_list: tokio::sync::Mutex::default(),
-        }
+        })
     }
 
     /// Returns once this member's state includes everything acknowledged before the call.
@@ -71,24 +70,21 @@ impl Reads {
         read: impl FnOnce(&ReadView<'_>, &Caller) -> Result<T, RequestError> + Send + 'static,
     ) -> impl Future<Output = Result<T, NodeError>> {
         let (store, caller) = (self.replica.store(), caller.clone());
-        self.on_readers(
-            move || read(&store.view()?, &caller),
-            deadline - Instant::now(),
-            Some(deadline),
-        )
+        let wait = Wait {
+            deadline: Some(deadline),
+            stall_timeout: deadline - Instant::now(),
+            is_repeated: false,
+        };
+        self.on_readers(move || read(&store.view()?, &caller), wait)
     }
 
     pub(super) async fn on_readers<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> Result<T, RequestError> + Send + 'static,
-        stall_timeout: Duration,
-        deadline: Option<Instant>,
+        wait: Wait,
     ) -> Result<T, NodeError> {
         let _slot = self.replica.meters.long_read()?;
-        self.queue
-            .run(read, stall_timeout, deadline)
-            .await?
-            .map_err(read_error)
+        self.queue.run(read, wait).await?.map_err(read_error)
     }
 }
 

@@ -96,8 +96,8 @@ impl RangeStream {
             let piece = rest.next(store, pairs_max);
             (rest, piece)
         };
-        let read = self.reads.readers.run(read).await;
-        let (rest, piece) = read.map_err(|_| NodeError::Stopped)?;
+        let read = self.reads.queue.run_untimed(read).await;
+        let (rest, piece) = read?;
         let piece = piece.map_err(read_error)?;
         self.pairs_max = usize::MAX;
         self.rest = piece.end.is_none().then_some(rest);

@@ -5,6 +5,7 @@
 //! hundred of them would keep the readers' thread from everything else.
 
 use super::api::Reads;
+use super::queue::Wait;
 use crate::NodeError;
 use quorate_base::memory::{Allowance, Budget, Pool, Reservation};
 use quorate_store::mvcc::{RequestError, Store};
@@ -16,6 +17,8 @@ use tokio::time::{Instant, timeout_at};
 /// Without a memory limit, waiting only flattens peaks, and must not make a read fail. So a read goes ahead after this
 /// long, or after a quarter of its client's timeout.
 const UNLIMITED_WAIT_MAX: Duration = Duration::from_secs(10);
+/// An election may have used up most of the request's timeout. The rest is too short to tell a busy queue from a stuck one.
+const STALL_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// A connection's calls wait here, so that only one of each kind is in the member's queue. Otherwise everybody would wait
 /// for hundreds of calls of one stalled client.
@@ -86,7 +89,11 @@ impl Reads {
         let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
         let patience = limits.patience(memory.budget);
-        let stall_timeout = limits.deadline - Instant::now();
+        let mut wait = Wait {
+            deadline: limits.client_deadline,
+            stall_timeout: STALL_TIMEOUT_MIN.max(limits.deadline - Instant::now()),
+            is_repeated: false,
+        };
         loop {
             let is_next = place.is_some();
             let (store, read) = (self.replica.store(), read.clone());
@@ -105,15 +112,13 @@ impl Reads {
                     Some(bytes) => Attempt::Needs(bytes),
                 })
             };
-            let bytes = match self
-                .on_readers(attempt, stall_timeout, limits.client_deadline)
-                .await?
-            {
+            let bytes = match self.on_readers(attempt, wait).await? {
                 Attempt::Done(result, reservation) => return Ok((result, reservation)),
                 Attempt::NeverFits => return Err(too_large(memory.budget)),
                 Attempt::Needs(bytes) => Some(bytes),
                 Attempt::UnmeasuredList => None,
             };
+            wait.is_repeated = true;
             let _slot = self.replica.meters.long_read()?;
             reservation = memory.reserve(Pool::Responses);
             let turn = async {
