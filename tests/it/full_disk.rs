@@ -174,14 +174,18 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
         assert!(put.wait().unwrap().success());
     }
     let fillers = disks.each_ref().map(|it| it.leave(100 << 20));
+    // Until each knows that the other is full too, the late member's return could send it to standby.
+    for number in [other, (other + 1) % 3] {
+        members[number].wait_for_log("alarm NOSPACE raised");
+    }
     members[late].spawn_again(serve(), &flags[late].each_ref().map(String::as_str));
     members[late].wait_for_log("needs more disk space to catch up");
-    eventually("the alarm, and the entries that fit", async || {
+    eventually("the entries that fit", async || {
         let metrics = members[late].page("/metrics");
         let keys = metrics
             .lines()
             .find_map(|it| it.strip_prefix("etcd_debugging_mvcc_keys_total "))?;
-        (keys != "0" && members[other].text(&["alarm", "list"]).contains("NOSPACE")).then_some(())
+        (keys != "0").then_some(())
     })
     .await;
     assert_eq!(members[other].text(&["del", "k/0"]), "1\n");
