@@ -73,7 +73,6 @@ impl Reads {
         let wait = Wait {
             deadline: Some(deadline),
             stall_timeout: deadline - Instant::now(),
-            is_repeated: false,
         };
         self.on_readers(move || read(&store.view()?, &caller), wait)
     }

@@ -8,23 +8,16 @@ use quorate_base::telemetry::metrics::Counter;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
-
-/// This many new reads are enough to keep the thread busy. The rest wait where repeated reads can pass them.
-const NEW_READS_MAX: usize = 16;
 
 #[derive(Clone, Copy)]
 pub(super) struct Wait {
     pub(super) deadline: Option<Instant>,
     /// The read fails after a whole period of this length in which no read has finished.
     pub(super) stall_timeout: Duration,
-    /// Whether the read has waited before. It then holds memory or a turn that others are waiting for, so it goes first.
-    pub(super) is_repeated: bool,
 }
 
 pub(super) struct ReadQueue {
-    new_reads: Semaphore,
     worker: Worker,
     finished: Arc<Counter>,
 }
@@ -32,7 +25,6 @@ pub(super) struct ReadQueue {
 impl ReadQueue {
     pub(super) fn new(worker: Worker) -> Self {
         Self {
-            new_reads: Semaphore::new(NEW_READS_MAX),
             worker,
             finished: Arc::default(),
         }
@@ -60,13 +52,7 @@ impl ReadQueue {
         read: impl FnOnce() -> T + Send + 'static,
         wait: Wait,
     ) -> Result<T, NodeError> {
-        let mut outcome = pin!(async {
-            let _permit = match wait.is_repeated {
-                true => None,
-                false => self.new_reads.acquire().await.ok(),
-            };
-            self.run_untimed(read).await
-        });
+        let mut outcome = pin!(self.run_untimed(read));
         loop {
             let (before, check) = (self.finished.value(), Instant::now() + wait.stall_timeout);
             let end = wait.deadline.filter(|it| *it <= check);
@@ -89,28 +75,16 @@ mod tests {
         })))
     }
 
-    fn wait(deadline: Option<Instant>, is_repeated: bool) -> Wait {
-        Wait {
-            deadline,
-            stall_timeout: Duration::from_secs(5),
-            is_repeated,
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn repeated_read_passes_new_ones() {
-        let queue = queue_taking(Duration::from_secs(1));
-        let reads = (0..20).map(|number| queue.run(Instant::now, wait(None, number == 19)));
-        let times = Vec::from_iter(join_all(reads).await.into_iter().map(Result::unwrap));
-        assert!(times[19] < times[NEW_READS_MAX]);
-    }
-
     /// Queues 20 reads of `each` seconds. Returns how many succeed, and the seconds until all have returned.
     async fn burst(each: u64, deadline: Option<u64>) -> (usize, u64) {
         let (seconds, begun) = (Duration::from_secs, Instant::now());
         let queue = queue_taking(seconds(each));
         let deadline = deadline.map(|it| begun + seconds(it));
-        let outcomes = join_all((0..20).map(|_| queue.run(|| (), wait(deadline, false)))).await;
+        let wait = Wait {
+            deadline,
+            stall_timeout: seconds(5),
+        };
+        let outcomes = join_all((0..20).map(|_| queue.run(|| (), wait))).await;
         (outcomes.iter().flatten().count(), begun.elapsed().as_secs())
     }
 

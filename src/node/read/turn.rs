@@ -89,10 +89,9 @@ impl Reads {
         let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
         let patience = limits.patience(memory.budget);
-        let mut wait = Wait {
+        let wait = Wait {
             deadline: limits.client_deadline,
             stall_timeout: STALL_TIMEOUT_MIN.max(limits.deadline - Instant::now()),
-            is_repeated: false,
         };
         loop {
             let is_next = place.is_some();
@@ -118,7 +117,6 @@ impl Reads {
                 Attempt::Needs(bytes) => Some(bytes),
                 Attempt::UnmeasuredList => None,
             };
-            wait.is_repeated = true;
             let _slot = self.replica.meters.long_read()?;
             reservation = memory.reserve(Pool::Responses);
             let turn = async {
