@@ -5,6 +5,9 @@ use super::facade::Consensus;
 use quorate_proto::peer::hello_response::Disk;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
+/// A member may always miss this much. Otherwise one without room would stay behind after every change of leader.
+const SMALL_BACKLOG_BYTES: u64 = 1 << 20;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskSpace {
     Enough,
@@ -18,6 +21,8 @@ pub enum DiskSpace {
 pub(super) struct SharedDiskSpace {
     state: AtomicU8,
     backlog_room: AtomicU64,
+    /// What is left of [`SMALL_BACKLOG_BYTES`] since the member was last up to date.
+    allowance: AtomicU64,
 }
 
 impl Default for SharedDiskSpace {
@@ -25,11 +30,25 @@ impl Default for SharedDiskSpace {
         Self {
             state: AtomicU8::new(DiskSpace::Enough as u8),
             backlog_room: AtomicU64::new(u64::MAX),
+            allowance: AtomicU64::new(SMALL_BACKLOG_BYTES),
         }
     }
 }
 
 impl SharedDiskSpace {
+    fn admits(&self, bytes: u64, leaves_backlog: bool) -> bool {
+        // Entries that bring the member up to date aren't limited, because they may hold the deletes that free space.
+        if !leaves_backlog {
+            self.allowance.store(SMALL_BACKLOG_BYTES, Ordering::Relaxed);
+            return true;
+        }
+        let take = |left: u64| left.checked_sub(bytes);
+        [&self.backlog_room, &self.allowance].into_iter().any(|it| {
+            it.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take)
+                .is_ok()
+        })
+    }
+
     fn load(&self) -> DiskSpace {
         let now = self.state.load(Ordering::Relaxed);
         let all = [DiskSpace::LowButNeeded, DiskSpace::Standby].into_iter();
@@ -62,19 +81,16 @@ impl Consensus {
             .store(bytes, Ordering::Relaxed);
     }
 
-    /// Returns whether the bytes fit.
-    pub(crate) fn take_backlog_room(&self, bytes: u64) -> bool {
-        let shared = &self.inner.disk_space;
-        let taken =
-            shared
-                .backlog_room
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |room| {
-                    room.checked_sub(bytes)
-                });
-        if taken.is_err() {
+    /// Whether this member stores these entries. `leaves_backlog` is true if more committed entries follow them.
+    pub(crate) fn admits_entries(&self, bytes: u64, leaves_backlog: bool) -> bool {
+        if self.disk_space() == DiskSpace::Standby {
+            return false;
+        }
+        let fits = self.inner.disk_space.admits(bytes, leaves_backlog);
+        if !fits {
             tracing::warn!("this member needs more disk space to catch up with the leader");
         }
-        taken.is_ok()
+        fits
     }
 
     pub fn set_disk_space(&self, disk_space: DiskSpace) {
@@ -85,5 +101,21 @@ impl Consensus {
         self.raft()
             .runtime_config()
             .elect(disk_space != DiskSpace::Standby);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn member_without_room_can_catch_up_on_a_small_backlog_each_time() {
+        let space = SharedDiskSpace::default();
+        space.backlog_room.store(0, Ordering::Relaxed);
+        for _ in 0..2 {
+            let admitted = [(); 3].map(|()| space.admits(SMALL_BACKLOG_BYTES / 2, true));
+            assert_eq!(admitted, [true, true, false]);
+            assert!(space.admits(SMALL_BACKLOG_BYTES, false));
+        }
     }
 }

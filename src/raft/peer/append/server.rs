@@ -1,7 +1,6 @@
 //! The follower's side: passes a leader's stream of entries to openraft and returns the responses. The stream is read
 //! no faster than its entries are applied.
 
-use crate::consensus::disk_space::DiskSpace;
 use crate::consensus::facade::Consensus;
 use crate::consensus::log_store::READ_BYTES_MAX;
 use crate::peer::service::stopped;
@@ -126,14 +125,8 @@ where
         }
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let committed = request.leader_commit.as_ref().map(|at| at.index);
-        // A request that brings this member up to date isn't limited, because it may hold the deletes that free space.
-        let overflows = || {
-            last < committed
-                && !self
-                    .consensus
-                    .take_backlog_room(payload_bytes(&request) as u64)
-        };
-        if last.is_some() && (self.consensus.disk_space() == DiskSpace::Standby || overflows()) {
+        let bytes = payload_bytes(&request) as u64;
+        if last.is_some() && !self.consensus.admits_entries(bytes, last < committed) {
             return Err(Status::resource_exhausted(
                 "no space left on this member's disk",
             ));
