@@ -9,6 +9,8 @@ use std::collections::BTreeSet;
 
 /// This many spikes are too few for a finding. But they show which end of a slow link is at fault.
 const HINT_SPIKES: u64 = 2;
+/// Heavy packet loss breaks connections, but they come back within this time.
+const DROPOUT_MS_MAX: u64 = 20_000;
 
 /// A caller and the member that it calls.
 type Link<'a> = (&'a MemberState, &'a MemberState);
@@ -44,6 +46,9 @@ fn blame<'a>(
 
 pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
     let broken = links(cluster, |from, to| cluster.cannot_call(from, to));
+    if dropout(cluster).is_some() {
+        return None;
+    }
     broken.first()?;
     let (blamed, mut headline) = blame(cluster, &broken, "broken");
     let called = cluster.having(|it| broken.iter().any(|(_, to)| to.id == it.id));
@@ -106,14 +111,18 @@ pub(super) fn no_entries(cluster: Cluster<'_>) -> Option<Finding> {
     })
 }
 
-pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
-    let delay = |from: &MemberState, to: &MemberState| link(from, to).map_or(0, |it| it.slow_ms);
+fn delay(from: &MemberState, to: &MemberState) -> u64 {
+    link(from, to).map_or(0, |it| it.slow_ms)
+}
+
+/// The slowest link, followed by the result of [`blame`] for all slow links.
+fn slowness(cluster: Cluster<'_>) -> Option<(Link<'_>, Vec<&MemberState>, String)> {
     // A paused process responds slowly over any link.
     let is_prompt = |it: &MemberState| runs(it) && paused_ms(it).is_none();
     let slow = links(cluster, |from, to| {
         delay(from, to) > 0 && is_prompt(from) && is_prompt(to)
     });
-    let (from, to) = slow.iter().max_by_key(|(from, to)| delay(from, to))?;
+    let slowest = *slow.iter().max_by_key(|(from, to)| delay(from, to))?;
     // Losses are random, so one member's links don't all become slow at the same time.
     let spikes = |from: &MemberState, to: &MemberState| link(from, to).map_or(0, |it| it.spikes);
     let suspect = links(cluster, |from, to| {
@@ -124,19 +133,46 @@ pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
         (blamed, headline) if blamed.len() == 1 => (blamed, headline),
         _ => blame(cluster, &slow, "slow"),
     };
+    Some((slowest, blamed, headline))
+}
+
+/// A broken link, if one member's lossy network explains all broken links.
+fn dropout(cluster: Cluster<'_>) -> Option<Link<'_>> {
+    let (_, blamed, _) = slowness(cluster).filter(|_| !cluster.is_dev())?;
+    let [lossy] = blamed[..] else { return None };
+    let is_explained = |(from, to): &Link<'_>| {
+        [from.id, to.id].contains(&lossy.id)
+            && failure(from, to).is_some_and(|it| it.failing_ms < Some(DROPOUT_MS_MAX))
+    };
+    let broken = links(cluster, |from, to| cluster.cannot_call(from, to));
+    broken
+        .first()
+        .copied()
+        .filter(|_| broken.iter().all(is_explained))
+}
+
+pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
+    let ((from, to), blamed, headline) = slowness(cluster)?;
+    let mut finding = cluster.fault(Kind::SlowLink, &blamed);
+    let mut evidence = format!(
+        "Several recent round trips from {} to {} took about {}.",
+        cluster.name(from.id),
+        cluster.name(to.id),
+        duration_text(delay(from, to))
+    );
+    if let Some((from, to)) = dropout(cluster) {
+        finding.severity = finding.severity.max(Severity::Degraded);
+        let (from, to) = (cluster.name(from.id), cluster.name(to.id));
+        evidence = format!("{evidence} At the moment, {from} can't call {to}.");
+    }
     Some(Finding {
         headline,
-        evidence: format!(
-            "Several recent round trips from {} to {} took about {}.",
-            cluster.name(from.id),
-            cluster.name(to.id),
-            duration_text(delay(from, to))
-        ),
+        evidence,
         next:
             "Check for packet loss, saturated links and busy CPUs. If the members are simply far apart, set \
                --heartbeat-interval above the round trip."
                 .to_owned(),
-        ..cluster.fault(Kind::SlowLink, &blamed)
+        ..finding
     })
 }
 

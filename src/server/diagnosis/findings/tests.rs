@@ -110,6 +110,32 @@ fn spikes_on_another_link_show_which_end_of_a_slow_link_is_at_fault() {
 }
 
 #[test]
+fn short_failure_of_a_lossy_members_link_is_reported_as_part_of_the_loss() {
+    for (peer, failing_ms, first) in [
+        (3, 5_000, "slow-link"),
+        (3, 30_000, "broken-link"),
+        (1, 5_000, "broken-link"),
+    ] {
+        let mut frame = healthy(3);
+        frame
+            .report(3)
+            .links
+            .extend([1, 2].map(|peer| LinkCondition {
+                peer,
+                slow_ms: 400,
+                ..LinkCondition::default()
+            }));
+        frame.fail(2, peer, "").failing_ms = Some(failing_ms);
+        let found = &frame.diagnosed().findings[0];
+        assert_eq!(
+            (found.kind.as_str(), found.severity),
+            (first, Severity::Degraded)
+        );
+        assert!(found.evidence.contains("n2 can't call"));
+    }
+}
+
+#[test]
 fn redundancy_is_promised_only_if_every_voter_confirms_its_links() {
     assert_eq!(
         healthy(5).diagnosed().headline,
