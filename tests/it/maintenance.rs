@@ -480,6 +480,25 @@ async fn freeing_disk_space_clears_only_the_alarms_caused_by_a_full_disk() {
 }
 
 #[tokio::test]
+async fn full_member_leaves_standby_when_the_disk_of_another_hangs() {
+    let cluster = Cluster::started(3);
+    cluster.put(0, "a", "1").await;
+    let leader = cluster.leader().await;
+    let (full, hung) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.gates[full].shrink(1 << 30);
+    cluster.gates[full].occupy(924 << 20);
+    eventually("the full member to stop taking entries", async || {
+        cluster.put(leader, "a", "2").await;
+        (cluster.last_log(full).await + 20 < cluster.last_log(leader).await).then_some(())
+    })
+    .await;
+    cluster.gates[hung].hang();
+    cluster.put(leader, "a", "3").await;
+    assert_eq!(cluster.get(full, "a", false).await.as_deref(), Some("3"));
+    cluster.gates[hung].release();
+}
+
+#[tokio::test]
 async fn small_disk_is_not_considered_full() {
     let mut cluster = Cluster::new(1);
     cluster.gates[0].shrink(200 << 20);

@@ -29,6 +29,8 @@ const BYTES_PER_SECOND_MAX: u32 = 2 << 30;
 /// The alarm isn't raised for offline members until they have been offline this long, however little space is left.
 /// This is needed because all other members appear to be offline just after a start.
 const ABSENCE_MAX: Duration = Duration::from_secs(10);
+/// A member whose log writes take this long is as useless to a quorum as an offline one.
+const HUNG_AFTER: Duration = Duration::from_secs(3);
 /// How long a majority must have space before the alarm is cleared. A member that has just started reports enough space
 /// until it has checked its disk.
 const RECOVERY_MIN: Duration = Duration::from_secs(3);
@@ -169,7 +171,7 @@ struct Others {
     is_voter: bool,
     voters: usize,
     with_space: usize,
-    /// The number of voters that are not connected.
+    /// The number of voters that are not connected, or whose disks hang.
     offline: usize,
 }
 
@@ -259,12 +261,14 @@ impl Others {
         let liveness = node.replica.consensus.peer_liveness();
         let me = node.replica.identity.member_id;
         let others = || status.voters.iter().filter(|voter| **voter != me);
-        let is_offline = |voter: &&NodeId| liveness.connected_for(**voter).is_none();
+        let hangs = |voter| node.replica.consensus.write_delay_of(voter) > Some(HUNG_AFTER);
+        let is_offline =
+            |voter: &&NodeId| liveness.connected_for(**voter).is_none() || hangs(**voter);
         Self {
             is_voter: status.voters.contains(&me),
             voters: status.voters.len(),
             with_space: others()
-                .filter(|voter| liveness.has_disk_space(**voter))
+                .filter(|voter| liveness.has_disk_space(**voter) && !hangs(**voter))
                 .count(),
             offline: others().filter(is_offline).count(),
         }

@@ -33,6 +33,12 @@ impl Consensus {
         links.meters().of(node).report(links.election_timeout(node))
     }
 
+    /// The log write delay that another member recently reported. It keeps growing while its disk hangs.
+    pub fn write_delay_of(&self, node: NodeId) -> Option<Duration> {
+        let report = self.links().meters().of(node).report(REPORT_LIFETIME)?;
+        Some(Duration::from_millis(report.write_delay_ms.into()))
+    }
+
     /// Whether another member has reported within this time that it has a leader.
     pub fn others_have_leader(&self, within: Duration) -> bool {
         let meters = self.links().meters().all().into_iter();
@@ -48,8 +54,7 @@ impl Consensus {
             if *node == links.me().node {
                 return Some(self.log().write_delay());
             }
-            let report = links.meters().of(*node).report(REPORT_LIFETIME)?;
-            Some(Duration::from_millis(report.write_delay_ms.into()))
+            self.write_delay_of(*node)
         });
         let mut delays = Vec::from_iter(delays);
         delays.sort_unstable();
