@@ -104,7 +104,7 @@ impl DiskWatch {
         let consensus = &node.replica.consensus;
         alarm.forget_if_disarmed().await?;
         let (before, others) = (consensus.disk_space(), Others::of(node));
-        consensus.set_backlog_room(streaks.backlog_room(space, &others, Instant::now()));
+        consensus.set_backlog_room(space.backlog_room);
         // While the alarm is raised, always use the higher recovery threshold. Otherwise a restart would clear the
         // alarm with less free space.
         let plan = match alarm.is_raised() {
@@ -211,22 +211,11 @@ enum AlarmStep {
 struct Streaks {
     holding_out: Option<Instant>,
     majority_has_space: Option<Instant>,
-    others_lack_quorum: Option<Instant>,
     /// The free space when this member began to wait for offline voters.
     free_before: u64,
 }
 
 impl Streaks {
-    /// The estimate is cautious. If nothing can commit without this member, not even a delete, it tries anyway.
-    fn backlog_room(&mut self, space: Space, others: &Others, now: Instant) -> u64 {
-        let is_needed = others.is_voter && others.voters - others.offline <= others.voters / 2 + 1;
-        self.others_lack_quorum = is_needed.then(|| self.others_lack_quorum.unwrap_or(now));
-        match self.others_lack_quorum {
-            Some(since) if now - since > ABSENCE_MAX => u64::MAX,
-            _ => space.backlog_room,
-        }
-    }
-
     fn step(&mut self, space: Space, plan: Plan, others: &Others, now: Instant) -> AlarmStep {
         if self.holding_out.is_none() {
             self.free_before = space.free;
@@ -410,24 +399,5 @@ mod tests {
             assert_eq!(plan(124, before, (3, 2, 0)), Plan::StandBy);
             assert_eq!(plan(125, before, (3, 2, 0)), Plan::Continue);
         }
-    }
-
-    #[test]
-    fn missed_entries_are_limited_unless_the_others_lack_a_quorum_for_long() {
-        let (mut streaks, begun) = (Streaks::default(), Instant::now());
-        let space = Space {
-            backlog_room: 7,
-            ..Space::default()
-        };
-        let rooms = [(0, 0), (20, 0), (21, 1), (32, 1), (33, 0)].map(|(seconds, offline)| {
-            let others = Others {
-                is_voter: true,
-                voters: 3,
-                with_space: 0,
-                offline,
-            };
-            streaks.backlog_room(space, &others, begun + Duration::from_secs(seconds))
-        });
-        assert_eq!(rooms, [7, 7, 7, u64::MAX, 7]);
     }
 }
