@@ -28,6 +28,14 @@ pub enum NodeError {
         allowed_mib: usize,
         limit_mib: usize,
     },
+    #[error(
+        "the write needs more than the {allowed_mib} MiB that this member's memory limit of {limit_mib} MiB leaves \
+         for it, and changed nothing; delete or read smaller ranges, or raise the memory limit"
+    )]
+    WriteTooLarge {
+        allowed_mib: usize,
+        limit_mib: usize,
+    },
     /// The state machine rejected the request, for example because the revision is compacted.
     #[error(transparent)]
     Refused(#[from] Refusal),

@@ -8,7 +8,8 @@ use quorate::config::{Config, MemoryLimit};
 use quorate::proto::etcdserverpb::range_request::SortOrder;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{
-    PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+    TxnRequest, WatchCreateRequest,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::{Code, Status};
@@ -232,5 +233,137 @@ async fn watcher_gets_every_event_although_stalled_ones_hold_the_memory() {
     })
     .await;
     drop(stalled);
+    all_is_returned(&cluster).await;
+}
+
+fn delete_before(end: &'static str) -> DeleteRangeRequest {
+    DeleteRangeRequest {
+        key: "k".into(),
+        range_end: end.into(),
+        ..DeleteRangeRequest::default()
+    }
+}
+
+fn txn_of(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
+    let operations = requests
+        .into_iter()
+        .map(|it| RequestOp { request: Some(it) });
+    TxnRequest {
+        success: operations.collect(),
+        ..TxnRequest::default()
+    }
+}
+
+#[tokio::test]
+async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    let mut kv = cluster.kv(0).max_decoding_message_size(usize::MAX);
+    let revision = async || {
+        list(&cluster, first(1))
+            .await
+            .unwrap()
+            .header
+            .unwrap()
+            .revision
+    };
+    let before = revision().await;
+    // Deleting a value from before the last compaction takes twice its size.
+    kv.compact(CompactionRequest {
+        revision: before,
+        physical: false,
+    })
+    .await
+    .unwrap();
+    let with_put = |read: RangeRequest, times| {
+        let put = Request::RequestPut(PutRequest {
+            key: "small".into(),
+            ..PutRequest::default()
+        });
+        txn_of(std::iter::repeat_n(Request::RequestRange(read), times).chain([put]))
+    };
+    let delete = txn_of([Request::RequestDeleteRange(delete_before("l"))]);
+    let single = RangeRequest {
+        key: "k00".into(),
+        ..RangeRequest::default()
+    };
+    for outcome in [
+        kv.delete_range(delete_before("l")).await.map(drop),
+        kv.txn(txn_of([Request::RequestTxn(delete.clone())]))
+            .await
+            .map(drop),
+        kv.txn(with_put(first(0), 2)).await.map(drop),
+        kv.txn(with_put(single, 100)).await.map(drop),
+    ] {
+        let status = outcome.unwrap_err();
+        assert_eq!(status.code(), Code::ResourceExhausted);
+        assert!(status.message().contains("limit of 64 MiB"), "{status}");
+    }
+    assert_eq!(revision().await, before);
+
+    // These name the same keys, but need little.
+    for txn in [
+        TxnRequest {
+            failure: delete.success,
+            ..TxnRequest::default()
+        },
+        with_put(
+            RangeRequest {
+                keys_only: true,
+                ..first(0)
+            },
+            2,
+        ),
+        with_put(
+            RangeRequest {
+                sort_order: SortOrder::Descend.into(),
+                ..first(9)
+            },
+            2,
+        ),
+    ] {
+        kv.txn(txn).await.unwrap();
+    }
+    for end in ["k20", "l"] {
+        assert_eq!(
+            kv.delete_range(delete_before(end))
+                .await
+                .unwrap()
+                .into_inner()
+                .deleted,
+            20
+        );
+    }
+    all_is_returned(&cluster).await;
+}
+
+#[tokio::test]
+async fn only_the_watcher_whose_previous_values_can_never_fit_is_cancelled() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    let open = async |request| {
+        let mut watching = Watching::open(&cluster, 0).await;
+        watching.create(request).await;
+        assert!(watching.next().await.created);
+        watching
+    };
+    let greedy = WatchCreateRequest {
+        prev_kv: true,
+        ..all()
+    };
+    let (live, mut modest) = (open(greedy.clone()).await, open(all()).await);
+    let deleted = cluster.kv(0).delete_range(delete_before("l")).await;
+    let start_revision = deleted.unwrap().into_inner().header.unwrap().revision;
+    let late = open(WatchCreateRequest {
+        start_revision,
+        ..greedy
+    })
+    .await;
+    for mut watching in [live, late] {
+        let end = watching.next().await;
+        assert!(end.canceled && end.events.is_empty());
+        assert!(end.cancel_reason.contains("limit of 64 MiB"), "{end:?}");
+    }
+    assert_eq!(modest.events(KEYS).await.len(), KEYS);
     all_is_returned(&cluster).await;
 }

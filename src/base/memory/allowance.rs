@@ -20,9 +20,19 @@ impl<'r> Allowance<'r> {
     pub fn new(reservation: &'r mut Reservation, copies: usize) -> Self {
         let budget = reservation.memory().budget;
         Self {
-            bytes_max: budget.limit.and(budget.pool(Pool::Lists)),
+            bytes_max: budget.response_max(),
             reservation: Some(reservation),
             copies,
+            ..Self::default()
+        }
+    }
+
+    /// Keeps no rows, and counts until they exceed `bytes_max`.
+    pub fn counting(bytes_max: usize) -> Self {
+        Self {
+            bytes_max: Some(bytes_max),
+            copies: 1,
+            is_exceeded: true,
             ..Self::default()
         }
     }

@@ -93,6 +93,15 @@ impl Budget {
         self.share(4096, usual).max(64 << 10)
     }
 
+    /// The most that applying one command may need. Commands are applied one at a time.
+    pub fn write_max(self) -> Option<usize> {
+        self.response_max().map(|it| 2 * it)
+    }
+
+    pub fn response_max(self) -> Option<usize> {
+        self.limit.and(self.pool(Pool::Lists))
+    }
+
     /// The size of a pool, or `None` if its messages aren't counted.
     pub fn pool(self, pool: Pool) -> Option<usize> {
         Some(match (self.limit, pool) {

@@ -11,6 +11,7 @@
 //! | [`queue`] | long reads wait for the readers' thread |
 //! | [`turn`] | large reads wait for memory |
 //! | [`reply_size`] | so do writes that return large values |
+//! | [`write_size`] | writes that can never fit are rejected |
 //! | [`range_stream`] | a range that is sent while it is read |
 //! | [`hashing`] | [`Hashes`] of the whole state |
 //! | [`insight`] | the key tree, its history and its size, for browsing |
@@ -26,6 +27,7 @@ mod ranges;
 mod read_cost;
 mod reply_size;
 mod turn;
+mod write_size;
 
 pub use api::Reads;
 pub use backup::{Backup, BackupFailure, BackupFormat, Backups};

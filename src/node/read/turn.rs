@@ -61,6 +61,13 @@ impl<'c> ReadLimits<'c> {
         Some(now + share.min(UNLIMITED_WAIT_MAX))
     }
 
+    pub(super) fn wait(self) -> Wait {
+        Wait {
+            deadline: self.client_deadline,
+            stall_timeout: STALL_TIMEOUT_MIN.max(self.deadline - Instant::now()),
+        }
+    }
+
     pub fn until(deadline: Instant) -> Self {
         Self {
             deadline,
@@ -89,10 +96,7 @@ impl Reads {
         let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
         let patience = limits.patience(memory.budget);
-        let wait = Wait {
-            deadline: limits.client_deadline,
-            stall_timeout: STALL_TIMEOUT_MIN.max(limits.deadline - Instant::now()),
-        };
+        let wait = limits.wait();
         loop {
             let is_next = place.is_some();
             let (store, read) = (self.replica.store(), read.clone());

@@ -45,7 +45,7 @@ impl Watches {
         loop {
             match stream.next().await? {
                 Notice::Events { events, .. } => return Ok(Some(events.first_revision())),
-                Notice::Compacted { .. } => return Ok(None),
+                Notice::Compacted { .. } | Notice::TooLarge { .. } => return Ok(None),
                 Notice::Progress { .. } => {}
             }
         }

@@ -40,6 +40,8 @@ enum Done {
     NoRoom(Plan, usize),
     /// The previous values of a notice have been read.
     Completed,
+    /// They can never fit in memory.
+    TooLarge,
 }
 
 impl WatchStream {
@@ -101,6 +103,13 @@ impl WatchStream {
         let done = done.map_err(|_| NodeError::Stopped)?;
         match done.map_err(|error| unreadable(&error))? {
             Done::Completed => Ok(self.incomplete.take()),
+            Done::TooLarge => {
+                let id = self.incomplete.take().and_then(|notice| notice.id());
+                Ok(id.map(|id| {
+                    self.stream.cancel(id);
+                    Notice::TooLarge { id }
+                }))
+            }
             Done::NoRoom(plan, needed) => {
                 self.step(plan, Some(needed));
                 Ok(None)
@@ -145,24 +154,31 @@ impl WatchStream {
             return Ok(Some(notice));
         };
         let lacking = events.list().iter().filter(|event| event.lacks_previous());
-        let lacking: Vec<_> = lacking.cloned().collect();
-        if lacking.is_empty() {
+        let lacking = lacking.count();
+        if lacking == 0 {
             return Ok(Some(notice));
         }
-        let store = self.reads.replica.store();
-        let is_short = lacking.len() <= INLINE_PREVIOUS_MAX;
+        let (store, events) = (self.reads.replica.store(), events.clone());
+        let bytes_max = self
+            .reads
+            .replica
+            .memory
+            .budget
+            .response_max()
+            .unwrap_or(usize::MAX);
         let read = move || {
-            let view = store.view()?;
-            lacking
-                .iter()
-                .try_for_each(|event| catch_up::read_previous(&view, event))
+            let fits = catch_up::read_all_previous(&store.view()?, &events, bytes_max)?;
+            Ok(if fits {
+                Done::Completed
+            } else {
+                Done::TooLarge
+            })
         };
-        if is_short {
-            read().map_err(|error| unreadable(&error))?;
-            return Ok(Some(notice));
-        }
-        self.work = Some(self.on_reader(move || read().map(|()| Done::Completed)));
         self.incomplete = Some(notice);
+        if lacking <= INLINE_PREVIOUS_MAX {
+            return self.finish(Ok(read()));
+        }
+        self.work = Some(self.on_reader(read));
         Ok(None)
     }
 

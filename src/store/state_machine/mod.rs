@@ -6,6 +6,7 @@
 //! * [`command`] and [`outcome`]: the commands in the log, and the replies to clients.
 //! * [`apply`]: the [`StateMachine`], which turns entries into replies.
 //! * [`admission`]: which commands are rejected while an alarm is active.
+//! * [`footprint`]: how much memory a command would need.
 //! * [`verdict`]: permission checks for commands.
 //! * [`txn`]: transactions, which run their compares, then a dry run, then their operations.
 //! * [`codec`]: the binary encoding of commands and replies.
@@ -14,6 +15,7 @@ pub mod admission;
 pub mod apply;
 pub mod codec;
 pub mod command;
+pub mod footprint;
 pub mod outcome;
 pub mod txn;
 pub mod verdict;

@@ -93,6 +93,19 @@ fn choose<'t>(state: &dyn Readable, txn: &'t Txn) -> Result<Path<'t>, Error> {
     })
 }
 
+/// The operations that would run on this view, including those of nested transactions, in no particular order.
+pub(super) fn chosen_operations<'t>(
+    view: &ReadView<'_>,
+    txn: &'t Txn,
+) -> Result<Vec<&'t Operation>, Error> {
+    let (mut paths, mut operations) = (vec![choose(&view.source(), txn)?], Vec::new());
+    while let Some(path) = paths.pop() {
+        operations.extend(path.operations);
+        paths.extend(path.nested);
+    }
+    Ok(operations)
+}
+
 /// Every key in the range must satisfy the compare. If the range has no keys, numeric targets count as 0, and a value
 /// compare fails for every relation, even `NotEqual`.
 fn holds(state: &dyn Readable, compare: &Compare) -> Result<bool, Error> {

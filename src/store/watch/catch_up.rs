@@ -206,7 +206,7 @@ impl Walk {
                 with_previous |= it.with_previous;
             });
             if let Some(event) = shared {
-                if with_previous {
+                if with_previous && self.bytes <= self.limits.previous_bytes {
                     read_previous(view, &event)?;
                 }
                 self.bytes += event.bytes();
@@ -228,4 +228,23 @@ pub fn read_previous(view: &ReadView<'_>, event: &Event) -> Result<(), Error> {
         event.set_previous(view.before(&event.key, event.revision, event.previous_revision)?);
     }
     Ok(())
+}
+
+/// Loads the previous pairs of all events. Returns false as soon as those of one revision exceed `bytes_max`.
+pub fn read_all_previous(
+    view: &ReadView<'_>,
+    events: &Events,
+    bytes_max: usize,
+) -> Result<bool, Error> {
+    for revision in events.list().chunk_by(|a, b| a.revision == b.revision) {
+        let mut bytes = 0;
+        for event in revision {
+            read_previous(view, event)?;
+            bytes += event.previous().map_or(0, |pair| pair.value.len());
+            if bytes > bytes_max {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }

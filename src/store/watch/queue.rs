@@ -29,13 +29,17 @@ pub enum Notice {
     },
     /// The watcher was cancelled, because the events it needs were removed by the compaction to `revision`.
     Compacted { id: WatchId, revision: Revision },
+    /// The watcher was cancelled, because the previous values of one revision don't fit in the memory limit.
+    TooLarge { id: WatchId },
 }
 
 impl Notice {
     /// The watcher that the notice is for, or `None` for the whole stream.
     pub fn id(&self) -> Option<WatchId> {
         match self {
-            Self::Events { id, .. } | Self::Compacted { id, .. } => Some(*id),
+            Self::Events { id, .. } | Self::Compacted { id, .. } | Self::TooLarge { id } => {
+                Some(*id)
+            }
             Self::Progress { id, .. } => *id,
         }
     }
@@ -43,7 +47,7 @@ impl Notice {
     pub(super) fn events(&self) -> Option<&Arc<Events>> {
         match self {
             Self::Events { events, .. } => Some(events),
-            Self::Progress { .. } | Self::Compacted { .. } => None,
+            Self::Progress { .. } | Self::Compacted { .. } | Self::TooLarge { .. } => None,
         }
     }
 }

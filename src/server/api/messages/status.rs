@@ -206,7 +206,9 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
         NodeError::AuthUnsupported => {
             return Status::failed_precondition(format!("quorate: {error}"));
         }
-        NodeError::TooManyTokens | NodeError::ResponseTooLarge { .. } => {
+        NodeError::TooManyTokens
+        | NodeError::ResponseTooLarge { .. }
+        | NodeError::WriteTooLarge { .. } => {
             return Status::resource_exhausted(format!("quorate: {error}"));
         }
     })

@@ -146,6 +146,15 @@ pub(in crate::api) async fn propose(
     }
     let node = call.node();
     let mut deadline = call.deadline;
+    if node.reads.may_be_too_large(&command) {
+        let check = node
+            .reads
+            .check_write_size(&call.caller, &command, call.read_limits(1));
+        Box::pin(check)
+            .await
+            .map_err(|error| status::failed(error, deadline))?;
+        deadline = call.renewed_deadline();
+    }
     if let Some(bytes) = node.reads.large_reply_bytes(&call.caller, &command) {
         // Boxed, so that it doesn't enlarge the future of every put.
         let reserved = Box::pin(node.reads.reserve_reply(bytes, call.read_limits(1))).await;

@@ -275,6 +275,24 @@ impl Session {
                 let answer = self.head(id.unwrap_or(NO_ID), revision);
                 self.replies.send(&answer).await
             }
+            Notice::TooLarge { id } => {
+                self.watchers.remove(&id);
+                let limit_mib = self.call.node().replica.memory.budget.limit.unwrap_or(0) >> 20;
+                tracing::warn!(
+                    limit_mib,
+                    "cancelled a watch whose previous values don't fit in memory"
+                );
+                let error = Status::resource_exhausted(format!(
+                    "quorate: the previous values of one revision don't fit in this member's memory limit of \
+                     {limit_mib} MiB; watch without prev_kv or from a later revision, or raise the memory limit"
+                ));
+                let answer = WatchResponse {
+                    canceled: true,
+                    cancel_reason: reason(&error),
+                    ..self.head(id, 0)
+                };
+                self.replies.send(&answer).await
+            }
             Notice::Compacted { id, revision } => {
                 self.watchers.remove(&id);
                 let answer = WatchResponse {

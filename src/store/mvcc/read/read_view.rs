@@ -128,6 +128,16 @@ impl<'a> ReadView<'a> {
         Ok(())
     }
 
+    /// Visits the live versions of a range in key order, until `visit` returns false.
+    pub fn each_live(&self, range: &KeyRange, visit: &mut VisitVersion<'_>) -> Result<(), Error> {
+        let source = self.source();
+        let mut cursor = StateCursor::new(source, range, At::Latest, Scan::List)?;
+        while let Some(found) = cursor.next_live()?
+            && source.with_value(&found, |value| visit(found.key, &found.meta, value))?
+        {}
+        Ok(())
+    }
+
     /// Calls `use_version` with the version of `key` that was written at `modified`, live or superseded. The
     /// version must still be readable.
     pub fn version<T>(

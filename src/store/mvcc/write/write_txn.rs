@@ -412,11 +412,7 @@ impl WriteTxn<'_> {
         if self.level() < feature_level::LARGE_DELETES {
             return 3 * len(key) + value_bytes + KEY_BYTES;
         }
-        // The value is loaded only if it has to move into a `history` row. It then counts twice, because it is also
-        // copied into the batch.
-        let moves = old.modified <= self.changes.head.compacted;
-        let moved = if moves { 2 * value_bytes } else { 0 };
-        DELETED_KEY_COPIES * len(key) + moved + DELETED_KEY_BYTES
+        deletion_memory(key, old, value_bytes, self.changes.head.compacted)
     }
 
     /// The live version of `key`. Its value is read only if it is `wanted` or has to move into the
@@ -875,6 +871,20 @@ fn delete_bytes_max(level: FeatureLevel) -> u64 {
         feature_level::LARGE_DELETES..feature_level::LARGER_DELETES => 512 << 20,
         _ => COMMAND_BYTES_MAX,
     }
+}
+
+/// The memory that it takes to delete one version.
+pub(crate) fn deletion_memory(
+    key: &[u8],
+    old: &Meta,
+    value_bytes: u64,
+    compacted: Revision,
+) -> u64 {
+    // The value is loaded only if it has to move into a `history` row. It then counts twice, because it is also
+    // copied into the batch.
+    let moves = old.modified <= compacted;
+    let moved = if moves { 2 * value_bytes } else { 0 };
+    DELETED_KEY_COPIES * len(key) + moved + DELETED_KEY_BYTES
 }
 
 fn change_bytes<B: AsRef<[u8]>>(change: &Change<B>) -> u64 {

@@ -26,6 +26,7 @@ const TINY: Limits = Limits {
     join_revisions: 4,
     step_revisions: 3,
     step_bytes: 2 << 10,
+    previous_bytes: usize::MAX,
 };
 
 /// An event as the model records it.
@@ -295,6 +296,7 @@ impl Client {
                     );
                 }
             }
+            Notice::TooLarge { .. } => panic!("the hub never refuses events"),
             Notice::Compacted { id, revision } => {
                 let watcher = self.watchers.get_mut(id).unwrap();
                 assert!(!watcher.ended);
