@@ -190,6 +190,13 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     .await;
     assert_eq!(members[other].text(&["del", "k/0"]), "1\n");
 
+    // The next leader can't commit without the late member, so its requests don't show how much is missing.
+    members.iter_mut().for_each(Server::kill);
+    for number in [late, other] {
+        members[number].spawn_again(serve(), &flags[number].each_ref().map(String::as_str));
+    }
+    members[late].wait_for_log("needs more disk space to catch up");
+
     drop(fillers);
     eventually("the member to catch up", async || {
         let metrics = members[late].page("/metrics");

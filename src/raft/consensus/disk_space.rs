@@ -6,7 +6,7 @@ use quorate_proto::peer::hello_response::Disk;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
 /// A member may always miss this much. Otherwise one without room would stay behind after every change of leader.
-const SMALL_BACKLOG_BYTES: u64 = 1 << 20;
+const SMALL_BACKLOG_BYTES: u64 = 2 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskSpace {
@@ -81,7 +81,7 @@ impl Consensus {
             .store(bytes, Ordering::Relaxed);
     }
 
-    /// Whether this member stores these entries. `leaves_backlog` is true if more committed entries follow them.
+    /// Whether this member stores these entries. `leaves_backlog` is true if more committed entries may follow them.
     pub(crate) fn admits_entries(&self, bytes: u64, leaves_backlog: bool) -> bool {
         if self.disk_space() == DiskSpace::Standby {
             return false;

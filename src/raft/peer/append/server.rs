@@ -126,7 +126,10 @@ where
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let committed = request.leader_commit.as_ref().map(|at| at.index);
         let bytes = payload_bytes(&request) as u64;
-        if last.is_some() && !self.consensus.admits_entries(bytes, last < committed) {
+        // A new leader doesn't know what is committed until it has committed an entry of its own.
+        let commit_term = request.leader_commit.as_ref().map(|at| at.leader_id.term);
+        let leaves_backlog = last < committed || commit_term != Some(request.vote.leader_id.term);
+        if last.is_some() && !self.consensus.admits_entries(bytes, leaves_backlog) {
             return Err(Status::resource_exhausted(
                 "no space left on this member's disk",
             ));
