@@ -314,13 +314,7 @@ async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
             },
             2,
         ),
-        with_put(
-            RangeRequest {
-                sort_order: SortOrder::Descend.into(),
-                ..first(9)
-            },
-            2,
-        ),
+        with_put(first(17), 1),
     ] {
         kv.txn(txn).await.unwrap();
     }

@@ -28,10 +28,10 @@ impl<'r> Allowance<'r> {
     }
 
     /// Keeps no rows, and counts until they exceed `bytes_max`.
-    pub fn counting(bytes_max: usize) -> Self {
+    pub fn counting(bytes_max: usize, copies: usize) -> Self {
         Self {
             bytes_max: Some(bytes_max),
-            copies: 1,
+            copies,
             is_exceeded: true,
             ..Self::default()
         }

@@ -95,7 +95,7 @@ impl Budget {
 
     /// The most that applying one command may need. Commands are applied one at a time.
     pub fn write_max(self) -> Option<usize> {
-        self.response_max().map(|it| 2 * it)
+        self.response_max().map(|it| it / 2 * 3)
     }
 
     pub fn response_max(self) -> Option<usize> {

@@ -14,6 +14,8 @@ const FEW_PAIRS: i64 = 16;
 /// [`is_clearly_small`] gives up after about this many bytes. Each pair and each range counts as at least 1 KiB.
 const GLANCE_BYTES: usize = 64 << 10;
 const STEP_BYTES: usize = 1 << 10;
+/// A returned pair is in the reply, and in its encoding.
+const REPLY_COPIES: usize = 2;
 
 /// Whether the command could handle more than a few stored pairs. Reads nothing.
 pub fn may_be_large(command: &Command) -> bool {
@@ -47,7 +49,7 @@ pub fn exceeds(
     command: &Command,
     bytes_max: usize,
 ) -> Result<bool, RequestError> {
-    let counted = &mut Allowance::counting(bytes_max);
+    let counted = &mut Allowance::counting(bytes_max, REPLY_COPIES);
     let mut operations = Vec::new();
     match command {
         Command::DeleteRange(delete) => count_delete(view, delete, counted)?,
@@ -75,7 +77,8 @@ fn count_delete(
     view.each_live(&delete.range, &mut |key, meta, value| {
         let bytes = deletion_memory(key, meta, value.len() as u64, view.compacted());
         let returned = if delete.prev_kv { value.len() } else { 0 };
-        counted.take(usize::try_from(bytes).unwrap_or_default() + returned);
+        // `bytes` already includes its copies.
+        counted.take(usize::try_from(bytes).unwrap_or_default() / REPLY_COPIES + returned);
         !counted.can_never_fit()
     })
 }
