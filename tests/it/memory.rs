@@ -355,6 +355,7 @@ async fn only_the_watcher_whose_previous_values_can_never_fit_is_cancelled() {
     .await;
     for mut watching in [live, late] {
         let end = watching.next().await;
+        assert_eq!(end.compact_revision, start_revision + 1);
         assert!(end.canceled && end.events.is_empty());
         assert!(end.cancel_reason.contains("limit of 64 MiB"), "{end:?}");
     }

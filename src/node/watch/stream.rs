@@ -104,10 +104,13 @@ impl WatchStream {
         match done.map_err(|error| unreadable(&error))? {
             Done::Completed => Ok(self.incomplete.take()),
             Done::TooLarge => {
-                let id = self.incomplete.take().and_then(|notice| notice.id());
-                Ok(id.map(|id| {
-                    self.stream.cancel(id);
-                    Notice::TooLarge { id }
+                let Some(Notice::Events { id, revision, .. }) = self.incomplete.take() else {
+                    return Ok(None);
+                };
+                self.stream.cancel(id);
+                Ok(Some(Notice::TooLarge {
+                    id,
+                    next: revision + 1,
                 }))
             }
             Done::NoRoom(plan, needed) => {

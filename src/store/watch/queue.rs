@@ -30,14 +30,15 @@ pub enum Notice {
     /// The watcher was cancelled, because the events it needs were removed by the compaction to `revision`.
     Compacted { id: WatchId, revision: Revision },
     /// The watcher was cancelled, because the previous values of one revision don't fit in the memory limit.
-    TooLarge { id: WatchId },
+    /// A new watcher can start at `next`.
+    TooLarge { id: WatchId, next: Revision },
 }
 
 impl Notice {
     /// The watcher that the notice is for, or `None` for the whole stream.
     pub fn id(&self) -> Option<WatchId> {
         match self {
-            Self::Events { id, .. } | Self::Compacted { id, .. } | Self::TooLarge { id } => {
+            Self::Events { id, .. } | Self::Compacted { id, .. } | Self::TooLarge { id, .. } => {
                 Some(*id)
             }
             Self::Progress { id, .. } => *id,

@@ -275,7 +275,7 @@ impl Session {
                 let answer = self.head(id.unwrap_or(NO_ID), revision);
                 self.replies.send(&answer).await
             }
-            Notice::TooLarge { id } => {
+            Notice::TooLarge { id, next } => {
                 self.watchers.remove(&id);
                 let limit_mib = self.call.node().replica.memory.budget.limit.unwrap_or(0) >> 20;
                 tracing::warn!(
@@ -289,6 +289,8 @@ impl Session {
                 let answer = WatchResponse {
                     canceled: true,
                     cancel_reason: reason(&error),
+                    // Without this, etcd's Go client reports no error, and its users resume at the same revision forever.
+                    compact_revision: next,
                     ..self.head(id, 0)
                 };
                 self.replies.send(&answer).await
