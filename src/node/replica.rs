@@ -6,7 +6,7 @@ use quorate_base::env::{Clock, Randomness};
 use quorate_base::memory::Memory;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::log::SegmentedLog;
-use quorate_raft::{self as raft, Consensus, DiskSpace, LeaderWatch, Member, MemberNode};
+use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode};
 use quorate_store::auth::AuthStore;
 use quorate_store::mvcc::{
     Alarm, Alarms, DowngradeTarget, FeatureLevel, Sizes, Store, StoreMeters, feature_level,
@@ -96,7 +96,7 @@ impl Replica {
 
     /// Whether this member accepts no entries because its disk is full.
     pub(super) fn is_on_standby(&self) -> bool {
-        self.consensus.disk_space() == DiskSpace::Standby
+        self.consensus.refuses_entries()
     }
 
     /// All members, sorted by id.

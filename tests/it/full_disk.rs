@@ -188,7 +188,8 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
         (keys != "0").then_some(())
     })
     .await;
-    assert_eq!(members[other].text(&["del", "k/0"]), "1\n");
+    members[late].wait_for_log("ready to serve client requests");
+    assert_eq!(members[late].text(&["del", "k/0"]), "1\n");
 
     // The next leader can't commit without the late member, so its requests don't show how much is missing.
     members.iter_mut().for_each(Server::kill);

@@ -2,11 +2,16 @@
 //! Raft. A member on standby accepts no entries and doesn't campaign. It still votes, which needs no space.
 
 use super::facade::Consensus;
+use parking_lot::Mutex;
 use quorate_proto::peer::hello_response::Disk;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::Instant;
 
 /// A member may always miss this much. Otherwise one without room would stay behind after every change of leader.
 const SMALL_BACKLOG_BYTES: u64 = 2 << 20;
+/// The leader offers refused entries again well within this time.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskSpace {
@@ -23,6 +28,7 @@ pub(super) struct SharedDiskSpace {
     backlog_room: AtomicU64,
     /// What is left of [`SMALL_BACKLOG_BYTES`] since the member was last up to date.
     allowance: AtomicU64,
+    last_refusal: Mutex<Option<Instant>>,
 }
 
 impl Default for SharedDiskSpace {
@@ -31,6 +37,7 @@ impl Default for SharedDiskSpace {
             state: AtomicU8::new(DiskSpace::Enough as u8),
             backlog_room: AtomicU64::new(u64::MAX),
             allowance: AtomicU64::new(SMALL_BACKLOG_BYTES),
+            last_refusal: Mutex::default(),
         }
     }
 }
@@ -88,9 +95,22 @@ impl Consensus {
         }
         let fits = self.inner.disk_space.admits(bytes, leaves_backlog);
         if !fits {
+            *self.inner.disk_space.last_refusal.lock() = Some(Instant::now());
             tracing::warn!("this member needs more disk space to catch up with the leader");
         }
         fits
+    }
+
+    /// Whether this member is on standby, or has no room for the entries that it missed.
+    pub fn refuses_entries(&self) -> bool {
+        match self.disk_space() {
+            DiskSpace::Enough => false,
+            DiskSpace::Standby => true,
+            DiskSpace::LowButNeeded => {
+                let last = *self.inner.disk_space.last_refusal.lock();
+                last.is_some_and(|it| it.elapsed() < REFUSAL_LIFETIME)
+            }
+        }
     }
 
     pub fn set_disk_space(&self, disk_space: DiskSpace) {
