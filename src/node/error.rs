@@ -36,6 +36,11 @@ pub enum NodeError {
         allowed_mib: usize,
         limit_mib: usize,
     },
+    #[error(
+        "deleted values stay readable until the next compaction, and this member's disk has room for only {room_mib} MiB \
+         of them; nothing was deleted; delete smaller ranges and compact after each, or add disk space"
+    )]
+    DeleteNeedsSpace { room_mib: u64 },
     /// The state machine rejected the request, for example because the revision is compacted.
     #[error(transparent)]
     Refused(#[from] Refusal),

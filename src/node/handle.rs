@@ -70,7 +70,7 @@ impl Node {
         };
         let (availability, recovery) = AvailabilityWatch::new(replica.clone(), barrier, to_leader);
         let (proposer, batcher) = Proposer::new(availability.clone(), batch_links.clone(), peers);
-        let reads = Arc::new(Reads::new(&availability, &*env.threads)?);
+        let reads = Arc::new(Reads::new(&availability, &*env.threads, env.disk.clone())?);
         let writes = Arc::new(Writes::new(reads.clone(), proposer));
 
         // Start the background tasks of those components.

@@ -3,8 +3,8 @@
 use crate::harness::eventually;
 use crate::harness::process::{Place, Server, command, on_small_disk, serve};
 use futures_util::future::join_all;
-use quorate::proto::etcdserverpb::PutRequest;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
+use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 use rand::RngCore;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -68,14 +68,18 @@ impl Drop for SmallDisk {
     }
 }
 
+async fn connect(server: &Server) -> KvClient<tonic::transport::Channel> {
+    let endpoint =
+        tonic::transport::Endpoint::from_shared(format!("http://{}", server.place.endpoint));
+    KvClient::new(endpoint.unwrap().connect().await.unwrap())
+}
+
 /// Twelve clients write up to `count` incompressible megabytes each. Returns the errors that stopped them.
 async fn load(server: &Server, count: usize) -> Vec<String> {
     let mut value = vec![0; 1 << 20];
     rand::rng().fill_bytes(&mut value);
     let value = bytes::Bytes::from(value);
-    let endpoint =
-        tonic::transport::Endpoint::from_shared(format!("http://{}", server.place.endpoint));
-    let kv = KvClient::new(endpoint.unwrap().connect().await.unwrap());
+    let kv = connect(server).await;
     let writers = (0..12).map(async |writer| {
         for number in 0..count {
             let request = PutRequest {
@@ -92,10 +96,14 @@ async fn load(server: &Server, count: usize) -> Vec<String> {
     join_all(writers).await.into_iter().flatten().collect()
 }
 
-async fn recovers_after_deleting(server: &Server) {
-    let deleted = server.run(&["del", "k/", "--prefix", "-w", "json"]);
+fn delete_and_compact(server: &Server, prefix: &str) {
+    let deleted = server.run(&["del", prefix, "--prefix", "-w", "json"]);
     let deleted: serde_json::Value = serde_json::from_slice(&deleted).unwrap();
     server.run(&["compaction", &deleted["header"]["revision"].to_string()]);
+}
+
+async fn recovers_after_deleting(server: &Server) {
+    delete_and_compact(server, "k/");
     server.run(&["defrag"]);
     eventually("the alarm to clear", async || {
         server.text(&["alarm", "list"]).is_empty().then_some(())
@@ -206,4 +214,34 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
             .then_some(())
     })
     .await;
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
+    let (disk, server) = SmallDisk::with_member("2000m");
+    assert_eq!(load(&server, 20).await, [""; 0]);
+    delete_and_compact(&server, "k/0/");
+    server.run(&["defrag", "--command-timeout=120s"]);
+    let _taken = disk.leave(60 << 20);
+    server.wait_for_log("alarm NOSPACE raised");
+    let everything = DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..DeleteRangeRequest::default()
+    };
+    let refused = connect(&server)
+        .await
+        .delete_range(everything)
+        .await
+        .unwrap_err();
+    assert!(
+        refused.message().contains("compact after each"),
+        "{refused}"
+    );
+    for writer in 1..11 {
+        delete_and_compact(&server, &format!("k/{writer}/"));
+        server.run(&["defrag", "--command-timeout=120s"]);
+    }
+    recovers_after_deleting(&server).await;
 }

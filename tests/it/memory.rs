@@ -254,6 +254,29 @@ fn txn_of(requests: impl IntoIterator<Item = Request>) -> TxnRequest {
     }
 }
 
+fn reading_back(times: usize) -> TxnRequest {
+    let put = Request::RequestPut(PutRequest {
+        key: "new".into(),
+        value: vec![7; VALUE_BYTES].into(),
+        ..PutRequest::default()
+    });
+    let get = Request::RequestRange(RangeRequest {
+        key: "new".into(),
+        ..RangeRequest::default()
+    });
+    txn_of([put].into_iter().chain(vec![get; times]))
+}
+
+fn keeping_values(keys: usize) -> TxnRequest {
+    txn_of((0..keys).map(|number| {
+        Request::RequestPut(PutRequest {
+            key: format!("k{number:02}").into(),
+            ignore_value: true,
+            ..PutRequest::default()
+        })
+    }))
+}
+
 #[tokio::test]
 async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
     let cluster = limited().await;
@@ -268,7 +291,6 @@ async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
             .revision
     };
     let before = revision().await;
-    // Deleting a value from before the last compaction takes twice its size.
     kv.compact(CompactionRequest {
         revision: before,
         physical: false,
@@ -282,13 +304,19 @@ async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
         });
         txn_of(std::iter::repeat_n(Request::RequestRange(read), times).chain([put]))
     };
-    let delete = txn_of([Request::RequestDeleteRange(delete_before("l"))]);
+    let returning = DeleteRangeRequest {
+        prev_kv: true,
+        ..delete_before("l")
+    };
+    let delete = txn_of([Request::RequestDeleteRange(returning.clone())]);
     let single = RangeRequest {
         key: "k00".into(),
         ..RangeRequest::default()
     };
     for outcome in [
-        kv.delete_range(delete_before("l")).await.map(drop),
+        kv.delete_range(returning).await.map(drop),
+        kv.txn(reading_back(40)).await.map(drop),
+        kv.txn(keeping_values(16)).await.map(drop),
         kv.txn(txn_of([Request::RequestTxn(delete.clone())]))
             .await
             .map(drop),
@@ -315,19 +343,13 @@ async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
             2,
         ),
         with_put(first(17), 1),
+        reading_back(17),
+        keeping_values(6),
     ] {
         kv.txn(txn).await.unwrap();
     }
-    for end in ["k20", "l"] {
-        assert_eq!(
-            kv.delete_range(delete_before(end))
-                .await
-                .unwrap()
-                .into_inner()
-                .deleted,
-            20
-        );
-    }
+    let deleted = kv.delete_range(delete_before("l")).await.unwrap();
+    assert_eq!(deleted.into_inner().deleted, 40);
     all_is_returned(&cluster).await;
 }
 

@@ -5,7 +5,7 @@ use crate::NodeError;
 use crate::availability::AvailabilityWatch;
 use crate::replica::Replica;
 use quorate_base::canary::{Canary, planted};
-use quorate_base::env::{Threads, Worker};
+use quorate_base::env::{Disk, Threads, Worker};
 use quorate_store::mvcc::{self, ReadView, RequestError};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 pub struct Reads {
     pub(crate) replica: Arc<Replica>,
     pub(crate) availability: Arc<AvailabilityWatch>,
+    pub(super) disk: Arc<dyn Disk>,
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
     /// The thread that reads leases and tokens, which must not wait behind lists.
@@ -28,10 +29,12 @@ impl Reads {
     pub(crate) fn new(
         availability: &Arc<AvailabilityWatch>,
         threads: &dyn Threads,
+        disk: Arc<dyn Disk>,
     ) -> std::io::Result<Self> {
         Ok(Self {
             replica: availability.replica.clone(),
             availability: availability.clone(),
+            disk,
             queue: ReadQueue::new(threads.worker("readers")?),
             own_reader: threads.worker("own-reader")?,
             watch_reader: threads.worker("watch-reader")?,

@@ -140,7 +140,8 @@ impl StateMachine {
         let mut replies = Vec::with_capacity(entries.len());
         let mut txn = self.writer.begin();
         for (at, (entry, commands)) in entries.iter().zip(batches).enumerate() {
-            if txn.batch_bytes() > BATCH_BYTES {
+            // Until a compaction is written, the batch must hold the small values that it makes later commands copy.
+            if txn.batch_bytes() > BATCH_BYTES || txn.has_compacted() {
                 publish(txn.commit()?);
                 txn = self.writer.begin();
             }

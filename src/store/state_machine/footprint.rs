@@ -1,13 +1,16 @@
-//! Measures the memory that a command would need, before it is proposed.
+//! Measures the memory and disk space that a command would need, before it is proposed.
 //!
 //! Once a command is in the log, every member must apply it. One that doesn't fit would kill them again at every start.
 
 use super::command::{Command, DeleteRange, Operation, Txn};
 use super::txn::chosen_operations;
 use crate::mvcc::write::write_txn::deletion_memory;
-use crate::mvcc::{Error, ReadView, RequestError};
+use crate::mvcc::{Error, ReadView, RequestError, Store};
+use bytes::Bytes;
 use quorate_base::memory::Allowance;
-use quorate_base::types::{KeyRange, RangeEnd, RangeQuery};
+use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery};
+use std::collections::BTreeMap;
+use std::iter::repeat_n;
 
 /// A command that handles up to this many pairs isn't measured. That covers locks and Kubernetes' transactions.
 const FEW_PAIRS: i64 = 16;
@@ -16,6 +19,9 @@ const GLANCE_BYTES: usize = 64 << 10;
 const STEP_BYTES: usize = 1 << 10;
 /// A returned pair is in the reply, and in its encoding.
 const REPLY_COPIES: usize = 2;
+/// A put that keeps its value reads it, and has it twice in both the batch and the engine. That is as much as this many
+/// reads.
+pub const READS_PER_KEPT_VALUE: usize = 3;
 
 /// Whether the command could handle more than a few stored pairs. Reads nothing.
 pub fn may_be_large(command: &Command) -> bool {
@@ -33,14 +39,20 @@ pub fn may_be_large(command: &Command) -> bool {
 /// Whether all of the command's ranges are nearly empty. Reads so little that any thread can call it.
 pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
     let mut bytes = 0;
-    all_reads(command, &mut |query| {
-        bytes += STEP_BYTES;
-        let scanned = view.each_live(&query.range, &mut |key, _, value| {
-            bytes += STEP_BYTES.max(key.len() + value.len());
-            bytes <= GLANCE_BYTES
-        });
-        scanned.is_ok() && query.revision <= 0 && bytes <= GLANCE_BYTES
-    })
+    // A transaction can return its own values from each of its ranges.
+    let written = match command {
+        Command::Txn(txn) => put_bytes(txn),
+        _ => 0,
+    };
+    written <= GLANCE_BYTES
+        && all_reads(command, &mut |query| {
+            bytes += STEP_BYTES;
+            let scanned = view.each_live(&query.range, &mut |key, _, value| {
+                bytes += STEP_BYTES.max(key.len() + value.len());
+                bytes <= GLANCE_BYTES
+            });
+            scanned.is_ok() && query.revision <= 0 && bytes <= GLANCE_BYTES
+        })
 }
 
 /// Whether the command's deletes and the pairs that it returns need more than `bytes_max`. Can take long.
@@ -56,17 +68,95 @@ pub fn exceeds(
         Command::Txn(txn) => operations = chosen_operations(view, txn)?,
         _ => {}
     }
+    let mut written = BTreeMap::new();
     for operation in operations {
         if counted.can_never_fit() {
             break;
         }
-        if let Operation::DeleteRange(delete) = operation {
-            count_delete(view, delete, counted)?;
-        } else if let Some(query) = read_of(operation) {
+        match operation {
+            Operation::DeleteRange(delete) => {
+                count_delete(view, delete, counted)?;
+                continue;
+            }
+            Operation::Put(put) => {
+                written.insert(&put.key, put.value.len());
+            }
+            Operation::Range(query) => count_written(&written, query, counted),
+            Operation::Txn(_) => {}
+        }
+        for query in reads_of(operation) {
             view.range_within(&query, counted)?;
         }
     }
     Ok(counted.can_never_fit())
+}
+
+/// Whether the command's deletes copy more than `bytes_max` of compacted values into the history. Can take long.
+pub fn copies_more_than(
+    store: &Store,
+    view: &ReadView<'_>,
+    command: &Command,
+    bytes_max: u64,
+) -> Result<bool, RequestError> {
+    let deletes = match command {
+        Command::DeleteRange(delete) => vec![delete],
+        Command::Txn(txn) => {
+            let operations = chosen_operations(view, txn)?.into_iter();
+            let deletes = operations.filter_map(|operation| match operation {
+                Operation::DeleteRange(delete) => Some(delete),
+                _ => None,
+            });
+            deletes.collect()
+        }
+        _ => Vec::new(),
+    };
+    let (mut total, unflushed) = (0, store.headroom()?.flushes);
+    for delete in deletes {
+        // The copies are compressed, so they take no more space than the originals.
+        let originals = store.file_bytes_of(&delete.range)? + unflushed;
+        let mut bytes = 0;
+        view.each_live(&delete.range, &mut |_, meta, value| {
+            if meta.modified <= view.compacted() {
+                bytes += value.len() as u64;
+            }
+            bytes <= originals.min(bytes_max)
+        })?;
+        total += bytes.min(originals);
+        if total > bytes_max {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn put_bytes(txn: &Txn) -> usize {
+    let operations = txn.success.iter().chain(&txn.failure);
+    let sizes = operations.map(|operation| match operation {
+        Operation::Put(put) => size_of::<KeyValue>() + put.key.len() + put.value.len(),
+        Operation::Txn(nested) => put_bytes(nested),
+        Operation::Range(_) | Operation::DeleteRange(_) => 0,
+    });
+    sizes.sum()
+}
+
+/// Counts the pairs that `query` can return from earlier puts of its transaction. `written` has their values' sizes.
+fn count_written(
+    written: &BTreeMap<&Bytes, usize>,
+    query: &RangeQuery,
+    counted: &mut Allowance<'_>,
+) {
+    if query.count_only {
+        return;
+    }
+    let limit = usize::try_from(query.limit).ok().filter(|limit| *limit > 0);
+    let later = written.range::<&Bytes, _>(&query.range.start..);
+    for (key, value_bytes) in later
+        .take_while(|(key, _)| query.range.contains(key))
+        .take(limit.unwrap_or(usize::MAX))
+    {
+        let value_bytes = if query.keys_only { 0 } else { *value_bytes };
+        counted.take(size_of::<KeyValue>() + key.len() + value_bytes);
+    }
 }
 
 fn count_delete(
@@ -74,8 +164,8 @@ fn count_delete(
     delete: &DeleteRange,
     counted: &mut Allowance<'_>,
 ) -> Result<(), Error> {
-    view.each_live(&delete.range, &mut |key, meta, value| {
-        let bytes = deletion_memory(key, meta, value.len() as u64, view.compacted());
+    view.each_live(&delete.range, &mut |key, _, value| {
+        let bytes = deletion_memory(key);
         let returned = if delete.prev_kv { value.len() } else { 0 };
         // `bytes` already includes its copies.
         counted.take(usize::try_from(bytes).unwrap_or_default() / REPLY_COPIES + returned);
@@ -83,16 +173,18 @@ fn count_delete(
     })
 }
 
-/// The stored pairs that an operation deletes or returns.
-fn read_of(operation: &Operation) -> Option<RangeQuery> {
-    match operation {
-        Operation::Range(query) => (!query.count_only).then(|| query.clone()),
-        Operation::DeleteRange(delete) => Some(RangeQuery::latest(delete.range.clone())),
-        Operation::Put(put) => put
-            .prev_kv
-            .then(|| RangeQuery::latest(KeyRange::single(put.key.clone()))),
-        Operation::Txn(_) => None,
-    }
+/// The stored pairs that an operation deletes, returns or writes again.
+fn reads_of(operation: &Operation) -> impl Iterator<Item = RangeQuery> {
+    let (query, times) = match operation {
+        Operation::Range(query) if !query.count_only => (Some(query.clone()), 1),
+        Operation::DeleteRange(delete) => (Some(RangeQuery::latest(delete.range.clone())), 1),
+        Operation::Put(put) if put.prev_kv || put.ignore_value => (
+            Some(RangeQuery::latest(KeyRange::single(put.key.clone()))),
+            usize::from(put.prev_kv) + usize::from(put.ignore_value) * READS_PER_KEPT_VALUE,
+        ),
+        _ => (None, 0),
+    };
+    repeat_n(query, times).flatten()
 }
 
 /// Whether `test` holds for what the command reads in any branch. Stops at the first failure.
@@ -103,7 +195,7 @@ fn all_reads(command: &Command, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bo
             .chain(&txn.failure)
             .all(|operation| match operation {
                 Operation::Txn(nested) => of_txn(nested, test),
-                _ => read_of(operation).is_none_or(|query| test(&query)),
+                _ => reads_of(operation).all(|query| test(&query)),
             })
     }
     match command {

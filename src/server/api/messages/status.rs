@@ -208,6 +208,7 @@ pub(in crate::api) fn failed(error: NodeError, deadline: Deadline) -> Status {
         }
         NodeError::TooManyTokens
         | NodeError::ResponseTooLarge { .. }
+        | NodeError::DeleteNeedsSpace { .. }
         | NodeError::WriteTooLarge { .. } => {
             return Status::resource_exhausted(format!("quorate: {error}"));
         }

@@ -25,7 +25,7 @@ const ROW_EVERY: i64 = 8;
 
 /// A version with a larger value always gets a history row, so that searches for older versions don't have to read that
 /// value.
-const VALUE_BYTES_MAX: u64 = 4096;
+pub(in crate::mvcc) const CHAINED_BYTES_MAX: u64 = 4096;
 
 /// Whether a superseded version can be reached through the key's chain of events, and so needs no history row. `next`,
 /// the key's next readable version, must have been written by a put that points to it. The version's own event must be
@@ -35,7 +35,7 @@ pub(in crate::mvcc) fn is_led_to(ended: &Superseded, next: Option<&Meta>) -> boo
     matches!(ended.stored, Stored::InEvent)
         && old.sub == 0
         && old.version % ROW_EVERY != 0
-        && ended.value_bytes <= VALUE_BYTES_MAX
+        && ended.value_bytes <= CHAINED_BYTES_MAX
         && next.is_some_and(|next| {
             next.modified == ended.ended
                 && next.create == old.create

@@ -44,6 +44,8 @@ pub enum Value<'s> {
     Shared(&'s Bytes),
     /// The value has to be read from the event that wrote the version.
     InEvent,
+    /// The value is in `current`, because the batch that supersedes it isn't written yet.
+    InCurrent,
 }
 
 /// A live key.
@@ -86,6 +88,10 @@ impl Source<'_> {
         match found.value {
             Value::Here(value) => Ok(use_value(value)),
             Value::Shared(value) => Ok(use_value(value)),
+            Value::InCurrent => {
+                let row = self.view.get(Family::Current, found.key)?;
+                Ok(use_value(read_current(&row.ok_or_else(lost)?)?.1))
+            }
             Value::InEvent => {
                 let (modified, sub) = (found.meta.modified, found.meta.sub);
                 let row = self.view.get(Family::Events, &keys::event(modified, sub))?;
@@ -111,7 +117,8 @@ fn touched_at(touched: &Touched, at: At) -> Option<Option<(Meta, Value<'_>)>> {
     let mut ended = touched.ended.iter();
     let ended = ended.find(|it| it.meta.modified <= revision && revision < it.ended)?;
     let value = match (&ended.value, &ended.stored) {
-        (Some(value), _) | (None, Stored::Inline(value)) => Value::Shared(value),
+        (Some(value), _) | (None, Stored::Inline(Some(value))) => Value::Shared(value),
+        (None, Stored::Inline(None)) => Value::InCurrent,
         (None, Stored::InEvent) => Value::InEvent,
     };
     Some(Some((ended.meta, value)))

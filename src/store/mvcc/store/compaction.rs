@@ -18,8 +18,8 @@
 //! [`Floor`]: super::store::Floor
 //! [`UndoRetention`]: super::head::UndoRetention
 
+use super::Store;
 use super::reclaim::Deletions;
-use super::{Published, Store};
 use crate::mvcc::Error;
 use crate::mvcc::hash::hash_kv::Abandoned;
 use crate::storage::{Family, keys};
@@ -161,14 +161,7 @@ impl Store {
         let (from, to) = (keys::event(from, 0), keys::event(to, 0));
         let mut batch = self.engine.batch();
         batch.delete_range(Family::Events, &from, &to);
-        self.write_and_publish(batch, |sequence| {
-            // Publish the same state under the new sequence number. We hold `writing`, so no other batch can be
-            // published in between.
-            Published {
-                sequence,
-                ..Published::clone(&self.published())
-            }
-        })
+        self.write_unseen(batch)
     }
 }
 

@@ -6,7 +6,7 @@
 use super::Store;
 use crate::mvcc::Error;
 use crate::storage::{Family, Headroom, keys};
-use quorate_base::types::Revision;
+use quorate_base::types::{KeyRange, RangeEnd, Revision};
 
 /// Less dead data than this isn't worth a rewrite.
 const DEAD_BYTES_MIN: u64 = 8 << 20;
@@ -19,6 +19,8 @@ pub(super) struct Deletions {
     checked: Revision,
     /// The last rewrite had to keep the deleted values that were still readable. They are dead from this floor on.
     repeat_at: Option<Revision>,
+    /// The floor at which the whole history was last dropped.
+    history_dropped: Revision,
 }
 
 impl Deletions {
@@ -39,6 +41,17 @@ impl Store {
         Ok(self.engine.headroom()?)
     }
 
+    /// Estimates how much of the table files the keys of `range` take, without their history.
+    pub fn file_bytes_of(&self, range: &KeyRange) -> Result<u64, Error> {
+        let below = |key: &[u8]| self.engine.file_bytes_below(Family::Current, key);
+        let end = match &range.end {
+            RangeEnd::Before(end) => below(end),
+            // The estimate is too coarse for one key, so err on the high side.
+            RangeEnd::Single | RangeEnd::Unbounded => self.engine.file_bytes(Family::Current)?,
+        };
+        Ok(end.saturating_sub(below(&range.start)))
+    }
+
     /// See [`Engine::pause_compactions`](crate::storage::Engine::pause_compactions).
     pub fn pause_compactions(&self, pause: bool) -> Result<bool, Error> {
         Ok(self.engine.pause_compactions(pause)?)
@@ -48,7 +61,25 @@ impl Store {
     /// `room` bytes is left for a later call. Blocks, so never call it on the apply thread.
     pub fn reclaim(&self, room: u64) -> Result<bool, Error> {
         let events = self.reclaim_events(room)?;
-        Ok(self.reclaim_keys(room)? || events)
+        let keys = self.reclaim_keys(room)?;
+        Ok(self.reclaim_history()? || keys || events)
+    }
+
+    /// After a compaction at the latest revision, the whole history is dead. Dropping it needs no room, and makes room
+    /// for the next delete on a full disk.
+    fn reclaim_history(&self) -> Result<bool, Error> {
+        let mut cleaned = self.cleaned.lock();
+        let floor = cleaned.history;
+        if floor < self.revision()
+            || floor == cleaned.deletions.history_dropped
+            || self.engine.file_bytes(Family::History)? < DEAD_BYTES_MIN
+        {
+            return Ok(false);
+        }
+        cleaned.deletions.history_dropped = floor;
+        self.engine.rewrite(Family::History)?;
+        cleaned.rewritten = floor;
+        Ok(true)
     }
 
     /// Dropping files misses those that were flushed recently, and the one that holds the floor.

@@ -13,7 +13,7 @@ use crate::mvcc::{
     StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
 };
 use crate::storage::varint::{Input, Malformed, put_u64};
-use crate::storage::{Engine, EngineOptions, Family, View, keys};
+use crate::storage::{Batch, Engine, EngineOptions, Family, View, keys};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -30,6 +30,8 @@ pub struct StoreOptions {
     pub engine: EngineOptions,
     /// Maximum size of the apply thread's metadata cache.
     pub metadata_cache_bytes: usize,
+    /// About how many bytes of old values one write to the engine copies into the history.
+    pub copy_bytes: u64,
     /// The seed for hashing keys in memory. It is secret, so that clients cannot choose keys that collide. It affects
     /// neither responses nor stored rows.
     pub hash_seed: u64,
@@ -67,6 +69,7 @@ impl Default for StoreOptions {
         Self {
             engine: EngineOptions::default(),
             metadata_cache_bytes: 48 << 20,
+            copy_bytes: 2 << 20,
             hash_seed: 0,
             meters: Arc::default(),
             auth_changed: watch::Sender::default(),
@@ -466,11 +469,21 @@ impl Store {
         drop(writing);
     }
 
+    /// Writes a batch that changes the result of no read.
+    pub(in crate::mvcc) fn write_unseen(&self, batch: Batch<'_>) -> Result<(), Error> {
+        // Publish the same state under the new sequence number. We hold `writing`, so no other batch can be published
+        // in between.
+        self.write_and_publish(batch, |sequence| Published {
+            sequence,
+            ..Published::clone(&self.published())
+        })
+    }
+
     /// Writes a batch to the engine and publishes the result as one step. Readers spin between the two, so do
     /// anything slow or fallible beforehand. `publish` must only assemble the result.
     pub(in crate::mvcc) fn write_and_publish(
         &self,
-        batch: crate::storage::Batch<'_>,
+        batch: Batch<'_>,
         publish: impl FnOnce(u64) -> Published,
     ) -> Result<(), Error> {
         let writing = self.writing.lock();

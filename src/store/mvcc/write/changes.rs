@@ -65,7 +65,9 @@ impl Changes {
                 row.clear();
                 let stored = match &ended.stored {
                     Stored::InEvent => Stored::InEvent,
-                    Stored::Inline(value) => Stored::Inline(value.as_ref()),
+                    Stored::Inline(Some(value)) => Stored::Inline(value.as_ref()),
+                    // `copy_ahead` has written this row.
+                    Stored::Inline(None) => continue,
                 };
                 put_history(&mut row, ended.ended, &ended.meta, &stored);
                 batch.put(

@@ -4,11 +4,13 @@
 //! * [`write_txn`]: the transaction that collects the changes.
 //! * [`overlay`]: lets a batch read its own changes.
 //! * `changes`: encodes a batch as rows.
+//! * `copy_ahead`: writes the old values that don't fit in the batch.
 //! * [`metadata_cache`], [`key_filter`]: avoid a read for overwrites and for new keys, respectively.
 //! * `prefetch`: runs the remaining disk reads in parallel.
 //! * [`replay`]: imports another cluster's history with its revisions.
 
 mod changes;
+mod copy_ahead;
 pub mod key_filter;
 pub mod metadata_cache;
 pub mod overlay;

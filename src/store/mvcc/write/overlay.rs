@@ -21,7 +21,8 @@ pub struct Live {
 pub struct Superseded {
     pub meta: Meta,
     pub ended: Revision,
-    pub stored: Stored<Bytes>,
+    /// `Inline(None)` means that the value is still in `current`, and must be copied before the batch is written.
+    pub stored: Stored<Option<Bytes>>,
     pub value_bytes: u64,
     /// The value, if this batch wrote it. It is kept here because its event is not in the engine yet.
     pub value: Option<Bytes>,

@@ -14,6 +14,7 @@ use crate::mvcc::count::at_revision::CountedSource;
 use crate::mvcc::hash::digest::{MARK_EVERY, PendingMark};
 use crate::mvcc::leases::pending::{Fence, PendingLease, PendingLeases};
 use crate::mvcc::leases::rows::{self as lease_rows, lease_row};
+use crate::mvcc::read::history::CHAINED_BYTES_MAX;
 use crate::mvcc::read::range::{check_revision_in_txn, range};
 use crate::mvcc::read::state_cursor::{self, At, Source, StateCursor, Value};
 use crate::mvcc::store::row::{Change, Event, Meta, Stored, read_current, read_event};
@@ -191,6 +192,10 @@ impl WriteTxn<'_> {
         self.batch_bytes
     }
 
+    pub fn has_compacted(&self) -> bool {
+        self.changes.head.compacted != self.writer.latest.head.compacted
+    }
+
     /// Writes and publishes the batch. Returns its events, for watchers.
     pub fn commit(self) -> Result<Vec<PendingEvent>, Error> {
         self.writer.commit(self.changes, self.batch_bytes)
@@ -360,7 +365,6 @@ impl WriteTxn<'_> {
         prev_kv: bool,
         wanted: bool,
     ) -> Result<Vec<(Bytes, OldVersion)>, RequestError> {
-        let compacted = self.changes.head.compacted;
         let bytes_max = delete_bytes_max(self.level());
         let mut bytes = self.command_bytes;
         let mut keys_to_delete = Vec::new();
@@ -371,14 +375,14 @@ impl WriteTxn<'_> {
             let (value, value_bytes, pending) = match found.value {
                 Value::Shared(value) => (Some(value.clone()), len(value), true),
                 Value::Here(value) => {
-                    let keep = wanted || found.meta.modified <= compacted;
+                    let keep = wanted || self.carries(&found.meta, len(value), bytes);
                     (
                         keep.then(|| Bytes::copy_from_slice(value)),
                         len(value),
                         false,
                     )
                 }
-                Value::InEvent => {
+                Value::InEvent | Value::InCurrent => {
                     let what = "current: invalid pointer";
                     return Err(Error::Corrupt { what }.into());
                 }
@@ -412,10 +416,22 @@ impl WriteTxn<'_> {
         if self.level() < feature_level::LARGE_DELETES {
             return 3 * len(key) + value_bytes + KEY_BYTES;
         }
-        deletion_memory(key, old, value_bytes, self.changes.head.compacted)
+        // Older releases need two copies of a value that moves into a `history` row.
+        let moves = old.modified <= self.changes.head.compacted;
+        deletion_memory(key) + if moves { 2 * value_bytes } else { 0 }
     }
 
-    /// The live version of `key`. Its value is read only if it is `wanted` or has to move into the
+    /// Whether the batch moves a version's value into the history itself, if it has `other_bytes` more by then. Other
+    /// compacted values are [copied ahead](super::copy_ahead) of it.
+    fn carries(&self, old: &Meta, value_bytes: u64, other_bytes: u64) -> bool {
+        let fits = self.batch_bytes + other_bytes + value_bytes < self.writer.copy_bytes;
+        // A copy whose batch is lost must be overwritten later. A compaction in this batch would be lost too.
+        let always_gets_row =
+            old.modified <= self.writer.latest.head.compacted || value_bytes > CHAINED_BYTES_MAX;
+        old.modified <= self.changes.head.compacted && (fits || !always_gets_row)
+    }
+
+    /// The live version of `key`. Its value is read only if it is `wanted`, or if the batch can carry it into the
     /// history.
     fn old(&self, key: &Bytes, wanted: bool) -> Result<Option<OldVersion>, Error> {
         if let Some(touched) = self.changes.overlay.get(key) {
@@ -430,12 +446,11 @@ impl WriteTxn<'_> {
         if !self.writer.filter.may_contain(key) {
             return Ok(None);
         }
-        let compacted = self.changes.head.compacted;
-        let needs_value = |meta: &Meta| wanted || meta.modified <= compacted;
+        let needs_value = |meta: &Meta, bytes: u64| wanted || self.carries(meta, bytes, 0);
         if let Some(known) = self.writer.cache.get(key) {
             let meta = known.meta();
-            if !needs_value(&meta) {
-                let value_bytes = u64::from(known.value_bytes);
+            let value_bytes = u64::from(known.value_bytes);
+            if !needs_value(&meta, value_bytes) {
                 return Ok(Some(OldVersion {
                     meta,
                     value_bytes,
@@ -449,7 +464,7 @@ impl WriteTxn<'_> {
             return Ok(None);
         };
         let (meta, value) = read_current(&row)?;
-        let copy = needs_value(&meta).then(|| Bytes::copy_from_slice(value));
+        let copy = needs_value(&meta, len(value)).then(|| Bytes::copy_from_slice(value));
         Ok(Some(OldVersion {
             meta,
             value_bytes: len(value),
@@ -476,6 +491,25 @@ impl WriteTxn<'_> {
         }
     }
 
+    /// Ends a version, and decides where its value is read from afterwards.
+    fn supersede(&mut self, old: OldVersion) -> Superseded {
+        let stored = if old.meta.modified > self.changes.head.compacted {
+            Stored::InEvent
+        } else if old.pending || self.carries(&old.meta, old.value_bytes, 0) {
+            Stored::Inline(old.value.clone())
+        } else {
+            Stored::Inline(None)
+        };
+        self.batch_bytes += 2 * old.value.as_ref().map_or(0, |value| len(value));
+        Superseded {
+            meta: old.meta,
+            ended: self.main(),
+            stored,
+            value_bytes: old.value_bytes,
+            value: old.value.filter(|_| old.pending),
+        }
+    }
+
     /// Records one change of the command.
     fn change(
         &mut self,
@@ -491,30 +525,15 @@ impl WriteTxn<'_> {
             (Change::Delete, Some(old)) => self.deletion_bytes(&key, &old.meta, old.value_bytes),
             _ => bytes,
         };
-        let head = &mut self.changes.head;
-        // A value that moves into the history stays in memory until the batch is written.
-        let moves = old.as_ref().and_then(|old| old.value.as_ref());
-        self.batch_bytes += bytes + 2 * moves.map_or(0, |value| len(value));
-        head.event_bytes += event_bytes(&key, value_bytes);
+        self.batch_bytes += bytes;
+        self.changes.head.event_bytes += event_bytes(&key, value_bytes);
         self.count_live(&key, old.as_ref(), now.as_ref());
-        let head = &self.changes.head;
         let was = old.as_ref().map(|old| old.meta.lease);
         let previous = old.as_ref().map_or(0, |old| old.meta.modified);
         // A version that is superseded within its own revision can never be read.
         let ended = old
             .filter(|old| old.meta.modified < main)
-            .map(|old| Superseded {
-                meta: old.meta,
-                ended: main,
-                stored: match &old.value {
-                    Some(value) if old.meta.modified <= head.compacted => {
-                        Stored::Inline(value.clone())
-                    }
-                    Some(_) | None => Stored::InEvent,
-                },
-                value_bytes: old.value_bytes,
-                value: old.value.filter(|_| old.pending),
-            });
+            .map(|old| self.supersede(old));
         let event = Event {
             key,
             change,
@@ -525,7 +544,7 @@ impl WriteTxn<'_> {
             main,
             sub: self.sub,
             event,
-            total: head.event_bytes,
+            total: self.changes.head.event_bytes,
         };
         self.changes.overlay.change(pending, was, ended, now);
         self.sub += 1;
@@ -874,17 +893,8 @@ fn delete_bytes_max(level: FeatureLevel) -> u64 {
 }
 
 /// The memory that it takes to delete one version.
-pub(crate) fn deletion_memory(
-    key: &[u8],
-    old: &Meta,
-    value_bytes: u64,
-    compacted: Revision,
-) -> u64 {
-    // The value is loaded only if it has to move into a `history` row. It then counts twice, because it is also
-    // copied into the batch.
-    let moves = old.modified <= compacted;
-    let moved = if moves { 2 * value_bytes } else { 0 };
-    DELETED_KEY_COPIES * len(key) + moved + DELETED_KEY_BYTES
+pub(crate) fn deletion_memory(key: &[u8]) -> u64 {
+    DELETED_KEY_COPIES * len(key) + DELETED_KEY_BYTES
 }
 
 fn change_bytes<B: AsRef<[u8]>>(change: &Change<B>) -> u64 {

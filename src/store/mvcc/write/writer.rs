@@ -1,6 +1,7 @@
 //! The [`Writer`]: the store's only writer, owned by the apply thread.
 
 use super::changes::Changes;
+use super::copy_ahead::copy_ahead;
 use super::key_filter::KeyFilter;
 use super::metadata_cache::{CachedVersion, MetadataCache};
 use super::overlay::PendingEvent;
@@ -23,6 +24,8 @@ pub struct Writer {
     pub(super) cache: MetadataCache,
     /// A Bloom filter that contains every live key.
     pub(super) filter: KeyFilter,
+    /// See [`StoreOptions::copy_bytes`].
+    pub(super) copy_bytes: u64,
     pub(super) membership: Option<Membership>,
     /// The most recently published batch.
     pub(in crate::mvcc) latest: Published,
@@ -48,6 +51,7 @@ impl Writer {
             store: Arc::new(Store::new(engine, latest.clone(), options)),
             cache: MetadataCache::new(options.metadata_cache_bytes, seed),
             filter,
+            copy_bytes: options.copy_bytes,
             membership,
             latest,
         })
@@ -121,6 +125,7 @@ impl Writer {
         mut changes: Changes,
         bytes: u64,
     ) -> Result<Vec<PendingEvent>, Error> {
+        copy_ahead(&self.store, &changes.overlay, self.copy_bytes)?;
         let mut batch = changes.encode(&self.store.engine, bytes);
         changes.alarms.put_changes(&self.latest.alarms, &mut batch);
         downgrade::put_change(&self.latest.downgrade, &changes.downgrade, &mut batch);

@@ -67,6 +67,8 @@ impl TestStore {
             engine: EngineOptions::small(),
             // Make the metadata cache small enough to cause evictions.
             metadata_cache_bytes: 160,
+            // One member copies every old value ahead of its batch, and the other only some.
+            copy_bytes: (self.seed - 1) * 1000,
             hash_seed: self.seed,
             ..StateOptions::default()
         };

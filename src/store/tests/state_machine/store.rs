@@ -474,34 +474,34 @@ fn page_counts_at_a_fixed_revision_ignore_later_writes() {
     assert_eq!(seen, 2000);
 }
 
-/// A member that is catching up applies many entries at once. Deleting a key that was written before the compacted
-/// revision moves its value into a `history` row, and that value stays in memory until the batch is written.
+/// A member that is catching up applies many entries at once. If they shared a batch with a compaction, the values that
+/// they supersede would stay in memory.
 #[test]
-fn values_moved_into_history_rows_count_toward_the_batch_size() {
+fn compaction_ends_its_batch() {
     let dir = tempfile::tempdir().unwrap();
     let mut machine = open_for_large_values(dir.path());
-    let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
-    for key in keys {
-        apply(&mut machine, &[put(key, &"x".repeat(2 << 20))]);
-    }
-    apply(&mut machine, &[Command::Compact { revision: 9 }]);
     let first = next(&machine, EntryBody::Blank).position;
-    let deletes = keys.iter().zip(first.index..).map(|(key, index)| {
-        let range = KeyRange::single(Bytes::from_static(key.as_bytes()));
-        let delete = DeleteRange {
-            range,
-            prev_kv: false,
-        };
-        Entry {
+    let commands = [
+        put("a", "1"),
+        Command::Compact { revision: 2 },
+        put("a", "2"),
+        put("a", "3"),
+    ];
+    let entries = commands
+        .into_iter()
+        .zip(first.index..)
+        .map(|(command, index)| Entry {
             position: Position { index, ..first },
-            body: EntryBody::Commands(encode(&[Command::DeleteRange(delete)])),
-        }
-    });
-    let deletes: Vec<_> = deletes.collect();
-    let mut batches = 0;
-    let applied = machine.apply_for(&deletes, |_| false, |_| batches += 1);
-    assert_eq!(applied.unwrap().len(), keys.len());
-    assert!(batches > 1);
+            body: EntryBody::Commands(encode(&[command])),
+        });
+    let mut batches = Vec::new();
+    let applied = machine.apply_for(
+        &entries.collect::<Vec<_>>(),
+        |_| false,
+        |events| batches.push(events.len()),
+    );
+    assert_eq!(applied.unwrap().len(), 4);
+    assert_eq!(batches, [1, 2]);
 }
 
 /// The limit is in bytes, so a few very long keys can stand in for many short ones.
