@@ -281,7 +281,7 @@ impl Store {
         head.bytes_in_use() - head.live_bytes
     }
 
-    /// The size in bytes of the range delete that is being applied, or 0 if there is none. A large delete can block the
+    /// The size in bytes of the range delete or lease revocation that is being applied, or 0. A large delete can block the
     /// apply thread for seconds.
     pub fn in_hand(&self) -> u64 {
         self.in_hand.load(Ordering::Relaxed)

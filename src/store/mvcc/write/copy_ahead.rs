@@ -162,6 +162,18 @@ mod tests {
     }
 
     #[test]
+    fn revocation_reports_its_size_so_that_the_leader_does_not_count_as_stalled() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = compacted(&dir);
+        let store = writer.store().clone();
+        commit(&mut writer, |txn| {
+            txn.revoke_lease(7, None).unwrap();
+            assert!(store.in_hand() > 50 * 10_000);
+        });
+        assert_eq!(store.in_hand(), 0);
+    }
+
+    #[test]
     fn copy_whose_batch_never_follows_changes_no_read() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = compacted(&dir);

@@ -684,6 +684,7 @@ impl WriteTxn<'_> {
             if let Some(old) = self.old(&key, false)? {
                 bytes += 3 * key.len() as u64 + old.value_bytes + KEY_BYTES;
                 self.change(key, Some(old), Change::Delete, None);
+                self.writer.store.set_in_hand(self.command_bytes);
             }
         }
         let whole = keys.next().is_none();
