@@ -81,7 +81,7 @@ pub use propose::Writes;
 pub use queues::QueueLevel;
 pub use read::{
     Backup, BackupFailure, BackupFormat, Backups, ChangesQuery, ClientQueues, Hashes, Level,
-    MassDeletions, PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads,
+    MassDeletions, PastChange, PastPut, PrefixUsage, RangeStream, ReadLimits, Reads, SpaceClaim,
 };
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times, write_times};

@@ -245,3 +245,31 @@ async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
     }
     recovers_after_deleting(&server).await;
 }
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn concurrent_deletes_of_single_keys_stop_before_the_disk_is_full() {
+    let (disk, server) = SmallDisk::with_member("2000m");
+    assert_eq!(load(&server, 10).await, [""; 0]);
+    delete_and_compact(&server, "k/0/");
+    server.run(&["defrag", "--command-timeout=120s"]);
+    let taken = disk.leave(40 << 20);
+    server.wait_for_log("alarm NOSPACE raised");
+    let kv = connect(&server).await;
+    let deletes = (10..120).map(async |number| {
+        let request = DeleteRangeRequest {
+            key: format!("k/{}/{}", number / 10, number % 10).into(),
+            ..DeleteRangeRequest::default()
+        };
+        kv.clone().delete_range(request).await.err()
+    });
+    let refused: Vec<_> = join_all(deletes).await.into_iter().flatten().collect();
+    assert!((1..110).contains(&refused.len()), "{}", refused.len());
+    for status in &refused {
+        assert!(status.message().contains("compact after each"), "{status}");
+    }
+    let left = server.text(&["get", "k/", "--prefix", "--keys-only"]);
+    assert_eq!(left.matches("k/").count(), refused.len());
+    drop(taken);
+    recovers_after_deleting(&server).await;
+}

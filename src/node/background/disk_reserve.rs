@@ -37,8 +37,14 @@ pub(super) struct DiskReserve {
 
 impl DiskReserve {
     /// `queued` is the size of the commands that aren't in the log yet. `unapplied` is the size of the log entries that
-    /// aren't applied yet. Blocks.
-    pub(super) fn check(&self, store: &Store, queued: u64, unapplied: u64) -> io::Result<Space> {
+    /// aren't applied yet. `claimed` is what deletes in flight are going to copy. Blocks.
+    pub(super) fn check(
+        &self,
+        store: &Store,
+        queued: u64,
+        unapplied: u64,
+        claimed: u64,
+    ) -> io::Result<Space> {
         let fixed = free_bytes_min(self.disk.capacity_bytes(&self.data_dir)?);
         let free = self.disk.free_bytes(&self.data_dir)?;
         // A member that can't take the snapshot that it needs is of no use to a quorum, and the others must know that.
@@ -51,7 +57,7 @@ impl DiskReserve {
             });
         }
         let needs = store.headroom().map_err(io::Error::other)?;
-        let unwritten = COPIES * queued + (COPIES - 1) * unapplied + needs.flushes;
+        let unwritten = COPIES * queued + (COPIES - 1) * unapplied + claimed + needs.flushes;
         let pending = unwritten + needs.compaction;
         let pauses = free < fixed / 2 + pending;
         match store.pause_compactions(pauses) {

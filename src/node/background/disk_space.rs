@@ -63,10 +63,11 @@ impl DiskWatch {
                 DiskSpace::Standby => 0,
                 DiskSpace::Enough | DiskSpace::LowButNeeded => consensus.log().bytes_after(applied),
             };
+            let deletes = node.reads.delete_space.clone();
             let mut interval = INTERVAL;
             match self
                 .worker
-                .run(move || reserve.check(&store, queued, unapplied))
+                .run(move || reserve.check(&store, queued, unapplied, deletes.claimed()))
                 .await
             {
                 Err(_) => return,

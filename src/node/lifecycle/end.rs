@@ -53,6 +53,11 @@ impl End {
             Self::Duplicate(reason) | Self::DirectoryGone(reason) => {
                 anyhow::bail!("this member had to stop: {reason}")
             }
+            // openraft keeps only the text of the cause.
+            Self::Fatal(reason) if reason.contains("No space left on device") => anyhow::bail!(
+                "the disk is full; start this member again, then add space, or delete keys and compact \
+                 (consensus had to stop: {reason})"
+            ),
             Self::Fatal(reason) => anyhow::bail!("consensus had to stop: {reason}"),
             Self::Asked | Self::Removed => closed,
         }

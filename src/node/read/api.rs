@@ -1,5 +1,6 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
+use super::delete_space::DeleteSpace;
 use super::queue::{ReadQueue, Wait};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
@@ -14,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 pub struct Reads {
     pub(crate) replica: Arc<Replica>,
     pub(crate) availability: Arc<AvailabilityWatch>,
-    pub(super) disk: Arc<dyn Disk>,
+    pub(crate) delete_space: Arc<DeleteSpace>,
     /// The thread for reads that can take long.
     pub(super) queue: ReadQueue,
     /// The thread that reads leases and tokens, which must not wait behind lists.
@@ -34,7 +35,7 @@ impl Reads {
         Ok(Self {
             replica: availability.replica.clone(),
             availability: availability.clone(),
-            disk,
+            delete_space: DeleteSpace::new(disk),
             queue: ReadQueue::new(threads.worker("readers")?),
             own_reader: threads.worker("own-reader")?,
             watch_reader: threads.worker("watch-reader")?,

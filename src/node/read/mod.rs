@@ -12,6 +12,7 @@
 //! | [`turn`] | large reads wait for memory |
 //! | [`reply_size`] | so do writes that return large values |
 //! | [`write_size`] | writes that can never fit are rejected |
+//! | [`delete_space`] | deletes share the last free space of a full disk |
 //! | [`range_stream`] | a range that is sent while it is read |
 //! | [`hashing`] | [`Hashes`] of the whole state |
 //! | [`insight`] | the key tree, its history and its size, for browsing |
@@ -19,6 +20,7 @@
 
 mod api;
 mod backup;
+mod delete_space;
 mod hashing;
 mod insight;
 mod queue;
@@ -31,6 +33,7 @@ mod write_size;
 
 pub use api::Reads;
 pub use backup::{Backup, BackupFailure, BackupFormat, Backups};
+pub use delete_space::SpaceClaim;
 pub use hashing::Hashes;
 pub use insight::{ChangesQuery, Level, MassDeletions, PastChange, PastPut, PrefixUsage};
 pub use range_stream::RangeStream;

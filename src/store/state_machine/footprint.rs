@@ -91,13 +91,31 @@ pub fn exceeds(
     Ok(counted.can_never_fit())
 }
 
-/// Whether the command's deletes copy more than `bytes_max` of compacted values into the history. Can take long.
-pub fn copies_more_than(
+/// Whether any branch of the command deletes keys. Reads nothing.
+pub fn may_delete(command: &Command) -> bool {
+    fn of_txn(txn: &Txn) -> bool {
+        txn.success
+            .iter()
+            .chain(&txn.failure)
+            .any(|operation| match operation {
+                Operation::Txn(nested) => of_txn(nested),
+                _ => matches!(operation, Operation::DeleteRange(_)),
+            })
+    }
+    match command {
+        Command::Txn(txn) => of_txn(txn),
+        _ => matches!(command, Command::DeleteRange(_)),
+    }
+}
+
+/// The disk space for the compacted values that the command's deletes copy into the history. Stops counting above
+/// `bytes_max`. Can take long.
+pub fn copied_bytes(
     store: &Store,
     view: &ReadView<'_>,
     command: &Command,
     bytes_max: u64,
-) -> Result<bool, RequestError> {
+) -> Result<u64, RequestError> {
     let deletes = match command {
         Command::DeleteRange(delete) => vec![delete],
         Command::Txn(txn) => {
@@ -123,10 +141,10 @@ pub fn copies_more_than(
         })?;
         total += bytes.min(originals);
         if total > bytes_max {
-            return Ok(true);
+            break;
         }
     }
-    Ok(false)
+    Ok(total)
 }
 
 fn put_bytes(txn: &Txn) -> usize {

@@ -18,6 +18,7 @@ pub struct Headroom {
     pub flushes: u64,
     /// The most that one compaction writes before it deletes its inputs. Only one runs at a time.
     pub compaction: u64,
+    pub is_compacting: bool,
 }
 
 impl Engine {
@@ -33,6 +34,8 @@ impl Engine {
             headroom.flushes += self.property(family, properties::CUR_SIZE_ALL_MEM_TABLES)?;
             headroom.compaction = headroom.compaction.max(rewritten);
         }
+        headroom.is_compacting =
+            self.property(Family::Current, properties::NUM_RUNNING_COMPACTIONS)? > 0;
         Ok(headroom)
     }
 

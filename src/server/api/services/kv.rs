@@ -146,11 +146,12 @@ pub(in crate::api) async fn propose(
     }
     let node = call.node();
     let mut deadline = call.deadline;
+    let mut disk_space = None;
     if node.reads.may_be_too_large(&command) {
         let check = node
             .reads
             .check_write_size(&call.caller, &command, call.read_limits(1));
-        Box::pin(check)
+        disk_space = Box::pin(check)
             .await
             .map_err(|error| status::failed(error, deadline))?;
         deadline = call.renewed_deadline();
@@ -168,6 +169,7 @@ pub(in crate::api) async fn propose(
         .writes
         .propose(&call.caller, command, deadline.at)
         .await;
+    drop(disk_space);
     node.replica.meters.writes.observe(call.info.elapsed());
     let reply = proposed.map_err(|error| status::failed(error, deadline))?;
     match reply.result.map_err(status::refused)? {
