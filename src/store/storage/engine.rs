@@ -5,10 +5,11 @@ use super::keys::Family;
 use super::options::{EngineOptions, FILE_BYTES, durable_only, unlogged, wait_for_flush};
 use super::view::View;
 use super::{Batch, Error, format};
+use parking_lot::Mutex;
 use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{ColumnFamily, CompactOptions, DB, ErrorKind, LiveFile, properties};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 /// An open RocksDB database.
@@ -21,7 +22,7 @@ pub struct Engine {
     history_floor: Arc<AtomicI64>,
     background: BackgroundWork,
     damage: OnceLock<String>,
-    pub(super) is_paused: AtomicBool,
+    pub(super) is_paused: Mutex<bool>,
 }
 
 /// The limit on open files for a read-only engine. Setting it makes RocksDB open at most 16 files at startup.

@@ -2,7 +2,6 @@
 
 use super::{Engine, Error, Family};
 use rocksdb::properties;
-use std::sync::atomic::Ordering;
 
 /// A compaction takes at most 25 files, or all flushed files and the level below them.
 pub const COMPACTION_BYTES_MAX: u64 = 1 << 30;
@@ -41,7 +40,9 @@ impl Engine {
 
     /// Stops or resumes starting automatic compactions. A running one finishes. Returns whether that is a change.
     pub fn pause_compactions(&self, pause: bool) -> Result<bool, Error> {
-        if self.is_paused.swap(pause, Ordering::Relaxed) == pause {
+        // Held to the end, so that two callers can't leave a family paused while the flag says otherwise.
+        let mut is_paused = self.is_paused.lock();
+        if std::mem::replace(&mut *is_paused, pause) == pause {
             return Ok(false);
         }
         let option = [(
