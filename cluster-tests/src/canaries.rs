@@ -145,8 +145,6 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Lease],
         &["kill-followers"],
     ),
-    // All members restart at once, and the leader is back before another member campaigns.
-    hunt("leader-restore-on", &[Workload::Register], &["kill-all"]),
     // Only commands in the same batch can be swapped, so the rate is high.
     Hunt {
         rate: 2000,

@@ -56,10 +56,6 @@ pub enum Canary {
     /// The lease clock keeps running while the leader has no quorum, so leases are revoked when the quorum returns. Seen
     /// when the followers are down for longer than a TTL, and the leader keeps its term.
     LeaseClockIgnoresOutage,
-    /// openraft's `enable_leader_restore`: a leader that restarts quickly continues in its old term, and serves reads
-    /// before it has applied the writes that it acknowledged earlier. Seen when the leader is killed and restarted
-    /// within an election timeout.
-    LeaderRestoreOn,
     /// A member with no clients waiting for the replies swaps the first two commands of a batch. Seen under concurrent
     /// writes, as members with different revisions.
     ApplyOrderSwapped,
@@ -165,7 +161,6 @@ mod choice {
             "lease-clock-ignores-outage",
             Canary::LeaseClockIgnoresOutage,
         ),
-        ("leader-restore-on", Canary::LeaderRestoreOn),
         ("apply-order-swapped", Canary::ApplyOrderSwapped),
         ("non-deterministic-apply", Canary::NonDeterministicApply),
         ("unknown-proposal-retried", Canary::UnknownProposalRetried),

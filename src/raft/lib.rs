@@ -17,6 +17,7 @@
 //! | what | where |
 //! |---|---|
 //! | byte limits on messages and appends | [`consensus::log_store`] (`READ_BYTES_MAX`); `node` limits batches |
+//! | a long backlog is applied in bounded memory | [`apply::backlog`] |
 //! | every write has a deadline | `node` |
 //! | the leader's log is purged even if a follower is slow | housekeeping in `node` resets its stream ([`peer::append`]) |
 //! | heartbeats and votes continue while the state machine is slow | `peer/append/server.rs` (`APPLY_LAG_MAX`), [`apply::applier`] (its own thread) |
@@ -36,7 +37,6 @@ mod fatal;
 mod formats;
 pub mod log;
 mod peer;
-mod runtime;
 mod snapshot;
 mod stopwatch;
 mod type_config;

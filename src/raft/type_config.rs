@@ -1,8 +1,7 @@
 //! The types that openraft is configured with, and conversions to our own. [`super::wire`] encodes them.
 
-use super::runtime::Runtime;
 use bytes::Bytes;
-use openraft::impls::{BoxedErrorSource, InlineBatch, leader_id_std};
+use openraft::impls::{BoxedErrorSource, ChangeMembers, InlineBatch, TokioRuntime, leader_id_std};
 use openraft::raft::responder::Responder;
 use openraft::vote::RaftLeaderId;
 use openraft::{EntryPayload, OptionalSend, RaftTypeConfig};
@@ -22,9 +21,11 @@ impl RaftTypeConfig for TypeConfig {
     /// One leader per term (invariant 12): a term identifies its leader, so a log ID identifies one entry.
     type LeaderId = leader_id_std::LeaderId<u64, NodeId>;
     type Vote = openraft::Vote<Self::LeaderId>;
-    type Payload = EntryPayload<Batch, NodeId, MemberNode>;
+    type Membership = Membership;
+    type MembershipEdit = ChangeMembers<NodeId, MemberNode>;
+    type Payload = EntryPayload<Batch, Membership>;
     type Entry = openraft::Entry<<Self::LeaderId as RaftLeaderId>::Committed, Self::Payload>;
-    type AsyncRuntime = Runtime;
+    type AsyncRuntime = TokioRuntime;
     type Responder<T>
         = OnComplete<T>
     where

@@ -9,13 +9,14 @@
 //! | `0xf0` | nothing: the blank entry that opens a leader's term |
 //! | `0xf1` | format version, then a membership as JSON: small, rare, readable with any tool |
 
+use super::log::LogEntry;
 use super::type_config::{
     Batch, Entry, LogId, MemberNode, Membership, StoredMembership, TypeConfig, Vote, log_id_of,
     position_of, vote_of,
 };
 use bytes::Bytes;
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
 use quorate_store::state_machine::{LEVELED_FORMAT_VERSION, codec};
@@ -27,7 +28,7 @@ use std::io;
 const MEMBERSHIP_FORMAT_VERSION: u8 = 1;
 
 const BLANK: u8 = 0xf0;
-const MEMBERSHIP: u8 = 0xf1;
+pub(crate) const MEMBERSHIP: u8 = 0xf1;
 const COMMANDS_MAX: u8 = 0x7f;
 
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +48,7 @@ impl From<WireError> for io::Error {
     }
 }
 
-type Payload = EntryPayload<Batch, NodeId, MemberNode>;
+type Payload = EntryPayload<Batch, Membership>;
 
 pub(crate) fn encode_payload(payload: &Payload) -> Bytes {
     match payload {
@@ -73,6 +74,13 @@ pub(crate) fn decode_payload(bytes: Bytes) -> Result<Payload, WireError> {
         }),
         Some(_) => Err(WireError::Malformed("log entry: unknown kind")),
     }
+}
+
+pub(crate) fn entry_from_log(entry: LogEntry) -> io::Result<Entry> {
+    Ok(Entry {
+        log_id: log_id_of(entry.position),
+        payload: decode_payload(entry.payload)?,
+    })
 }
 
 #[derive(Serialize, Deserialize)]
@@ -247,15 +255,15 @@ pub(crate) fn append_from_proto(
     })
 }
 
-pub(crate) fn answer_to_proto(answer: &StreamAppendResult<TypeConfig>) -> peer::AppendResponse {
+pub(crate) fn answer_to_proto(answer: &AppendResult<TypeConfig>) -> peer::AppendResponse {
     use peer::append_response::Answer;
     peer::AppendResponse {
         answer: Some(match answer {
             Ok(last) => Answer::Matched(peer::Matched {
                 last: last.as_ref().map(log_id_to_proto),
             }),
-            Err(StreamAppendError::Conflict(at)) => Answer::Conflict(log_id_to_proto(at)),
-            Err(StreamAppendError::HigherVote(vote)) => Answer::HigherVote(vote_to_proto(vote)),
+            Err(AppendError::Conflict { log_id: at, .. }) => Answer::Conflict(log_id_to_proto(at)),
+            Err(AppendError::HigherVote(vote)) => Answer::HigherVote(vote_to_proto(vote)),
         }),
         report: None,
     }
@@ -263,16 +271,17 @@ pub(crate) fn answer_to_proto(answer: &StreamAppendResult<TypeConfig>) -> peer::
 
 pub(crate) fn answer_from_proto(
     answer: &peer::AppendResponse,
-) -> Result<StreamAppendResult<TypeConfig>, WireError> {
+) -> Result<AppendResult<TypeConfig>, WireError> {
     use peer::append_response::Answer;
     match answer
         .answer
         .ok_or(WireError::Malformed("append: no response"))?
     {
         Answer::Matched(matched) => Ok(Ok(matched.last.map(log_id_from_proto))),
-        Answer::Conflict(at) => Ok(Err(StreamAppendError::Conflict(log_id_from_proto(at)))),
-        Answer::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote_from_proto(Some(
-            vote,
-        ))?))),
+        Answer::Conflict(at) => Ok(Err(AppendError::Conflict {
+            log_id: log_id_from_proto(at),
+            hint: None,
+        })),
+        Answer::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote_from_proto(Some(vote))?))),
     }
 }

@@ -419,9 +419,8 @@ impl OpenMember {
             apply: self.env.threads.worker("apply")?,
             keys: self.env.threads.worker("keys")?,
         };
-        let applier = Applier::new(machine, dir, snapshots, workers, hub)
+        let applier = Applier::new(self.log.clone(), machine, dir, snapshots, workers, hub)
             .with_slow_apply(self.config.warning_apply_duration);
-        applier.reconcile(&self.log.state());
         let parts = Parts {
             log: self.log.clone(),
             applier,
@@ -452,11 +451,6 @@ impl OpenMember {
         if let StartMode::Bootstrap(new_cluster) = &self.start_mode {
             let bootstrapped = consensus.bootstrap(new_cluster.members.clone()).await;
             bootstrapped.context("cannot bootstrap the cluster")?;
-            // The entry has only been queued. An empty append is done once everything before it is on disk.
-            let (done, durable) = oneshot::channel();
-            let done = Box::new(move |result| drop(done.send(result)));
-            self.log.append(Vec::new(), done)?;
-            durable.await?.context("cannot write the first entry")?;
         }
         data_dir
             .mark_bootstrapped()

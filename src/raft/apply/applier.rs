@@ -5,18 +5,19 @@
 //! puts, which runs inline on Raft's thread unless the store is reported as slow. On a lightly
 //! loaded cluster, all puts take that path.
 
+use super::backlog::Backlog;
 use super::key_counter::KeyCounter;
 use super::slow_apply;
 use super::state_dir::StateDir;
-use crate::log::{LogEntry, LogState};
+use crate::log::{LogEntry, SegmentedLog};
 use crate::snapshot::dir::SnapshotDir;
 use crate::snapshot::snapshots::{Snapshot, Snapshots};
 use crate::type_config::{
     Entry, LogId, Membership, SnapshotMeta, StoredMembership, TypeConfig, log_id_of, position_of,
 };
-use crate::wire::{decode_payload, encode_membership, stored_membership};
+use crate::wire::{encode_membership, entry_from_log, stored_membership};
 use arc_swap::ArcSwap;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder};
 use parking_lot::Mutex;
@@ -60,6 +61,7 @@ pub struct Workers {
 }
 
 pub struct Applier {
+    log: SegmentedLog,
     machine: Arc<Mutex<StateMachine>>,
     store: SharedStore,
     state_dir: Arc<StateDir>,
@@ -75,6 +77,7 @@ pub struct Applier {
 
 impl Applier {
     pub fn new(
+        log: SegmentedLog,
         machine: StateMachine,
         state_dir: StateDir,
         snapshots: Snapshots,
@@ -85,6 +88,7 @@ impl Applier {
         let (applied, _) = watch::channel(machine.applied().map_or(0, |last| last.index));
         let machine = Arc::new(Mutex::new(machine));
         Self {
+            log,
             machine,
             store,
             state_dir: Arc::new(state_dir),
@@ -102,20 +106,6 @@ impl Applier {
     /// Sets the threshold for a slow step.
     pub fn with_slow_apply(self, slow_apply: Duration) -> Self {
         Self { slow_apply, ..self }
-    }
-
-    /// Discards a snapshot that ends before the log starts. Must be called before openraft starts.
-    pub fn reconcile(&self, log: &LogState) {
-        let machine = self.machine.lock();
-        // An interrupted snapshot install leaves the state machine ahead of the log. openraft will then purge the log
-        // up to the applied position.
-        let beyond_log = machine
-            .applied()
-            .filter(|applied| log.last.is_none_or(|last| last.index < applied.index));
-        let needed = log.purged.max(beyond_log);
-        if let Some(needed) = needed {
-            self.snapshots.forget_older_than(needed);
-        }
     }
 
     pub(crate) fn snapshots(&self) -> Snapshots {
@@ -261,13 +251,7 @@ pub fn state_entries(
     entries: impl Iterator<Item = LogEntry>,
 ) -> io::Result<Vec<StateEntry>> {
     let mut members = None;
-    let convert = |entry: LogEntry| {
-        let entry = Entry {
-            log_id: log_id_of(entry.position),
-            payload: decode_payload(entry.payload)?,
-        };
-        state_entry(entry, &mut members, || members_in(machine))
-    };
+    let convert = |entry| state_entry(entry_from_log(entry)?, &mut members, || members_in(machine));
     entries.map(convert).collect()
 }
 
@@ -291,14 +275,17 @@ impl RaftStateMachine<TypeConfig> for Applier {
         Ok((machine.applied().map(log_id_of), membership))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
         let (mut step, mut responders, mut bytes) = (Vec::new(), Vec::new(), 0);
         let mut members = None;
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
+        let entries: Vec<_> = entries.try_collect().await?;
+        let first = entries.first().map_or(0, |(entry, _)| entry.log_id.index);
+        let mut backlog = Backlog::new(&self.log, first..first + entries.len() as u64);
+        for (entry, responder) in entries {
+            let entry = backlog.resolve(entry)?;
             let entry = state_entry(entry, &mut members, || members_in(&self.machine.lock()))?;
             bytes += size(&entry);
             step.push(entry);

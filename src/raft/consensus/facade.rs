@@ -256,7 +256,7 @@ impl Consensus {
     }
 
     /// Bootstraps a new cluster with these voters. Every initial member calls this, because the first log entry is the
-    /// same on all of them. A second call has no effect.
+    /// same on all of them. Returns once that entry is durable. A second call has no effect.
     pub async fn bootstrap(&self, members: BTreeMap<NodeId, MemberNode>) -> io::Result<()> {
         match self.inner.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),

@@ -7,9 +7,10 @@
 
 use super::election::state::ElectionState;
 use super::facade::Consensus;
+use crate::apply::backlog::{self, Backlog};
 use crate::log::{LogEntry, SegmentedLog, Vote as LogVote};
 use crate::type_config::{Entry, LogId, TypeConfig, Vote, log_id_of, position_of, vote_of};
-use crate::wire::{decode_payload, encode_payload};
+use crate::wire::{encode_payload, entry_from_log};
 use futures_util::{Stream, stream};
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{EntryPayload, LogState, OptionalSend, RaftLogReader};
@@ -60,13 +61,8 @@ impl LogStore {
 impl Consensus {
     /// Whether the log has an unapplied command that matches `wanted`. Blocks, because it reads the disk.
     pub fn has_unapplied(&self, wanted: impl Fn(&Command) -> bool) -> io::Result<bool> {
-        let entries = ChunkedEntries {
-            store: LogStore::new(self.log().clone(), None, self.election().clone()),
-            next: self.store().load().applied().map_or(0, |at| at.index + 1),
-            to: u64::MAX,
-            piece: Vec::new().into_iter(),
-        };
-        for entry in entries {
+        let first = self.store().load().applied().map_or(0, |at| at.index + 1);
+        for entry in Backlog::new(self.log(), first..u64::MAX) {
             if let EntryPayload::Normal(batch) = entry?.payload {
                 let commands = decode_batch(batch.0).map_err(io::Error::other)?;
                 if commands.iter().any(|it| wanted(&it.command)) {
@@ -102,13 +98,6 @@ async fn write_vote(log: &SegmentedLog, vote: &Vote) -> io::Result<()> {
     waiting.await.map_err(stopped)?
 }
 
-fn entry_from_log(entry: LogEntry) -> io::Result<Entry> {
-    Ok(Entry {
-        log_id: log_id_of(entry.position),
-        payload: decode_payload(entry.payload)?,
-    })
-}
-
 /// Converts any range of indexes to `[from, to)`.
 fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     let from = match range.start_bound() {
@@ -133,7 +122,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         self.read(from, to, usize::MAX)
     }
 
-    /// The entries to apply, read in chunks so that a long backlog is never in memory all at once.
+    /// openraft calls this only for the entries to apply. It gets placeholders (see [`backlog`]).
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -142,13 +131,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
         let (from, to) = bounds(&range);
-        let pieces = ChunkedEntries {
-            store: self.clone(),
-            next: from,
-            to,
-            piece: Vec::new().into_iter(),
-        };
-        stream::iter(pieces)
+        stream::iter(backlog::placeholders(&self.log, from..to))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
@@ -162,33 +145,6 @@ impl RaftLogReader<TypeConfig> for LogStore {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         self.read(start, end, READ_BYTES_MAX)
-    }
-}
-
-/// The entries of a range, read one chunk at a time.
-struct ChunkedEntries {
-    store: LogStore,
-    next: u64,
-    to: u64,
-    piece: std::vec::IntoIter<Entry>,
-}
-
-impl Iterator for ChunkedEntries {
-    type Item = io::Result<Entry>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if self.piece.len() == 0 && self.next < self.to {
-            match self.store.read(self.next, self.to, READ_BYTES_MAX) {
-                Ok(piece) => self.piece = piece.into_iter(),
-                Err(error) => {
-                    self.next = self.to;
-                    return Some(Err(error));
-                }
-            }
-        }
-        let entry = self.piece.next()?;
-        self.next = entry.log_id.index + 1;
-        Some(Ok(entry))
     }
 }
 

@@ -2,7 +2,6 @@
 
 use super::facade::Timers;
 use openraft::{Config, SnapshotPolicy};
-use quorate_base::canary::{Canary, planted};
 use std::time::Duration;
 
 /// The number of apply commands that can wait for the state machine. A full queue blocks openraft's core, including
@@ -35,11 +34,9 @@ pub(super) fn of(timers: Timers) -> Config {
         max_append_entries: Some(APPEND_ENTRIES_MAX),
         api_channel_size: Some(CORE_QUEUE),
         state_machine_channel_size: Some(STATE_MACHINE_QUEUE),
-        // Invariant 12: these settings keep a leader available during partial partitions, and prevent stale reads after
-        // a restart.
+        // Invariant 12. A restarted leader would otherwise campaign without a pre-vote, and could depose its successor.
         enable_pre_vote: Some(true),
-        // Planted bug: leader restore is on.
-        enable_leader_restore: Some(planted(Canary::LeaderRestoreOn)),
+        enable_leader_restore: Some(false),
         allow_log_reversion: Some(false),
         ..Config::default()
     }

@@ -73,7 +73,7 @@ impl Status {
             purged: position(&metrics.purged),
             snapshot: position(&metrics.snapshot),
             voters: membership.voter_ids().collect(),
-            learners: membership.learner_ids().collect(),
+            learners: membership.non_write_voter_ids().collect(),
             matched: matched
                 .map(|(node, log_id)| (*node, position(log_id)))
                 .collect(),

@@ -21,6 +21,8 @@ pub(super) struct Place {
 struct Slot {
     term: u64,
     place: Place,
+    /// The payload's first byte, or 0 if it is empty.
+    first_byte: u8,
 }
 
 impl Slot {
@@ -98,18 +100,19 @@ impl Index {
                 offset: 0,
                 payload_bytes,
             },
+            payload.first().copied().unwrap_or(0),
         );
         self.cache_bytes += payload.len();
         self.cache.push_back(payload);
     }
 
     /// Adds the next entry during recovery, without caching it.
-    pub(super) fn push_written(&mut self, position: Position, place: Place) {
+    pub(super) fn push_written(&mut self, position: Position, place: Place, first_byte: u8) {
         debug_assert!(self.cache.is_empty(), "the cache is a suffix of the slots");
-        self.push_slot(position, place);
+        self.push_slot(position, place, first_byte);
     }
 
-    fn push_slot(&mut self, position: Position, place: Place) {
+    fn push_slot(&mut self, position: Position, place: Place, first_byte: u8) {
         debug_assert!(
             self.next().is_none_or(|next| next == position.index),
             "no holes"
@@ -118,6 +121,7 @@ impl Index {
         self.slots.push_back(Slot {
             term: position.term,
             place,
+            first_byte,
         });
         self.last = Some(position);
     }
@@ -149,6 +153,14 @@ impl Index {
         if let Some(payload) = self.cache.pop_front() {
             self.cache_bytes -= payload.len();
         }
+    }
+
+    /// An entry's position, and its payload's first byte.
+    pub(super) fn outline(&self, index: u64) -> Option<(Position, u8)> {
+        let Slot {
+            term, first_byte, ..
+        } = self.slots[self.slot_of(index)?];
+        Some((Position { term, index }, first_byte))
     }
 
     pub(super) fn position_of(&self, index: u64) -> Option<Position> {

@@ -413,7 +413,10 @@ impl Replay {
                             .map_err(|_| wrong("the file is larger than 4 GiB"))?,
                         payload_bytes: record_header.payload_bytes,
                     };
-                    self.index.push_written(position, place);
+                    let first_byte = bytes.get(place.offset as usize + HEADER_BYTES);
+                    let first_byte = first_byte.filter(|_| place.payload_bytes > 0).copied();
+                    self.index
+                        .push_written(position, place, first_byte.unwrap_or(0));
                     greatest = greatest.max(Some(position.index));
                 }
                 Record::Vote(vote) => self.vote = Some(vote),

@@ -313,6 +313,16 @@ impl SegmentedLog {
         Ok(from_disk)
     }
 
+    /// The position and first byte of each entry that [`Self::read`] would return. Needs no I/O.
+    pub fn outline(&self, from: u64, to_exclusive: u64) -> Vec<(Position, u8)> {
+        let inner = self.shared.inner.lock();
+        let (first, end) = inner.index.range();
+        let indexes = from.max(first)..to_exclusive.min(end);
+        indexes
+            .filter_map(|index| inner.index.outline(index))
+            .collect()
+    }
+
     /// Whether the log has never held a vote or an entry. If so, and the member has taken part in elections, then its
     /// log was lost.
     pub fn is_pristine(&self) -> bool {

@@ -33,7 +33,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::timeout;
 
 /// The timeout for heartbeats, votes and leadership transfers.
-pub(super) const CALL_TIMEOUT: Duration = crate::runtime::TIMEOUT_MIN;
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// The longest that a snapshot transfer can go without progress.
 const SNAPSHOT_STALL: Duration = Duration::from_secs(10);
 
@@ -80,7 +80,7 @@ impl PeerNetwork {
             vote: Some(wire::vote_to_proto(&request.vote)),
             last_log: request.last_log_id.as_ref().map(wire::log_id_to_proto),
             pre_vote,
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         };
         let election = self.links.election_timeout(self.node);
         let limit = match pre_vote {

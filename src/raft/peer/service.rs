@@ -359,13 +359,13 @@ impl Peer for PeerService {
                 "a vote request cannot carry a committed vote",
             ));
         }
-        let mut ask = VoteRequest::new(vote, request.last_log.map(wire::log_id_from_proto));
-        ask.leadership_transfer = request.leadership_transfer;
+        let ask = VoteRequest::new(vote, request.last_log.map(wire::log_id_from_proto));
         let answer = if request.pre_vote {
             let answer = consensus.pre_vote(&ask);
             answer.ok_or_else(|| Status::unavailable("this member is saving a vote"))?
         } else {
-            consensus.vote(ask).await.map_err(stopped)?
+            let answer = consensus.vote(ask, request.leadership_transfer).await;
+            answer.map_err(stopped)?
         };
         Ok(Response::new(peer::VoteResponse {
             vote: Some(wire::vote_to_proto(&answer.vote)),

@@ -167,25 +167,6 @@ impl Snapshots {
         }
     }
 
-    /// Discards the current snapshot if it ends before the log starts. A crash during an install
-    /// leaves such a snapshot behind. Followers can't catch up from it, but openraft would keep
-    /// sending it, because it builds a new one only if there is none at all.
-    pub fn forget_older_than(&self, needed: Position) {
-        let mut kept = self.shared.kept.lock();
-        let old = kept.current.take_if(|current| {
-            let last = current.meta.last_log_id.as_ref();
-            last.is_none_or(|last| last.index < needed.index)
-        });
-        if let Some(old) = old {
-            tracing::warn!(
-                id = old.snapshot.id(),
-                needed = needed.index,
-                "snapshot is older than the log; building a new one"
-            );
-            old.snapshot.retire();
-        }
-    }
-
     /// Makes a snapshot the current one unless it is older. Returns the one to use.
     fn adopt(&self, snapshot: Snapshot) -> Snapshot {
         let mut kept = self.shared.kept.lock();

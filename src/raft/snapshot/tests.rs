@@ -8,11 +8,12 @@ use super::receive::{Receiving, Refused, SnapshotReceiver, check_position, prepa
 use super::snapshots::{Snapshot, Snapshots};
 use crate::apply::applier::{Applier, Workers};
 use crate::apply::state_dir::StateDir;
-use crate::log::LogState;
+use crate::log::{LogOptions, SegmentedLog};
 use crate::type_config::{log_id_of, vote_of};
 use futures_util::poll;
 use openraft::RaftSnapshotBuilder;
 use openraft::storage::RaftStateMachine;
+use quorate_base::env::disk_memory::MemoryDisk;
 use quorate_base::env::{Disk, Env, Stream, Worker};
 use quorate_base::types::Position;
 use quorate_proto::peer;
@@ -69,7 +70,14 @@ impl Fixture {
     pub(super) fn applier(&self, last: u64) -> Applier {
         let machine = self.machine(last);
         let snapshots = self.snapshots.clone();
+        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::default());
+        let options = LogOptions {
+            segment_bytes: 0,
+            cache_bytes: 0,
+        };
+        let log = SegmentedLog::open(Path::new("/log"), &disk, &Env::real().threads, options);
         Applier::new(
+            log.unwrap(),
             machine,
             self.state_dir(),
             snapshots,
@@ -389,34 +397,6 @@ async fn snapshot_data_in_a_newer_format_stops_the_member() {
         .for_each(|(_, expected)| *expected = sum);
     let reason = refused(verify(&follower.snapshots, receiving, &BTreeMap::new()));
     assert!(reason.starts_with("newer: "), "{reason}");
-}
-
-#[tokio::test]
-async fn snapshot_that_ends_before_the_log_starts_is_discarded() {
-    let member = Fixture::new();
-    member.built(3).await;
-    let applier = member.applier(9);
-    let log = |purged: Option<u64>, last: Option<u64>| LogState {
-        vote: None,
-        purged: purged.map(at),
-        last: last.map(at),
-    };
-    applier.reconcile(&log(None, Some(12)));
-    applier.reconcile(&log(Some(3), Some(9)));
-    assert_eq!(
-        last_of(&member.snapshots),
-        Some(3),
-        "the log continues after index 3"
-    );
-    // Simulate a crash in the middle of an install, which leaves the state ahead of the log.
-    applier.reconcile(&log(None, Some(4)));
-    assert_eq!(last_of(&member.snapshots), None);
-    member.snapshots.build(applier.store()).await.unwrap();
-    assert_eq!(last_of(&member.snapshots), Some(9));
-    // A restart finds the new snapshot too.
-    assert_eq!(last_of(&snapshots(member.dir.path())), Some(9));
-    applier.reconcile(&log(Some(10), Some(12)));
-    assert_eq!(last_of(&member.snapshots), None, "purged past the snapshot");
 }
 
 #[test]

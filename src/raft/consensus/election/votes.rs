@@ -50,13 +50,15 @@ impl Consensus {
     pub(crate) async fn vote(
         &self,
         mut request: VoteRequest<TypeConfig>,
+        is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        if !request.leadership_transfer && self.has_live_leader() {
+        if !is_transfer && self.has_live_leader() {
             return Ok(self.rejection());
         }
-        // This isn't necessarily a transfer. The flag is set because its only effect is that openraft ignores its
-        // leader lease.
-        request.leadership_transfer = true;
+        // This isn't necessarily a transfer. But openraft ignores its long leader lease only for a request that names
+        // the leader which it follows.
+        let followed = self.raft().with_raft_state(|state| *state.vote_ref());
+        request.leadership_transfer_from = Some(followed.await?);
         self.raft().vote(request).await
     }
 

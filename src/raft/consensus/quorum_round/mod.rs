@@ -1,9 +1,7 @@
 //! Asks the voters whether they still follow this leader. This check makes a read linearizable.
 //!
-//! openraft can confirm leadership itself, but it can treat a response as newer than it is. It drains its queue of
-//! requests in flight by log position, so the response to an append also acknowledges every later commit notice without
-//! entries, as if it had been sent after that notice. A follower that responded and then voted for another member could
-//! therefore confirm a read that began after both events. openraft 0.10.2 fixes this.
+//! openraft can confirm leadership itself, but that wakes the core of every follower, and doesn't count the follower
+//! that sent the read.
 //!
 //! Here, every response belongs to exactly one request. The request carries the leader's vote, and a voter that has
 //! granted a higher vote rejects it.

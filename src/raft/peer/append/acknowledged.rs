@@ -12,7 +12,7 @@
 //! entry.
 
 use crate::type_config::{LogId, TypeConfig, Vote};
-use openraft::raft::StreamAppendError;
+use openraft::raft::AppendError;
 use parking_lot::Mutex;
 use quorate_base::types::NodeId;
 use std::collections::HashMap;
@@ -70,11 +70,11 @@ impl Acknowledged {
     pub(super) fn answered(
         &self,
         vote: &Vote,
-        answer: &Result<Option<LogId>, StreamAppendError<TypeConfig>>,
+        answer: &Result<Option<LogId>, AppendError<TypeConfig>>,
     ) -> Result<(), LostEntries> {
         match answer {
             Ok(last) => self.matched(vote, *last),
-            Err(StreamAppendError::Conflict(at)) => {
+            Err(AppendError::Conflict { log_id: at, .. }) => {
                 if let Some(last) = self.last(vote).filter(|last| last.index >= at.index) {
                     return Err(LostEntries {
                         conflict: at.index,
@@ -82,7 +82,7 @@ impl Acknowledged {
                     });
                 }
             }
-            Err(StreamAppendError::HigherVote(_)) => {}
+            Err(AppendError::HigherVote(_)) => {}
         }
         Ok(())
     }
@@ -112,7 +112,12 @@ mod tests {
     fn conflict_at_an_acknowledged_entry_reports_lost_entries() {
         let acknowledged = AcknowledgedByPeer::default().of(2);
         let vote = vote_of(4, 1, true);
-        let conflict = |index| Err(StreamAppendError::Conflict(at(3, index)));
+        let conflict = |index| {
+            Err(AppendError::Conflict {
+                log_id: at(3, index),
+                hint: None,
+            })
+        };
         // Nothing is known yet: a new leader searches for the last entry that both logs have.
         assert_eq!(acknowledged.answered(&vote, &conflict(90)), Ok(()));
         assert_eq!(acknowledged.answered(&vote, &Ok(Some(at(3, 50)))), Ok(()));

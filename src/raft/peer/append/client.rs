@@ -2,12 +2,10 @@
 //!
 //! The stream has no deadline, because a slow link or disk can take arbitrarily long, and resending the same entries
 //! would not be faster. It ends when its connection is [dead](crate::peer::watchdog), or when housekeeping must purge
-//! the entries in flight. The HTTP/2 connection can hold on to the request body until a stalled follower reads again,
-//! so openraft's request stream is then revoked ([`revocable_stream`]).
+//! the entries in flight.
 
 use super::acknowledged::Acknowledged;
 use super::commit_notices::NoticeFilter;
-use super::revocable_stream::{self, Revoker};
 use super::server::MERGE_ANSWERS;
 use crate::peer::meters::PeerMeter;
 use crate::peer::network::{CALL_TIMEOUT, PeerNetwork, RpcResult, unreachable};
@@ -18,7 +16,7 @@ use futures_util::{Stream, StreamExt, stream};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::network::{NetStreamAppend, RPCOption};
-use openraft::raft::{AppendEntriesRequest, StreamAppendError, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use std::sync::Arc;
@@ -27,14 +25,14 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 use tonic::metadata::MetadataValue;
 
-type AppendResult = RpcResult<StreamAppendResult<TypeConfig>>;
+type Answer = RpcResult<AppendResult<TypeConfig>>;
 
 impl NetStreamAppend<TypeConfig> for PeerNetwork {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         _option: RPCOption,
-    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, AppendResult>>>
+    ) -> BoxFuture<'s, RpcResult<BoxStream<'s, Answer>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -50,7 +48,7 @@ impl NetStreamAppend<TypeConfig> for PeerNetwork {
 
 impl PeerNetwork {
     /// Each heartbeat is a separate call on the control connection.
-    fn send_heartbeats<S>(&mut self, input: S) -> BoxStream<'_, AppendResult>
+    fn send_heartbeats<S>(&mut self, input: S) -> BoxStream<'_, Answer>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
@@ -67,7 +65,7 @@ impl PeerNetwork {
         ))
     }
 
-    async fn send_heartbeat(&mut self, request: AppendEntriesRequest<TypeConfig>) -> AppendResult {
+    async fn send_heartbeat(&mut self, request: AppendEntriesRequest<TypeConfig>) -> Answer {
         let mut client = self.links()?.control;
         let (vote, is_first) = (request.vote, request.prev_log_id.is_none());
         let millis = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
@@ -88,7 +86,7 @@ impl PeerNetwork {
         self.meter.record_round_trip(round_trip);
         self.meter.record_report(response.report.take());
         let answer = wire::answer_from_proto(&response).map_err(unreachable)?;
-        if is_first && matches!(answer, Err(StreamAppendError::Conflict(_))) {
+        if is_first && matches!(answer, Err(AppendError::Conflict { .. })) {
             return Err(unreachable(
                 "the peer reported a conflict for a request without a previous entry",
             ));
@@ -99,13 +97,12 @@ impl PeerNetwork {
         Ok(answer)
     }
 
-    async fn send_entries<'s, S>(&self, mut input: S) -> RpcResult<BoxStream<'s, AppendResult>>
+    async fn send_entries<'s, S>(&self, mut input: S) -> RpcResult<BoxStream<'s, Answer>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         let mut client = self.links()?.entries;
-        // Wait for the first request before connecting. openraft implements its backoff by delaying the request stream,
-        // so connecting first would retry a dead follower in a tight loop.
+        // Only the requests carry the leader's vote, which the responses are checked against.
         let Some(first) = input.next().await else {
             return Ok(Box::pin(stream::empty()));
         };
@@ -119,8 +116,7 @@ impl PeerNetwork {
         let all = stream::iter([first]).chain(input);
         // HTTP/2 polls for more requests nine times per entry, mostly finding none, and each poll makes openraft check
         // four channels. `select_all` only polls a stream that has signaled a wakeup.
-        let (revoker, all) = revocable_stream::revocable(stream::select_all([all]));
-        let requests = NoticeFilter::new(all)
+        let requests = NoticeFilter::new(stream::select_all([all]))
             .map(move |request| wire::append_to_proto(&request, acknowledged.last(&request.vote)));
         let mut call = tonic::Request::new(requests);
         let yes = MetadataValue::from_static("1");
@@ -131,7 +127,6 @@ impl PeerNetwork {
             .map_err(unreachable)?
             .into_inner();
         let session = Session {
-            _revoker: revoker,
             answers,
             reset: self.reset.clone(),
             meter: self.meter.clone(),
@@ -147,8 +142,6 @@ impl PeerNetwork {
 
 /// The response side of one stream of entries to a follower.
 struct Session {
-    /// Revokes openraft's request stream from the connection when the session ends.
-    _revoker: Revoker,
     answers: tonic::Streaming<peer::AppendResponse>,
     reset: Arc<Notify>,
     meter: Arc<PeerMeter>,
@@ -159,7 +152,7 @@ struct Session {
 }
 
 impl Session {
-    async fn next(session: Option<Self>) -> Option<(AppendResult, Option<Self>)> {
+    async fn next(session: Option<Self>) -> Option<(Answer, Option<Self>)> {
         let mut session = session?;
         match session.answer().await {
             Ok(None) => None,
@@ -175,7 +168,7 @@ impl Session {
         }
     }
 
-    async fn answer(&mut self) -> RpcResult<Option<StreamAppendResult<TypeConfig>>> {
+    async fn answer(&mut self) -> RpcResult<Option<AppendResult<TypeConfig>>> {
         let answer = tokio::select! {
             answer = self.answers.message() => answer.map_err(unreachable)?,
             () = self.reset.notified() => {

@@ -1,15 +1,13 @@
 //! The follower's responses to heartbeats and to the leadership checks for reads.
 //!
-//! openraft responds only once all entries that it has accepted are durable, so a slow disk would look like a dead
+//! openraft responds only once the leader's vote is durable, so after an election a slow disk would look like a dead
 //! member. But a heartbeat acknowledges no entries. It only asks whether this member has voted in a later term, and
 //! such a vote is in the log before any other member sees it.
 
 use crate::consensus::facade::Consensus;
 use crate::peer::service::stopped;
 use crate::type_config::TypeConfig;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, StreamAppendResult,
-};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use quorate_base::canary::{Canary, planted};
 use std::pin::pin;
 use std::time::Duration;
@@ -23,7 +21,7 @@ const OPENRAFT_WAIT: Duration = Duration::from_millis(10);
 const HUNG_AFTER: Duration = Duration::from_secs(10);
 
 type Request = AppendEntriesRequest<TypeConfig>;
-type HeartbeatResult = Result<StreamAppendResult<TypeConfig>, Status>;
+type HeartbeatResult = Result<AppendResult<TypeConfig>, Status>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::peer) enum Purpose {
@@ -63,21 +61,10 @@ pub(in crate::peer) async fn answer(
     }
 }
 
-/// Passes a single request to openraft, and returns the result in the same form as for a streamed request.
 async fn append(consensus: &Consensus, request: Request) -> HeartbeatResult {
-    let previous = request.prev_log_id;
-    let last = request.entries.last().map(|entry| entry.log_id);
-    let last = last.or(previous);
-    let answer = consensus.raft().append_entries(request).await;
-    Ok(match answer.map_err(stopped)? {
-        AppendEntriesResponse::Success => Ok(last),
-        AppendEntriesResponse::PartialSuccess(matched) => Ok(matched),
-        AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
-        AppendEntriesResponse::Conflict => {
-            let previous = previous.ok_or_else(|| {
-                Status::internal("conflict reported for a request without a previous entry")
-            })?;
-            Err(StreamAppendError::Conflict(previous))
-        }
-    })
+    consensus
+        .raft()
+        .append_entries(request)
+        .await
+        .map_err(stopped)
 }

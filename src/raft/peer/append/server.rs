@@ -9,7 +9,7 @@ use crate::wire;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
 use openraft::EntryPayload;
-use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use openraft::raft::{AppendEntriesRequest, AppendResult};
 use quorate_proto::peer;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -185,7 +185,7 @@ impl ApplyLagLimit {
 }
 
 fn answers(
-    results: impl Stream<Item = Result<StreamAppendResult<TypeConfig>, impl std::fmt::Display>>
+    results: impl Stream<Item = Result<AppendResult<TypeConfig>, impl std::fmt::Display>>
     + Send
     + 'static,
     error: Arc<OnceLock<Status>>,
