@@ -59,9 +59,12 @@ pub(crate) struct Revert {
     /// Restore only deleted keys, and leave changed and new keys as they are
     #[arg(long)]
     pub(crate) missing: bool,
-    /// Also restore keys whose lease is gone. They never expire, so a restored lock stays held
+    /// Also restore keys whose lease is gone. They never expire
     #[arg(long)]
     pub(crate) without_lease: bool,
+    /// Also revert locks, elections and new keys with a lease. A lock can get two holders
+    #[arg(long)]
+    pub(crate) include_locks: bool,
     /// Don't ask for confirmation
     #[arg(long, short = 'y')]
     pub(crate) yes: bool,

@@ -133,7 +133,7 @@ impl<'c> Compared<'c> {
         }
     }
 
-    /// The next key that has different values at the two revisions, or exists at only one.
+    /// The next key that has different values or leases at the two revisions, or exists at only one.
     pub(super) async fn next(&mut self) -> Result<Option<Difference>, ClientError> {
         if !self.has_begun {
             self.has_begun = true;
@@ -156,7 +156,9 @@ impl<'c> Compared<'c> {
                 found.now = std::mem::replace(&mut self.waiting.1, next);
             }
             let value = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.value.clone());
-            if value(&found.then) != value(&found.now) {
+            let lease = |pair: &Option<KeyValue>| pair.as_ref().map(|pair| pair.lease);
+            found.same_value = value(&found.then) == value(&found.now);
+            if !found.same_value || lease(&found.then) != lease(&found.now) {
                 return Ok(Some(found));
             }
         }

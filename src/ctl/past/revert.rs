@@ -30,6 +30,7 @@ pub(crate) async fn revert(
         range_end,
         missing_only: options.missing,
         without_lease: options.without_lease,
+        include_locks: options.include_locks,
         ..Plan::default()
     };
     if plan.target <= 0 {
@@ -68,7 +69,7 @@ pub(crate) async fn revert(
         Ok(checked) => {
             let text = checked_text(&plan, &checked) + &earlier_text(options, &checked, flags);
             let is_complete = checked.is_complete(announced, &written);
-            // If no key was skipped, scripts expect the summary on the last line, whatever other clients have written.
+            // Unless a lease is gone, scripts expect the summary on the last line, whatever other clients have written.
             done.stdout = match is_complete && checked.lease_gone == 0 {
                 true => [text.into_bytes(), done.stdout].concat(),
                 false => [done.stdout, text.into_bytes()].concat(),
@@ -127,6 +128,16 @@ fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
             |_| '!',
         ));
     }
+    if preview.locks > 0 {
+        let keys = counted(preview.locks, "key");
+        text.push_str(&match plan.include_locks {
+            true => format!("{keys} may belong to a lock or an election, which can get two holders:\n"),
+            false => format!(
+                "{keys} may belong to a lock or an election, and will be skipped (--include-locks reverts such keys):\n"
+            ),
+        });
+        text.push_str(&listed(&preview.lock_rows, preview.locks, |_| '!'));
+    }
     let actions = [
         ("restore", reverted.deleted, "deleted key"),
         ("overwrite", reverted.changed, "changed key"),
@@ -139,10 +150,10 @@ fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
         .collect();
     text + &if !actions.is_empty() {
         format!("reverting to {target} will {}\n", actions.join(", "))
-    } else if preview.lease_gone > 0 {
+    } else if preview.lease_gone + preview.locks > 0 {
         format!(
             "nothing was changed; {}\n",
-            remaining(plan, preview.lease_gone)
+            remaining(plan, preview.lease_gone + preview.locks)
         )
     } else if plan.missing_only {
         format!("nothing to restore: no keys from {target} are missing\n")
@@ -193,6 +204,10 @@ fn checked_text(plan: &Plan, checked: &Checked) -> String {
     if checked.lease_gone > 0 {
         let keys = counted(checked.lease_gone, "key");
         text.push_str(&format!("; the lease of {keys} is gone"));
+    }
+    if checked.locks > 0 {
+        let keys = counted(checked.locks, "key");
+        text.push_str(&format!("; {keys} may belong to a lock or an election"));
     }
     text + "\n"
 }

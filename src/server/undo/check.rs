@@ -18,6 +18,7 @@ pub struct Checked {
     pub differing: Tally,
     /// Those that the undo left out on purpose.
     pub lease_gone: u64,
+    pub locks: u64,
     pub deselected: u64,
     /// Those that the undo should have reverted. The remaining ones matched the target in the preview, and have been
     /// changed since.
@@ -52,6 +53,7 @@ impl Plan {
             match self.fate(&difference) {
                 Fate::Ignored => continue,
                 Fate::Deselected => checked.deselected += 1,
+                Fate::Lock => checked.locks += 1,
                 Fate::LeaseGone => checked.lease_gone += 1,
                 Fate::Reverted => {
                     let key = key_of(&difference);

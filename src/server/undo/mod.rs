@@ -7,11 +7,13 @@
 //! |---|---|
 //! | [`cluster`] | the calls that an undo needs |
 //! | [`plan`] | what an undo does to each key, and the preview |
+//! | [`locks`] | the keys that it leaves alone because they may be locks |
 //! | [`write`](mod@write) | the transactions |
 //! | [`check`] | compares the result with the target |
 
 mod check;
 mod cluster;
+mod locks;
 mod plan;
 #[cfg(test)]
 mod tests;

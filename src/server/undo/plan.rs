@@ -1,6 +1,7 @@
 //! Decides what an undo does to each key. The preview, the writes and the check all ask the same function.
 
 use super::cluster::{Cluster, key_of};
+use super::locks::may_be_lock;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
 use quorate_base::types::Revision;
@@ -21,6 +22,8 @@ pub struct Plan {
     pub missing_only: bool,
     /// Also restore keys whose lease is gone. They never expire then, so a restored lock would be held forever.
     pub without_lease: bool,
+    /// Also revert keys that may be locks or elections.
+    pub include_locks: bool,
     /// The keys that the user has deselected.
     pub except: BTreeSet<Bytes>,
 }
@@ -36,9 +39,10 @@ pub enum Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
     Reverted,
-    /// The key exists, and the user only asked for missing keys.
+    /// The key exists, and the user only asked for missing keys. Or it has already been restored without its lease.
     Ignored,
     Deselected,
+    Lock,
     LeaseGone,
 }
 
@@ -68,6 +72,9 @@ pub struct Preview {
     /// The keys whose lease is gone, and the first of them. They are reverted only with [`Plan::without_lease`].
     pub lease_gone: u64,
     pub lease_gone_rows: Vec<Row>,
+    /// The keys that may be locks, and the first of them. They are reverted only with [`Plan::include_locks`].
+    pub locks: u64,
+    pub lock_rows: Vec<Row>,
 }
 
 impl Kind {
@@ -120,6 +127,11 @@ impl Plan {
                 preview.reverted.add(kind);
                 list(&mut preview.rows);
             }
+            if matches!(fate, Fate::Reverted | Fate::Lock) && may_be_lock(&difference, self.target)
+            {
+                preview.locks += 1;
+                list(&mut preview.lock_rows);
+            }
             if difference.lease_ended && matches!(fate, Fate::Reverted | Fate::LeaseGone) {
                 preview.lease_gone += 1;
                 list(&mut preview.lease_gone_rows);
@@ -129,10 +141,16 @@ impl Plan {
     }
 
     pub(super) fn fate(&self, difference: &Difference) -> Fate {
-        if self.missing_only && difference.now.is_some() {
+        let is_permanent = difference.now.as_ref().is_some_and(|now| now.lease == 0);
+        let lacks_only_lease = difference.same_value && difference.lease_ended && is_permanent;
+        if (self.missing_only && difference.now.is_some())
+            || (self.without_lease && lacks_only_lease)
+        {
             Fate::Ignored
         } else if self.except.contains(key_of(difference)) {
             Fate::Deselected
+        } else if !self.include_locks && may_be_lock(difference, self.target) {
+            Fate::Lock
         } else if difference.lease_ended && !self.without_lease {
             Fate::LeaseGone
         } else {

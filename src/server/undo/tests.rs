@@ -114,6 +114,7 @@ impl Cluster for Emptied {
                     then,
                     now,
                     lease_ended: key == LEASED && self.lease_expires && request.to != SEEN,
+                    same_value: false,
                 }));
             }
         }

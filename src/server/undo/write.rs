@@ -6,7 +6,7 @@
 use super::cluster::{Cluster, key_of};
 use super::plan::{Fate, Plan};
 use futures_util::TryStreamExt;
-use quorate_base::types::Revision;
+use quorate_base::types::{LeaseId, Revision};
 use quorate_client::ClientError;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -131,8 +131,12 @@ impl Written {
                     again.push(difference);
                     continue;
                 }
-                // If the key has the target value, an earlier attempt succeeded and only its response was lost.
-                if found.map(|pair| &pair.value) != difference.then.as_ref().map(|it| &it.value) {
+                // If the key has the target value and lease, an earlier attempt succeeded and only its response was lost.
+                let target = difference
+                    .then
+                    .as_ref()
+                    .map(|it| (&it.value, restored_lease(&difference)));
+                if found.map(|pair| (&pair.value, pair.lease)) != target {
                     self.overtaken += 1;
                     continue;
                 }
@@ -152,6 +156,11 @@ fn seen_at(difference: &Difference) -> Revision {
     difference.now.as_ref().map_or(0, |pair| pair.mod_revision)
 }
 
+fn restored_lease(difference: &Difference) -> LeaseId {
+    let then = difference.then.as_ref().filter(|_| !difference.lease_ended);
+    then.map_or(0, |pair| pair.lease)
+}
+
 /// Reverts all of these keys if none has changed, and otherwise reads them.
 fn transaction(part: &[Difference]) -> TxnRequest {
     let mut request = TxnRequest::default();
@@ -168,11 +177,7 @@ fn transaction(part: &[Difference]) -> TxnRequest {
             Some(pair) => Request::RequestPut(PutRequest {
                 key: key.clone(),
                 value: pair.value.clone(),
-                lease: if difference.lease_ended {
-                    0
-                } else {
-                    pair.lease
-                },
+                lease: restored_lease(difference),
                 ..PutRequest::default()
             }),
             None => Request::RequestDeleteRange(DeleteRangeRequest {

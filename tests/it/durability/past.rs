@@ -65,11 +65,58 @@ fn deleted_prefix_can_be_inspected_and_reverted() {
     );
 }
 
+fn grant(server: &Server) -> String {
+    let granted = server.text(&["lease", "grant", "600"]);
+    granted.split_whitespace().nth(1).unwrap().to_owned()
+}
+
+#[test]
+fn revert_changes_the_holder_of_a_lock_only_on_request() {
+    let server = Server::started(&[]);
+    let (first, second) = (grant(&server), grant(&server));
+    let (released, held) = (format!("a/lock/{first}"), format!("a/lock/{second}"));
+    for key in [&released, "a/leader", "a/service"] {
+        server.text(&["put", key, "one", "--lease", &first]);
+    }
+    let list = || server.text(&["get", "--prefix", "a/"]);
+    let before = list();
+    server.text(&["del", "--prefix", "a/"]);
+    for key in [&held, "a/leader"] {
+        server.text(&["put", key, "two", "--lease", &second]);
+    }
+    let revert = ["revert", "--prefix", "a/", "--to", "4", "--yes"];
+    let preview = server.text(&revert);
+    for key in [&released, &held, "a/leader"] {
+        assert!(preview.contains(&format!("! {key}\n")), "{preview}");
+    }
+    assert_eq!(
+        list(),
+        format!("a/leader\ntwo\n{held}\ntwo\na/service\none\n")
+    );
+    server.text(&[&revert[..], &["--include-locks"]].concat());
+    assert_eq!(list(), before);
+}
+
+#[test]
+fn revert_restores_a_lease_that_changed_without_the_value() {
+    let server = Server::started(&[]);
+    let lease = grant(&server);
+    server.text(&["put", "a/config", "v"]);
+    server.text(&["put", "a/service", "v", "--lease", &lease]);
+    server.text(&["put", "a/config", "v", "--lease", &lease]);
+    server.text(&["put", "a/service", "v"]);
+    // For JSON, the client compares the revisions itself, as it does on etcd.
+    let json = server.text(&["diff", "--prefix", "a/", "--from", "3", "-w", "json"]);
+    assert_eq!(json.matches("CHANGED").count(), 2, "{json}");
+    server.text(&["revert", "--prefix", "a/", "--to", "3", "--yes"]);
+    server.text(&["lease", "revoke", &lease]);
+    assert_eq!(server.text(&["get", "--prefix", "a/"]), "a/config\nv\n");
+}
+
 #[test]
 fn key_whose_lease_has_ended_is_restored_only_on_request() {
     let server = Server::started(&[]);
-    let granted = server.text(&["lease", "grant", "600"]);
-    let lease = granted.split_whitespace().nth(1).unwrap().to_owned();
+    let lease = grant(&server);
     server.text(&["put", "k", "v", "--lease", &lease]);
     server.text(&["lease", "revoke", &lease]);
     let skipped = server.text(&["revert", "k", "--to", "2", "--yes"]);

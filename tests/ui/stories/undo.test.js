@@ -75,14 +75,14 @@ test("keys written after the preview keep their new values, and all others come 
 test("a key gets its lease back, and a key whose lease is gone comes back only on request", async () => {
   for (const ID of ["1", "2", "3"]) {
     await store.call("lease/grant", { ID, TTL: 3600 });
-    await store.put(`leased/${ID}`, "old", ID);
+    await store.put(`leased/key${ID}`, "old", ID);
   }
   await store.call("kv/deleterange", below("leased"));
   await store.call("lease/revoke", { ID: "2" });
   const leases = async () => (await store.call("kv/range", below("leased"))).kvs.map((/** @type {any} */ pair) => pair.lease);
   await look(url, "#history/leased/", async (page) => {
     await page.getByRole("button", { name: "Restore 2 keys…" }).click();
-    await page.locator("dialog .notice", { hasText: /1 key whose lease is gone won't come back.*leased\/2/ }).waitFor();
+    await page.locator("dialog .notice", { hasText: /1 key whose lease is gone won't come back.*leased\/key2/ }).waitFor();
     await store.call("lease/revoke", { ID: "3" });
     await page.getByRole("button", { name: "Undo changes" }).click();
     await page.locator(".notice:not(.good)", { hasText: /^1 key reverted.*2 keys are still missing/ }).waitFor();
@@ -94,6 +94,29 @@ test("a key gets its lease back, and a key whose lease is gone comes back only o
     await page.locator(".notice.good", { hasText: "Restored 2 keys without a lease" }).waitFor();
   });
   assert.deepEqual(await leases(), ["1", undefined, undefined]);
+});
+
+test("a held lock is listed, and is reverted only on request", async () => {
+  await store.call("lease/grant", { ID: "255", TTL: 3600 });
+  await store.put("locked/config", "good");
+  const { header } = await store.call("kv/range", below("locked"));
+  await store.put("locked/config", "bad");
+  await store.put("locked/lock/ff", "holder", "255");
+  const address = `#history/locked/@${header.revision}`;
+  await look(url, address, async (page) => {
+    await page.getByRole("button", { name: "Overwrite 1 key…" }).click();
+    await page.locator("dialog .notice", { hasText: /will be skipped.*locked\/lock\/ff/ }).waitFor();
+    await page.getByRole("button", { name: "Undo changes" }).click();
+    await page.locator(".notice.good", { hasText: "Skipped 1 key that may belong to a lock" }).waitFor();
+  });
+  assert.deepEqual([...(await contents("locked")).values()], ["good", "holder"]);
+  await look(url, address, async (page) => {
+    await page.getByRole("checkbox", { name: "Also revert locks and elections" }).check();
+    await page.getByRole("button", { name: "Delete 1 key…" }).click();
+    await page.getByRole("button", { name: "Undo changes" }).click();
+    await page.locator(".notice.good", { hasText: "1 key reverted" }).waitFor();
+  });
+  assert.deepEqual([...(await contents("locked")).values()], ["good"]);
 });
 
 for (const [count, atOnce] of [

@@ -185,12 +185,14 @@ pub(in crate::api) async fn diff(
         then: found.then.map(|then| pair(then, request.keys_only)),
         now: found.now.map(|now| pair(now, true)),
         lease_ended: found.lease_ended,
+        same_value: found.same_value,
     };
     Ok(wire::DiffResponse {
         differences: page.differences.into_iter().map(difference).collect(),
         next: page.next.unwrap_or_default(),
         from: page.from,
         to: page.to,
+        compares_leases: true,
     })
 }
 

@@ -110,6 +110,7 @@ fn plan_of(request: &PageRequest<'_>) -> Result<Plan, Status> {
         seen: request.number("to")?,
         missing_only: request.query.is_true("missing"),
         without_lease: request.query.is_true("without_lease"),
+        include_locks: request.query.is_true("include_locks"),
         ..Plan::default()
     };
     match plan.target > 0 {
@@ -144,6 +145,8 @@ pub(super) async fn preview(request: PageRequest<'_>) -> Result<Value, Status> {
         "differing": tally(preview.differing),
         "reverted": tally(preview.reverted),
         "rows": preview.rows.iter().map(row).collect::<Vec<_>>(),
+        "locks": preview.locks,
+        "lock_rows": preview.lock_rows.iter().map(row).collect::<Vec<_>>(),
         "lease_gone": preview.lease_gone,
         "lease_gone_rows": preview.lease_gone_rows.iter().map(row).collect::<Vec<_>>(),
     }))
@@ -209,6 +212,7 @@ async fn undo(plan: Plan, member: Member, announced: u64, progress: watch::Sende
                 "differing": checked.differing.total(),
                 "missing": checked.differing.deleted,
                 "lease_gone": checked.lease_gone,
+                "locks": checked.locks,
                 "deselected": checked.deselected,
                 "earlier": checked.earlier.map(|it| json!({"keys": it.keys, "from": it.target})),
             },

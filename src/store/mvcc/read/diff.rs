@@ -13,13 +13,15 @@ use std::collections::BTreeSet;
 /// A page ends once it has read this many bytes of keys and values.
 const BYTES_MAX: usize = 4 << 20;
 
-/// A key that has different values at the two revisions, or exists at only one.
+/// A key that has different values or leases at the two revisions, or exists at only one.
 #[derive(Debug)]
 pub struct Difference {
     pub then: Option<KeyValue>,
     pub now: Option<KeyValue>,
     /// Whether the older pair, `then`, had a lease that has since expired or been revoked.
     pub lease_ended: bool,
+    /// Whether only the lease differs.
+    pub same_value: bool,
 }
 
 #[derive(Debug, Default)]
@@ -141,12 +143,14 @@ impl ReadView<'_> {
             for pair in then.iter().chain(&now) {
                 page.bytes_read += pair.key.len() + pair.value.len();
             }
-            if then.as_ref().map(|pair| &pair.value) != now.as_ref().map(|pair| &pair.value) {
-                let lease = then.as_ref().map_or(0, |pair| pair.lease);
+            let same_value = then.as_ref().map(|it| &it.value) == now.as_ref().map(|it| &it.value);
+            let lease = then.as_ref().map_or(0, |pair| pair.lease);
+            if !same_value || lease != now.as_ref().map_or(0, |pair| pair.lease) {
                 page.differences.push(Difference {
                     then,
                     now,
                     lease_ended: lease != 0 && self.lease(lease)?.is_none(),
+                    same_value,
                 });
             }
         }

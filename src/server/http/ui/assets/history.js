@@ -13,22 +13,45 @@ const totalOf = (/** @type {Record<string, number>} */ counts) => counts.gone + 
 const andMore = (/** @type {number} */ count) => count > 0 && el("p", { class: "note" }, `and ${grouped(count)} more`);
 
 /**
- * Lists the keys whose lease is gone, and says what the undo does with them.
- * @param {Plan} plan
- * @param {Preview} preview
+ * @param {string} headline
+ * @param {string} reason
+ * @param {Difference[]} all
+ * @param {number} count
  */
-function leaseNotice(plan, { lease_gone: count, lease_gone_rows: all }) {
+function keysNotice(headline, reason, all, count) {
   if (!count) return null;
   const rows = all.slice(0, 20);
-  const keys = `${counted(count, "key", "keys")} whose lease is gone`;
   return el(
     "div",
     { class: "notice" },
-    el("b", plan.without_lease ? `${keys} will never expire.` : `${keys} won't come back.`),
-    " A lock that is restored without its lease stays held until you delete it.",
+    el("b", headline),
+    ` ${reason}`,
     rows.map((row) => el("div", el("code", shown(row.key)))),
     andMore(count - rows.length),
   );
+}
+/**
+ * Lists the keys whose lease is gone and those that may be locks, and says what the undo does with them.
+ * @param {Plan} plan
+ * @param {Preview} preview
+ */
+function leaseNotices(plan, preview) {
+  const gone = `${counted(preview.lease_gone, "key", "keys")} whose lease is gone`;
+  const locks = `${counted(preview.locks, "key", "keys")} that may belong to a lock or an election`;
+  return [
+    keysNotice(
+      plan.without_lease ? `${gone} will never expire.` : `${gone} won't come back.`,
+      "A lock that is restored without its lease stays held until you delete it.",
+      preview.lease_gone_rows,
+      preview.lease_gone,
+    ),
+    keysNotice(
+      `${locks} will be ${plan.include_locks ? "reverted" : "skipped"}.`,
+      "Reverting a lock can give it two holders, or return it to a client that has released it.",
+      preview.lock_rows,
+      preview.locks,
+    ),
+  ];
 }
 /**
  * The result of an undo. It is green only if all announced keys were written, and none differs against the user's wishes.
@@ -41,9 +64,10 @@ function undoneNotice(scope, plan, { written, checked, ...done }) {
   const keys = (/** @type {number} */ count) => counted(count, "key", "keys");
   const missing = `${counted(checked.missing, "key is", "keys are")} still missing.`;
   const differing = `${counted(checked.differing, "key still differs", "keys still differ")} from revision ${grouped(plan.from)}.`;
+  const leftAlone = checked.deselected + checked.locks;
   return el(
     "div",
-    { class: checked.complete && checked.differing === checked.deselected && !earlier ? "notice good" : "notice" },
+    { class: checked.complete && checked.differing === leftAlone && !earlier ? "notice good" : "notice" },
     el("b", written ? `${keys(written)} reverted to revision ${grouped(plan.from)}.` : "Nothing was written."),
     " ",
     prose(
@@ -51,6 +75,7 @@ function undoneNotice(scope, plan, { written, checked, ...done }) {
       done.overtaken > 0 && `Skipped ${keys(done.overtaken)} that changed in the meantime.`,
       done.too_large > 0 && `Skipped ${keys(done.too_large)} that would exceed the request size limit.`,
       checked.lease_gone > 0 && `Skipped ${keys(checked.lease_gone)} whose lease is gone.`,
+      checked.locks > 0 && `Skipped ${keys(checked.locks)} that may belong to a lock or an election.`,
       done.without_lease > 0 && `Restored ${keys(done.without_lease)} without a lease.`,
       checked.differing > checked.missing && differing,
       checked.missing > 0 && missing,
@@ -68,7 +93,7 @@ function historyView(box, address) {
   const [, path, linked] = /^(.*?)(?:@(\d+))?$/s.exec(address) ?? [];
   const scope = scopeOf(path, fromAddress);
   const past = new Past(scope);
-  let [then, until, missingOnly, withoutLease] = [0, 0, false, false];
+  let [then, until, missingOnly, withoutLease, includeLocks] = [0, 0, false, false, false];
   const line = timeline(past, choose);
   const [begin, list, what] = [el("span"), el("ol", { class: "steps" }), el("section", { "aria-label": "Differences" })];
   const notices = el("div");
@@ -204,7 +229,7 @@ function historyView(box, address) {
     const newest = frame && !serves(frame) ? past.steps[past.steps.length - 1].revision : 0;
     const revisions = { from: next.revision - 1, to: until < past.steps.length ? past.steps[until].revision - 1 : newest };
     // The button that is drawn below must do what it says, even after a checkbox has changed.
-    const plan = { ...revisions, missing: missingOnly, without_lease: withoutLease };
+    const plan = { ...revisions, missing: missingOnly, without_lease: withoutLease, include_locks: includeLocks };
     const preview = await previewOf(scope, plan, search.signal);
     if (turn !== asked) return;
     revisions.to = plan.to = preview.to;
@@ -251,11 +276,13 @@ function historyView(box, address) {
                 choice("Only restore deleted keys", plan.missing, (on) => (missingOnly = on)),
               preview.lease_gone > 0 &&
                 choice("Also restore keys whose lease is gone", plan.without_lease, (on) => (withoutLease = on)),
+              (plan.include_locks || preview.locks > 0) &&
+                choice("Also revert locks and elections", plan.include_locks, (on) => (includeLocks = on)),
             ],
         el("span", { class: "grow" }),
         button("Copy link", () => copyText(link)),
       ),
-      leaseNotice(plan, preview),
+      leaseNotices(plan, preview),
       el(
         "div",
         { class: "differences" },
@@ -266,7 +293,7 @@ function historyView(box, address) {
     oneTabStop(what, "summary");
   }
   /**
-   * A key that differs; how, once it is opened.
+   * A key that differs. Opening it loads and shows the change.
    * @param {Difference} row
    * @param {Revisions} revisions
    * @param {boolean} open
@@ -275,10 +302,14 @@ function historyView(box, address) {
     const inner = el("div");
     const show = async () => {
       const reads = [revisions.from, revisions.to].map((revision) => look("past", { revision, key: btoa(row.key) }));
-      const [old, fresh] = (await Promise.all(reads)).map(({ pairs }) => pairs[0] && toBytes(pairs[0].value));
+      const versions = (await Promise.all(reads)).map(({ pairs }) => pairs[0]);
+      const [old, fresh] = versions.map((pair) => pair && toBytes(pair.value));
       const texts = [old, fresh].map((data) => (data ? textOf(data) : ""));
       const lines = texts.includes(null) ? [old, fresh].map((data) => (data ? hexOf(data.subarray(0, 1024)) : "")) : texts;
-      put(inner, diff(String(lines[0]), String(lines[1])));
+      const [before, after] = versions;
+      if (before && after && before.value === after.value)
+        put(inner, el("p", { class: "note" }, "Only the lease has changed."));
+      else put(inner, diff(String(lines[0]), String(lines[1])));
     };
     const made = el(
       "details",
@@ -295,7 +326,7 @@ function historyView(box, address) {
     return made;
   }
 
-  // --- Putting back: the past is written as new revisions, if nothing of it changes meanwhile.
+  // --- The undo, which writes the old values as new revisions.
 
   /**
    * @param {Plan} plan
@@ -330,13 +361,14 @@ function historyView(box, address) {
         ),
       ),
       andMore(total - rows.length),
-      leaseNotice(plan, preview),
+      leaseNotices(plan, preview),
     );
     oneTabStop(question, "input");
     const flags = prose(
       scope.all && "--prefix",
       plan.missing && "--missing",
       plan.without_lease && "--without-lease",
+      plan.include_locks && "--include-locks",
       `--to ${plan.from}`,
     );
     const title = `Revert ${counted(total, "key", "keys")} to ${total === 1 ? "its" : "their"} state at ${since}?`;

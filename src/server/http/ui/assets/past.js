@@ -187,16 +187,17 @@ class Past {
 
 /**
  * `missing` restores only deleted keys. `without_lease` also restores keys whose lease is gone.
- * @typedef {Revisions & {missing: boolean, without_lease: boolean}} Plan
+ * `include_locks` also reverts keys that may belong to a lock or an election.
+ * @typedef {Revisions & {missing: boolean, without_lease: boolean, include_locks: boolean}} Plan
  */
 /**
  * `differing` counts all keys by kind, and `reverted` those that the undo changes. The lists have only the first keys.
  * @typedef {{to: number, differing: Record<string, number>, reverted: Record<string, number>, rows: Difference[],
- *   lease_gone: number, lease_gone_rows: Difference[]}} Preview
+ *   lease_gone: number, lease_gone_rows: Difference[], locks: number, lock_rows: Difference[]}} Preview
  */
 /**
  * @typedef {{written: number, revision: number, without_lease: number, overtaken: number, too_large: number,
- *   checked: {complete: boolean, differing: number, missing: number, lease_gone: number, deselected: number,
+ *   checked: {complete: boolean, differing: number, missing: number, lease_gone: number, locks: number, deselected: number,
  *   earlier: {keys: number, from: number} | null}}} Undone
  */
 /**
@@ -213,7 +214,7 @@ const undoQuery = ({ key, all }, plan) =>
  */
 async function previewOf(scope, plan, signal) {
   const preview = await look("undo", undoQuery(scope, plan), signal);
-  for (const row of [...preview.rows, ...preview.lease_gone_rows]) row.key = atob(row.key);
+  for (const row of [...preview.rows, ...preview.lease_gone_rows, ...preview.lock_rows]) row.key = atob(row.key);
   return preview;
 }
 /**

@@ -1,0 +1,65 @@
+//! Recognizes keys that may be locks or elections. Deleting one gives the lock a second holder, and restoring one gives
+//! it to a client that will never release it.
+
+use quorate_base::types::Revision;
+use quorate_proto::mvccpb::KeyValue;
+use quorate_proto::quorate::Difference;
+
+/// A shorter lease ID can end a key by chance, so it counts only as a whole word.
+const DISTINCT_DIGITS: usize = 8;
+
+/// Whether reverting this key to `target` could change who holds a lock.
+pub(super) fn may_be_lock(difference: &Difference, target: Revision) -> bool {
+    // This covers locks with a fixed name, such as Patroni's, even if another client held them at the target.
+    let is_new_and_leased = |now: &KeyValue| now.lease != 0 && now.create_revision > target;
+    let Difference { then, now, .. } = difference;
+    now.iter().any(is_new_and_leased) || then.iter().chain(now).any(ends_in_own_lease)
+}
+
+/// etcd writes the ID in hex, and the elections of Node's client write it in decimal.
+fn ends_in_own_lease(pair: &KeyValue) -> bool {
+    let ends_in = |id: String| {
+        pair.key.strip_suffix(id.as_bytes()).is_some_and(|rest| {
+            id.len() >= DISTINCT_DIGITS || !rest.last().is_some_and(u8::is_ascii_alphanumeric)
+        })
+    };
+    let id = pair.lease.unsigned_abs();
+    id != 0 && (ends_in(format!("{id:x}")) || ends_in(id.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn locks_are_told_apart_from_other_leased_keys() {
+        const ID: i64 = 0x094d_77aa_9e38_260f;
+        let decimal = format!("election/{ID}");
+        // Each version is a lease and a create revision. The target is revision 5.
+        for (key, then, now, expected) in [
+            ("lock/94d77aa9e38260f", Some((ID, 2)), None, true),
+            ("lock/094d77aa9e38260f", Some((ID, 2)), Some((ID, 2)), true),
+            (&decimal, Some((ID, 2)), None, true),
+            ("lock/-1f", Some((-31, 2)), None, true),
+            ("leader", None, Some((ID, 6)), true),
+            ("leader", Some((7, 2)), Some((ID, 6)), true),
+            ("service", Some((ID, 2)), None, false),
+            ("service", Some((0, 5)), Some((ID, 5)), false),
+            ("node17", Some((7, 2)), None, false),
+            ("job/0", None, Some((0, 6)), false),
+        ] {
+            let pair = |(lease, create_revision)| KeyValue {
+                key: key.to_owned().into(),
+                lease,
+                create_revision,
+                ..KeyValue::default()
+            };
+            let difference = Difference {
+                then: then.map(pair),
+                now: now.map(pair),
+                ..Difference::default()
+            };
+            assert_eq!(may_be_lock(&difference, 5), expected, "{difference:?}");
+        }
+    }
+}
