@@ -53,6 +53,11 @@ impl SmallDisk {
         file
     }
 
+    fn three(size: &str) -> ([Self; 3], [Place; 3]) {
+        let mut places = [(); 3].map(|()| Place::new());
+        (places.each_mut().map(|it| Self::under(it, size)), places)
+    }
+
     fn with_member(size: &str) -> (Self, Server) {
         let mut place = Place::new();
         let disk = Self::under(&mut place, size);
@@ -66,6 +71,20 @@ impl Drop for SmallDisk {
     fn drop(&mut self) {
         self.keeper.wait().ok();
     }
+}
+
+fn follows(member: &Server) -> bool {
+    member
+        .page("/metrics")
+        .contains("\netcd_server_is_leader 0")
+}
+
+async fn has_ballast(server: &Server, bytes: u64) {
+    let ballast = server.place.data_dir.join("member/ballast");
+    eventually("the ballast", async || {
+        (ballast.metadata().ok()?.len() >= bytes).then_some(())
+    })
+    .await;
 }
 
 async fn connect(server: &Server) -> KvClient<tonic::transport::Channel> {
@@ -131,11 +150,7 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
     for restarts in [false, true] {
         let (disk, mut server) = SmallDisk::with_member("700m");
         assert_eq!(load(&server, 5).await, [""; 0]);
-        let ballast = server.place.data_dir.join("member/ballast");
-        eventually("the ballast", async || {
-            (ballast.metadata().ok()?.len() >= 64 << 20).then_some(())
-        })
-        .await;
+        has_ballast(&server, 64 << 20).await;
         // This waits for running flushes, which would fail.
         server.run(&["defrag", "--command-timeout=120s"]);
         assert_eq!(load(&server, 1).await, [""; 0]);
@@ -162,10 +177,8 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
 #[tokio::test]
 #[ignore = "needs user namespaces"]
 async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
-    let mut places = [(); 3].map(|()| Place::new());
-    let disks = places.each_mut().map(|it| SmallDisk::under(it, "900m"));
+    let (disks, places) = SmallDisk::three("900m");
     let (mut members, flags) = Server::three_at(places, serve);
-    let follows = |it: &Server| it.page("/metrics").contains("\netcd_server_is_leader 0");
     let late = members.iter().position(follows).unwrap();
     let other = (late + 1) % 3;
     members[late].kill();
@@ -181,7 +194,7 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
         put.stdin.take().unwrap().write_all(&value).unwrap();
         assert!(put.wait().unwrap().success());
     }
-    let fillers = disks.each_ref().map(|it| it.leave(100 << 20));
+    let fillers = disks.each_ref().map(|it| it.leave(30 << 20));
     // Until each knows that the other is full too, the late member's return could send it to standby.
     for number in [other, (other + 1) % 3] {
         members[number].wait_for_log("alarm NOSPACE raised");
@@ -272,4 +285,51 @@ async fn concurrent_deletes_of_single_keys_stop_before_the_disk_is_full() {
     assert_eq!(left.matches("k/").count(), refused.len());
     drop(taken);
     recovers_after_deleting(&server).await;
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn nearly_full_cluster_reads_deletes_and_compacts_through_changes_of_leader() {
+    let (disks, places) = SmallDisk::three("400m");
+    let (mut members, flags) = Server::three_at(places, serve);
+    // These writes stay in the memtables, and need more than the space that is left.
+    assert_eq!(load(&members[0], 1).await, [""; 0]);
+    for member in &members {
+        member.run(&["get", "caught-up"]);
+        has_ballast(member, 64 << 20).await;
+    }
+    let _taken = disks.each_ref().map(|it| it.leave(10 << 20));
+    for member in &members {
+        member.wait_for_log("space to flush recent writes");
+        member.wait_for_log("the cluster needs this member for quorum");
+    }
+    for round in 0..3 {
+        let leader = eventually("a leader", async || {
+            members.iter().position(|it| !follows(it))
+        })
+        .await;
+        members[leader].kill();
+        let other = &members[(leader + 1) % 3];
+        let key = format!("k/{round}/0");
+        assert!(other.run(&["get", &key]).len() > 1 << 20);
+        delete_and_compact(other, &key);
+        members[leader].spawn_again(serve(), &flags[leader].each_ref().map(String::as_str));
+        members[leader].becomes_ready();
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn member_on_a_large_disk_with_250_mb_free_keeps_accepting_puts() {
+    let mut place = Place::new();
+    let disk = SmallDisk::under(&mut place, "2200m");
+    let _taken = disk.leave(250_000_000);
+    let server = Server::spawn(serve(), place, &[]);
+    server.becomes_ready();
+    // In total, more is written to the log than the disk can hold.
+    for _ in 0..22 {
+        assert_eq!(load(&server, 1).await, [""; 0]);
+        delete_and_compact(&server, "k/");
+        server.run(&["defrag"]);
+    }
 }

@@ -9,10 +9,10 @@ use std::os::fd::BorrowedFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// The fixed part of the disk reserve: an eighth of the capacity, between 32 and 256 MiB. It is for the writes that arrive
-/// before the alarm takes effect, and for deletes after that.
-pub fn free_bytes_min(capacity_bytes: u64) -> u64 {
-    (capacity_bytes / 8).clamp(32 << 20, 256 << 20)
+/// The fixed part of the disk reserve: an eighth of the space that a member can use, between 32 and 256 MiB. It is for
+/// the writes that arrive before the alarm takes effect, and for deletes after that.
+pub fn free_bytes_min(usable_bytes: u64) -> u64 {
+    (usable_bytes / 8).clamp(32 << 20, 256 << 20)
 }
 
 pub trait Disk: Send + Sync + 'static {

@@ -14,8 +14,14 @@ use std::sync::Arc;
 
 /// A value is written to the log, under its key, and as an event.
 const COPIES: u64 = 3;
-/// Missed entries leave this much free. The log grows by whole segments of 16 MiB.
-const BACKLOG_MARGIN_BYTES: u64 = 24 << 20;
+/// The log's next segment is zero-filled at twice the rate of the current one, up to this size.
+const SEGMENT_BYTES: u64 = 16 << 20;
+/// Missed entries leave this much free.
+const BACKLOG_MARGIN_BYTES: u64 = 8 << 20;
+/// A flush or a snapshot leaves this much for the log and RocksDB's small files.
+const FLUSH_MARGIN_BYTES: u64 = 2 << 20;
+/// The usable space counts as steady if it shrinks by less than this between two checks.
+const STEADY_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Space {
@@ -24,6 +30,22 @@ pub(super) struct Space {
     pub(super) wanted: u64,
     /// How many bytes of missed entries still fit, even if they use up most of the reserve.
     pub(super) backlog_room: u64,
+    /// The free space, plus the member's own files.
+    pub(super) usable: u64,
+    /// No other program is filling the disk right now.
+    pub(super) is_steady: bool,
+}
+
+/// What a member holds outside its state, in bytes.
+#[derive(Clone, Copy)]
+pub(super) struct Load {
+    /// Commands that aren't in the log yet.
+    pub(super) queued: u64,
+    /// Log entries that aren't applied yet.
+    pub(super) unapplied: u64,
+    /// What deletes in flight are going to copy.
+    pub(super) claimed: u64,
+    pub(super) log: u64,
 }
 
 #[derive(Clone)]
@@ -36,28 +58,36 @@ pub(super) struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// `queued` is the size of the commands that aren't in the log yet. `unapplied` is the size of the log entries that
-    /// aren't applied yet. `claimed` is what deletes in flight are going to copy. Blocks.
+    /// `before` is the result of the previous check. Blocks.
     pub(super) fn check(
         &self,
         store: &Store,
-        queued: u64,
-        unapplied: u64,
-        claimed: u64,
+        load: Load,
+        before: Option<Space>,
     ) -> io::Result<Space> {
-        let fixed = free_bytes_min(self.disk.capacity_bytes(&self.data_dir)?);
+        let capacity = self.disk.capacity_bytes(&self.data_dir)?;
         let free = self.disk.free_bytes(&self.data_dir)?;
         // A member that can't take the snapshot that it needs is of no use to a quorum, and the others must know that.
         let for_snapshot = self.compactor.snapshots.free_bytes_wanted();
         if self.is_simulated {
             return Ok(Space {
                 free,
-                wanted: fixed.max(for_snapshot),
+                wanted: free_bytes_min(capacity).max(for_snapshot),
                 backlog_room: u64::MAX,
+                usable: capacity,
+                is_steady: true,
             });
         }
         let needs = store.headroom().map_err(io::Error::other)?;
-        let unwritten = COPIES * queued + (COPIES - 1) * unapplied + claimed + needs.flushes;
+        let ballast = Ballast::new(self.disk.clone(), &self.data_dir);
+        let ballast_bytes = ballast.bytes();
+        let usable = capacity.min(free.saturating_add(needs.tables + load.log + ballast_bytes));
+        let is_steady = before.is_some_and(|it| it.usable.saturating_sub(usable) < STEADY_BYTES);
+        let fixed = free_bytes_min(usable);
+        let for_build = needs.flushes + FLUSH_MARGIN_BYTES;
+        self.compactor.snapshots.set_has_room(free >= for_build);
+        let unwritten =
+            COPIES * load.queued + (COPIES - 1) * load.unapplied + load.claimed + needs.flushes;
         let pending = unwritten + needs.compaction;
         let pauses = free < fixed / 2 + pending;
         match store.pause_compactions(pauses) {
@@ -67,8 +97,15 @@ impl DiskReserve {
             Ok(_) => {}
             Err(error) => tracing::warn!(%error, "cannot pause or resume RocksDB's compactions"),
         }
+        if is_steady && flushes_early(free, needs.flushes, ballast_bytes) {
+            tracing::info!(
+                free,
+                "using the ballast file's space to flush recent writes"
+            );
+            ballast.shrink_by(needs.flushes)?;
+            store.flush().map_err(io::Error::other)?;
+        }
         let mut wanted = fixed + pending;
-        let ballast = Ballast::new(self.disk.clone(), &self.data_dir);
         if let Err(error) = ballast.keep(needs.tables + needs.flushes, free.saturating_sub(wanted))
         {
             tracing::debug!(%error, "cannot create the ballast file");
@@ -87,7 +124,9 @@ impl DiskReserve {
         Ok(Space {
             free,
             wanted: wanted.max(for_snapshot),
-            backlog_room: free.saturating_sub(unwritten + BACKLOG_MARGIN_BYTES) / COPIES,
+            backlog_room: backlog_room(free.saturating_sub(unwritten)),
+            usable,
+            is_steady,
         })
     }
 
@@ -104,5 +143,41 @@ impl DiskReserve {
         }
         let size = |path: &PathBuf| self.disk.open_to_read(path).ok()?.len().ok();
         tables.values().filter_map(size).sum()
+    }
+}
+
+/// How many bytes of missed entries fit into `spare` bytes.
+fn backlog_room(spare: u64) -> u64 {
+    let spare = spare.saturating_sub(BACKLOG_MARGIN_BYTES);
+    (spare.saturating_sub(SEGMENT_BYTES) / COPIES).max(spare / (COPIES + 2))
+}
+
+/// Whether to flush the memtables into the ballast's space. Otherwise the next delete could start a flush that doesn't
+/// fit, which stops the member. With almost nothing free, another program is probably waiting to take that space.
+fn flushes_early(free: u64, memtables: u64, ballast: u64) -> bool {
+    let needed = memtables + FLUSH_MARGIN_BYTES;
+    memtables > FLUSH_MARGIN_BYTES
+        && ballast > 0
+        && (STEADY_BYTES..needed + BACKLOG_MARGIN_BYTES).contains(&free)
+        && free + ballast >= needed
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ballast_is_spent_only_on_a_flush_that_needs_it_and_then_fits() {
+        // Each row has the free space, the memtables and the ballast, in MiB.
+        for (free, memtables, ballast, expected) in [
+            (20, 30, 64, true),
+            (100, 30, 64, false),
+            (20, 30, 4, false),
+            (0, 30, 64, false),
+            (5, 1, 64, false),
+        ] {
+            let flushes = flushes_early(free << 20, memtables << 20, ballast << 20);
+            assert_eq!(flushes, expected, "{free} {memtables} {ballast}");
+        }
     }
 }

@@ -13,7 +13,7 @@
 //! The member clears its alarm once a majority has space again.
 
 use super::disk_alarm::DiskAlarm;
-use super::disk_reserve::{DiskReserve, Space};
+use super::disk_reserve::{DiskReserve, Load, Space};
 use crate::membership::hand_over;
 use crate::{Node, NodeError};
 use quorate_base::env::Worker;
@@ -53,6 +53,7 @@ impl DiskWatch {
         };
         let mut is_readable = true;
         let mut streaks = Streaks::default();
+        let mut before = None;
         loop {
             let (reserve, store) = (self.reserve.clone(), node.replica.store());
             let queued = node.writes.queued_bytes() as u64;
@@ -64,15 +65,26 @@ impl DiskWatch {
                 DiskSpace::Enough | DiskSpace::LowButNeeded => consensus.log().bytes_after(applied),
             };
             let deletes = node.reads.delete_space.clone();
+            let log = consensus.log().stats().bytes_kept;
+            let check = move || {
+                let claimed = deletes.claimed();
+                reserve.check(
+                    &store,
+                    Load {
+                        queued,
+                        unapplied,
+                        claimed,
+                        log,
+                    },
+                    before,
+                )
+            };
             let mut interval = INTERVAL;
-            match self
-                .worker
-                .run(move || reserve.check(&store, queued, unapplied, deletes.claimed()))
-                .await
-            {
+            match self.worker.run(check).await {
                 Err(_) => return,
                 Ok(Ok(space)) => {
                     is_readable = true;
+                    before = Some(space);
                     if !self.reserve.is_simulated
                         && let Some(spare) = space.free.checked_sub(space.wanted)
                     {
@@ -106,6 +118,10 @@ impl DiskWatch {
         alarm.forget_if_disarmed().await?;
         let (before, others) = (consensus.disk_space(), Others::of(node));
         consensus.set_backlog_room(space.backlog_room);
+        // A smaller value can start a snapshot, which must not race another program for the last bytes.
+        if space.is_steady && space.free >= space.wanted {
+            consensus.set_usable_disk_bytes(space.usable);
+        }
         // While the alarm is raised, always use the higher recovery threshold. Otherwise a restart would clear the
         // alarm with less free space.
         let plan = match alarm.is_raised() {

@@ -482,12 +482,16 @@ impl OpenMember {
         halt: mpsc::Sender<FatalError>,
     ) -> anyhow::Result<Compactor> {
         tasks.spawn(reconfigurer.clone().promote_when_ready());
-        let sends = snapshots.transfers().clone();
         let snapshot_entries = self.config.snapshot_count;
         let capacity = self.env.disk.capacity_bytes(&self.config.data_dir)?;
         let log_limits = LogLimits::on_disk_of(capacity);
-        let housekeeping =
-            Housekeeping::new(consensus.clone(), sends, snapshot_entries, log_limits, halt);
+        let housekeeping = Housekeeping::new(
+            consensus.clone(),
+            snapshots.clone(),
+            snapshot_entries,
+            log_limits,
+            halt,
+        );
         tasks.spawn(housekeeping.run());
         let (links, is_pod) = (self.links.clone(), self.config.stateful_set.is_some());
         tasks.spawn(lost_quorum::log_when_lost(consensus.clone(), links, is_pod));

@@ -1,7 +1,8 @@
 //! A file that only holds disk space, in case another program takes all the rest.
 //!
 //! RocksDB must write before it can open or drop anything. So the file is removed when a member with a full disk starts
-//! or compacts. Removing it earlier would just feed the other program.
+//! or compacts. Removing it earlier would just feed the other program. Once that program has stopped, the file
+//! also shrinks to make room for a flush (`background/disk_reserve.rs`).
 
 use quorate_base::env::Disk;
 use std::io;
@@ -46,6 +47,15 @@ impl Ballast {
             held if held > 4 * bytes => file.set_len(bytes),
             _ => Ok(()),
         }
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.disk.bytes_freed_with(&self.path).unwrap_or(0)
+    }
+
+    pub(crate) fn shrink_by(&self, bytes: u64) -> io::Result<()> {
+        let file = self.disk.open(&self.path)?;
+        file.set_len(file.len()?.saturating_sub(bytes))
     }
 
     pub(crate) fn release_if_full(&self) {

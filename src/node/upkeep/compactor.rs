@@ -163,11 +163,8 @@ impl Compactor {
 
 /// How many bytes a rewrite may keep.
 fn room(snapshots: &Snapshots) -> io::Result<u64> {
-    let (disk, dir) = (snapshots.disk(), snapshots.dir());
-    let (free, reserve) = (
-        disk.free_bytes(dir)?,
-        free_bytes_min(disk.capacity_bytes(dir)?),
-    );
+    let free = snapshots.disk().free_bytes(snapshots.dir())?;
+    let reserve = free_bytes_min(free);
     // Stay out of the reserve, unless the disk is so full that only a rewrite can help.
     let usable = free.saturating_sub(reserve).max(free.min(reserve));
     // A row moves down one level at a time, so two new copies of it can exist at once.

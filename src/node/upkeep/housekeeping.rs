@@ -3,7 +3,7 @@
 
 use super::log_purge::{LogLimits, LogPurge};
 use super::stalled_leader::StalledLeader;
-use quorate_raft::{Consensus, FatalError, SnapshotTransfers, Status};
+use quorate_raft::{Consensus, FatalError, Snapshots, Status};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
@@ -20,7 +20,7 @@ const PACE_TIMEOUT_TICKS: u32 = 6_000;
 
 pub(crate) struct Housekeeping {
     consensus: Consensus,
-    sends: SnapshotTransfers,
+    snapshots: Snapshots,
     snapshot_entries: u64,
     log_limits: LogLimits,
     last_snapshot: Progress,
@@ -40,7 +40,7 @@ impl Housekeeping {
     /// Fatal errors are sent to `halt`, which stops the process.
     pub(crate) fn new(
         consensus: Consensus,
-        sends: SnapshotTransfers,
+        snapshots: Snapshots,
         snapshot_entries: u64,
         log_limits: LogLimits,
         halt: mpsc::Sender<FatalError>,
@@ -54,7 +54,7 @@ impl Housekeeping {
         let snapshot_entries = snapshot_entries.max(1);
         Self {
             consensus,
-            sends,
+            snapshots,
             snapshot_entries,
             log_limits,
             last_snapshot,
@@ -84,7 +84,7 @@ impl Housekeeping {
         self.stalled_leader.check(&self.consensus, &status).await?;
         self.snapshot_if_due(&status).await?;
         self.log_purge
-            .purge(&self.consensus, &self.sends, &status)
+            .purge(&self.consensus, self.snapshots.transfers(), &status)
             .await?;
         self.watch_store();
         self.count_keys_when_caught_up(&status);
@@ -113,7 +113,7 @@ impl Housekeeping {
     fn watch_store(&self) {
         let store = self.consensus.store().load();
         let damage = store.damage().map(str::to_owned);
-        if let Some(damage) = damage.or_else(|| self.sends.damage()) {
+        if let Some(damage) = damage.or_else(|| self.snapshots.transfers().damage()) {
             // The channel has one slot. If it is full, the process is already stopping.
             self.halt.try_send(FatalError::StateDamaged(damage)).ok();
         }
@@ -130,8 +130,9 @@ impl Housekeeping {
         let bytes = self.consensus.log().stats().bytes_written;
         let entries_due = applied.saturating_sub(self.last_snapshot.index) >= self.snapshot_entries;
         let logged = bytes.saturating_sub(self.last_snapshot.log_bytes);
-        let bytes_due = logged >= self.log_limits.until_snapshot;
-        if applied > 0 && (entries_due || bytes_due) {
+        let limits = self.log_limits.within(self.consensus.usable_disk_bytes());
+        let bytes_due = logged >= limits.until_snapshot;
+        if applied > 0 && (entries_due || bytes_due) && self.snapshots.has_room() {
             self.last_snapshot = Progress {
                 index: applied,
                 log_bytes: bytes,

@@ -17,6 +17,8 @@ const LOG_BYTES_MAX: u64 = 1 << 30;
 /// A snapshot is due after this many bytes of log, regardless of the number of entries. This bounds replay time and
 /// disk usage.
 const SNAPSHOT_BYTES: u64 = 256 << 20;
+/// Other programs can shrink the limits to those of a disk of this size.
+const SHARED_DISK_BYTES_MIN: u64 = 256 << 20;
 
 /// Limits on the log's size, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +38,19 @@ impl LogLimits {
             total: LOG_BYTES_MAX.min(capacity_bytes / 4),
         }
     }
+
+    /// The limits on a disk that other programs have mostly filled. `total` stays, because purging the entries that a
+    /// follower or the archive still needs would make a passing shortage worse.
+    pub(super) fn within(self, usable_bytes: u64) -> Self {
+        let small = Self::on_disk_of(usable_bytes.max(SHARED_DISK_BYTES_MIN));
+        Self {
+            until_snapshot: self.until_snapshot.min(small.until_snapshot),
+            catch_up: self.catch_up.min(small.catch_up),
+            total: self.total,
+        }
+    }
 }
+
 /// A connected follower gets a snapshot if its lag prevents purging more than this many snapshot intervals' worth of
 /// entries.
 const LAG_SNAPSHOTS_MAX: u64 = 4;
@@ -91,10 +105,11 @@ impl LogPurge {
         let archived = consensus.store().load().archived().map(|it| it.sent);
         let archived = archived
             .filter(|sent| *sent >= self.requested.max(status.purged.map_or(0, |at| at.index)));
+        let limits = self.limits.within(consensus.usable_disk_bytes());
         Purge {
             snapshot: status.snapshot.map_or(0, |at| at.index),
             last: status.last_log_index.unwrap_or(0),
-            keep: log.tail_entries(entries_max, self.limits.catch_up),
+            keep: log.tail_entries(entries_max, limits.catch_up),
             needed_after: sends.needed_after().into_iter().chain(archived).min(),
             is_full: log.stats().bytes_kept >= self.limits.total,
         }

@@ -26,6 +26,7 @@ pub enum DiskSpace {
 pub(super) struct SharedDiskSpace {
     state: AtomicU8,
     backlog_room: AtomicU64,
+    usable: AtomicU64,
     /// What is left of [`SMALL_BACKLOG_BYTES`] since the member was last up to date.
     allowance: AtomicU64,
     last_refusal: Mutex<Option<Instant>>,
@@ -36,6 +37,7 @@ impl Default for SharedDiskSpace {
         Self {
             state: AtomicU8::new(DiskSpace::Enough as u8),
             backlog_room: AtomicU64::new(u64::MAX),
+            usable: AtomicU64::new(u64::MAX),
             allowance: AtomicU64::new(SMALL_BACKLOG_BYTES),
             last_refusal: Mutex::default(),
         }
@@ -86,6 +88,15 @@ impl Consensus {
             .disk_space
             .backlog_room
             .store(bytes, Ordering::Relaxed);
+    }
+
+    /// The part of the disk that other programs leave to this member, or `u64::MAX` if that isn't known.
+    pub fn usable_disk_bytes(&self) -> u64 {
+        self.inner.disk_space.usable.load(Ordering::Relaxed)
+    }
+
+    pub fn set_usable_disk_bytes(&self, bytes: u64) {
+        self.inner.disk_space.usable.store(bytes, Ordering::Relaxed);
     }
 
     /// Whether this member stores these entries. `leaves_backlog` is true if more committed entries may follow them.

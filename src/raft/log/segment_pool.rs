@@ -202,6 +202,10 @@ impl SegmentPool {
     ) -> Result<(), LogError> {
         match job {
             Job::Retire(segment) => self.reuse_or_remove(segment),
+            Job::Prepare(None, _) if self.is_space_short() => {
+                self.inner.lock().disk_full = true;
+                Ok(())
+            }
             Job::Prepare(spare, incarnation) => {
                 let spare = match spare.map_or_else(
                     || self.fill(incarnation, self.segment_bytes, next_piece),
@@ -231,6 +235,12 @@ impl SegmentPool {
                 Ok(())
             }
         }
+    }
+
+    /// Whether a full-size segment would take space that the state needs. The writer then creates small ones.
+    fn is_space_short(&self) -> bool {
+        let free = self.disk.free_bytes(&self.dir).unwrap_or(u64::MAX);
+        self.segment_bytes > SMALL_SEGMENT_BYTES && free < 4 * self.segment_bytes
     }
 
     /// Whether the error is tolerable. A full disk doesn't stop a log that still has space in its

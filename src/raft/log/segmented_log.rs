@@ -323,6 +323,15 @@ impl SegmentedLog {
             .collect()
     }
 
+    /// Whether this entry is in the log, or has been purged from it.
+    pub fn holds(&self, entry: Position) -> bool {
+        let index = &self.shared.inner.lock().index;
+        index.position_of(entry.index) == Some(entry)
+            || index
+                .purged()
+                .is_some_and(|purged| entry.index < purged.index)
+    }
+
     /// Whether the log has never held a vote or an entry. If so, and the member has taken part in elections, then its
     /// log was lost.
     pub fn is_pristine(&self) -> bool {

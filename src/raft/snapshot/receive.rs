@@ -370,7 +370,7 @@ pub(super) fn prepare(
         .map(|((file, _), held)| file.bytes - held);
     let missing = missing.fold(0, u64::saturating_add);
     let free = disk.free_bytes(&data)?;
-    let reserve = free_bytes_min(disk.capacity_bytes(&data)?);
+    let reserve = free_bytes_min(free);
     let wanted = missing.saturating_add(reserve);
     // A refusal removes the partial files, so the next attempt needs room for those too.
     let afresh = wanted.saturating_add(held.iter().sum());

@@ -20,6 +20,7 @@ use quorate_store::mvcc::Store;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
@@ -39,6 +40,7 @@ struct Shared {
     randomness: Arc<dyn Randomness>,
     kept: Mutex<Kept>,
     refusal: Mutex<Option<Refusal>>,
+    has_room: AtomicBool,
 }
 
 /// The last offered snapshot didn't fit on the disk.
@@ -116,6 +118,7 @@ impl Snapshots {
                 randomness,
                 kept,
                 refusal: Mutex::default(),
+                has_room: AtomicBool::new(true),
             }),
         })
     }
@@ -140,6 +143,16 @@ impl Snapshots {
             free_bytes_wanted,
             at: Instant::now(),
         });
+    }
+
+    /// Whether the disk has room to flush the state and build a snapshot. Routine builds wait for that, because a failed
+    /// one stops the member.
+    pub fn has_room(&self) -> bool {
+        self.shared.has_room.load(Ordering::Relaxed)
+    }
+
+    pub fn set_has_room(&self, has_room: bool) {
+        self.shared.has_room.store(has_room, Ordering::Relaxed);
     }
 
     pub fn current(&self) -> Option<Snapshot> {
@@ -251,7 +264,7 @@ impl Snapshots {
             let pinned = current.snapshot.files().iter().filter(|file| {
                 file.name.ends_with(".sst") && live.binary_search(&file.name).is_err()
             });
-            if pinned.map(|file| file.bytes).sum::<u64>() <= bytes {
+            if pinned.map(|file| file.bytes).sum::<u64>() <= bytes || !this.has_room() {
                 return Ok(false);
             }
             this.build_blocking(&store).map(|_| true)

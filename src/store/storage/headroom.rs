@@ -1,6 +1,8 @@
 //! How much free disk space RocksDB's background work needs.
 
 use super::{Engine, Error, Family};
+use quorate_base::env::Disk;
+use quorate_base::env::disk_real::RealDisk;
 use rocksdb::properties;
 
 /// A compaction takes at most 25 files, or all flushed files and the level below them.
@@ -36,6 +38,16 @@ impl Engine {
         headroom.is_compacting =
             self.property(Family::Current, properties::NUM_RUNNING_COMPACTIONS)? > 0;
         Ok(headroom)
+    }
+
+    /// Whether compactions are waiting for disk space.
+    pub fn is_paused(&self) -> bool {
+        *self.is_paused.lock()
+    }
+
+    /// The free space on the engine's disk, or `u64::MAX` if that is unknown.
+    pub fn free_bytes(&self) -> u64 {
+        RealDisk.free_bytes(self.dir()).unwrap_or(u64::MAX)
     }
 
     /// Stops or resumes starting automatic compactions. A running one finishes. Returns whether that is a change.

@@ -4,7 +4,7 @@
 use crate::consensus::facade::Consensus;
 use crate::consensus::log_store::READ_BYTES_MAX;
 use crate::peer::service::stopped;
-use crate::type_config::TypeConfig;
+use crate::type_config::{Entry, LogId, TypeConfig, position_of};
 use crate::wire;
 use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, Stream, StreamExt, stream};
@@ -51,6 +51,7 @@ pub(in crate::peer) fn append_stream(
         requests,
         may_merge,
         read_ahead: None,
+        passed: None,
         error: error.clone(),
     };
     let entries = Box::pin(stream::unfold(entries, Entries::next).fuse());
@@ -66,6 +67,8 @@ struct Entries<R> {
     may_merge: bool,
     /// A request that was read but couldn't be merged, or the end of the stream.
     read_ahead: Option<Received>,
+    /// The last entry that was passed to openraft to be stored. It may not be in the log yet.
+    passed: Option<LogId>,
     /// The error that ended the stream. The leader gets it as the last response.
     error: Arc<OnceLock<Status>>,
 }
@@ -93,14 +96,14 @@ where
 
     /// Merges into `request` any requests that have already arrived and whose entries directly follow it.
     fn merge_into(&mut self, request: &mut Request) {
-        let mut bytes = payload_bytes(request);
+        let mut bytes = payload_bytes(&request.entries);
         while bytes < READ_BYTES_MAX
             && request.entries.len() < MERGED_ENTRIES_MAX
             && let Some(received) = self.receive().now_or_never()
         {
             match received {
                 Ok(Some(next)) if continues(request, &next) => {
-                    bytes += payload_bytes(&next);
+                    bytes += payload_bytes(&next.entries);
                     request.leader_commit = request.leader_commit.max(next.leader_commit);
                     request.entries.extend(next.entries);
                 }
@@ -125,7 +128,11 @@ where
         }
         let last = request.entries.last().map(|entry| entry.log_id.index);
         let committed = request.leader_commit.as_ref().map(|at| at.index);
-        let bytes = payload_bytes(&request) as u64;
+        let holds =
+            |id: &LogId| self.passed == Some(*id) || self.consensus.log().holds(position_of(id));
+        let new = new_entries(&request, holds);
+        self.passed = new.last().map(|entry| entry.log_id).or(self.passed);
+        let bytes = payload_bytes(new) as u64;
         // A new leader doesn't know what is committed until it has committed an entry of its own.
         let commit_term = request.leader_commit.as_ref().map(|at| at.leader_id.term);
         let leaves_backlog = last < committed || commit_term != Some(request.vote.leader_id.term);
@@ -145,8 +152,21 @@ fn continues(request: &Request, next: &Request) -> bool {
     next.vote == request.vote && next.prev_log_id == last.or(request.prev_log_id)
 }
 
-fn payload_bytes(request: &Request) -> usize {
-    let sizes = request.entries.iter().map(|entry| match &entry.payload {
+/// The entries that a request adds to the log. A new leader searches for the end of a follower's log by sending real
+/// entries, which the follower either has already or rejects.
+fn new_entries(request: &Request, holds: impl Fn(&LogId) -> bool) -> &[Entry] {
+    if !request.prev_log_id.as_ref().is_none_or(&holds) {
+        return &[];
+    }
+    let held = request
+        .entries
+        .iter()
+        .take_while(|entry| holds(&entry.log_id));
+    &request.entries[held.count()..]
+}
+
+fn payload_bytes(entries: &[Entry]) -> usize {
+    let sizes = entries.iter().map(|entry| match &entry.payload {
         EntryPayload::Normal(batch) => batch.0.len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
     });
@@ -201,7 +221,27 @@ fn answers(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::type_config::vote_of;
     use futures_util::FutureExt;
+
+    #[test]
+    fn only_entries_that_extend_the_log_need_space() {
+        let id = |index| LogId::new(1.into(), index);
+        let blank = |index| Entry {
+            log_id: id(index),
+            payload: EntryPayload::Blank,
+        };
+        // The log ends at 10, and each request has four entries.
+        for (previous, expected) in [(2, 0), (7, 1), (10, 4), (11, 0)] {
+            let request = Request {
+                vote: vote_of(2, 1, true),
+                prev_log_id: Some(id(previous)),
+                entries: (previous + 1..).take(4).map(blank).collect(),
+                leader_commit: None,
+            };
+            assert_eq!(new_entries(&request, |id| id.index <= 10).len(), expected);
+        }
+    }
 
     #[test]
     fn entries_far_ahead_of_the_state_machine_wait_for_it() {

@@ -113,7 +113,10 @@ impl Store {
             // Estimate the obsolete rows: each revision since the last rewrite superseded about one version. This is on
             // the high side, because only some versions have a history row.
             let dead = u64::try_from(history - cleaned.rewritten).unwrap_or(0);
-            if dead > 0 && dead.saturating_mul(100) >= rows.saturating_mul(DEAD_PERCENT) {
+            let is_worth_it =
+                dead > 0 && dead.saturating_mul(100) >= rows.saturating_mul(DEAD_PERCENT);
+            if is_worth_it && (!self.engine.is_paused() || self.history_rewrite_gain(history)? > 0)
+            {
                 self.engine.rewrite(Family::History)?;
                 cleaned.rewritten = history;
             }

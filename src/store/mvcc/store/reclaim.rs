@@ -4,8 +4,9 @@
 //! if it frees a fair share of what it has to copy, so its cost is proportional to the deleted data.
 
 use super::Store;
+use super::row::read_history;
 use crate::mvcc::Error;
-use crate::storage::{Family, Headroom, keys};
+use crate::storage::{Bounds, Family, Headroom, Scan, keys};
 use quorate_base::types::{KeyRange, RangeEnd, Revision};
 
 /// Less dead data than this isn't worth a rewrite.
@@ -63,6 +64,29 @@ impl Store {
         let events = self.reclaim_events(room)?;
         let keys = self.reclaim_keys(room)?;
         Ok(self.reclaim_history()? || keys || events)
+    }
+
+    /// Estimates what a rewrite of the history frees once `floor` is the oldest revision. Returns 0 if the disk has no
+    /// room for that rewrite. Reads the whole family.
+    pub(super) fn history_rewrite_gain(&self, floor: Revision) -> Result<u64, Error> {
+        let view = self.engine.latest();
+        let mut rows = view.cursor(Family::History, Bounds::default(), Scan::List)?;
+        let (mut all, mut needed) = (0, 0);
+        while let Some((key, row)) = rows.row() {
+            let (ended, ..) = read_history(0, row)?;
+            let bytes = (key.len() + row.len()) as u128;
+            all += bytes;
+            needed += if ended > floor { bytes } else { 0 };
+            rows.advance()?;
+        }
+        let files = self.engine.file_bytes(Family::History)?;
+        let kept = u64::try_from(u128::from(files) * needed / all.max(1)).unwrap_or(files);
+        // A row moves down one level at a time, so two new copies of it can exist at once.
+        Ok(if 2 * kept <= self.engine.free_bytes() {
+            files - kept
+        } else {
+            0
+        })
     }
 
     /// After a compaction at the latest revision, the whole history is dead. Dropping it needs no room, and makes room
