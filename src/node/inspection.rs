@@ -10,7 +10,9 @@ use parking_lot::Mutex;
 use quorate_base::config::QUORATE_VERSION;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::condition::Service;
-use quorate_proto::peer::{BundlePartRequest, Condition, InspectRequest, InspectResponse};
+use quorate_proto::peer::{
+    BundlePartRequest, Condition, DroppedHistory, InspectRequest, InspectResponse,
+};
 use quorate_raft::{Client, DiskSpace, InspectSource, Links, position_to_proto};
 use quorate_store::watch::Hub;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,6 +75,8 @@ impl InspectSource for Inspector {
         answer.watchers = self.hub.counts().watchers;
         answer.leases = self.leases.kept() as u64;
         answer.free_bytes = meters.free_bytes.value();
+        answer.missing_bytes = Some(meters.missing_bytes.value());
+        answer.dropped_history = self.dropped_history();
         answer.disk_full = self.replica.consensus.disk_space() != DiskSpace::Enough;
         QUORATE_VERSION.clone_into(&mut answer.version);
         answer.started_ms = self.started_ms;
@@ -109,6 +113,16 @@ impl Inspector {
 
     pub fn reporter(&self) -> Option<Arc<dyn Reporter>> {
         self.reporter.get()?.upgrade()
+    }
+
+    fn dropped_history(&self) -> Option<DroppedHistory> {
+        let past = self.replica.store().past()?;
+        past.shortage.map(|shortage| DroppedHistory {
+            at_ms: shortage.at_ms,
+            for_disk: shortage.of_disk,
+            oldest_revision: past.since,
+            retention_ms: past.retention_ms,
+        })
     }
 
     fn condition(&self) -> Option<Condition> {

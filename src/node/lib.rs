@@ -63,7 +63,7 @@ pub use archive::ArchiveTask;
 pub use archive_monitor::{ArchiveMonitor, ArchiveStatus};
 pub use auth::{Authenticator, Credentials, check_tokens};
 pub use availability::{Availability, AvailabilityWatch};
-pub use background::BackgroundTasks;
+pub use background::{BackgroundTasks, wait_for_room};
 pub use error::NodeError;
 pub use handle::Node;
 pub use inspection::{Inspector, Observation, PendingInspections, Reporter};

@@ -35,6 +35,8 @@ pub struct NodeMeters {
     pub writes: Latencies,
     /// Free space on the data directory's disk, or 0 before the first measurement.
     pub free_bytes: Gauge,
+    /// How much more free space this member needs before its disk stops counting as full.
+    pub missing_bytes: Gauge,
 }
 
 impl NodeMeters {

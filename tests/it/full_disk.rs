@@ -59,9 +59,13 @@ impl SmallDisk {
     }
 
     fn with_member(size: &str) -> (Self, Server) {
+        Self::with_flags(size, &[])
+    }
+
+    fn with_flags(size: &str, flags: &[&str]) -> (Self, Server) {
         let mut place = Place::new();
         let disk = Self::under(&mut place, size);
-        let server = Server::spawn(serve(), place, &[]);
+        let server = Server::spawn(serve(), place, flags);
         server.becomes_ready();
         (disk, server)
     }
@@ -332,4 +336,51 @@ async fn member_on_a_large_disk_with_250_mb_free_keeps_accepting_puts() {
         delete_and_compact(&server, "k/");
         server.run(&["defrag"]);
     }
+}
+
+fn can_go_back_to(server: &Server, revision: &str) -> bool {
+    let diff = ["diff", "--prefix", "k/", "--from", revision];
+    server
+        .client()
+        .args(diff)
+        .output()
+        .unwrap()
+        .status
+        .success()
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn undo_history_stays_if_dropping_it_would_not_end_the_alarm() {
+    let (disk, server) = SmallDisk::with_flags("300m", &["--undo-retention=24h"]);
+    server.wait_for_log("undo retention enabled");
+    server.run(&["put", "k/config", "precious"]);
+    let _taken = disk.leave(20 << 20);
+    server.wait_for_log("alarm NOSPACE raised");
+    delete_and_compact(&server, "k/");
+    server.wait_for_log("keeping the undo history");
+    assert!(can_go_back_to(&server, "2"));
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
+    let (disk, server) = SmallDisk::with_flags("1500m", &["--undo-retention=24h"]);
+    server.wait_for_log("undo retention enabled");
+    for _ in 0..20 {
+        assert_eq!(load(&server, 1).await, [""; 0]);
+    }
+    delete_and_compact(&server, "k/0/");
+    server.run(&["defrag", "--command-timeout=120s"]);
+    let _taken = disk.leave(250 << 20);
+    server.wait_for_log("alarm NOSPACE raised");
+    server.wait_for_log("dropped undo history to free space");
+    server.wait_for_log("disk space has recovered");
+    assert!(!can_go_back_to(&server, "20") && can_go_back_to(&server, "200"));
+    let doctor = server.client().arg("doctor").output().unwrap();
+    let report = String::from_utf8(doctor.stdout).unwrap();
+    assert!(
+        report.contains("Undo history was dropped early"),
+        "{report}"
+    );
 }

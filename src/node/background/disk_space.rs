@@ -128,6 +128,10 @@ impl DiskWatch {
             true => space.plan(DiskSpace::LowButNeeded, &others),
             false => space.plan(before, &others),
         };
+        node.replica.meters.missing_bytes.set(match plan {
+            Plan::Continue => 0,
+            _ => space.wanted_for_recovery().saturating_sub(space.free),
+        });
         let step = streaks.step(space, plan, &others, Instant::now());
         if step == AlarmStep::Clear && alarm.is_raised() {
             match alarm.clear(Instant::now() + self.time_limit).await {

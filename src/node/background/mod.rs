@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`auto_compaction`] | the leader compacts, by time or by number of revisions |
 //! | [`undo_retention`] | the leader decides how much history is retained for undo |
+//! | [`undo_space`] | the leader drops some of it when space is short |
 //! | [`disk_reserve`] | how much disk space must stay free |
 //! | [`disk_space`] | a member goes on standby, or raises an alarm, before its disk is full |
 //! | [`disk_alarm`] | the member remembers that alarm, so that it can clear it again |
@@ -17,5 +18,7 @@ mod disk_reserve;
 mod disk_space;
 mod tasks;
 mod undo_retention;
+mod undo_space;
 
 pub use tasks::BackgroundTasks;
+pub use undo_space::wait_for_room;

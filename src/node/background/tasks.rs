@@ -2,6 +2,7 @@
 
 use super::disk_reserve::DiskReserve;
 use super::disk_space::DiskWatch;
+use super::undo_space::UndoSpace;
 use super::{auto_compaction, corrupt_check, undo_retention};
 use crate::Node;
 use crate::times::TimeKeeper;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 pub struct BackgroundTasks {
     node: Arc<Node>,
     disk_space: DiskWatch,
+    undo_space: UndoSpace,
     times: TimeKeeper,
     config: Config,
 }
@@ -36,6 +38,10 @@ impl BackgroundTasks {
         Ok(Self {
             node,
             disk_space,
+            undo_space: UndoSpace {
+                worker: env.threads.worker("undo-space")?,
+                time_limit: config.request_timeout(),
+            },
             times,
             config: config.clone(),
         })
@@ -50,6 +56,7 @@ impl BackgroundTasks {
             self.times.run(&node.times, &node.reads),
             auto_compaction::run(node, config.auto_compaction, time_limit),
             undo_retention::run(node, config.undo_retention, time_limit),
+            self.undo_space.run(node),
             corrupt_check::run(node, config.corrupt_check_time, time_limit),
         );
     }

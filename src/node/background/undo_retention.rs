@@ -8,8 +8,8 @@
 //!   flag on one member destroys nothing, and removing it everywhere takes effect eventually.
 //! * A clock that is wrong for a while must not make recent history look old. So time that the clock skips doesn't count,
 //!   and a member that has just started waits for its clock to be corrected.
-//! * Retained history counts towards the quota, but must never get a client refused. When three quarters of the quota
-//!   are used, the older half is dropped, repeatedly if necessary.
+//!
+//! [`undo_space`](super::undo_space) drops history earlier if space is short.
 
 use crate::{Node, NodeError};
 use quorate_base::types::Revision;
@@ -47,9 +47,6 @@ pub(super) async fn run(node: &Node, wanted: Option<Duration>, time_limit: Durat
         let history = History {
             past: store.past(),
             compacted: store.compact_revision(),
-            is_full: replica
-                .quota_bytes
-                .is_some_and(|quota| store.bytes_in_use() > quota / 4 * 3),
         };
         drop(store);
         let newest = |ago| {
@@ -134,8 +131,6 @@ impl CautiousClock {
 struct History {
     past: Option<UndoRetention>,
     compacted: Revision,
-    /// The quota is nearly used up, so writes would soon be rejected.
-    is_full: bool,
 }
 
 /// Decides how much history to retain. It does no I/O and reads no clock.
@@ -179,14 +174,9 @@ impl Planner {
         if retention.is_zero() {
             return Some((history.compacted, retention));
         }
-        let mut since = newest(retention);
-        if history.is_full {
-            let half = (history.compacted - past.since + 1) / 2;
-            since = since.max(past.since + half);
-        }
-        let since = since.clamp(past.since, history.compacted);
+        let since = newest(retention).clamp(past.since, history.compacted);
         let pause = (retention / STEPS_PER_PERIOD).min(STEP_MAX);
-        let is_due = history.is_full || self.stepped.is_none_or(|last| now - last >= pause);
+        let is_due = self.stepped.is_none_or(|last| now - last >= pause);
         // Revisions start at 1, so moving the start to 0 or less would drop nothing.
         let moves = since > past.since.max(0) && is_due;
         if !moves && before == Some(retention) {
@@ -209,15 +199,12 @@ mod tests {
             since,
             event_bytes: 0,
             retention_ms: in_ms(retention),
+            shortage: None,
         })
     }
 
     fn history(past: Option<UndoRetention>, compacted: Revision) -> History {
-        History {
-            past,
-            compacted,
-            is_full: false,
-        }
+        History { past, compacted }
     }
 
     /// A history of one revision per second, beginning at `start`.
@@ -289,25 +276,5 @@ mod tests {
         assert_eq!(planner.step(start, &history(None, 50), |_| 9), None);
         let mut planner = Planner::new(Some(HOUR));
         assert_eq!(planner.step(start, &kept, |_| 0), Some((7, HOUR)));
-    }
-
-    #[test]
-    fn retained_history_shrinks_when_the_quota_is_nearly_full() {
-        let now = Instant::now();
-        let mut planner = Planner::new(Some(DAY));
-        let (mut since, mut steps) = (0, 0);
-        loop {
-            let history = History {
-                is_full: true,
-                ..history(past(since, DAY), 1000)
-            };
-            let Some((next, _)) = planner.step(now, &history, |_| 0) else {
-                break;
-            };
-            assert!(next > since);
-            (since, steps) = (next, steps + 1);
-        }
-        assert_eq!(since, 1000);
-        assert!(steps <= 11, "{steps}");
     }
 }

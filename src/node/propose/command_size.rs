@@ -16,6 +16,7 @@ pub(super) fn command_bytes(command: &Command) -> usize {
             Command::Txn(txn) => txn_bytes(txn),
             Command::Compact { .. }
             | Command::SetUndoRetention { .. }
+            | Command::DropHistory { .. }
             | Command::Archived { .. }
             | Command::LeaseGrant { .. }
             | Command::LeaseRevoke { .. }
@@ -42,6 +43,7 @@ pub(super) fn is_urgent(command: &Command) -> bool {
         | Command::LeaseRevoke { .. }
         | Command::LeaseCheckpoint { .. }
         | Command::SetUndoRetention { .. }
+        | Command::DropHistory { .. }
         | Command::Archived { .. }
         | Command::AgeTokens { .. } => true,
         Command::Put(_)

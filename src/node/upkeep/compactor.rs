@@ -63,7 +63,8 @@ impl Compactor {
     /// Runs until it is dropped.
     pub(crate) async fn run(self) {
         let mut reclaimed = Instant::now();
-        let mut compacted = self.store.load().head().compacted;
+        let bounds = |store: &Store| (store.compact_revision(), store.oldest_revision());
+        let mut compacted = bounds(&self.store.load());
         loop {
             timeout(PAUSE, self.requests.arrived.notified()).await.ok();
             let defragments = self.is_defragmenting();
@@ -71,7 +72,7 @@ impl Compactor {
                 self.requests.is_space_short.swap(false, Ordering::AcqRel) || defragments;
             let mut is_due = is_urgent || reclaimed.elapsed() >= RECLAIM_INTERVAL;
             let (now, ballast) = (self.store.load_full(), self.ballast.clone());
-            let before = std::mem::replace(&mut compacted, now.head().compacted);
+            let before = std::mem::replace(&mut compacted, bounds(&now));
             let remove = move || {
                 if defragments || compacted != before {
                     ballast.release_if_full();

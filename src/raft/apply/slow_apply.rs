@@ -61,6 +61,7 @@ fn kind(command: &Command) -> &'static str {
         Command::Downgrade { .. } => "downgrade_info_set",
         Command::RaiseLevel { .. } => "cluster_version_set",
         Command::SetUndoRetention { .. } => "keep_past",
+        Command::DropHistory { .. } => "drop_history",
         Command::Archived { .. } => "archived",
         Command::Fill(_) => "fill",
         Command::ChangeAuth(_) => "auth",

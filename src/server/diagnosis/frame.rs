@@ -3,7 +3,7 @@
 use super::archive::ArchiveState;
 use super::verdict::Verdict;
 use quorate_base::types::NodeId;
-use quorate_proto::peer::Condition;
+use quorate_proto::peer::{Condition, DroppedHistory};
 use serde::{Serialize, Serializer};
 
 /// The cluster's state at one moment. Times are Unix milliseconds.
@@ -39,6 +39,8 @@ pub struct Frame {
     /// The part of `size` that old revisions take, if the members report it.
     #[serde(skip)]
     pub history: Option<u64>,
+    #[serde(skip)]
+    pub dropped_history: Option<DroppedHistory>,
     pub watchers: u64,
     /// Known only to the leader.
     pub leases: Option<u64>,

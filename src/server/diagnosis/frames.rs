@@ -114,6 +114,7 @@ impl Frames {
         let writes = rates().fold(Vec::new(), |sum, rates| added(sum, &rates.writes));
         // Omit latencies while there is no leader, because they would measure only failed writes.
         let latency = |percent| percentile(&writes, percent).filter(|_| is_led).map(millis);
+        let quotas = live_reports().map(|it| it.quota_bytes);
         Frame {
             t,
             leader,
@@ -139,12 +140,9 @@ impl Frames {
             keys: state.keys,
             size: state.bytes_in_use,
             // If the quotas differ, the smallest one is reached first.
-            quota: live_reports()
-                .map(|it| it.quota_bytes)
-                .filter(|it| *it > 0)
-                .min()
-                .unwrap_or(0),
+            quota: quotas.filter(|it| *it > 0).min().unwrap_or(0),
             history: state.condition.is_some().then_some(state.history_bytes),
+            dropped_history: state.dropped_history,
             watchers: live_reports()
                 .map(|report| report.watchers)
                 .fold(0, u64::saturating_add),

@@ -37,6 +37,7 @@ kinds! {
     QuotaHistory "quota-history",
     QuotaLow "quota-low",
     DiskLow "disk-low",
+    UndoShortened "undo-shortened",
     ArchiveBehind "archive-behind",
     ArchiveDamaged "archive-damaged",
     ArchiveUnverified "archive-unverified",

@@ -36,6 +36,7 @@ fn touches_data(command: &Command) -> bool {
         | Command::Txn(_)
         | Command::Compact { .. }
         | Command::SetUndoRetention { .. }
+        | Command::DropHistory { .. }
         | Command::LeaseGrant { .. }
         | Command::LeaseRevoke { .. } => true,
         Command::LeaseCheckpoint { .. }
@@ -65,6 +66,7 @@ pub fn cost(command: &Command) -> u64 {
         | Command::LeaseCheckpoint { .. }
         | Command::Compact { .. }
         | Command::SetUndoRetention { .. }
+        | Command::DropHistory { .. }
         | Command::PublishMember(_)
         | Command::ClaimMember { .. }
         | Command::Alarm(_)

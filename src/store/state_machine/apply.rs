@@ -238,6 +238,7 @@ fn fill(txn: &mut WriteTxn<'_>, step: Fill) -> Result<(), RequestError> {
 }
 
 /// Executes one command. A rejected command changes nothing.
+#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn carry_out(
     txn: &mut WriteTxn<'_>,
     Wanted { caller, command }: Wanted,
@@ -263,6 +264,10 @@ fn carry_out(
         Command::Txn(command) => Outcome::Txn(txn::apply(txn, &command, awaited)?),
         Command::Compact { revision } => {
             txn.compact(revision)?;
+            Outcome::Compacted
+        }
+        Command::DropHistory { cut, shortage } => {
+            txn.drop_history(cut, shortage)?;
             Outcome::Compacted
         }
         Command::SetUndoRetention {

@@ -9,7 +9,8 @@ use quorate_base::types::{KeyRange, LeaseId, NodeId, RangeQuery, Revision};
 use crate::auth::AuthStore;
 pub use crate::auth::{Caller, Change};
 pub use crate::mvcc::{
-    Alarm, AlarmKind, Archived, DowngradeTarget, FeatureLevel, Fence, MemberAttributes, TokenId,
+    Alarm, AlarmKind, Archived, Cut, DowngradeTarget, FeatureLevel, Fence, MemberAttributes,
+    Shortage, TokenId,
 };
 pub use quorate_base::types::LeaseMark;
 
@@ -61,6 +62,11 @@ pub enum Command {
     SetUndoRetention {
         since: Revision,
         retention_ms: u64,
+    },
+    /// Drops retained history before its period has ended, because space is short.
+    DropHistory {
+        cut: Cut,
+        shortage: Shortage,
     },
     /// Records how far the leader of `term` has archived the log. `None` ends archiving.
     Archived {

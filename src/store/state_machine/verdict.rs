@@ -68,6 +68,7 @@ pub fn judge(
         | Command::ClaimMember { .. }
         | Command::RaiseLevel { .. }
         | Command::SetUndoRetention { .. }
+        | Command::DropHistory { .. }
         | Command::Archived { .. }
         | Command::IssueToken { .. }
         | Command::AgeTokens { .. } => Ok(()),

@@ -8,7 +8,7 @@ use rocksdb::properties;
 /// A compaction takes at most 25 files, or all flushed files and the level below them.
 pub const COMPACTION_BYTES_MAX: u64 = 1 << 30;
 /// Events arrive in order, so their files usually move down without being rewritten.
-const EVENT_COMPACTION_BYTES_MAX: u64 = 256 << 20;
+pub const EVENT_COMPACTION_BYTES_MAX: u64 = 256 << 20;
 
 /// Sizes in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -33,7 +33,7 @@ pub mod view;
 pub use background::BackgroundWork;
 pub use batch::Batch;
 pub use engine::Engine;
-pub use headroom::{COMPACTION_BYTES_MAX, Headroom};
+pub use headroom::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Headroom};
 pub use keys::Family;
 pub use options::EngineOptions;
 pub use table_sums::table_sums;

@@ -334,3 +334,20 @@ fn revert_survives_a_member_crash() {
     assert!(said.contains("reverted 6000 keys"), "{said}");
     assert_eq!(server.text(&["get", "--prefix", "job/"]), before);
 }
+
+#[test]
+fn compaction_at_the_quota_makes_room_at_once_and_keeps_recent_history() {
+    let server = Server::started(&["--undo-retention=1h", "--quota-backend-bytes=1000000"]);
+    server.wait_for_log("undo retention enabled");
+    let value = "v".repeat(50_000);
+    let put = || server.client().args(["put", "k", &value]).output().unwrap();
+    let puts = (0..100).take_while(|_| put().status.success()).count();
+    server.wait_for_log("alarm NOSPACE raised");
+    server.text(&["compaction", &(puts + 1).to_string()]);
+    server.text(&["alarm", "disarm"]);
+    assert!(put().status.success());
+    server.wait_for_log("dropped undo history to free space");
+    server.text(&["diff", "k", "--from", "11"]);
+    let (error, _) = server.fails(&["diff", "k", "--from", "3"]);
+    assert!(error.contains("compacted"), "{error}");
+}

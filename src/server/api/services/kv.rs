@@ -126,6 +126,7 @@ pub(in crate::api) async fn compact(
         revision: request.revision,
     };
     let (revision, outcome) = propose(&call, command).await?;
+    quorate_node::wait_for_room(call.node(), request.revision).await;
     match outcome {
         Outcome::Compacted => Ok(CompactionResponse {
             header: Some(header::at(call.node(), revision)),

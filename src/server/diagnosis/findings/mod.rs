@@ -33,6 +33,7 @@ const RULES: &[Rule] = &[
     storage::stale_alarm,
     storage::full_disk,
     storage::hung_disk,
+    storage::shortened_undo,
     configuration::expired_certificate,
     configuration::expiring_certificate,
     configuration::different_settings,

@@ -8,6 +8,7 @@ use crate::diagnosis::verdict::{Finding, Kind, Severity};
 /// The default limit on the size of a request.
 const REQUEST_BYTES: u64 = 3 << 19;
 const LOW_DISK_BYTES: u64 = 1_000_000_000;
+const DAY_MS: u64 = 86_400_000;
 const READS_WORK: &str = "Reads and deletes still work, and no data is lost.";
 const DISARM: &str = "alarm disarm";
 
@@ -181,6 +182,29 @@ pub(super) fn low_disk(cluster: Cluster<'_>) -> Option<Finding> {
         ),
         next: format!("Free up disk space on {}.", cluster.names(&low)),
         ..cluster.finding(Kind::DiskLow, Severity::Warning, &low)
+    })
+}
+
+/// Reported until the dropped history would have expired anyway, but at most for a day.
+pub(super) fn shortened_undo(cluster: Cluster<'_>) -> Option<Finding> {
+    let dropped = cluster.frame.dropped_history?;
+    let age = cluster.frame.t.abs_diff(dropped.at_ms);
+    let (cause, remedy) = match dropped.for_disk {
+        true => ("disk space ran out", "Add disk space"),
+        false => (
+            "the quota was nearly used up",
+            "Raise --quota-backend-bytes",
+        ),
+    };
+    (age < dropped.retention_ms.min(DAY_MS)).then(|| Finding {
+        headline: format!("Undo history was dropped early, because {cause}."),
+        evidence: format!(
+            "That last happened {} ago. You can go back to revision {}.",
+            duration_text(age),
+            dropped.oldest_revision
+        ),
+        next: format!("{remedy}, or shorten --undo-retention."),
+        ..cluster.finding(Kind::UndoShortened, Severity::Warning, &[])
     })
 }
 

@@ -58,5 +58,9 @@ pub const ARCHIVE: FeatureLevel = 8;
 /// The archive can be encrypted (`Archived::is_encrypted`). An older leader would continue it in plaintext.
 pub const ARCHIVE_ENCRYPTION: FeatureLevel = 9;
 
+/// The leader decides how much retained history to drop when space is short (`Command::DropHistory`). Below this level,
+/// a compaction during a NOSPACE alarm drops all of it.
+pub const DROP_HISTORY: FeatureLevel = 10;
+
 /// The highest level that this build supports.
-pub const KNOWN: FeatureLevel = ARCHIVE_ENCRYPTION;
+pub const KNOWN: FeatureLevel = DROP_HISTORY;

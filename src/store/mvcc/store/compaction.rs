@@ -86,7 +86,8 @@ impl Store {
         if cleaned.events >= head.events_floor && cleaned.history >= head.oldest() {
             return Ok(Step::Idle);
         }
-        if self.durable_head()?.oldest() < head.oldest() {
+        let durable = self.durable_head()?;
+        if durable.oldest() < head.oldest() || durable.events_floor < head.events_floor {
             self.flush()?;
         }
         let durable = self.durable_head()?;
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_under_a_nospace_alarm_drops_retained_history() {
+    fn compaction_under_a_nospace_alarm_drops_retained_history_below_level_10() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = open(dir.path());
         let store = Arc::clone(writer.store());

@@ -27,7 +27,7 @@
 //! The oldest readable revision is normally the compacted one, but the cluster can retain older history for
 //! browsing and undo ([`UndoRetention`]). A compaction then only limits what etcd clients can read, and the leader
 //! decides through the log what can be dropped. Retained history therefore needs no extra rows, and is read by the
-//! same rules.
+//! same rules. When space is short, the leader finds a higher floor by reading the pointers (`retained`).
 
 use crate::mvcc::hash::digest::Digest;
 use crate::mvcc::{Error, FeatureLevel, feature_level};
@@ -43,6 +43,8 @@ const HEAD_VERSION: u8 = 2;
 const LEVELED_HEAD_VERSION: u8 = 3;
 /// The version that also appends the undo retention.
 const KEEPING_HEAD_VERSION: u8 = 4;
+/// The version that also appends the last shortage.
+const SHORTAGE_HEAD_VERSION: u8 = 5;
 
 /// History that is retained below the compacted revision, for browsing and undo. etcd's API cannot read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +55,17 @@ pub struct UndoRetention {
     pub event_bytes: u64,
     /// The retention period that a leader last requested, recorded so that the next leader knows it.
     pub retention_ms: u64,
+    /// The last time that history was dropped before its period had ended.
+    pub shortage: Option<Shortage>,
+}
+
+/// A lack of space for retained history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    /// The leader's clock, in Unix milliseconds.
+    pub at_ms: u64,
+    /// Whether the disks were full, and not the quota.
+    pub of_disk: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -155,10 +168,17 @@ impl Head {
         self.live_bytes + (self.event_bytes - gone.unwrap_or(self.compacted_event_bytes))
     }
 
+    /// The part of [`Self::bytes_in_use`] that is kept only for undo.
+    pub fn retained_bytes(&self) -> u64 {
+        self.past
+            .map_or(0, |past| self.compacted_event_bytes - past.event_bytes)
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(96);
         let has_level = self.level > 0;
         out.push(match self.past {
+            Some(past) if past.shortage.is_some() => SHORTAGE_HEAD_VERSION,
             Some(_) => KEEPING_HEAD_VERSION,
             None if has_level => LEVELED_HEAD_VERSION,
             None => HEAD_VERSION,
@@ -195,18 +215,22 @@ impl Head {
             put_i64(&mut out, past.since);
             put_u64(&mut out, past.event_bytes);
             put_u64(&mut out, past.retention_ms);
+            if let Some(shortage) = past.shortage {
+                put_u64(&mut out, shortage.at_ms);
+                out.push(shortage.of_disk.into());
+            }
         }
         out
     }
 
     pub fn decode(row: &[u8]) -> Result<Self, Error> {
         if let Some(&found) = row.first()
-            && found > KEEPING_HEAD_VERSION
+            && found > SHORTAGE_HEAD_VERSION
         {
             return Err(Error::NewerFormat {
                 what: "head",
                 found,
-                supported: KEEPING_HEAD_VERSION,
+                supported: SHORTAGE_HEAD_VERSION,
             });
         }
         let head = Self::read(row).map_err(|_| Error::Corrupt { what: "meta/head" })?;
@@ -218,10 +242,11 @@ impl Head {
 
     fn read(row: &[u8]) -> Result<Self, Malformed> {
         let mut input = Input::new(row);
-        let (has_level, has_past) = match input.u8()? {
+        let version = input.u8()?;
+        let (has_level, has_past) = match version {
             HEAD_VERSION => (false, false),
             LEVELED_HEAD_VERSION => (true, false),
-            KEEPING_HEAD_VERSION => (true, true),
+            KEEPING_HEAD_VERSION | SHORTAGE_HEAD_VERSION => (true, true),
             _ => return Err(Malformed),
         };
         let applied = match input.u8()? {
@@ -259,6 +284,13 @@ impl Head {
                     since: input.i64()?,
                     event_bytes: input.u64()?,
                     retention_ms: input.u64()?,
+                    shortage: match version {
+                        SHORTAGE_HEAD_VERSION => Some(Shortage {
+                            at_ms: input.u64()?,
+                            of_disk: input.u8()? != 0,
+                        }),
+                        _ => None,
+                    },
                 }),
             },
         };
@@ -319,6 +351,7 @@ mod tests {
             since: 7,
             event_bytes: 0,
             retention_ms: 86_400_000,
+            shortage: None,
         }));
         assert_eq!(Head::decode(&head.encode()).unwrap(), head);
         head.level += 1;
@@ -365,6 +398,7 @@ mod tests {
                 since,
                 event_bytes: 0,
                 retention_ms: 1,
+                shortage: None,
             })
         };
         head.compact(1000);

@@ -6,6 +6,7 @@
 //! * [`meta_rows`]: iterating over the `meta` rows that share a prefix.
 //! * [`compaction`]: removing compacted data from disk.
 //! * `reclaim`: rewriting the files that a large deletion or compaction has left mostly dead.
+//! * [`retained`]: how much of the history for undo must go to free some space.
 //! * [`meters`]: the store's metrics.
 
 pub mod compaction;
@@ -13,6 +14,7 @@ pub mod head;
 pub(in crate::mvcc) mod meta_rows;
 pub mod meters;
 mod reclaim;
+pub mod retained;
 pub mod row;
 #[allow(
     clippy::module_inception,

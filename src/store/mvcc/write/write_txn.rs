@@ -19,8 +19,9 @@ use crate::mvcc::read::range::{check_revision_in_txn, range};
 use crate::mvcc::read::state_cursor::{self, At, Source, StateCursor, Value};
 use crate::mvcc::store::row::{Change, Event, Meta, Stored, read_current, read_event};
 use crate::mvcc::{
-    Alarm, AlarmKind, Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head,
-    MemberAttributes, Members, Refusal, RequestError, StoreMeters, UndoRetention, feature_level,
+    Alarm, AlarmKind, Alarms, Archived, Cut, DowngradeTarget, Error, FeatureLevel, Head,
+    MemberAttributes, Members, Refusal, RequestError, Shortage, StoreMeters, UndoRetention,
+    feature_level,
 };
 use crate::storage::{Bounds, Family, Scan, View, keys};
 use bytes::Bytes;
@@ -563,8 +564,9 @@ impl WriteTxn<'_> {
         }
         self.changes.head.compacted_event_bytes = self.event_bytes_before(revision)?;
         self.changes.head.compact(revision);
-        // A cluster that is out of space needs the compaction to free some, so drop the retained history.
-        if self.changes.alarms.any(AlarmKind::NoSpace) {
+        // Older members do this, and all members must reach the same state.
+        if self.level() < feature_level::DROP_HISTORY && self.changes.alarms.any(AlarmKind::NoSpace)
+        {
             self.forget_compacted();
         }
         Ok(())
@@ -589,8 +591,22 @@ impl WriteTxn<'_> {
             since,
             event_bytes,
             retention_ms,
+            shortage: self.changes.head.past.and_then(|past| past.shortage),
         }));
         Ok(())
+    }
+
+    /// Drops retained history to free space. Has no effect if retention was turned off after the leader chose the cut.
+    pub fn drop_history(&mut self, cut: Cut, shortage: Shortage) -> Result<(), Error> {
+        let head = &mut self.changes.head;
+        let is_valid = cut.since <= head.compacted && cut.events_floor <= cut.since;
+        let Some(past) = head.past.as_mut().filter(|_| is_valid) else {
+            return Ok(());
+        };
+        past.shortage = Some(shortage);
+        let retention_ms = past.retention_ms;
+        head.events_floor = head.events_floor.max(cut.events_floor);
+        self.set_undo_retention(cut.since, retention_ms)
     }
 
     /// Drops the history retained so far, but leaves retention enabled for later compactions.

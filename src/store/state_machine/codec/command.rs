@@ -3,6 +3,7 @@
 use super::auth::{put_auth, put_change, read_auth, read_change};
 use super::words::{Reader, put_alarm, put_flag, put_key_range, put_list, put_query};
 use super::{CodecError, LEVELS_MAX};
+use crate::mvcc::{Cut, Shortage};
 use crate::state_machine::command::{
     AlarmChange, Archived, Command, Compare, CompareTarget, DeleteRange, Fence, Fill, LeaseMark,
     MemberAttributes, Operation, Put, Relation, TokenId, Txn,
@@ -33,6 +34,7 @@ const AGE_TOKENS: u8 = 16;
 const FILL: u8 = 17;
 const SET_UNDO_RETENTION: u8 = 18;
 const ARCHIVED: u8 = 19;
+const DROP_HISTORY: u8 = 20;
 
 /// Whether a command was added after the first release, which therefore can't read it.
 pub(super) fn needs_level(command: &Command) -> bool {
@@ -40,6 +42,7 @@ pub(super) fn needs_level(command: &Command) -> bool {
         command,
         Command::RaiseLevel { .. }
             | Command::SetUndoRetention { .. }
+            | Command::DropHistory { .. }
             | Command::Archived { .. }
             | Command::Fill(_)
             | Command::ChangeAuth(_)
@@ -112,6 +115,13 @@ pub(super) fn put_command(out: &mut BytesMut, command: &Command) {
             out.put_u8(SET_UNDO_RETENTION);
             put_i64(out, *since);
             put_u64(out, *retention_ms);
+        }
+        Command::DropHistory { cut, shortage } => {
+            out.put_u8(DROP_HISTORY);
+            put_i64(out, cut.since);
+            put_i64(out, cut.events_floor);
+            put_u64(out, shortage.at_ms);
+            put_flag(out, shortage.of_disk);
         }
         Command::Archived { term, archived } => {
             out.put_u8(ARCHIVED);
@@ -221,6 +231,16 @@ pub(super) fn read_command(reader: &mut Reader<'_>) -> Result<Command, CodecErro
         SET_UNDO_RETENTION => Command::SetUndoRetention {
             since: reader.input.i64()?,
             retention_ms: reader.input.u64()?,
+        },
+        DROP_HISTORY => Command::DropHistory {
+            cut: Cut {
+                since: reader.input.i64()?,
+                events_floor: reader.input.i64()?,
+            },
+            shortage: Shortage {
+                at_ms: reader.input.u64()?,
+                of_disk: reader.flag()?,
+            },
         },
         ARCHIVED => Command::Archived {
             term: reader.input.u64()?,

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::auth::{Access, AuthStore, Password, Permission, Role, State, User};
+use crate::mvcc::{Cut, Shortage};
 use crate::state_machine::command::{
     Alarm, AlarmChange, AlarmKind, Caller, Change, Command, Compare, CompareTarget, DeleteRange,
     Fence, Fill, LeaseMark, MemberAttributes, Operation, Put, Relation, Txn,
@@ -241,6 +242,15 @@ fn command() -> impl Strategy<Value = Command> {
         any::<(i64, u64)>().prop_map(|(since, retention_ms)| Command::SetUndoRetention {
             since,
             retention_ms
+        }),
+        any::<(i64, i64, u64, bool)>().prop_map(|(since, events_floor, at_ms, of_disk)| {
+            Command::DropHistory {
+                cut: Cut {
+                    since,
+                    events_floor,
+                },
+                shortage: Shortage { at_ms, of_disk },
+            }
         }),
         change().prop_map(Command::ChangeAuth),
         (

@@ -19,7 +19,8 @@ use quorate_store::mvcc::hash::digest::MARK_EVERY;
 use quorate_store::mvcc::hash::hash_kv::{Abandoned, hash_kv};
 use quorate_store::mvcc::hash::state_hash::logical_rows;
 use quorate_store::mvcc::read::changes::Visitor;
-use quorate_store::mvcc::{Event, HeldView, KeyCensus, ReadView, Refusal};
+use quorate_store::mvcc::{Event, HeldView, KeyCensus, ReadView, Refusal, Shortage};
+use quorate_store::state_machine::command::Put;
 use quorate_store::state_machine::{
     BatchBuilder, Command, Entry, EntryBody, Reply, StateMachine, StateOptions,
 };
@@ -171,6 +172,8 @@ struct Step {
     entries: Vec<Vec<Command>>,
     /// An automatic compaction: how many revisions stay readable, and how many older ones are retained for undo.
     compaction: Option<(Revision, Revision)>,
+    /// A full disk drops the events up to this many revisions below the compacted one.
+    cut: Option<Revision>,
     upkeep: [Upkeep; 2],
     queries: Vec<RangeQuery>,
 }
@@ -179,8 +182,10 @@ fn step() -> impl Strategy<Value = Step> {
     let entries = vec(vec(command(), 0..4), 0..4);
     let compaction = proptest::option::weighted(0.4, (0i64..6, 0i64..12));
     let queries = vec(query(), 1..4);
-    (entries, compaction, [upkeep(), upkeep()], queries).prop_map(
-        |(entries, compaction, upkeep, queries)| Step {
+    let cut = proptest::option::of(0i64..8);
+    (entries, compaction, cut, [upkeep(), upkeep()], queries).prop_map(
+        |(entries, compaction, cut, upkeep, queries)| Step {
+            cut,
             entries,
             compaction,
             upkeep,
@@ -314,8 +319,23 @@ fn run(steps: &[Step]) {
     for step in steps {
         let mut entries = Vec::new();
         let mut expected = Vec::new();
+        // As on a leader, other entries come between choosing a cut and applying it.
+        let drop_history = step.cut.map(|kept| {
+            let store = members[0].machine().store();
+            let cut = store
+                .view()
+                .unwrap()
+                .cut_at(model.compacted - kept)
+                .unwrap();
+            let shortage = Shortage {
+                at_ms: index,
+                of_disk: true,
+            };
+            Command::DropHistory { cut, shortage }
+        });
         for at in 0..=step.entries.len() {
-            let commands = step.commands(at, model.revision());
+            let mut commands = step.commands(at, model.revision());
+            commands.extend(drop_history.clone().filter(|_| at == step.entries.len()));
             // Advance the index by half of `MARK_EVERY`, so that all members record a digest at every second entry.
             index += MARK_EVERY / 2;
             model.at = Position { term: 1, index };
@@ -440,4 +460,33 @@ proptest! {
     fn retained_history_does_not_affect_replies_or_hashes_or_exports(steps in vec(step(), 1..7)) {
         run_beside_one_without_a_past(&steps);
     }
+}
+
+#[test]
+fn cut_keeps_the_events_that_readable_revisions_need() {
+    let put = |key: &'static str| {
+        Command::Put(Put {
+            key: key.into(),
+            value: Bytes::new(),
+            lease: 0,
+            prev_kv: false,
+            ignore_value: false,
+            ignore_lease: false,
+        })
+    };
+    let keep = Command::SetUndoRetention {
+        since: 0,
+        retention_ms: 1,
+    };
+    let mut member = TestStore::new(1);
+    // These are revisions 2 to 8. `c` is overwritten after the compaction, so its value is copied.
+    let before = ["c", "a", "b", "x", "a", "y", "b"].map(put);
+    let after = [keep, Command::Compact { revision: 7 }, put("c")];
+    member.apply(&[entry(1, &before), entry(2, &after)]);
+    let store = member.machine().store();
+    let cuts = [3, 4, 7].map(|floor| store.view().unwrap().cut_at(floor).unwrap());
+    assert_eq!(
+        cuts.map(|it| (it.since, it.events_floor)),
+        [(3, 3), (6, 4), (7, 4)]
+    );
 }

@@ -124,6 +124,10 @@ impl Model {
                 past = (*retention_ms > 0).then_some(since);
                 Ok(Outcome::Compacted)
             }
+            Command::DropHistory { cut, .. } => {
+                past = past.map(|since| since.max(cut.since));
+                Ok(Outcome::Compacted)
+            }
             Command::PublishMember(_) => Ok(Outcome::Published),
             Command::LeaseGrant { id: 0, .. } => Err(Refusal::LeaseNotFound),
             Command::LeaseGrant { id, .. } if leases.contains_key(id) => Err(Refusal::LeaseExists),

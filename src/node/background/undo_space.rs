@@ -1,0 +1,227 @@
+//! Drops retained history early when the quota or the disks run out, but only if that helps, and only as much as needed.
+//! The leader decides, and every member logs the result.
+
+use crate::inspection::PendingInspections;
+use crate::{Node, NodeError};
+use anyhow::Context;
+use quorate_base::env::Worker;
+use quorate_store::mvcc::feature_level::DROP_HISTORY;
+use quorate_store::mvcc::{AlarmKind, Cut, Shortage, UndoRetention};
+use quorate_store::state_machine::Command;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+const TICK: Duration = Duration::from_secs(1);
+/// A shorter alarm costs no history. Members also get this long to free the files of one cut before the next.
+const DISK_PATIENCE: Duration = Duration::from_secs(10);
+/// A search that finds no cut may have read all events, so the next one waits this many times as long as it took.
+const SEARCH_PAUSES: u32 = 10;
+
+pub(super) struct UndoSpace {
+    pub(super) worker: Worker,
+    pub(super) time_limit: Duration,
+}
+
+impl UndoSpace {
+    /// Runs until the node has stopped, or it is dropped.
+    pub(super) async fn run(self, node: &Node) {
+        let mut logged = node.replica.store().past();
+        let mut disk_due = None;
+        loop {
+            sleep(TICK).await;
+            let past = node.replica.store().past();
+            log_drop(node, std::mem::replace(&mut logged, past), past);
+            let Some(past) = past.filter(|_| node.replica.is_leader()) else {
+                disk_due = None;
+                continue;
+            };
+            match self.relieve(node, past, &mut disk_due).await {
+                Ok(()) => {}
+                Err(error) if matches!(error.downcast_ref(), Some(NodeError::Stopped)) => return,
+                Err(error) => {
+                    tracing::warn!(error = format!("{error:#}"), "cannot drop undo history");
+                }
+            }
+        }
+    }
+
+    async fn relieve(
+        &self,
+        node: &Node,
+        past: UndoRetention,
+        disk_due: &mut Option<Instant>,
+    ) -> anyhow::Result<()> {
+        let (store, now) = (node.replica.store(), Instant::now());
+        let is_alarmed = has_alarm(node) && store.level() >= DROP_HISTORY;
+        *disk_due = is_alarmed.then(|| disk_due.unwrap_or(now + DISK_PATIENCE));
+        if let Some(bytes) = over_quota(node) {
+            let cut = self
+                .worker
+                .run(move || store.cut_for_quota(bytes))
+                .await??;
+            return self.propose(node, past, cut, false).await;
+        }
+        if disk_due.is_none_or(|due| now < due) || past.since == store.compact_revision() {
+            return Ok(());
+        }
+        let Some(bytes) = missing_on_disks(node).await else {
+            return Ok(());
+        };
+        let (can_flush, begun) = (node.compactor.snapshots.has_room(), Instant::now());
+        let search = move || {
+            // Only rows that are in files can be measured.
+            if can_flush {
+                store.flush()?;
+            }
+            store.cut_for_disk(bytes)
+        };
+        let cut = self.worker.run(search).await?;
+        *disk_due = Some(Instant::now() + DISK_PATIENCE.max(begun.elapsed() * SEARCH_PAUSES));
+        match cut? {
+            Some(cut) => self.propose(node, past, cut, true).await,
+            None => {
+                tracing::info!(
+                    missing_bytes = bytes,
+                    "keeping the undo history, because dropping it would not free enough space"
+                );
+                Ok(())
+            }
+        }
+    }
+
+    async fn propose(
+        &self,
+        node: &Node,
+        past: UndoRetention,
+        cut: Cut,
+        of_disk: bool,
+    ) -> anyhow::Result<()> {
+        let is_recorded = node.replica.store().level() >= DROP_HISTORY;
+        let shortage = Shortage {
+            at_ms: node.replica.unix_ms(),
+            of_disk,
+        };
+        let command = match is_recorded {
+            true => Command::DropHistory { cut, shortage },
+            false => Command::SetUndoRetention {
+                since: cut.since,
+                retention_ms: past.retention_ms,
+            },
+        };
+        let (caller, deadline) = (
+            node.replica.internal_caller(),
+            Instant::now() + self.time_limit,
+        );
+        let reply = node.writes.propose(&caller, command, deadline).await?;
+        reply.result.context("the command was rejected")?;
+        if !is_recorded {
+            tracing::warn!(oldest_revision = cut.since, cause = "quota", "{DROPPED}");
+        }
+        Ok(())
+    }
+}
+
+/// After a compaction during an alarm, waits briefly for the leader to drop the history that exceeds the quota. Operators
+/// disarm the alarm next, and the first put would otherwise raise it again.
+pub async fn wait_for_room(node: &Node, compacted: i64) {
+    if !has_alarm(node) || node.replica.store().past().is_none() {
+        return;
+    }
+    let mut applied = node.replica.consensus.applied();
+    let has_room = |_: &u64| {
+        node.replica.store().compact_revision() >= compacted && over_quota(node).is_none()
+    };
+    // The compaction has succeeded either way.
+    timeout(3 * TICK, applied.wait_for(has_room)).await.ok();
+}
+
+const DROPPED: &str = "dropped undo history to free space";
+
+fn log_drop(node: &Node, before: Option<UndoRetention>, now: Option<UndoRetention>) {
+    let Some((before, now)) = before.zip(now) else {
+        return;
+    };
+    let cause = match now.shortage.filter(|_| now.shortage != before.shortage) {
+        Some(shortage) if shortage.of_disk => "disk",
+        Some(_) => "quota",
+        None if now.since > before.since
+            && has_alarm(node)
+            && node.replica.store().level() < DROP_HISTORY =>
+        {
+            "alarm"
+        }
+        None => return,
+    };
+    tracing::warn!(oldest_revision = now.since, cause, "{DROPPED}");
+}
+
+fn has_alarm(node: &Node) -> bool {
+    node.replica.alarms().any(AlarmKind::NoSpace)
+}
+
+fn over_quota(node: &Node) -> Option<u64> {
+    let head = node.replica.store().head();
+    excess(
+        node.replica.quota_bytes?,
+        head.bytes_in_use(),
+        head.retained_bytes(),
+    )
+}
+
+/// How much of the `retained` history must go, so that it doesn't get a write rejected. It can fill the quota to 75%,
+/// and always gets an eighth of what the other data leaves. Freeing less than 1% of the quota wouldn't help.
+fn excess(quota: u64, in_use: u64, retained: u64) -> Option<u64> {
+    let other = in_use - retained;
+    let allowed = (quota / 4 * 3)
+        .saturating_sub(other)
+        .max(quota.saturating_sub(other) / 8);
+    let step = quota / 100;
+    (retained > allowed.max(step)).then(|| retained.min(retained - allowed + step))
+}
+
+async fn missing_on_disks(node: &Node) -> Option<u64> {
+    let voters = node.replica.consensus.status().voters;
+    let mut pending = PendingInspections::default();
+    let mut seen = node.inspector.ask_others(&mut pending, TICK).await;
+    seen.push(node.inspector.observe_self());
+    let of_voters = seen.into_iter().filter(|it| voters.contains(&it.member));
+    let missing = of_voters.filter_map(|it| it.response?.missing_bytes);
+    missing_for_majority(missing.collect(), voters.len())
+}
+
+/// How many bytes each member must free before a majority has room, given what each responding voter is `missing`.
+fn missing_for_majority(mut missing: Vec<u64>, voters: usize) -> Option<u64> {
+    missing.sort_unstable();
+    missing.get(voters / 2).copied().filter(|bytes| *bytes > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retained_history_shrinks_when_the_quota_is_nearly_full() {
+        for (other, retained, expected) in [
+            (100, 650, None),
+            (100, 700, Some(60)),
+            (840, 20, None),
+            (840, 100, Some(90)),
+            (990, 10, None),
+            (1200, 50, Some(50)),
+        ] {
+            assert_eq!(
+                excess(1000, other + retained, retained),
+                expected,
+                "{other} {retained}"
+            );
+        }
+    }
+
+    #[test]
+    fn history_is_dropped_only_until_a_majority_has_room() {
+        assert_eq!(missing_for_majority(vec![900, 0, 30], 3), Some(30));
+        assert_eq!(missing_for_majority(vec![900, 0, 0], 3), None);
+        assert_eq!(missing_for_majority(vec![900, 0], 3), Some(900));
+        assert_eq!(missing_for_majority(vec![900], 3), None);
+    }
+}

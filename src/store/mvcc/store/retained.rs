@@ -1,0 +1,141 @@
+//! Works out how much of the retained history must go to free a given amount of space. The leader asks, and sends the
+//! answer through the log, because file sizes differ between members.
+
+use super::Store;
+use super::row::{Stored, read_event, read_history};
+use crate::mvcc::{Error, ReadView};
+use crate::storage::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Family, keys};
+use quorate_base::types::Revision;
+
+/// A new start for the retained history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cut {
+    /// The oldest revision that stays readable.
+    pub since: Revision,
+    /// No read from `since` on needs an event below this revision. 0 leaves that to the rule in [`head`](super::head).
+    pub events_floor: Revision,
+}
+
+impl Store {
+    /// The smallest cut that frees `bytes` of the quota, or else the one that drops all retained history. Blocks.
+    pub fn cut_for_quota(&self, bytes: u64) -> Result<Cut, Error> {
+        let view = self.view()?;
+        let head = view.head();
+        let total = head.compacted_event_bytes - head.retained_bytes().saturating_sub(bytes);
+        let last_dropped = first_where(head.oldest().max(0), head.compacted, |revision| {
+            // A restore can skip revisions, so this takes the next event that exists.
+            let Some(((main, sub), _)) = view.events(revision)?.placed()? else {
+                return Ok(true);
+            };
+            let row = view.rows().get(Family::Events, &keys::event(main, sub))?;
+            row.map_or(Ok(true), |row| Ok(read_event(&row)?.1 >= total))
+        })?;
+        let since = head.compacted.min(last_dropped + 1);
+        Ok(Cut {
+            since,
+            events_floor: 0,
+        })
+    }
+
+    /// The smallest cut that gains about `bytes` on disk, or `None` if even the largest doesn't. Smaller files also need
+    /// less room for their compactions, which counts as a gain. Blocks, and can read all events.
+    pub fn cut_for_disk(&self, bytes: u64) -> Result<Option<Cut>, Error> {
+        let view = self.view()?;
+        let (head, engine) = (view.head(), &self.engine);
+        if head.oldest() == head.compacted {
+            return Ok(None);
+        }
+        let events = engine.file_bytes(Family::Events)?;
+        let history = engine.file_bytes(Family::History)?;
+        let current = engine.file_bytes(Family::Current)?;
+        let cost = |events: u64, history: u64, current: u64| {
+            let rewritten = events
+                .min(EVENT_COMPACTION_BYTES_MAX)
+                .max(history)
+                .max(current);
+            events + history + current + rewritten.min(COMPACTION_BYTES_MAX)
+        };
+        let Some(goal) = cost(events, history, current).checked_sub(bytes) else {
+            return Ok(None);
+        };
+        let below = |revision: Revision| {
+            engine.file_bytes_below(Family::Events, &keys::event(revision.max(0), 0))
+        };
+        let history_left = history.saturating_sub(self.history_rewrite_gain(head.compacted)?);
+        let largest_helps = |floor| {
+            let events = events.saturating_sub(below(floor));
+            cost(events, history_left, current.min(head.live_bytes)) <= goal
+        };
+        if !largest_helps(head.compacted) {
+            return Ok(None);
+        }
+        // A partial cut counts only on events, whose files are dropped whole. The other families must be rewritten,
+        // which needs room. Dead events that are still on disk share a file with live ones, so they don't count either.
+        let dead = below(head.events_floor);
+        let floor = first_where(head.events_floor, head.compacted, |floor| {
+            let freed = below(floor).saturating_sub(dead);
+            Ok(cost(events.saturating_sub(freed), history, current) <= goal)
+        })?;
+        let cut = view.cut_at(floor)?;
+        if cut.events_floor == floor {
+            return Ok(Some(cut));
+        }
+        let since = head.compacted;
+        Ok(largest_helps(cut.events_floor).then_some(Cut { since, ..cut }))
+    }
+}
+
+impl ReadView<'_> {
+    /// The smallest cut after which the events below `floor` aren't needed. Its floor is lower if revisions that aren't
+    /// compacted still need some of them.
+    ///
+    /// A superseded version needs its event until the oldest revision reaches the version's end, unless its value was
+    /// copied. The cut stays valid after later writes, because they copy every compacted value that they supersede.
+    pub fn cut_at(&self, floor: Revision) -> Result<Cut, Error> {
+        let head = self.head();
+        let floor = floor.min(head.compacted);
+        let mut cut = Cut {
+            since: floor.max(head.oldest()),
+            events_floor: floor,
+        };
+        let mut events = self.events(cut.since + 1)?;
+        while let Some((ended, event)) = events.event()? {
+            let written = event.previous;
+            if (head.events_floor.max(1)..cut.events_floor).contains(&written)
+                && !self.is_copied(event.key, written)?
+            {
+                match ended <= head.compacted {
+                    true => cut.since = ended,
+                    false => cut.events_floor = written,
+                }
+            }
+            events.advance()?;
+        }
+        Ok(cut)
+    }
+
+    fn is_copied(&self, key: &[u8], written: Revision) -> Result<bool, Error> {
+        let row = self
+            .rows()
+            .get(Family::History, &keys::history(key, written))?;
+        row.map_or(Ok(false), |row| {
+            Ok(read_history(written, &row)?.2 != Stored::InEvent)
+        })
+    }
+}
+
+/// Searches `low..high` for the revision from which `holds` is true. Returns `high` if there is none.
+fn first_where(
+    mut low: Revision,
+    mut high: Revision,
+    holds: impl Fn(Revision) -> Result<bool, Error>,
+) -> Result<Revision, Error> {
+    while low < high {
+        let middle = low + (high - low) / 2;
+        match holds(middle)? {
+            true => high = middle,
+            false => low = middle + 1,
+        }
+    }
+    Ok(high)
+}
