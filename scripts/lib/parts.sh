@@ -99,6 +99,7 @@ prepare_ignored-tests() {
     needs_old_etcd
     [ -x "$VERSITYGW/versitygw" ] || needs_go versitygw
     setup_versitygw
+    need strace
     setup_released
 }
 part_ignored-tests() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored; }

@@ -33,7 +33,7 @@ pub struct NodeMeters {
     pub leases_expired: Counter,
     /// Write latency, from arrival to response.
     pub writes: Latencies,
-    /// Free space on the data directory's disk, or 0 before the first measurement.
+    /// Free space on the data directory's disk, or 0 if it is unknown.
     pub free_bytes: Gauge,
     /// How much more free space this member needs before its disk stops counting as full.
     pub missing_bytes: Gauge,

@@ -26,6 +26,10 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Replaces `to` if it exists, atomically.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+    /// Gives a file a second name.
+    fn hard_link(&self, _from: &Path, _to: &Path) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
     fn remove_file(&self, path: &Path) -> io::Result<()>;
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
@@ -45,9 +49,9 @@ pub trait Disk: Send + Sync + 'static {
     fn file_id(&self, _path: &Path) -> io::Result<Option<(u64, u64)>> {
         Ok(None)
     }
-    /// Bytes free for an ordinary process on the file system that holds `path`.
+    /// Bytes free for an ordinary process on the file system that holds `path`, or `u64::MAX` if it doesn't say.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
-    /// The total size of the file system.
+    /// The total size of the file system, or `u64::MAX` if it doesn't say.
     fn capacity_bytes(&self, _path: &Path) -> io::Result<u64> {
         Ok(u64::MAX)
     }

@@ -8,7 +8,7 @@ use super::aligned_buffer::BLOCK;
 use super::disk_direct::{DirectFile, reopen};
 use super::{Disk, DiskFile};
 use rustix::buffer::spare_capacity;
-use rustix::fs::OFlags;
+use rustix::fs::{OFlags, StatVfs};
 use rustix::io::Errno;
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -54,6 +54,10 @@ impl Disk for RealDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         fs::rename(from, to)
+    }
+
+    fn hard_link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(from, to)
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
@@ -111,13 +115,20 @@ impl Disk for RealDisk {
     }
 
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(path)?;
-        Ok(stat.f_bavail.saturating_mul(stat.f_frsize))
+        bytes_of(path, |stat| stat.f_bavail)
     }
 
     fn capacity_bytes(&self, path: &Path) -> io::Result<u64> {
-        let stat = rustix::fs::statvfs(path)?;
-        Ok(stat.f_blocks.saturating_mul(stat.f_frsize))
+        bytes_of(path, |stat| stat.f_blocks)
+    }
+}
+
+fn bytes_of(path: &Path, blocks: fn(&StatVfs) -> u64) -> io::Result<u64> {
+    match rustix::fs::statvfs(path) {
+        Ok(stat) if stat.f_blocks > 0 => Ok(blocks(&stat).saturating_mul(stat.f_frsize)),
+        // ramfs and many FUSE file systems report a size of 0.
+        Ok(_) | Err(Errno::NOSYS | Errno::NOTSUP | Errno::PERM) => Ok(u64::MAX),
+        Err(error) => Err(error.into()),
     }
 }
 

@@ -84,11 +84,15 @@ impl DiskReserve {
         let usable = capacity.min(free.saturating_add(needs.tables + load.log + ballast_bytes));
         let is_steady = before.is_some_and(|it| it.usable.saturating_sub(usable) < STEADY_BYTES);
         let fixed = free_bytes_min(usable);
-        let for_build = needs.flushes + FLUSH_MARGIN_BYTES;
+        let copy = match self.compactor.snapshots.are_copied() {
+            true => needs.tables + needs.flushes,
+            false => 0,
+        };
+        let for_build = needs.flushes + copy + FLUSH_MARGIN_BYTES;
         self.compactor.snapshots.set_has_room(free >= for_build);
         let unwritten =
             COPIES * load.queued + (COPIES - 1) * load.unapplied + load.claimed + needs.flushes;
-        let pending = unwritten + needs.compaction;
+        let pending = unwritten + needs.compaction + self.left_to_copy(copy);
         let pauses = free < fixed / 2 + pending;
         match store.pause_compactions(pauses) {
             Ok(true) if pauses => {
@@ -113,7 +117,9 @@ impl DiskReserve {
         if free < wanted + needs.compaction {
             // These are the output of a running compaction, or inputs that a snapshot still links to. The reserve is
             // meant for them, so they must not raise the alarm.
-            let temporary = self.table_bytes(store.dir()).saturating_sub(needs.tables);
+            let temporary = self
+                .table_bytes("", Some(store.dir()))
+                .saturating_sub(needs.tables);
             wanted -= temporary.min(needs.compaction);
             if temporary > 0 {
                 self.compactor.hurry();
@@ -130,14 +136,25 @@ impl DiskReserve {
         })
     }
 
-    /// The size of the tables of the state and its snapshots. Hard links have the same name, and count once. Errors are
-    /// ignored, because files come and go.
-    fn table_bytes(&self, state: &Path) -> u64 {
+    /// A snapshot that is being copied uses the space that is reserved for it, so it must not raise the alarm.
+    fn left_to_copy(&self, bytes: u64) -> u64 {
+        match bytes {
+            0 => 0,
+            _ => bytes.saturating_sub(self.table_bytes("tmp-", None)),
+        }
+    }
+
+    /// The size of the tables of `state`, and of the snapshots whose names start with `prefix`. Hard links have the same
+    /// name, and count once. Errors are ignored, because files come and go.
+    fn table_bytes(&self, prefix: &str, state: Option<&Path>) -> u64 {
         let list = |dir: &Path| self.disk.list(dir).unwrap_or_default().into_iter();
         let snapshots = self.data_dir.join("member/snapshot");
-        let dirs = list(&snapshots).map(|name| snapshots.join(name).join("data"));
+        let names = list(&snapshots).filter(|name| name.starts_with(prefix));
+        // RocksDB stages a checkpoint under the second name.
+        let dirs =
+            names.flat_map(|name| ["data", "data.tmp"].map(|it| snapshots.join(&name).join(it)));
         let mut tables = BTreeMap::new();
-        for dir in dirs.chain([state.to_owned()]) {
+        for dir in dirs.chain(state.map(Path::to_owned)) {
             let names = list(&dir).filter(|name| name.ends_with(".sst"));
             tables.extend(names.map(|name| (name.clone(), dir.join(name))));
         }

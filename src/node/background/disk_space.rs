@@ -91,7 +91,9 @@ impl DiskWatch {
                         interval = (Duration::from_secs(spare) / BYTES_PER_SECOND_MAX)
                             .clamp(INTERVAL_MIN, INTERVAL);
                     }
-                    node.replica.meters.free_bytes.set(space.free);
+                    if space.free != u64::MAX {
+                        node.replica.meters.free_bytes.set(space.free);
+                    }
                     let adjusted = self.adjust(node, space, &mut streaks, &mut alarm);
                     if adjusted.await.is_err() {
                         return;

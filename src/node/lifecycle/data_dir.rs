@@ -410,13 +410,23 @@ fn holds_something(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<bool> {
     if !disk.exists(member_dir)? {
         return Ok(false);
     }
-    // These files remain if a start was interrupted before it wrote the identity.
     let names = disk
         .list(member_dir)
         .with_context(|| format!("cannot read {}", member_dir.display()))?;
-    Ok(names
-        .iter()
-        .any(|name| name != LOCK && name != "identity.json.tmp"))
+    Ok(names.iter().any(|name| may_be_data(name)))
+}
+
+/// Whether a name in a `member` directory without an identity can hold data. That isn't so for the remains of an
+/// interrupted first start, or for what file systems and file managers create by themselves.
+pub fn may_be_data(name: &str) -> bool {
+    let harmless = [
+        LOCK,
+        "identity.json.tmp",
+        "lost+found",
+        "Thumbs.db",
+        "desktop.ini",
+    ];
+    !name.starts_with('.') && !harmless.contains(&name)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@
 //! | [`data_dir`] | the directory's owner and lock |
 //! | [`dir_watch`] | notices when the directory is deleted or replaced |
 //! | [`commit_mark`] | how much of the log a member can replay without a leader |
+//! | [`file_system`] | tries the features of the file system |
 //! | [`open_files`] | checks the limit on open files |
 //! | [`initial_check`] | `--initial-corrupt-check` |
 //! | [`force_new_cluster`] | `--force-new-cluster` |
@@ -23,6 +24,7 @@ mod commit_mark;
 pub mod data_dir;
 mod dir_watch;
 mod end;
+mod file_system;
 mod force_new_cluster;
 mod initial_check;
 mod join;

@@ -6,7 +6,8 @@ use super::end::End;
 use super::progress::Progress;
 use super::start_mode::StartMode;
 use super::{
-    commit_mark, dir_watch, force_new_cluster, initial_check, lost_quorum, open_files, peer_port,
+    commit_mark, dir_watch, file_system, force_new_cluster, initial_check, lost_quorum, open_files,
+    peer_port,
 };
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
@@ -150,6 +151,10 @@ impl OpenMember {
             cluster,
             node,
         )?;
+        // The simulated disk knows only the member's usual files.
+        if !data_dir.identity.bootstrapped && !env.threads.is_inline() {
+            file_system::check(disk.as_ref(), &data_dir.member_dir)?;
+        }
         let me = SelfIdentity {
             cluster,
             node,
@@ -304,6 +309,9 @@ impl OpenMember {
             env.threads.worker("snapshot")?,
         )
         .context("cannot open snapshots")?;
+        if !env.threads.is_inline() && !file_system::has_hard_links(env.disk.as_ref(), member_dir) {
+            snapshots.set_copied();
+        }
         Ok(State {
             dir,
             machine,
@@ -483,8 +491,8 @@ impl OpenMember {
     ) -> anyhow::Result<Compactor> {
         tasks.spawn(reconfigurer.clone().promote_when_ready());
         let snapshot_entries = self.config.snapshot_count;
-        let capacity = self.env.disk.capacity_bytes(&self.config.data_dir)?;
-        let log_limits = LogLimits::on_disk_of(capacity);
+        let capacity = self.env.disk.capacity_bytes(&self.config.data_dir);
+        let log_limits = LogLimits::on_disk_of(capacity.unwrap_or(u64::MAX));
         let housekeeping = Housekeeping::new(
             consensus.clone(),
             snapshots.clone(),

@@ -36,7 +36,12 @@ pub(super) fn delete(
     let bytes = sizes.fold(0, u64::saturating_add);
     // The data of an installed snapshot has moved to the state directory.
     if bytes <= AT_ONCE_BYTES || !resources.disk.exists(&dir.join(DATA))? {
-        return resources.disk.remove_dir_all(dir);
+        return match resources.disk.remove_dir_all(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+                resources.disk.remove_file(dir)
+            }
+            removed => removed,
+        };
     }
     let reserve = free_bytes_min(resources.disk.capacity_bytes(dir)?);
     let deletion = Deletion {

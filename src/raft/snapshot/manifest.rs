@@ -81,12 +81,21 @@ pub(crate) fn check_formats(disk: &dyn Disk, snapshots: &Path) -> io::Result<()>
         return Ok(());
     }
     for name in disk.list(snapshots)? {
+        if !is_snapshot_dir(disk, snapshots, &name) {
+            continue;
+        }
         let path = snapshots.join(name).join(NAME);
         if let Some(bytes) = read_file(disk, &path)? {
             refuse_newer(&bytes, &path)?;
         }
     }
     Ok(())
+}
+
+/// Tells a snapshot from what operators, file managers and the file system itself leave in `snapshots`.
+pub(super) fn is_snapshot_dir(disk: &dyn Disk, snapshots: &Path, name: &str) -> bool {
+    let is_number = |part| u64::from_str_radix(part, 16).is_ok();
+    name.split('-').map(is_number).eq([true; 3]) && disk.list(&snapshots.join(name)).is_ok()
 }
 
 fn refuse_newer(bytes: &[u8], path: &Path) -> io::Result<()> {

@@ -348,7 +348,10 @@ pub(super) fn prepare(
     let data = snapshots.dir().join(name).join(DATA);
     disk.create_dir_all(&data)?;
     for other in disk.list(snapshots.dir())? {
-        if other.starts_with("recv-") && other != name {
+        if other.starts_with("recv-")
+            && other != name
+            && disk.list(&snapshots.dir().join(&other)).is_ok()
+        {
             let other = snapshots.dir().join(other);
             carry_over(disk.as_ref(), &other.join(DATA), &data, files)?;
             disk.remove_dir_all(&other)?;
@@ -371,7 +374,12 @@ pub(super) fn prepare(
     let missing = missing.fold(0, u64::saturating_add);
     let free = disk.free_bytes(&data)?;
     let reserve = free_bytes_min(free);
-    let wanted = missing.saturating_add(reserve);
+    // The installed state gets a snapshot of its own.
+    let copy = files
+        .iter()
+        .filter(|_| snapshots.are_copied())
+        .map(|(file, _)| file.bytes);
+    let wanted = copy.fold(missing.saturating_add(reserve), u64::saturating_add);
     // A refusal removes the partial files, so the next attempt needs room for those too.
     let afresh = wanted.saturating_add(held.iter().sum());
     snapshots.set_free_bytes_wanted((free < wanted).then_some(afresh));

@@ -8,7 +8,7 @@
 
 use super::dir::{DATA, Resources, SnapshotDir, SnapshotFile};
 use super::label::Label;
-use super::manifest::Manifest;
+use super::manifest::{Manifest, is_snapshot_dir};
 use super::transfers::SnapshotTransfers;
 use crate::apply::applier::SharedStore;
 use crate::type_config::{LogId, TypeConfig};
@@ -41,6 +41,7 @@ struct Shared {
     kept: Mutex<Kept>,
     refusal: Mutex<Option<Refusal>>,
     has_room: AtomicBool,
+    are_copied: AtomicBool,
 }
 
 /// The last offered snapshot didn't fit on the disk.
@@ -88,8 +89,10 @@ impl Snapshots {
             }
             let found = if name.starts_with("tmp-") || name.starts_with("inst-") {
                 None
-            } else {
+            } else if is_snapshot_dir(disk.as_ref(), &dir, &name) {
                 find(&path, &resources)?
+            } else {
+                continue;
             };
             let Some(found) = found else {
                 remove(name, path, &resources);
@@ -119,6 +122,7 @@ impl Snapshots {
                 kept,
                 refusal: Mutex::default(),
                 has_room: AtomicBool::new(true),
+                are_copied: AtomicBool::new(false),
             }),
         })
     }
@@ -153,6 +157,15 @@ impl Snapshots {
 
     pub fn set_has_room(&self, has_room: bool) {
         self.shared.has_room.store(has_room, Ordering::Relaxed);
+    }
+
+    /// Whether each snapshot takes as much space as the state, because the file system has no hard links.
+    pub fn are_copied(&self) -> bool {
+        self.shared.are_copied.load(Ordering::Relaxed)
+    }
+
+    pub fn set_copied(&self) {
+        self.shared.are_copied.store(true, Ordering::Relaxed);
     }
 
     pub fn current(&self) -> Option<Snapshot> {

@@ -6,7 +6,6 @@ use super::options::{EngineOptions, FILE_BYTES, durable_only, unlogged, wait_for
 use super::view::View;
 use super::{Batch, Error, format};
 use parking_lot::Mutex;
-use rocksdb::checkpoint::Checkpoint;
 use rocksdb::{ColumnFamily, CompactOptions, DB, ErrorKind, LiveFile, properties};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -20,7 +19,7 @@ pub struct Engine {
     pub(super) db: DB,
     dir: PathBuf,
     history_floor: Arc<AtomicI64>,
-    background: BackgroundWork,
+    pub(super) background: BackgroundWork,
     damage: OnceLock<String>,
     pub(super) is_paused: Mutex<bool>,
 }
@@ -185,19 +184,6 @@ impl Engine {
     /// nothing to wait for. If that flush failed, RocksDB tries the disk again, which can hang.
     pub fn cancel_background_work(&self) {
         self.db.cancel_all_background_work(false);
-    }
-
-    /// Copies the state to `dir`, which must not exist, using hard links where possible. This flushes, which takes tens
-    /// of milliseconds, so don't call it on the apply thread.
-    pub fn checkpoint(&self, dir: &Path) -> Result<(), Error> {
-        let checkpoint = Checkpoint::new(&self.db).map_err(Error::engine("start a checkpoint"))?;
-        self.background.before(self)?;
-        // A log size of zero forces a flush. There is no write-ahead log, so the checkpoint would otherwise miss the
-        // rows in the memtables.
-        checkpoint
-            .create_checkpoint_with_log_size(dir, 0)
-            .map_err(Error::engine("create a checkpoint"))?;
-        format::create(dir)
     }
 
     /// Removes the files of `events` that lie entirely in `[from, last]`. The range is inclusive, because RocksDB's C

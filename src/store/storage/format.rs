@@ -61,7 +61,7 @@ pub(super) fn check(dir: &Path) -> Result<Option<u64>, Error> {
     }
 }
 
-fn io(dir: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> Error {
+pub(super) fn io(dir: &Path, action: &'static str) -> impl FnOnce(std::io::Error) -> Error {
     let path = dir.to_owned();
     move |source| Error::Io {
         action,

@@ -12,6 +12,7 @@
 //! * [`engine`]: opening, writing, flushing, sizes, and dropping old files.
 //! * `background`: when flushes and compactions run. A simulation waits for them.
 //! * `headroom`: the disk space that they need.
+//! * `checkpoint`: copies of the directory, with or without hard links.
 //! * [`batch`]: changes that are written atomically.
 //! * [`view`]: point reads and cursors.
 //! * [`keys`]: the column families and their key layouts.
@@ -21,6 +22,7 @@
 
 mod background;
 pub mod batch;
+mod checkpoint;
 pub mod engine;
 pub mod format;
 mod headroom;

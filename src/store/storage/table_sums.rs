@@ -14,7 +14,7 @@
 //! ```
 
 use super::varint::{Input, Malformed};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 const BLOCK_BYTES: usize = 32 << 10;
 const HEADER_BYTES: usize = 7;
@@ -30,16 +30,39 @@ const CRC32C: &[u8] = b"FileChecksumCrc32c";
 /// Returns the CRC-32C of every table in a MANIFEST by file name, including deleted tables. Tables written by a build
 /// that didn't record checksums are omitted.
 pub fn table_sums(manifest: &[u8]) -> Result<BTreeMap<String, u32>, Malformed> {
-    let mut sums = BTreeMap::new();
+    let tables = tables(manifest)?;
+    (!tables.is_torn).then_some(tables.sums).ok_or(Malformed)
+}
+
+#[derive(Default)]
+pub(super) struct Tables {
+    sums: BTreeMap<String, u32>,
+    /// The names of the tables that haven't been deleted.
+    pub(super) live: BTreeSet<String>,
+    /// Where the last complete record ends.
+    pub(super) complete_bytes: usize,
+    is_torn: bool,
+}
+
+/// Reads a MANIFEST whose last record may still be being written.
+pub(super) fn tables(manifest: &[u8]) -> Result<Tables, Malformed> {
+    let mut tables = Tables::default();
     let mut record = Vec::new();
+    let mut block_end = 0;
     for block in manifest.chunks(BLOCK_BYTES) {
+        block_end += block.len();
         let mut input = Input::new(block);
         // If a header doesn't fit at the end of a block, the rest is zero padding.
         while input.rest().len() >= HEADER_BYTES {
             let [.., low, high, kind] = *input.take(HEADER_BYTES)? else {
                 return Err(Malformed);
             };
-            let part = input.take(u16::from_le_bytes([low, high]).into())?;
+            let Ok(part) = input.take(u16::from_le_bytes([low, high]).into()) else {
+                tables.is_torn = true;
+                return (block_end == manifest.len())
+                    .then_some(tables)
+                    .ok_or(Malformed);
+            };
             match kind {
                 1 | 2 => record.clear(),
                 3 | 4 => {}
@@ -47,14 +70,16 @@ pub fn table_sums(manifest: &[u8]) -> Result<BTreeMap<String, u32>, Malformed> {
             }
             record.extend_from_slice(part);
             if matches!(kind, 1 | 4) {
-                read_record(&record, &mut sums)?;
+                read_record(&record, &mut tables)?;
+                tables.complete_bytes = block_end - input.rest().len();
             }
         }
     }
-    Ok(sums)
+    Ok(tables)
 }
 
-fn read_record(record: &[u8], sums: &mut BTreeMap<String, u32>) -> Result<(), Malformed> {
+fn read_record(record: &[u8], tables: &mut Tables) -> Result<(), Malformed> {
+    let name = |number: u64| format!("{number:06}.sst");
     let mut input = Input::new(record);
     while !input.is_empty() {
         match input.u32()? {
@@ -67,15 +92,15 @@ fn read_record(record: &[u8], sums: &mut BTreeMap<String, u32>) -> Result<(), Ma
                 input.u32()?;
                 input.bytes()?;
             }
-            // A deleted table.
+            // A deleted table. One that moves to another level is added again later in the record.
             6 => {
                 input.u32()?;
-                input.u64()?;
+                tables.live.remove(&name(input.u64()?));
             }
             103 => {
-                if let (number, Some(sum)) = read_table(&mut input)? {
-                    sums.insert(format!("{number:06}.sst"), sum);
-                }
+                let (number, sum) = read_table(&mut input)?;
+                tables.live.insert(name(number));
+                tables.sums.extend(sum.map(|sum| (name(number), sum)));
             }
             // A dropped column family.
             202 => {}

@@ -5,6 +5,7 @@ mod adopt;
 mod backup;
 mod corruption;
 mod etcd_directory;
+mod file_systems;
 mod lost_directory;
 mod lost_log;
 mod past;

@@ -12,7 +12,7 @@ use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Disk, Env, Worker};
 use quorate_base::types::Revision;
 use quorate_node::NewCluster;
-use quorate_node::data_dir::{Contents, IDENTITY, LOCK, RESTORING, sync_parent};
+use quorate_node::data_dir::{Contents, IDENTITY, LOCK, RESTORING, may_be_data, sync_parent};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(super) fn is_empty(disk: &dyn Disk, data_dir: &Path) -> anyhow::Result<bool>
         // A member that has lost only its identity file still has data.
         Contents::Nothing { incarnation: 0 } | Contents::UnfinishedRestore => {
             let names = names(disk, &data_dir.join(MEMBER))?;
-            (names.iter()).all(|name| name == LOCK || name.starts_with(IDENTITY))
+            (names.iter()).all(|name| !may_be_data(name) || name.starts_with(IDENTITY))
         }
         Contents::Nothing { .. } => true,
         Contents::Member { .. } | Contents::Restored(_) | Contents::Etcd => false,

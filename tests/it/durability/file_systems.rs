@@ -1,0 +1,89 @@
+//! File systems that lack a feature, or hold files that aren't the member's.
+
+use crate::harness::process::{BINARY, Place, Server, command, on_small_disk, serve};
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+
+/// A member for which these system calls fail.
+fn without(calls: &str, error: &str) -> Command {
+    let mut traced = command(Path::new("/usr/bin/strace"));
+    traced.args(["-D", "-f", "--seccomp-bpf", "-o", "/dev/null"]);
+    traced.args([
+        format!("--trace={calls}"),
+        format!("--inject={calls}:error={error}"),
+    ]);
+    traced.args([BINARY, "serve"]);
+    traced
+}
+
+fn with_snapshot(program: Command, place: Place) -> Server {
+    let member = Server::spawn(program, place, &["--snapshot-count=10"]);
+    member.becomes_ready();
+    for number in 0..12 {
+        member.text(&["put", "k", &number.to_string()]);
+    }
+    member.wait_for_log("saved snapshot");
+    member
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn member_works_without_hard_links_or_other_optional_features() {
+    for (calls, error) in [
+        ("?link,linkat", "EPERM"),
+        ("?link,linkat,statfs,fallocate", "ENOSYS"),
+    ] {
+        let mut member = with_snapshot(without(calls, error), Place::new());
+        member.wait_for_log("has no hard links");
+        let backup = member.place.data_dir.with_extension("db");
+        let saved = member
+            .client()
+            .args(["snapshot", "save"])
+            .arg(&backup)
+            .output()
+            .unwrap();
+        assert!(saved.status.success(), "{saved:?}");
+        member.restart_with(without(calls, error), &[]);
+        member.becomes_ready();
+        assert_eq!(member.text(&["get", "k"]), "k\n11\n");
+    }
+}
+
+#[test]
+#[ignore = "needs strace"]
+fn first_start_is_refused_if_a_restart_would_fail() {
+    let member = Server::spawn(without("ftruncate", "EPERM"), Place::new(), &[]);
+    member.wait_for_log("cannot shorten a file");
+}
+
+#[test]
+#[ignore = "needs user namespaces"]
+fn disk_that_reports_no_size_is_not_full() {
+    let place = Place::new();
+    let program = on_small_disk(place.data_dir.parent().unwrap(), "0", &serve());
+    assert_eq!(with_snapshot(program, place).text(&["alarm", "list"]), "");
+}
+
+#[test]
+fn stray_files_neither_stop_a_start_nor_are_removed() {
+    let place = Place::new();
+    let dir = place.data_dir.join("member");
+    fs::create_dir_all(dir.join("lost+found")).unwrap();
+    let mut member = with_snapshot(serve(), place);
+    let strays = [
+        "snapshot/.DS_Store",
+        "snapshot/2026-12-24",
+        "snapshot/mine/notes",
+        "log/notes",
+        "state-000001/notes",
+    ];
+    fs::create_dir(dir.join("snapshot/mine")).unwrap();
+    for name in strays {
+        fs::write(dir.join(name), "stray").unwrap();
+    }
+    member.restart_with(serve(), &[]);
+    member.becomes_ready();
+    assert_eq!(member.text(&["get", "k"]), "k\n11\n");
+    assert_eq!(strays.map(|name| dir.join(name).exists()), [true; 5]);
+}
