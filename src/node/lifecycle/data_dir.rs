@@ -18,6 +18,7 @@
 
 use super::new_cluster::{NewCluster, NewClusterFlags};
 use anyhow::{Context, bail, ensure};
+use parking_lot::Mutex;
 use quorate_base::env::disk::{read_file, write_file_durably};
 use quorate_base::env::{Disk, Randomness};
 use quorate_base::types::{ClusterId, HexId, NodeId};
@@ -27,8 +28,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// Incremented whenever an older build could no longer read the directory.
-pub(super) const DATA_FORMAT_VERSION: u32 = 1;
+/// Incremented whenever an older build could no longer read the directory. In format 2, log segments can end in `.seg`.
+const DATA_FORMAT_VERSION: u32 = 2;
+/// A directory keeps this format while its member can be downgraded.
+const FIRST_FORMAT_VERSION: u32 = 1;
 
 pub const IDENTITY: &str = "identity.json";
 pub const LOCK: &str = "LOCK";
@@ -80,7 +83,7 @@ impl IdentityFile {
     /// The identity of a new, unused directory.
     pub fn new(cluster: ClusterId, node: NodeId, randomness: &dyn Randomness) -> Self {
         Self {
-            format_version: DATA_FORMAT_VERSION,
+            format_version: FIRST_FORMAT_VERSION,
             cluster,
             node,
             incarnation: randomness.next_u64().max(1),
@@ -101,11 +104,14 @@ impl IdentityFile {
 }
 
 /// An opened, locked data directory.
+#[derive(Clone)]
 pub(super) struct DataDir {
     pub member_dir: PathBuf,
     pub identity: IdentityFile,
+    /// The format on disk. Clones share it, and hold its lock while they write the identity.
+    format: Arc<Mutex<u32>>,
     disk: Arc<dyn Disk>,
-    _lock: Box<dyn Send + Sync>,
+    _lock: Arc<dyn Send + Sync>,
 }
 
 impl DataDir {
@@ -131,15 +137,13 @@ impl DataDir {
         let identity = found.unwrap_or_else(|| IdentityFile::new(cluster, node, randomness));
         let mut opened = Self {
             member_dir,
+            format: Arc::new(Mutex::new(identity.format_version)),
             identity,
             disk,
-            _lock: lock,
+            _lock: lock.into(),
         };
-        if is_new || opened.identity.format_version < DATA_FORMAT_VERSION {
-            opened.identity.format_version = DATA_FORMAT_VERSION;
-            opened.store().with_context(open)?;
-        }
         if is_new {
+            opened.store().with_context(open)?;
             opened.disk.sync_dir(data_dir).with_context(open)?;
             sync_parent(opened.disk.as_ref(), data_dir).with_context(open)?;
         }
@@ -193,7 +197,23 @@ impl DataDir {
         self.store()
     }
 
+    /// Durably locks out the releases that only know the first format.
+    pub(super) fn raise_format(&self) -> anyhow::Result<()> {
+        let mut format = self.format.lock();
+        if *format < DATA_FORMAT_VERSION {
+            // Another clone may have changed the identity.
+            let identity = read_identity(self.disk.as_ref(), &self.member_dir)?;
+            let mut identity = identity.context("the identity file is missing")?;
+            identity.format_version = DATA_FORMAT_VERSION;
+            write_identity(self.disk.as_ref(), &self.member_dir, &identity)?;
+            *format = DATA_FORMAT_VERSION;
+        }
+        Ok(())
+    }
+
     fn store(&mut self) -> io::Result<()> {
+        let format = self.format.lock();
+        self.identity.format_version = *format;
         write_identity(self.disk.as_ref(), &self.member_dir, &self.identity)
     }
 }

@@ -8,6 +8,7 @@
 //! | [`join`] | the first start of a member that joins |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
 //! | [`data_dir`] | the directory's owner and lock |
+//! | [`migration`] | raises the directory's format after an upgrade |
 //! | [`dir_watch`] | notices when the directory is deleted or replaced |
 //! | [`commit_mark`] | how much of the log a member can replay without a leader |
 //! | [`file_system`] | tries the features of the file system |
@@ -29,6 +30,7 @@ mod force_new_cluster;
 mod initial_check;
 mod join;
 mod lost_quorum;
+mod migration;
 mod new_cluster;
 mod open_files;
 mod peer_port;

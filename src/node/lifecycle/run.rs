@@ -6,8 +6,8 @@ use super::end::End;
 use super::progress::Progress;
 use super::start_mode::StartMode;
 use super::{
-    commit_mark, dir_watch, file_system, force_new_cluster, initial_check, lost_quorum, open_files,
-    peer_port,
+    commit_mark, dir_watch, file_system, force_new_cluster, initial_check, lost_quorum, migration,
+    open_files, peer_port,
 };
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
@@ -250,6 +250,11 @@ impl OpenMember {
             self.closer.clone(),
         ));
         self.mark_bootstrapped(data_dir, &consensus).await?;
+        tasks.spawn(migration::run(
+            consensus.clone(),
+            data_dir.clone(),
+            self.closer.clone(),
+        ));
         let reconfigurer = self.reconfigurer(&consensus, &peers);
         let compactor =
             self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots, halt)?;

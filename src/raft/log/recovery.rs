@@ -29,8 +29,8 @@ use super::error::LogError;
 use super::index::{Index, Place};
 use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, SegmentStart, header_at};
 use super::segment::{
-    FORMAT_VERSION, ParsedHeader, RECORDS_AT, Segment, SegmentHeader, Sequence, parse_segment_name,
-    parse_spare_name, segment_name, spare_name,
+    FORMAT_VERSION, ParsedHeader, RECORDS_AT, SUFFIX, Segment, SegmentHeader, Sequence,
+    is_leftover, parse_segment_name, parse_spare_name, segment_name, spare_name,
 };
 use super::segment_pool::Spare;
 use quorate_base::env::{Disk, DiskFile};
@@ -51,6 +51,8 @@ pub(super) struct Recovered {
     pub(super) next_incarnation: u64,
     /// Files that hold no needed records and can be recycled or removed.
     pub(super) unused: Vec<PathBuf>,
+    /// Whether any segment has the new suffix.
+    pub(super) is_renamed: bool,
 }
 
 struct OpenSegment {
@@ -142,6 +144,7 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError
         next_sequence,
         next_incarnation: incarnation.saturating_add(1),
         unused,
+        is_renamed: files.iter().any(OpenSegment::is_renamed),
     })
 }
 
@@ -154,16 +157,19 @@ fn open_files(
     let mut files: Vec<OpenSegment> = Vec::new();
     let (mut spares, mut incarnation) = (Vec::new(), 0);
     // The names are listed in sorted order, which is also the order of their sequence numbers.
-    for name in disk.list(dir).map_err(LogError::io("list", dir))? {
-        let path = dir.join(&name);
-        if let Some(of_name) = parse_spare_name(&name) {
+    let names = disk.list(dir).map_err(LogError::io("list", dir))?;
+    for name in &names {
+        let path = dir.join(name);
+        if let Some(of_name) = parse_spare_name(name) {
             incarnation = incarnation.max(of_name);
             let file = disk.open(&path).map_err(LogError::io("open", &path))?;
             if let Some(header) = known_header(&*file, &path)? {
                 incarnation = incarnation.max(header.incarnation);
             }
             spares.push(path);
-        } else if let Some(sequence) = parse_segment_name(&name) {
+        } else if let Some(sequence) = parse_segment_name(name)
+            && !is_leftover(&names, name)
+        {
             let file = disk.open(&path).map_err(LogError::io("open", &path))?;
             let found = known_header(&*file, &path)?;
             let header = found
@@ -173,11 +179,7 @@ fn open_files(
                 .last()
                 .map(|last| last.segment.header.sequence.saturating_add(1));
             if let Some(missing) = missing.filter(|missing| *missing != sequence) {
-                return Err(damaged(
-                    &dir.join(segment_name(missing)),
-                    0,
-                    "the file is missing",
-                ));
+                return Err(damaged(&sibling(&path, missing), 0, "the file is missing"));
             }
             let bytes = file.len().map_err(LogError::io("measure", &path))?;
             let segment = Segment {
@@ -264,6 +266,12 @@ fn read_all(file: &OpenSegment) -> Result<Vec<u8>, LogError> {
     Ok(bytes)
 }
 
+/// The path that segment `sequence` would have next to the one at `path`.
+fn sibling(path: &Path, sequence: Sequence) -> PathBuf {
+    let stem = path.with_file_name(segment_name(sequence, ""));
+    stem.with_extension(path.extension().unwrap_or_default())
+}
+
 fn damaged(file: &Path, offset: u64, reason: &str) -> LogError {
     LogError::Damaged {
         file: file.to_owned(),
@@ -273,6 +281,10 @@ fn damaged(file: &Path, offset: u64, reason: &str) -> LogError {
 }
 
 impl OpenSegment {
+    fn is_renamed(&self) -> bool {
+        self.path.to_string_lossy().ends_with(SUFFIX)
+    }
+
     fn damaged(&self, offset: u64, reason: &str) -> LogError {
         damaged(&self.path, offset, reason)
     }
@@ -451,7 +463,7 @@ impl Replay {
         }
         let missing = first.segment.header.sequence.saturating_sub(1);
         Err(damaged(
-            &first.path.with_file_name(segment_name(missing)),
+            &sibling(&first.path, missing),
             0,
             "the file is missing",
         ))

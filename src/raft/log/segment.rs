@@ -1,6 +1,6 @@
 //! One segment file: its name, header and file handle.
 //!
-//! A segment is named after its sequence number (`0000000000000003.log`), and sequence numbers are
+//! A segment is named after its sequence number (`0000000000000003.seg`), and sequence numbers are
 //! consecutive. The first 4 KiB hold the header, and the records follow. A spare file, which will
 //! become a segment later, is named after its incarnation (`00000000000000a2.spare`).
 //!
@@ -120,8 +120,13 @@ pub(super) struct Segment {
     pub(super) bytes: u64,
 }
 
-pub(super) fn segment_name(sequence: Sequence) -> String {
-    format!("{sequence:016x}.log")
+pub(super) const SUFFIX: &str = ".seg";
+/// Used until [`SegmentedLog::rename_segments`](super::SegmentedLog::rename_segments), because older releases know no
+/// other suffix.
+pub(super) const OLD_SUFFIX: &str = ".log";
+
+pub(super) fn segment_name(sequence: Sequence, suffix: &str) -> String {
+    format!("{sequence:016x}{suffix}")
 }
 
 pub(super) fn spare_name(incarnation: u64) -> String {
@@ -129,7 +134,13 @@ pub(super) fn spare_name(incarnation: u64) -> String {
 }
 
 pub(super) fn parse_segment_name(name: &str) -> Option<Sequence> {
-    Sequence::try_from(parse(name, ".log")?).ok()
+    Sequence::try_from(parse(name, SUFFIX).or_else(|| parse(name, OLD_SUFFIX))?).ok()
+}
+
+/// Whether a segment also exists under its new name. A sync tool that never deletes leaves the old one behind.
+pub(super) fn is_leftover(sorted_names: &[String], name: &str) -> bool {
+    let renamed = parse_segment_name(name).map(|sequence| segment_name(sequence, SUFFIX));
+    renamed.is_some_and(|it| it != name && sorted_names.binary_search(&it).is_ok())
 }
 
 pub(super) fn parse_spare_name(name: &str) -> Option<u64> {
@@ -147,7 +158,9 @@ mod tests {
 
     #[test]
     fn file_names_round_trip_and_unrelated_names_are_rejected() {
-        assert_eq!(parse_segment_name(&segment_name(0xfe)), Some(0xfe));
+        for suffix in [SUFFIX, OLD_SUFFIX] {
+            assert_eq!(parse_segment_name(&segment_name(0xfe, suffix)), Some(0xfe));
+        }
         assert_eq!(parse_spare_name(&spare_name(u64::MAX)), Some(u64::MAX));
         for name in [
             "1.log",

@@ -15,9 +15,10 @@
 use super::error::LogError;
 use super::prefill::{LARGE_PIECE_BYTES, Next, Prefill};
 use super::segment::{
-    RECORDS_AT, SEGMENT_BYTES_MIN, Segment, SegmentHeader, Sequence, segment_name, spare_name,
+    OLD_SUFFIX, RECORDS_AT, SEGMENT_BYTES_MIN, SUFFIX, Segment, SegmentHeader, Sequence,
+    is_leftover, parse_segment_name, segment_name, spare_name,
 };
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, RwLock};
 use quorate_base::env::{Disk, DiskFile};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,8 @@ pub(super) struct SegmentPool {
     dir: PathBuf,
     segment_bytes: u64,
     inner: Mutex<Inner>,
+    /// Segments from this one on have the new suffix. Hold a read lock while using a segment's path.
+    renamed_from: RwLock<Sequence>,
     changed: Condvar,
     prefill: Prefill,
 }
@@ -77,6 +80,7 @@ impl SegmentPool {
                 disk_full: false,
                 stop: false,
             }),
+            renamed_from: RwLock::new(Sequence::MAX),
             changed: Condvar::new(),
             prefill: Prefill::default(),
         }
@@ -87,7 +91,37 @@ impl SegmentPool {
     }
 
     pub(super) fn path(&self, sequence: Sequence) -> PathBuf {
-        self.dir.join(segment_name(sequence))
+        let is_renamed = sequence >= *self.renamed_from.read_recursive();
+        self.dir.join(segment_name(
+            sequence,
+            if is_renamed { SUFFIX } else { OLD_SUFFIX },
+        ))
+    }
+
+    /// Gives all present and future segments the new suffix. Recovery accepts any mix of the two.
+    pub(super) fn rename_all(&self) -> Result<(), LogError> {
+        let mut renamed_from = self.renamed_from.write();
+        let names = self
+            .disk
+            .list(&self.dir)
+            .map_err(LogError::io("list", &self.dir))?;
+        for name in names.iter().rev().filter(|it| it.ends_with(OLD_SUFFIX)) {
+            let Some(sequence) = parse_segment_name(name) else {
+                continue;
+            };
+            let (old, new) = (
+                self.dir.join(name),
+                self.dir.join(segment_name(sequence, SUFFIX)),
+            );
+            let renamed = match is_leftover(&names, name) {
+                true => self.disk.remove_file(&old),
+                false => self.disk.rename(&old, &new),
+            };
+            renamed.map_err(LogError::io("rename", old))?;
+            *renamed_from = sequence.min(*renamed_from);
+        }
+        *renamed_from = 0;
+        self.sync_dir()
     }
 
     /// Initializes the pool after recovery, with the next unused numbers and the reusable files.
@@ -290,6 +324,7 @@ impl SegmentPool {
             // The size fits in 32 bits, because `new` limits it to 1 GiB.
             bytes: u32::try_from(spare.bytes).unwrap_or(0),
         };
+        let _names = self.renamed_from.read();
         let path = self.path(header.sequence);
         spare
             .file
@@ -316,8 +351,9 @@ impl SegmentPool {
     }
 
     fn reuse_or_remove(&self, segment: Segment) -> Result<(), LogError> {
-        let path = self.path(segment.header.sequence);
         let keep = self.inner.lock().spares.len() < SPARES_MAX;
+        let names = self.renamed_from.read();
+        let path = self.path(segment.header.sequence);
         // Don't recycle a file that a reader still has open, because its content must not change.
         let bytes = segment.file.len().map_err(LogError::io("measure", &path))?;
         if keep && bytes == self.segment_bytes && Arc::strong_count(&segment.file) == 1 {
@@ -331,6 +367,8 @@ impl SegmentPool {
                 file: segment.file,
                 bytes,
             };
+            // `name` takes these two locks in the opposite order.
+            drop(names);
             self.inner.lock().spares.push(spare);
             Ok(())
         } else {

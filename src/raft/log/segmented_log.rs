@@ -85,6 +85,9 @@ impl SegmentedLog {
         let spares =
             recovery::remove_unused(&**disk, dir, &recovered.unused, pool.segment_bytes())?;
         pool.resume(recovered.next_sequence, recovered.next_incarnation, spares);
+        if recovered.is_renamed {
+            pool.rename_all()?;
+        }
 
         let mut segments: VecDeque<Live> = recovered
             .segments
@@ -147,6 +150,12 @@ impl SegmentedLog {
             threads: Mutex::new(joiners),
         });
         Ok(Self { shared, owner })
+    }
+
+    /// Gives the segments a suffix that no log rotation matches, for good. Older releases would overlook them and open a
+    /// shorter log, so the caller must lock those out first. Blocks. After an error, the log still works.
+    pub fn rename_segments(&self) -> Result<(), LogError> {
+        self.shared.pool.rename_all()
     }
 
     /// Fails if the log has a newer format. Modifies nothing.

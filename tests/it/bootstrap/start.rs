@@ -142,8 +142,9 @@ fn contents(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 fn newer_identity(member: &Path) {
     let path = member.join("identity.json");
     let identity = fs::read_to_string(&path).unwrap();
-    let newer = identity.replace("\"format_version\": 1", "\"format_version\": 99");
-    fs::write(&path, newer).unwrap();
+    let mut newer: serde_json::Value = serde_json::from_str(&identity).unwrap();
+    newer["format_version"] = 99.into();
+    fs::write(&path, newer.to_string()).unwrap();
 }
 
 fn newer_state(member: &Path) {
@@ -154,7 +155,7 @@ fn newer_log(member: &Path) {
     let names = fs::read_dir(member.join("log")).unwrap();
     let paths = names.map(|entry| entry.unwrap().path());
     let mut segments: Vec<_> = paths
-        .filter(|path| path.extension().is_some_and(|ending| ending == "log"))
+        .filter(|path| path.extension().is_some_and(|ending| ending != "spare"))
         .collect();
     segments.sort();
     let last = segments.last().unwrap();

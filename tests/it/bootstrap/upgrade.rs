@@ -191,7 +191,7 @@ fn released_program_refuses_data_with_a_higher_feature_level() {
     assert_eq!(member.text(&["put", "a", "1"]), "OK\n");
     member.restart_with(serve(&released), &[]);
     let said = member.remaining_log().join("\n");
-    assert!(said.contains("newer version"), "{said}");
+    assert!(said.contains("newer"), "{said}");
     member.spawn_again(serve(Path::new(BINARY)), &[]);
     member.becomes_ready();
     assert_eq!(member.text(&["get", "a"]), "a\n1\n");

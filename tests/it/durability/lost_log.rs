@@ -29,7 +29,7 @@ fn copy(from: &Path, to: &Path) {
 fn damage_last_record(data_dir: &Path) {
     let names = fs::read_dir(data_dir.join("member/log")).unwrap();
     let mut segments: Vec<PathBuf> = names.map(|name| name.unwrap().path()).collect();
-    segments.retain(|path| path.extension().is_some_and(|name| name == "log"));
+    segments.retain(|path| path.extension().is_some_and(|name| name != "spare"));
     segments.sort();
     let (path, mut bytes, last) = segments
         .into_iter()

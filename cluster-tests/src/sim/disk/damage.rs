@@ -91,7 +91,7 @@ impl SimDisk {
         let (memory, dir) = (&self.inner.memory, Path::new("member/log"));
         let mut found = Vec::new();
         for name in memory.list(dir)? {
-            if !name.ends_with(".log") {
+            if !name.ends_with(".seg") && !name.ends_with(".log") {
                 continue;
             }
             let path = dir.join(name);

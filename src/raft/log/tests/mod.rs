@@ -4,6 +4,7 @@ mod crash;
 mod damage;
 mod failures;
 mod format;
+mod renaming;
 mod scenarios;
 
 use super::{Done, LogEntry, LogError, LogOptions, SegmentedLog};
@@ -113,6 +114,6 @@ fn segment_names(disk: &MemoryDisk) -> Vec<String> {
     let names = disk.list(Path::new(DIR)).unwrap();
     names
         .into_iter()
-        .filter(|name| name.ends_with(".log"))
+        .filter(|name| !name.ends_with(".spare"))
         .collect()
 }

@@ -62,5 +62,8 @@ pub const ARCHIVE_ENCRYPTION: FeatureLevel = 9;
 /// a compaction during a NOSPACE alarm drops all of it.
 pub const DROP_HISTORY: FeatureLevel = 10;
 
+/// Log segments end in `.seg`, because cleanup jobs delete `*.log`. Older releases would ignore them.
+pub const SEGMENT_SUFFIX: FeatureLevel = 10;
+
 /// The highest level that this build supports.
 pub const KNOWN: FeatureLevel = DROP_HISTORY;
