@@ -41,9 +41,12 @@ pub trait Disk: Send + Sync + 'static {
     /// Takes an exclusive lock on `path` (created if missing), held until the value is dropped.
     /// A second attempt fails with `WouldBlock`.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
+    fn file_bytes(&self, path: &Path) -> io::Result<u64> {
+        self.open_to_read(path)?.len()
+    }
     /// The bytes that removing this file would free: 0 if it has another hard link.
     fn bytes_freed_with(&self, path: &Path) -> io::Result<u64> {
-        self.open_to_read(path)?.len()
+        self.file_bytes(path)
     }
     /// The device and inode of a file or directory, or `None` on a simulated disk, which only its member can change.
     fn file_id(&self, _path: &Path) -> io::Result<Option<(u64, u64)>> {

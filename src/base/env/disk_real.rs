@@ -104,6 +104,10 @@ impl Disk for RealDisk {
         }
     }
 
+    fn file_bytes(&self, path: &Path) -> io::Result<u64> {
+        Ok(fs::metadata(path)?.len())
+    }
+
     fn bytes_freed_with(&self, path: &Path) -> io::Result<u64> {
         let file = fs::metadata(path)?;
         Ok(if file.nlink() == 1 { file.len() } else { 0 })

@@ -158,7 +158,7 @@ impl DiskReserve {
             let names = list(&dir).filter(|name| name.ends_with(".sst"));
             tables.extend(names.map(|name| (name.clone(), dir.join(name))));
         }
-        let size = |path: &PathBuf| self.disk.open_to_read(path).ok()?.len().ok();
+        let size = |path: &PathBuf| self.disk.file_bytes(path).ok();
         tables.values().filter_map(size).sum()
     }
 }

@@ -211,7 +211,7 @@ impl DataDir {
         Ok(())
     }
 
-    fn store(&mut self) -> io::Result<()> {
+    pub(super) fn store(&mut self) -> io::Result<()> {
         let format = self.format.lock();
         self.identity.format_version = *format;
         write_identity(self.disk.as_ref(), &self.member_dir, &self.identity)

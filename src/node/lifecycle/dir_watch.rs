@@ -1,48 +1,149 @@
-//! Notices when the data directory disappears under a running member.
+//! Notices when another program deletes, replaces or truncates the files of a running member.
 //!
 //! Writes to open files still succeed then, so the member would keep acknowledging entries that no restart can find.
 
 use super::data_dir::{IDENTITY, LOCK};
-use quorate_base::env::{Disk, Worker};
+use quorate_base::env::disk::read_file;
+use quorate_base::env::{Disk, LostFile, Worker};
+use quorate_raft::{Consensus, Pins, Snapshots, StateDir};
+use quorate_store::state_machine::StateOptions;
+use serde::de::IgnoredAny;
+use std::convert::Infallible;
 use std::future::pending;
-use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 
-const INTERVAL: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_millis(200);
+/// A lost file counts if it is still lost this much later, because the member also removes files itself.
+const CONFIRM_AFTER: Duration = Duration::from_millis(100);
+/// Long enough that a member whose whole directory is being deleted stops before it builds a snapshot there.
+const SNAPSHOT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns what happened, once the directory is gone. A disk that hangs or fails proves nothing, so this keeps waiting.
-pub(super) async fn until_gone(disk: Arc<dyn Disk>, member_dir: PathBuf, worker: Worker) -> String {
-    // The lock file stays open, so no other file can get its ID.
-    let lock = match disk.file_id(&member_dir.join(LOCK)) {
-        Ok(None) => return pending().await,
-        id => id.ok().flatten(),
-    };
-    loop {
-        sleep(INTERVAL).await;
-        let (disk, dir) = (disk.clone(), member_dir.clone());
-        if let Ok(Some(loss)) = worker.run(move || loss(&*disk, &dir, lock)).await {
-            return format!(
-                "its data directory was deleted, moved or replaced while it was running ({loss}); if it was moved, \
-                 move it back, and otherwise replace this member or restore a backup"
-            );
-        }
-    }
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Loss {
+    /// The directory is gone or belongs to another process, so the member must not write there.
+    Directory(LostFile),
+    File(LostFile),
 }
 
-fn loss(disk: &dyn Disk, member_dir: &Path, lock: Option<(u64, u64)>) -> Option<String> {
-    [LOCK, IDENTITY, "log"].into_iter().find_map(|name| {
-        let path = member_dir.join(name);
-        match disk.file_id(&path) {
-            Ok(id) if name == LOCK && lock.is_some() && id != lock => {
-                Some(format!("{} is a different file now", path.display()))
-            }
-            Err(error) if matches!(error.kind(), NotFound | NotADirectory) => {
-                Some(format!("{} is missing", path.display()))
-            }
-            _ => None,
+#[derive(Clone)]
+pub(super) struct DirWatch {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) member_dir: PathBuf,
+    pub(super) consensus: Consensus,
+    pub(super) pins: Pins,
+    /// The lock file stays open, so no other file can get its ID or its directory's.
+    dir_id: Option<(u64, u64)>,
+    lock_id: Option<(u64, u64)>,
+}
+
+impl DirWatch {
+    /// Returns `None` for a simulated disk, which only its member can change.
+    pub(super) fn new(
+        disk: Arc<dyn Disk>,
+        member_dir: PathBuf,
+        consensus: Consensus,
+        pins: Pins,
+    ) -> Option<Self> {
+        let dir_id = disk.file_id(&member_dir).transpose()?.ok();
+        let lock_id = disk.file_id(&member_dir.join(LOCK)).ok().flatten();
+        Some(Self {
+            disk,
+            member_dir,
+            consensus,
+            pins,
+            dir_id,
+            lock_id,
+        })
+    }
+
+    /// Returns once the member has lost something that it needs. Meanwhile it replaces a snapshot that has lost files.
+    pub(super) async fn until_loss(
+        watch: Option<&Self>,
+        snapshots: &Snapshots,
+        worker: &Worker,
+    ) -> Loss {
+        let Some(watch) = watch else {
+            return pending().await;
+        };
+        tokio::select! {
+            loss = watch.confirmed_loss(worker) => loss,
+            never = watch.keep_snapshot(snapshots) => match never {},
         }
-    })
+    }
+
+    async fn confirmed_loss(&self, worker: &Worker) -> Loss {
+        let mut suspected = None;
+        loop {
+            let this = self.clone();
+            match worker.run(move || this.check().err()).await.unwrap_or(None) {
+                Some(loss @ Loss::Directory(_)) => return loss,
+                Some(loss) if suspected.as_ref() == Some(&loss) => return loss,
+                found => suspected = found,
+            }
+            sleep(if suspected.is_some() {
+                CONFIRM_AFTER
+            } else {
+                INTERVAL
+            })
+            .await;
+        }
+    }
+
+    async fn keep_snapshot(&self, snapshots: &Snapshots) -> Infallible {
+        loop {
+            let current = snapshots.current().filter(|_| snapshots.has_room());
+            let lost = snapshots
+                .worker()
+                .run(move || current?.snapshot.check_files().err())
+                .await;
+            sleep(SNAPSHOT_INTERVAL).await;
+            if let Ok(Some(lost)) = lost {
+                match snapshots.build(self.consensus.store().clone()).await {
+                    Ok(_) => tracing::warn!(%lost, "replaced a snapshot that had lost a file"),
+                    Err(error) => tracing::warn!(%lost, %error, "cannot replace the snapshot"),
+                }
+            }
+        }
+    }
+
+    /// Blocks.
+    pub(super) fn check(&self) -> Result<(), Loss> {
+        let (disk, dir) = (self.disk.as_ref(), &self.member_dir);
+        LostFile::check_id(disk, dir, self.dir_id).map_err(Loss::Directory)?;
+        match LostFile::check_id(disk, &dir.join(LOCK), self.lock_id) {
+            Err(replaced @ LostFile::Replaced(_)) => Err(Loss::Directory(replaced)),
+            lock => lock.and_then(|()| self.check_files()).map_err(Loss::File),
+        }
+    }
+
+    fn check_files(&self) -> Result<(), LostFile> {
+        self.check_json(&self.member_dir.join(IDENTITY))?;
+        self.pins
+            .file()
+            .map_or(Ok(()), |file| self.check_json(file))?;
+        self.consensus.log().check_files()?;
+        self.state_dir()
+            .check_files(&self.consensus.store().load_full())
+    }
+
+    fn check_json(&self, path: &Path) -> Result<(), LostFile> {
+        match read_file(self.disk.as_ref(), path) {
+            Ok(None) => Err(LostFile::Missing(path.to_owned())),
+            Ok(Some(bytes)) if serde_json::from_slice::<IgnoredAny>(&bytes).is_err() => {
+                Err(LostFile::Truncated(path.to_owned()))
+            }
+            Ok(Some(_)) | Err(_) => Ok(()),
+        }
+    }
+
+    pub(super) fn state_dir(&self) -> StateDir {
+        StateDir::new(
+            self.member_dir.clone(),
+            self.disk.clone(),
+            StateOptions::default(),
+        )
+    }
 }

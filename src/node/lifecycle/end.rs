@@ -1,6 +1,7 @@
 //! Why a member stops, and what it does before it closes.
 
 use super::data_dir::DataDir;
+use super::dir_watch::Loss;
 use super::join::claim_own_id;
 use super::removal::{self, Dismissal};
 use crate::membership::hand_over;
@@ -16,8 +17,8 @@ pub(super) enum End {
     /// Another member's message or the disk revealed a problem.
     Halted(FatalError),
     Fatal(String),
-    /// The data directory was deleted, moved or replaced.
-    DirectoryGone(String),
+    /// Another program has deleted, replaced or truncated files.
+    Lost(Loss),
 }
 
 impl End {
@@ -26,11 +27,11 @@ impl End {
         links: &Links,
         mut halted: mpsc::Receiver<FatalError>,
         mut stop: watch::Receiver<bool>,
-        directory_gone: impl Future<Output = String>,
+        loss: impl Future<Output = Loss>,
     ) -> Self {
         tokio::select! {
             Some(halt) = halted.recv() => Self::Halted(halt),
-            reason = directory_gone => Self::DirectoryGone(reason),
+            loss = loss => Self::Lost(loss),
             reason = consensus.stopped() => Self::Fatal(reason),
             Err(reason) = claim_own_id(consensus, links) => Self::Fatal(reason.to_string()),
             dismissal = removal::wait_for_dismissal(consensus, links) => match dismissal {
@@ -43,14 +44,27 @@ impl End {
 
     /// Whether the archive gets this member's last entries. Without a directory, they may have no other copy.
     pub(super) fn uploads_rest(&self) -> bool {
-        matches!(self, Self::Asked | Self::DirectoryGone(_))
+        matches!(self, Self::Asked | Self::Lost(_))
+    }
+
+    /// Whether the directory may be started again, and so is worth saving.
+    pub(super) fn keeps_directory(&self) -> bool {
+        !matches!(
+            self,
+            Self::Removed | Self::Duplicate(_) | Self::Lost(Loss::Directory(_))
+        )
     }
 
     /// The result of the member's run. `closed` is the result of closing it.
     pub(super) fn outcome(self, closed: anyhow::Result<()>) -> anyhow::Result<()> {
         match self {
             Self::Halted(halt) => anyhow::bail!("this member had to stop: {halt}"),
-            Self::Duplicate(reason) | Self::DirectoryGone(reason) => {
+            Self::Lost(Loss::Directory(lost)) => anyhow::bail!(
+                "this member had to stop: its data directory was deleted, moved or replaced while it was running \
+                 ({lost}); if it was moved, move it back, and otherwise replace this member or restore a backup"
+            ),
+            Self::Lost(Loss::File(lost)) => anyhow::bail!("this member had to stop: {lost}"),
+            Self::Duplicate(reason) => {
                 anyhow::bail!("this member had to stop: {reason}")
             }
             // openraft keeps only the text of the cause.
@@ -71,7 +85,7 @@ impl End {
         consensus: &Consensus,
     ) {
         match self {
-            Self::Asked | Self::DirectoryGone(_) | Self::Halted(FatalError::StateDamaged(_)) => {
+            Self::Asked | Self::Lost(_) | Self::Halted(FatalError::StateDamaged(_)) => {
                 hand_over(consensus).await;
             }
             Self::Removed => {

@@ -9,7 +9,7 @@
 //! | [`progress`] | the stage of startup, and what it is waiting for |
 //! | [`data_dir`] | the directory's owner and lock |
 //! | [`migration`] | raises the directory's format after an upgrade |
-//! | [`dir_watch`] | notices when the directory is deleted or replaced |
+//! | [`dir_watch`] [`rescue`] | notices lost files; saves what the member still has |
 //! | [`commit_mark`] | how much of the log a member can replay without a leader |
 //! | [`file_system`] | tries the features of the file system |
 //! | [`open_files`] | checks the limit on open files |
@@ -36,6 +36,7 @@ mod open_files;
 mod peer_port;
 mod progress;
 mod removal;
+mod rescue;
 mod run;
 mod start_mode;
 

@@ -2,12 +2,13 @@
 //! consensus, run until stopped, and close.
 
 use super::data_dir::DataDir;
+use super::dir_watch::DirWatch;
 use super::end::End;
 use super::progress::Progress;
 use super::start_mode::StartMode;
 use super::{
-    commit_mark, dir_watch, file_system, force_new_cluster, initial_check, lost_quorum, migration,
-    open_files, peer_port,
+    commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, migration, open_files,
+    peer_port, rescue,
 };
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
@@ -30,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
+use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout};
 
 /// The timeout of each of the two closing steps: stopping with a flush, and releasing the directory. Anything not
@@ -41,6 +43,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 const FIRST_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The archive limits its last uploads itself. This limit applies if its thread hangs.
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(11);
+/// How long a stopping member looks for lost files, so that a hung disk doesn't hold it up.
+const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const DISK_HANGS: &str = "timed out while closing: the disk is not responding";
 const STATE_IN_USE: &str =
     "timed out closing the state: it is still in use, or the disk is not responding";
@@ -259,6 +263,7 @@ impl OpenMember {
         let compactor =
             self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots, halt)?;
         tasks.spawn(probe(consensus.clone(), self.links.clone(), locator));
+        let watch = self.watch_directory(data_dir, &consensus);
         let member = Running {
             identity: MemberIdentity {
                 cluster_id: self.me.cluster,
@@ -272,20 +277,46 @@ impl OpenMember {
             peers,
             compactor,
             reconfigurer,
-            snapshots,
+            snapshots: snapshots.clone(),
             over: over.subscribe(),
             last_call: self.last_call.clone(),
         };
         // Sending fails if the start was canceled meanwhile. That can be ignored, because `stop` reports it too.
         running.send(member).ok();
 
-        let (disk, dir) = (self.env.disk.clone(), data_dir.member_dir.clone());
-        let gone = dir_watch::until_gone(disk, dir, self.closer.clone());
-        let end = End::wait(&consensus, &self.links, halted, self.stop.clone(), gone).await;
+        let loss = DirWatch::until_loss(watch.as_ref(), &snapshots, &self.closer);
+        let end = End::wait(&consensus, &self.links, halted, self.stop.clone(), loss).await;
         end.prepare(&self.config, data_dir, &consensus).await;
         hub.close();
         let closed = self.close(tasks, &consensus, end.uploads_rest()).await;
+        over.send_replace(true);
+        self.rescue(watch, data_dir, &end, &closed).await?;
         end.outcome(closed)
+    }
+
+    fn watch_directory(&self, data_dir: &DataDir, consensus: &Consensus) -> Option<DirWatch> {
+        let (disk, dir) = (self.env.disk.clone(), data_dir.member_dir.clone());
+        DirWatch::new(disk, dir, consensus.clone(), self.pins.clone())
+    }
+
+    async fn rescue(
+        &self,
+        watch: Option<DirWatch>,
+        data_dir: &DataDir,
+        end: &End,
+        closed: &anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let Some(watch) = watch.filter(|_| end.keeps_directory()) else {
+            return Ok(());
+        };
+        let patience = match (end, closed) {
+            // Exiting would lose the data, however slow the disk is.
+            (End::Lost(_), _) => Duration::MAX,
+            (_, Err(error)) if error.is::<Elapsed>() => return Ok(()),
+            _ => LAST_CHECK_TIMEOUT,
+        };
+        let threads = self.env.threads.clone();
+        rescue::run(watch, data_dir.clone(), threads, &self.closer, patience).await
     }
 
     fn open_state(&self, data_dir: &DataDir, in_use: watch::Sender<()>) -> anyhow::Result<State> {

@@ -5,8 +5,9 @@
 //! complete new one.
 
 use quorate_base::canary::{Canary, planted};
-use quorate_base::env::Disk;
 use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::env::{Disk, LostFile};
+use quorate_base::types::Position;
 use quorate_store::mvcc::Store;
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use std::io;
@@ -92,16 +93,7 @@ impl StateDir {
         data: &Path,
         open: impl FnOnce(&Path) -> io::Result<StateMachine>,
     ) -> io::Result<StateMachine> {
-        // Pick a number higher than that of every state directory on disk, because removing an old one may have failed.
-        let number = self
-            .disk
-            .list(&self.member_dir)?
-            .iter()
-            .filter_map(|name| state_number(name))
-            .max()
-            .unwrap_or(0)
-            + 1;
-        let name = state_name(number);
+        let name = self.unused_name("")?;
         let dir = self.member_dir.join(&name);
         self.disk.rename(data, &dir)?;
         self.disk.sync_dir(&self.member_dir)?;
@@ -112,6 +104,51 @@ impl StateDir {
         let machine = open(&dir)?;
         self.set_current(&name)?;
         Ok(machine)
+    }
+
+    /// A name with a higher number than `open` and every state directory on disk, because removing an old one may have
+    /// failed.
+    fn unused_name(&self, open: &str) -> io::Result<String> {
+        let names = self.disk.list(&self.member_dir)?;
+        let names = names.iter().map(String::as_str).chain([open]);
+        Ok(state_name(
+            names.filter_map(state_number).max().unwrap_or(0) + 1,
+        ))
+    }
+
+    /// Checks that a restart would find `store`. Blocks.
+    pub fn check_files(&self, store: &Store) -> Result<(), LostFile> {
+        self.check_current()?;
+        store.check_files()
+    }
+
+    fn check_current(&self) -> Result<(), LostFile> {
+        let (path, bytes) = (self.member_dir.join(CURRENT), state_name(1).len());
+        LostFile::check_length(self.disk.as_ref(), &path, bytes as u64).map(drop)
+    }
+
+    /// Makes sure that a restart finds `store`, by copying it if it has lost files. Returns the last entry that the
+    /// restart won't have to apply. Nothing may be writing to the store. Blocks.
+    pub fn save(&self, store: &Store) -> io::Result<Option<Position>> {
+        let open = store
+            .dir()
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy();
+        if store.check_files().is_ok() {
+            if self.check_current().is_err() {
+                self.set_current(&open)?;
+            }
+            return store.durable_applied().map_err(io::Error::other);
+        }
+        let (name, applied) = (self.unused_name(&open)?, store.applied());
+        let dir = self.member_dir.join(&name);
+        if let Err(error) = store.copy_rows(&dir) {
+            self.disk.remove_dir_all(&dir).ok();
+            return Err(io::Error::other(error));
+        }
+        self.set_current(&name)?;
+        Ok(applied)
     }
 
     /// Removes the states that are older than the current one. The next call retries any that fail.

@@ -30,6 +30,7 @@
 //! * [`record`], [`segment`]: the on-disk format. [`index`]: entry locations and the payload cache.
 //! * [`segmented_log`]: the interface. [`shared`]: the queue and the processing of groups.
 //!   [`reading`]: reads entries that are no longer cached. [`write_delay`]: how slow the disk is.
+//! * [`rescue`]: notices lost segments, and writes the log again.
 
 mod entry;
 mod error;
@@ -38,6 +39,7 @@ mod prefill;
 mod reading;
 mod record;
 mod recovery;
+mod rescue;
 mod segment;
 mod segment_pool;
 mod segmented_log;

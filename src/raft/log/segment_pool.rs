@@ -30,8 +30,8 @@ const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
 const SPARES_MAX: usize = 1;
 
 pub(super) struct SegmentPool {
-    disk: Arc<dyn Disk>,
-    dir: PathBuf,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) dir: PathBuf,
     segment_bytes: u64,
     inner: Mutex<Inner>,
     /// Segments from this one on have the new suffix. Hold a read lock while using a segment's path.
@@ -96,6 +96,16 @@ impl SegmentPool {
             sequence,
             if is_renamed { SUFFIX } else { OLD_SUFFIX },
         ))
+    }
+
+    /// The segments that have a name, but are not in use: purged ones, and the next one.
+    pub(super) fn idle_segments(&self) -> Vec<Segment> {
+        let inner = self.inner.lock();
+        inner.retired.iter().chain(&inner.ready).cloned().collect()
+    }
+
+    pub(super) fn is_renamed(&self) -> bool {
+        *self.renamed_from.read() != Sequence::MAX
     }
 
     /// Gives all present and future segments the new suffix. Recovery accepts any mix of the two.

@@ -10,7 +10,7 @@ use super::segment_pool::SegmentPool;
 use super::shared::{Inner, Live, Shared, copy};
 use super::write_delay::WriteDelay;
 use super::writer::{Op, Writer};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_base::env::threads::Joiner;
 use quorate_base::env::{Disk, Threads};
 use quorate_base::telemetry::metrics::{Durations, Latencies};
@@ -26,7 +26,7 @@ use tokio::time::Instant;
 /// still written; [`SegmentedLog::close`] waits for that.
 #[derive(Clone)]
 pub struct SegmentedLog {
-    shared: Arc<Shared>,
+    pub(super) shared: Arc<Shared>,
     owner: Arc<Owner>,
 }
 
@@ -118,6 +118,8 @@ impl SegmentedLog {
             last.file
                 .set_len(end)
                 .map_err(LogError::io("shorten", path))?;
+            let sealed = segments.len() - 2;
+            segments[sealed].segment.bytes = end;
         }
 
         let turns = threads.is_inline().then(|| threads.clone());
@@ -279,12 +281,23 @@ impl SegmentedLog {
         to_exclusive: u64,
         bytes_max: usize,
     ) -> io::Result<Vec<LogEntry>> {
+        let inner = self.shared.inner.lock();
+        inner.check_failure()?;
+        self.read_locked(inner, from, to_exclusive, bytes_max)
+    }
+
+    /// Like [`Self::read`], but also works after the log has failed.
+    pub(super) fn read_locked(
+        &self,
+        inner: MutexGuard<'_, Inner>,
+        from: u64,
+        to_exclusive: u64,
+        bytes_max: usize,
+    ) -> io::Result<Vec<LogEntry>> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         // Uncached entries come before cached ones, so only a prefix is read from disk.
         let mut runs: Vec<Run> = Vec::new();
-        let inner = self.shared.inner.lock();
-        inner.check_failure()?;
         let (first, end) = inner.index.range();
         for index in from.max(first)..to_exclusive.min(end) {
             let Some((position, entry)) = inner.index.get(index) else {

@@ -4,7 +4,7 @@ use super::gradual_delete::delete;
 use super::transfers::SnapshotTransfers;
 use crc_fast::{CrcAlgorithm, Digest};
 use quorate_base::env::disk::read_file;
-use quorate_base::env::{Disk, DiskFile, Worker};
+use quorate_base::env::{Disk, DiskFile, LostFile, Worker};
 use quorate_store::storage::table_sums;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -131,6 +131,15 @@ impl SnapshotDir {
     pub(super) fn open_listed(&self, number: usize) -> io::Result<Box<dyn DiskFile>> {
         let listed = self.files().get(number).ok_or(io::ErrorKind::NotFound)?;
         self.open_file(&listed.name)
+    }
+
+    /// Checks that the snapshot can still be sent. Blocks.
+    pub fn check_files(&self) -> Result<(), LostFile> {
+        let (disk, data) = (self.inner.resources.disk.as_ref(), self.data_dir());
+        for file in self.files() {
+            LostFile::check_length(disk, &data.join(&file.name), file.bytes)?;
+        }
+        Ok(())
     }
 
     /// Marks the directory for removal when the last reference is dropped.

@@ -8,7 +8,7 @@ use rocksdb::checkpoint::Checkpoint;
 use std::io;
 use std::path::Path;
 
-const CURRENT: &str = "CURRENT";
+pub(super) const CURRENT: &str = "CURRENT";
 const PIECE_BYTES: usize = 1 << 20;
 
 impl Engine {

@@ -3,6 +3,7 @@
 use super::background::BackgroundWork;
 use super::keys::Family;
 use super::options::{EngineOptions, FILE_BYTES, durable_only, unlogged, wait_for_flush};
+use super::rescue::SeenManifest;
 use super::view::View;
 use super::{Batch, Error, format};
 use parking_lot::Mutex;
@@ -22,6 +23,7 @@ pub struct Engine {
     pub(super) background: BackgroundWork,
     damage: OnceLock<String>,
     pub(super) is_paused: Mutex<bool>,
+    pub(super) manifest: Mutex<SeenManifest>,
 }
 
 /// The limit on open files for a read-only engine. Setting it makes RocksDB open at most 16 files at startup.
@@ -56,6 +58,7 @@ impl Engine {
             background: options.background,
             damage: OnceLock::new(),
             is_paused: options.starts_paused.into(),
+            manifest: Mutex::default(),
         };
         engine.background.after(&engine, Ok(()))?;
         Ok(engine)
@@ -84,6 +87,7 @@ impl Engine {
             background: BackgroundWork::Concurrent,
             damage: OnceLock::new(),
             is_paused: options.starts_paused.into(),
+            manifest: Mutex::default(),
         })
     }
 

@@ -10,7 +10,7 @@ use std::path::Path;
 /// superseded version of a key, and this build can still read it.
 pub const FORMAT_VERSION: u64 = 2;
 
-const FILE: &str = "FORMAT";
+pub(super) const FILE: &str = "FORMAT";
 
 /// Checks the directory's version. If it is missing or older, writes the current one, because new rows will use the
 /// current format. An error leaves the directory unchanged.

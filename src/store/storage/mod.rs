@@ -13,6 +13,7 @@
 //! * `background`: when flushes and compactions run. A simulation waits for them.
 //! * `headroom`: the disk space that they need.
 //! * `checkpoint`: copies of the directory, with or without hard links.
+//! * `rescue`: notices lost files, and copies the rows that are still readable.
 //! * [`batch`]: changes that are written atomically.
 //! * [`view`]: point reads and cursors.
 //! * [`keys`]: the column families and their key layouts.
@@ -28,6 +29,7 @@ pub mod format;
 mod headroom;
 pub mod keys;
 pub mod options;
+mod rescue;
 mod table_sums;
 pub mod varint;
 pub mod view;

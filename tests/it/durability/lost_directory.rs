@@ -1,8 +1,10 @@
-//! A member stops if its data directory disappears while it runs.
+//! A member stops if its data directory or some of its files disappear while it runs.
 
-use crate::harness::process::Server;
+use crate::harness::eventually;
+use crate::harness::process::{Server, serve};
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 fn assert_stops_after(change: impl FnOnce(&Path), cause: &str) {
     let mut member = Server::started(&[]);
@@ -20,12 +22,6 @@ fn member_stops_when_its_directory_is_moved_away() {
 }
 
 #[test]
-fn member_stops_when_its_log_is_deleted() {
-    let delete = |dir: &Path| fs::remove_dir_all(dir.join("member/log")).unwrap();
-    assert_stops_after(delete, "member/log is missing");
-}
-
-#[test]
 fn member_stops_when_its_files_are_replaced_by_copies() {
     let replace = |dir: &Path| {
         let (lock, copy) = (dir.join("member/LOCK"), dir.join("copy"));
@@ -33,4 +29,76 @@ fn member_stops_when_its_files_are_replaced_by_copies() {
         fs::rename(copy, lock).unwrap();
     };
     assert_stops_after(replace, "is a different file now");
+}
+
+fn in_directory(member: &Server, script: &str) -> bool {
+    let mut shell = Command::new("sh");
+    shell.current_dir(member.place.data_dir.join("member"));
+    shell.args(["-c", script]).status().unwrap().success()
+}
+
+/// The accidents hit the same directory, one after another.
+fn assert_saves_everything_after(accidents: &[&str]) {
+    let mut member = Server::started(&[]);
+    let mut expected = String::new();
+    for (number, accident) in accidents.iter().enumerate() {
+        member.text(&["put", &format!("k{number}"), "v"]);
+        expected += &format!("k{number}\nv\n");
+        // Pausing makes the accident a single step, however busy the machine is.
+        member.signal(rustix::process::Signal::STOP);
+        assert!(in_directory(&member, accident), "{accident}");
+        member.signal(rustix::process::Signal::CONT);
+        member.wait_for_log("it has saved all its data");
+        assert_eq!(member.child.wait().unwrap().code(), Some(1));
+        member.spawn_again(serve(), &[]);
+        member.becomes_ready();
+        assert_eq!(
+            member.text(&["get", "--prefix", "k"]),
+            expected,
+            "{accident}"
+        );
+    }
+}
+
+#[test]
+fn member_saves_its_data_when_files_are_deleted() {
+    assert_saves_everything_after(&[
+        "rm -r log",
+        "rm state-*/*.sst",
+        "rm -r state-*",
+        "rm state.current",
+        "find . -type f -delete",
+    ]);
+}
+
+#[test]
+fn member_saves_its_data_when_files_are_truncated_or_replaced() {
+    assert_saves_everything_after(&[
+        "truncate -s 0 log/*",
+        "truncate -s 0 state-*/MANIFEST-*",
+        "truncate -s 9 identity.json",
+        "cp -r log copy && rm -r log && mv copy log",
+    ]);
+}
+
+#[tokio::test]
+async fn cleanup_of_log_files_and_snapshots_does_not_stop_a_member() {
+    let mut member = Server::started(&["--snapshot-count=2"]);
+    eventually("the new suffix", async || {
+        in_directory(&member, "! ls log | grep -q log").then_some(())
+    })
+    .await;
+    member.wait_for_log("saved snapshot");
+    member.restart_with(serve(), &[]);
+    member.becomes_ready();
+    assert!(in_directory(
+        &member,
+        "rm -f */*.log state-*/LOG* state-*/OPTIONS-* snapshot/*/data/*"
+    ));
+    member.wait_for_log("replaced a snapshot");
+    member.text(&["put", "k", "v"]);
+    member.kill();
+    member.spawn_again(serve(), &[]);
+    member.becomes_ready();
+    assert_eq!(member.text(&["get", "k"]), "k\nv\n");
 }

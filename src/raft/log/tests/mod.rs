@@ -5,6 +5,7 @@ mod damage;
 mod failures;
 mod format;
 mod renaming;
+mod rescue;
 mod scenarios;
 
 use super::{Done, LogEntry, LogError, LogOptions, SegmentedLog};

@@ -31,7 +31,7 @@ use quorate_base::types::{ClusterId, HexId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Request, Status};
@@ -212,6 +212,15 @@ struct PinsFile {
 
 const PINS_FORMAT_VERSION: u32 = 1;
 
+fn write_pins(disk: &dyn Disk, path: &Path, incarnations: BTreeMap<NodeId, u64>) -> io::Result<()> {
+    let file = PinsFile {
+        format_version: PINS_FORMAT_VERSION,
+        incarnations,
+    };
+    let bytes = serde_json::to_vec_pretty(&file).map_err(io::Error::other)?;
+    write_file_durably(disk, path, &bytes)
+}
+
 impl Pins {
     /// Reads the pins of a data directory; a missing file is an empty table.
     pub fn open(
@@ -367,16 +376,22 @@ impl Pins {
                 }
                 let mut next = table.clone();
                 next.insert(node, incarnation);
-                let file = PinsFile {
-                    format_version: PINS_FORMAT_VERSION,
-                    incarnations: next.clone(),
-                };
-                let bytes = serde_json::to_vec_pretty(&file).map_err(io::Error::other)?;
-                write_file_durably(inner.disk.as_ref(), &inner.path, &bytes)?;
+                write_pins(inner.disk.as_ref(), &inner.path, next.clone())?;
                 *table = next;
                 Ok(None)
             })
             .await?
+    }
+
+    /// The file that holds the pins, unless there are none yet. Blocks.
+    pub fn file(&self) -> Option<&Path> {
+        (!self.inner.table.lock().is_empty()).then_some(&self.inner.path)
+    }
+
+    /// Writes that file again. Blocks.
+    pub fn save(&self) -> io::Result<()> {
+        let table = self.inner.table.lock();
+        write_pins(self.inner.disk.as_ref(), &self.inner.path, table.clone())
     }
 
     /// Checks the headers of a call, and pins the caller's incarnation.

@@ -10,7 +10,7 @@ const ME: SelfIdentity = SelfIdentity {
     incarnation: 11,
 };
 
-fn pins(dir: &std::path::Path, worker: Worker) -> Pins {
+fn pins(dir: &Path, worker: Worker) -> Pins {
     let disk = Env::real().disk;
     Pins::open(ME, [1, 2, 3].into(), disk, dir.join("peers.json"), worker).unwrap()
 }

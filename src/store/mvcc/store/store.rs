@@ -17,6 +17,7 @@ use crate::storage::{Batch, Engine, EngineOptions, Family, View, keys};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use quorate_base::env::LostFile;
 use quorate_base::memory::Budget;
 use quorate_base::types::{Position, Revision};
 use std::path::Path;
@@ -401,6 +402,16 @@ impl Store {
     /// thread. Use [`Store::read_checkpoint`] to find out which state the copy contains.
     pub fn checkpoint(&self, dir: &Path) -> Result<(), Error> {
         Ok(self.engine.checkpoint(dir)?)
+    }
+
+    /// See [`Engine::check_files`].
+    pub fn check_files(&self) -> Result<(), LostFile> {
+        self.engine.check_files()
+    }
+
+    /// See [`Engine::copy_rows`].
+    pub fn copy_rows(&self, dir: &Path) -> Result<(), Error> {
+        Ok(self.engine.copy_rows(dir)?)
     }
 
     /// Fails if `dir` has a newer format. Writes nothing.

@@ -1,0 +1,80 @@
+//! Saves what a stopping member still has in memory and in open files, if its directory has lost files.
+//!
+//! It runs whatever the reason for stopping, because a failed read or a signal can come before the next check.
+
+use super::data_dir::{DataDir, LOCK};
+use super::dir_watch::{DirWatch, Loss};
+use anyhow::{Context, ensure};
+use quorate_base::env::{LostFile, Threads, Worker};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Call this after consensus has stopped. Fails if files were lost, and the error says whether everything was saved.
+/// `patience` limits only the check, because saving a large state takes minutes.
+pub(super) async fn run(
+    watch: DirWatch,
+    mut data_dir: DataDir,
+    threads: Arc<dyn Threads>,
+    worker: &Worker,
+    patience: Duration,
+) -> anyhow::Result<()> {
+    let checked = watch.clone();
+    let check = worker.run(move || {
+        // The caller reports a log that has failed.
+        checked.consensus.log().close().ok();
+        checked.check()
+    });
+    let Ok(Ok(Err(Loss::File(lost)))) = timeout(patience, check).await else {
+        return Ok(());
+    };
+    tracing::warn!(%lost, "saving the data that this member still has; don't kill it");
+    let cause = format!("this member had to stop: {lost}");
+    match worker
+        .run(move || save(&watch, &mut data_dir, &threads))
+        .await?
+    {
+        Ok(()) => anyhow::bail!(
+            "{cause}; it has saved all its data, so start it again, and keep other programs out of its data directory"
+        ),
+        Err(error) => anyhow::bail!(
+            "{cause}, and it could not save everything ({error:#}); replace this member or restore a backup"
+        ),
+    }
+}
+
+fn save(
+    watch: &DirWatch,
+    data_dir: &mut DataDir,
+    threads: &Arc<dyn Threads>,
+) -> anyhow::Result<()> {
+    let (log, lock) = (watch.consensus.log(), watch.member_dir.join(LOCK));
+    let relocked = (!watch.disk.exists(&lock)?).then(|| watch.disk.lock(&lock));
+    let _lock = relocked
+        .transpose()
+        .context("cannot lock the directory again")?;
+    let (lost_before, lost_segment) = (data_dir.identity.lost.clone(), log.check_files().err());
+    // Without its last segment, a log looks intact but shorter. A start from that must not vote.
+    data_dir.identity.lost = lost_before
+        .clone()
+        .or(lost_segment.as_ref().map(incomplete));
+    data_dir.store().context("cannot write the identity")?;
+    watch.pins.save().context("cannot write the peers")?;
+    let state = watch.state_dir().save(&watch.consensus.store().load_full());
+    if lost_segment.is_some() {
+        let applied = *state.as_ref().unwrap_or(&None);
+        let is_complete = log
+            .rewrite(applied, threads)
+            .context("cannot write the Raft log")?;
+        ensure!(is_complete, "the newest log entries are unreadable");
+        data_dir.identity.lost = lost_before;
+        data_dir.store().context("cannot write the identity")?;
+    }
+    state.map(drop).context("cannot copy the state")
+}
+
+fn incomplete(lost: &LostFile) -> String {
+    format!(
+        "{lost}; replace this member, or if it was the only one, start it with --force-new-cluster"
+    )
+}
