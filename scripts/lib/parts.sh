@@ -101,6 +101,7 @@ prepare_ignored-tests() {
     setup_versitygw
     need strace
     setup_released
+    setup_released 5583af4
 }
 part_ignored-tests() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored; }
 

@@ -1,21 +1,33 @@
-//! Reads an archive that the `age` program encrypted. `tests/data/README.md` describes the sample.
+//! Reads archives that a release or the `age` program encrypted. `tests/data/README.md` describes the samples.
 
 use super::{Archive, succeeded};
 use std::path::Path;
 use std::process::Command;
 
-#[test]
-fn archive_encrypted_by_the_age_program_restores_only_with_its_key() {
+const DATA: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data");
+
+fn unpacked(sample: &str) -> Archive {
     let mut archive = Archive::in_directory();
-    let data = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data");
     let mut tar = Command::new("tar");
-    tar.arg("-xJf")
-        .arg(data.join("level-9/archive.tar.xz"))
-        .arg("-C")
-        .arg(&archive.files);
-    assert!(tar.status().unwrap().success());
+    tar.args(["-xJf", &format!("{DATA}/{sample}/archive.tar.xz"), "-C"]);
+    assert!(tar.arg(&archive.files).status().unwrap().success());
     archive.url += "/archive";
     archive.files.push("archive");
+    archive
+}
+
+#[test]
+fn archive_written_by_commit_5583af4_restores() {
+    let archive = unpacked("5583af4");
+    let key = format!("--archive-key-file={}.key", archive.files.display());
+    let proof = succeeded(archive.verify(&[&key]));
+    assert!(proof.contains("revision 50"), "{proof}");
+    succeeded(archive.try_restore(&[&key]));
+}
+
+#[test]
+fn archive_encrypted_by_the_age_program_restores_only_with_its_key() {
+    let (archive, data) = (unpacked("level-9"), Path::new(DATA));
     let flag = |name| format!("--archive-key-file={}/level-9/{name}", data.display());
     let (right, wrong) = (flag("key.txt"), flag("other-key.txt"));
 

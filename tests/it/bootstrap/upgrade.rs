@@ -215,3 +215,53 @@ fn revert_works_against_a_member_that_lacks_the_diff_call() {
         "a/1\nold\na/2\nold\n"
     );
 }
+
+fn has_segments(member: &Server, suffix: &str) -> bool {
+    let mut files = member.place.data_dir.join("member/log").read_dir().unwrap();
+    files.any(|it| it.unwrap().path().extension().unwrap() == suffix)
+}
+
+#[tokio::test]
+#[ignore = "needs a released program"]
+async fn member_can_return_to_5583af4_until_the_level_rises_and_its_segments_are_renamed() {
+    let (old, new) = (&cached("released-5583af4"), Path::new(BINARY));
+    let (mut members, flags) = Server::three(|| serve(old));
+    let switch = |members: &mut [Server], number: usize, program: &Path| {
+        members[number].restart_with(serve(program), &words(&flags[number]));
+        members[number].becomes_ready();
+        members[number].text(&["put", "last", &number.to_string()]);
+    };
+    for program in [new, old, new] {
+        switch(&mut members, 0, program);
+        assert!(!has_segments(&members[0], "seg"));
+    }
+    // Leadership moves between the releases in both directions.
+    for next in [0, 1, 0] {
+        let leader = eventually("a leader", async || members.iter().position(leads)).await;
+        members[leader].text(&["move-leader", &field(&members[next], 1)]);
+        members[next].text(&["put", "leader", "moved"]);
+    }
+    switch(&mut members, 1, new);
+    switch(&mut members, 2, new);
+    eventually("the new suffix", async || {
+        (!members.iter().any(|it| has_segments(it, "log"))).then_some(())
+    })
+    .await;
+    // After a kill, the state on disk doesn't show the level yet. Only the directory's format keeps the old program out.
+    members[0].kill();
+    members[0].spawn_again(serve(old), &words(&flags[0]));
+    members[0].wait_for_log("the data directory has format 2");
+    members[0].child.wait().unwrap();
+    members[0].spawn_again(serve(new), &words(&flags[0]));
+    members[0].becomes_ready();
+    assert_eq!(members[0].text(&["get", "last"]), "last\n2\n");
+}
+
+#[test]
+#[ignore = "needs a released program"]
+fn diff_shows_a_changed_lease_on_a_member_that_compares_only_values() {
+    let member = Server::start(serve(&cached("released-5583af4")), &[]);
+    member.text(&["put", "k", "v"]);
+    member.text(&["put", "k", "v", "--ttl", "600"]);
+    assert_eq!(member.text(&["diff", "k", "--from", "2"]), "~ k\n");
+}

@@ -143,8 +143,8 @@ async fn directories_of_released_versions_keep_all_their_data() {
     }
 }
 
-/// Checks the sample written by commit 3b66a21. The expected values are those that the build of that commit reported.
-async fn assert_has_3b66a21_data(cluster: &Cluster, number: usize) {
+/// Checks a sample with users. The hash and the lease are those that its own release reported.
+async fn assert_has_data(cluster: &Cluster, number: usize, (hash, lease): (u32, i64)) {
     eventually("a login", async || {
         cluster.authenticate(number, "ann", "secret").await.ok()
     })
@@ -156,9 +156,9 @@ async fn assert_has_3b66a21_data(cluster: &Cluster, number: usize) {
         .await
         .unwrap()
         .into_inner();
-    assert_eq!((hashed.hash, hashed.compact_revision), (3_625_172_237, 40));
+    assert_eq!((hashed.hash, hashed.compact_revision), (hash, 40));
     let lease = LeaseTimeToLiveRequest {
-        id: 0x706f_6417_2646_ddc2,
+        id: lease,
         keys: true,
     };
     let lease = cluster
@@ -171,17 +171,36 @@ async fn assert_has_3b66a21_data(cluster: &Cluster, number: usize) {
 
 #[tokio::test]
 async fn directories_and_backup_written_by_commit_3b66a21_keep_all_their_data() {
-    let samples = ["killed.tar.xz", "stopped.tar.xz"].map(|file| unpack("3b66a21", file));
+    assert_keeps_data(
+        "3b66a21",
+        "three/backup.db",
+        (3_625_172_237, 0x706f_6417_2646_ddc2),
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn directories_and_backup_written_by_commit_5583af4_keep_all_their_data() {
+    assert_keeps_data(
+        "5583af4",
+        "backup.db",
+        (1_306_322_495, 0x31ea_fe97_9e0a_8f97),
+    )
+    .await;
+}
+
+async fn assert_keeps_data(commit: &str, backup: &str, expected: (u32, i64)) {
+    let samples = ["killed.tar.xz", "stopped.tar.xz"].map(|file| unpack(commit, file));
     for data in &samples {
         let mut cluster = Cluster::new(3);
         for number in 0..3 {
             cluster.start_with(number, member(&cluster, number, data.path()));
         }
         for number in 0..3 {
-            assert_has_3b66a21_data(&cluster, number).await;
+            assert_has_data(&cluster, number, expected).await;
         }
     }
-    assert_has_3b66a21_data(&restored(&samples[0].path().join("three/backup.db")), 0).await;
+    assert_has_data(&restored(&samples[0].path().join(backup)), 0, expected).await;
 }
 
 /// The config of a single-member sample, with its original data and peer address.

@@ -4,6 +4,7 @@
 #![allow(clippy::needless_update, reason = "structs gain fields")]
 
 mod commit_3b66a21;
+mod commit_5583af4;
 mod commit_d5ad30e;
 mod commit_e75ffdd;
 
@@ -27,5 +28,12 @@ async fn a_program_written_for_3b66a21_still_works() {
 async fn a_program_written_for_e75ffdd_still_works() {
     let place = Place::new();
     let run = commit_e75ffdd::run(&place.data_dir, &place.endpoint, &place.peer_url);
+    Box::pin(run).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_program_written_for_5583af4_still_works() {
+    let place = Place::new();
+    let run = commit_5583af4::run(&place.data_dir, &place.endpoint, &place.peer_url);
     Box::pin(run).await.unwrap();
 }
