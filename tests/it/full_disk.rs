@@ -125,6 +125,16 @@ fn delete_and_compact(server: &Server, prefix: &str) {
     server.run(&["compaction", &deleted["header"]["revision"].to_string()]);
 }
 
+/// Also waits until old snapshots are gone, so that the free space stays as it is.
+async fn defragment(server: &Server) {
+    server.run(&["defrag", "--command-timeout=120s"]);
+    let snapshots = server.place.data_dir.join("member/snapshot");
+    eventually("old snapshots to be removed", async || {
+        (snapshots.read_dir().ok()?.count() <= 1).then_some(())
+    })
+    .await;
+}
+
 async fn recovers_after_deleting(server: &Server) {
     delete_and_compact(server, "k/");
     server.run(&["defrag"]);
@@ -156,7 +166,7 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
         assert_eq!(load(&server, 5).await, [""; 0]);
         has_ballast(&server, 64 << 20).await;
         // This waits for running flushes, which would fail.
-        server.run(&["defrag", "--command-timeout=120s"]);
+        defragment(&server).await;
         assert_eq!(load(&server, 1).await, [""; 0]);
         if restarts {
             server.kill();
@@ -165,8 +175,11 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
         std::io::copy(&mut std::io::repeat(0), &mut other).unwrap_err();
         if restarts {
             server.spawn_again(serve(), &[]);
+            server.wait_for_log("removed the ballast file");
+            server.becomes_ready();
+        } else {
+            server.wait_for_log("alarm NOSPACE raised");
         }
-        server.wait_for_log("alarm NOSPACE raised");
         assert_eq!(
             server
                 .text(&["get", "k/", "--prefix", "--keys-only"])
@@ -239,7 +252,7 @@ async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
     let (disk, server) = SmallDisk::with_member("2000m");
     assert_eq!(load(&server, 20).await, [""; 0]);
     delete_and_compact(&server, "k/0/");
-    server.run(&["defrag", "--command-timeout=120s"]);
+    defragment(&server).await;
     let _taken = disk.leave(60 << 20);
     server.wait_for_log("alarm NOSPACE raised");
     let everything = DeleteRangeRequest {
@@ -258,7 +271,7 @@ async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
     );
     for writer in 1..11 {
         delete_and_compact(&server, &format!("k/{writer}/"));
-        server.run(&["defrag", "--command-timeout=120s"]);
+        defragment(&server).await;
     }
     recovers_after_deleting(&server).await;
 }
@@ -269,7 +282,7 @@ async fn concurrent_deletes_of_single_keys_stop_before_the_disk_is_full() {
     let (disk, server) = SmallDisk::with_member("2000m");
     assert_eq!(load(&server, 10).await, [""; 0]);
     delete_and_compact(&server, "k/0/");
-    server.run(&["defrag", "--command-timeout=120s"]);
+    defragment(&server).await;
     let taken = disk.leave(40 << 20);
     server.wait_for_log("alarm NOSPACE raised");
     let kv = connect(&server).await;
@@ -371,7 +384,7 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
         assert_eq!(load(&server, 1).await, [""; 0]);
     }
     delete_and_compact(&server, "k/0/");
-    server.run(&["defrag", "--command-timeout=120s"]);
+    defragment(&server).await;
     let _taken = disk.leave(250 << 20);
     server.wait_for_log("alarm NOSPACE raised");
     server.wait_for_log("dropped undo history to free space");

@@ -486,7 +486,7 @@ async fn full_member_leaves_standby_when_the_disk_of_another_hangs() {
     let leader = cluster.leader().await;
     let (full, hung) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.gates[full].shrink(1 << 30);
-    cluster.gates[full].occupy(924 << 20);
+    cluster.gates[full].occupy(996 << 20);
     eventually("the full member to stop taking entries", async || {
         cluster.put(leader, "a", "2").await;
         (cluster.last_log(full).await + 20 < cluster.last_log(leader).await).then_some(())
