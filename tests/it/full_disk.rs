@@ -385,7 +385,7 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
     }
     delete_and_compact(&server, "k/0/");
     defragment(&server).await;
-    let _taken = disk.leave(250 << 20);
+    let _taken = disk.leave(150 << 20);
     server.wait_for_log("alarm NOSPACE raised");
     server.wait_for_log("dropped undo history to free space");
     server.wait_for_log("disk space has recovered");
@@ -396,4 +396,30 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
         report.contains("Undo history was dropped early"),
         "{report}"
     );
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
+async fn lagging_member_spends_its_ballast_when_the_quorum_needs_it() {
+    let (disks, places) = SmallDisk::three("400m");
+    let (mut members, flags) = Server::three_at(places, serve);
+    let late = members.iter().position(follows).unwrap();
+    let (other, third) = ((late + 1) % 3, (late + 2) % 3);
+    assert_eq!(load(&members[late], 1).await, [""; 0]);
+    has_ballast(&members[late], 64 << 20).await;
+    defragment(&members[late]).await;
+    members[late].kill();
+    for number in 0..40 {
+        members[other].run(&["put", &number.to_string(), &"v".repeat(100_000)]);
+    }
+    members[other].kill();
+    members[third].kill();
+    members[late].spawn_again(serve(), &flags[late].each_ref().map(String::as_str));
+    members[late].wait_for_log("problem found");
+    let _taken = disks[late].leave(4 << 20);
+    members[late].wait_for_log("the cluster needs this member for quorum");
+    members[other].spawn_again(serve(), &flags[other].each_ref().map(String::as_str));
+    members[late].wait_for_log("using the ballast file's space to catch up");
+    members[other].becomes_ready();
+    assert_eq!(members[other].text(&["del", "39"]), "1\n");
 }

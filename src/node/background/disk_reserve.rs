@@ -20,6 +20,8 @@ const SEGMENT_BYTES: u64 = 16 << 20;
 const BACKLOG_MARGIN_BYTES: u64 = 8 << 20;
 /// A flush or a snapshot leaves this much for the log and RocksDB's small files.
 const FLUSH_MARGIN_BYTES: u64 = 2 << 20;
+/// Catching up leaves this much of the ballast for the next start.
+const BALLAST_KEPT_BYTES: u64 = 8 << 20;
 /// The usable space counts as steady if it shrinks by less than this between two checks.
 const STEADY_BYTES: u64 = 1 << 20;
 
@@ -46,6 +48,8 @@ pub(super) struct Load {
     /// What deletes in flight are going to copy.
     pub(super) claimed: u64,
     pub(super) log: u64,
+    /// The member has no room for entries that it missed, and nothing may commit without it.
+    pub(super) blocks_quorum: bool,
 }
 
 #[derive(Clone)]
@@ -108,6 +112,9 @@ impl DiskReserve {
             );
             ballast.shrink_by(needs.flushes)?;
             store.flush().map_err(io::Error::other)?;
+        } else if is_steady && load.blocks_quorum && ballast_bytes > BALLAST_KEPT_BYTES {
+            tracing::info!(free, "using the ballast file's space to catch up");
+            ballast.shrink_by(ballast_bytes - BALLAST_KEPT_BYTES)?;
         }
         let mut wanted = fixed + pending;
         if let Err(error) = ballast.keep(needs.tables + needs.flushes, free.saturating_sub(wanted))

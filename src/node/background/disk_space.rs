@@ -66,6 +66,9 @@ impl DiskWatch {
             };
             let deletes = node.reads.delete_space.clone();
             let log = consensus.log().stats().bytes_kept;
+            let blocks_quorum = consensus.disk_space() == DiskSpace::LowButNeeded
+                && consensus.refuses_entries()
+                && Others::of(node).offline > 0;
             let check = move || {
                 let claimed = deletes.claimed();
                 reserve.check(
@@ -75,6 +78,7 @@ impl DiskWatch {
                         unapplied,
                         claimed,
                         log,
+                        blocks_quorum,
                     },
                     before,
                 )

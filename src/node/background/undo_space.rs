@@ -16,6 +16,8 @@ const TICK: Duration = Duration::from_secs(1);
 const DISK_PATIENCE: Duration = Duration::from_secs(10);
 /// A search that finds no cut may have read all events, so the next one waits this many times as long as it took.
 const SEARCH_PAUSES: u32 = 10;
+/// Dropping a value frees up to two copies, and the room for compacting them.
+const GAIN_PER_BYTE_MAX: u64 = 4;
 
 pub(super) struct UndoSpace {
     pub(super) worker: Worker,
@@ -27,8 +29,13 @@ impl UndoSpace {
     pub(super) async fn run(self, node: &Node) {
         let mut logged = node.replica.store().past();
         let mut disk_due = None;
+        let mut alarmed_since = None;
         loop {
             sleep(TICK).await;
+            alarmed_since = has_alarm(node).then(|| alarmed_since.unwrap_or_else(Instant::now));
+            if alarmed_since.is_some_and(|it| it.elapsed() > DISK_PATIENCE / 2) {
+                self.spend_ballast(node).await;
+            }
             let past = node.replica.store().past();
             log_drop(node, std::mem::replace(&mut logged, past), past);
             let Some(past) = past.filter(|_| node.replica.is_leader()) else {
@@ -42,6 +49,20 @@ impl UndoSpace {
                     tracing::warn!(error = format!("{error:#}"), "cannot drop undo history");
                 }
             }
+        }
+    }
+
+    /// The ballast goes before any history does, because it grows back. It stays if the history is too small to be at risk.
+    async fn spend_ballast(&self, node: &Node) {
+        let missing = node.replica.meters.missing_bytes.value();
+        let retained = node.replica.store().head().retained_bytes();
+        if missing > 0 && retained.saturating_mul(GAIN_PER_BYTE_MAX) >= missing {
+            let ballast = node.compactor.ballast.clone();
+            // This fails if the file is already gone.
+            self.worker
+                .run(move || ballast.shrink_by(missing).ok())
+                .await
+                .ok();
         }
     }
 

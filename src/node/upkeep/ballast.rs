@@ -2,7 +2,7 @@
 //!
 //! RocksDB must write before it can open or drop anything. So the file is removed when a member with a full disk starts
 //! or compacts. Removing it earlier would just feed the other program. Once that program has stopped, the file
-//! also shrinks to make room for a flush (`background/disk_reserve.rs`).
+//! also shrinks to make room for a flush, for missed entries that the quorum needs, or for undo history.
 
 use quorate_base::env::Disk;
 use std::io;

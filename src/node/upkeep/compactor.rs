@@ -26,7 +26,7 @@ pub struct Compactor {
     store: SharedStore,
     pub(crate) snapshots: Snapshots,
     worker: Worker,
-    ballast: Ballast,
+    pub(crate) ballast: Ballast,
     requests: Arc<Requests>,
 }
 
