@@ -4,17 +4,20 @@
 
 use super::data_dir::{DataDir, LOCK};
 use super::dir_watch::{DirWatch, Loss};
+use crate::upkeep::Ballast;
 use anyhow::{Context, ensure};
 use quorate_base::env::{LostFile, Threads, Worker};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
+
+const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 /// Call this after consensus has stopped. Fails if files were lost, and the error says whether everything was saved.
 /// `patience` limits only the check, because saving a large state takes minutes.
 pub(super) async fn run(
     watch: DirWatch,
-    mut data_dir: DataDir,
+    data_dir: DataDir,
     threads: Arc<dyn Threads>,
     worker: &Worker,
     patience: Duration,
@@ -30,12 +33,25 @@ pub(super) async fn run(
     };
     tracing::warn!(%lost, "saving the data that this member still has; don't kill it");
     let cause = format!("this member had to stop: {lost}");
-    match worker
-        .run(move || save(&watch, &mut data_dir, &threads))
-        .await?
-    {
+    let saved = loop {
+        let (watch, mut data_dir, threads) = (watch.clone(), data_dir.clone(), threads.clone());
+        match worker
+            .run(move || save(&watch, &mut data_dir, &threads))
+            .await?
+        {
+            // People delete files when a disk is full. Exiting would close the only copies. RocksDB reports only a text.
+            Err(error) if format!("{error:#}").contains("No space left on device") => {
+                tracing::error!(
+                    "free up disk space so that this member can save its data; stopping it now loses that data"
+                );
+                sleep(RETRY_PAUSE).await;
+            }
+            saved => break saved,
+        }
+    };
+    match saved {
         Ok(()) => anyhow::bail!(
-            "{cause}; it has saved all its data, so start it again, and keep other programs out of its data directory"
+            "{cause}; it has saved all its data, so stop the program that did this, and then start the member again"
         ),
         Err(error) => anyhow::bail!(
             "{cause}, and it could not save everything ({error:#}); replace this member or restore a backup"
@@ -53,6 +69,9 @@ fn save(
     let _lock = relocked
         .transpose()
         .context("cannot lock the directory again")?;
+    if let Some(dir) = watch.member_dir.parent() {
+        Ballast::new(watch.disk.clone(), dir).release_if_full();
+    }
     let (lost_before, lost_segment) = (data_dir.identity.lost.clone(), log.check_files().err());
     // Without its last segment, a log looks intact but shorter. A start from that must not vote.
     data_dir.identity.lost = lost_before
