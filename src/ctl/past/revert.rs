@@ -131,7 +131,7 @@ fn preview_text(plan: &Plan, preview: &Preview, target: &str) -> String {
     if preview.locks > 0 {
         let keys = counted(preview.locks, "key");
         text.push_str(&match plan.include_locks {
-            true => format!("{keys} may belong to a lock or an election, which can get two holders:\n"),
+            true => format!("{keys} may belong to a lock or an election, which could end up with two holders:\n"),
             false => format!(
                 "{keys} may belong to a lock or an election, and will be skipped (--include-locks reverts such keys):\n"
             ),
@@ -206,8 +206,8 @@ fn checked_text(plan: &Plan, checked: &Checked) -> String {
         text.push_str(&format!("; the lease of {keys} is gone"));
     }
     if checked.locks > 0 {
-        let keys = counted(checked.locks, "key");
-        text.push_str(&format!("; {keys} may belong to a lock or an election"));
+        let locks = counted(checked.locks, "possible lock");
+        text.push_str(&format!("; that includes {locks}"));
     }
     text + "\n"
 }

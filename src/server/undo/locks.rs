@@ -13,7 +13,12 @@ pub(super) fn may_be_lock(difference: &Difference, target: Revision) -> bool {
     // This covers locks with a fixed name, such as Patroni's, even if another client held them at the target.
     let is_new_and_leased = |now: &KeyValue| now.lease != 0 && now.create_revision > target;
     let Difference { then, now, .. } = difference;
-    now.iter().any(is_new_and_leased) || then.iter().chain(now).any(ends_in_own_lease)
+    // Such a lock can also change hands by being overwritten, with the new holder's name and lease.
+    let [before, after] = [then, now].map(|pair| pair.as_ref().map_or(0, |it| it.lease));
+    let is_taken_over = before != 0 && after != 0 && before != after && !difference.same_value;
+    is_taken_over
+        || now.iter().any(is_new_and_leased)
+        || then.iter().chain(now).any(ends_in_own_lease)
 }
 
 /// etcd writes the ID in hex, and the elections of Node's client write it in decimal.
@@ -43,6 +48,8 @@ mod tests {
             ("lock/-1f", Some((-31, 2)), None, true),
             ("leader", None, Some((ID, 6)), true),
             ("leader", Some((7, 2)), Some((ID, 6)), true),
+            ("leader", Some((7, 2)), Some((ID, 2)), true),
+            ("service", Some((ID, 2)), Some((ID, 2)), false),
             ("service", Some((ID, 2)), None, false),
             ("service", Some((0, 5)), Some((ID, 5)), false),
             ("node17", Some((7, 2)), None, false),
