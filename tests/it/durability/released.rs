@@ -246,6 +246,30 @@ async fn retained_history_of_a_released_version_is_readable() {
     }
 }
 
+#[tokio::test]
+async fn directory_with_renamed_segments_and_dropped_history_is_readable() {
+    let data = unpack("level-10", "dropped.tar.xz");
+    for how in ["killed", "stopped"] {
+        let mut cluster = Cluster::new(1);
+        cluster.start_with(0, only_member(&cluster, &data.path().join(how).join("n1")));
+        let at = async |revision| {
+            let request = PastRequest {
+                key: "k".into(),
+                revision,
+                ..PastRequest::default()
+            };
+            cluster.insight(0).past(request).await
+        };
+        let oldest = eventually("a quorum", async || at(6).await.ok()).await;
+        assert!(
+            oldest.into_inner().pairs[0].value.starts_with(b"6v"),
+            "{how}"
+        );
+        let dropped = at(5).await.unwrap_err();
+        assert!(dropped.message().contains("compacted"), "{dropped}");
+    }
+}
+
 /// The directory of `users.tar.xz`, the sample of a member with users.
 const WITH_USERS: &str = "level-2";
 const TOKEN_OF_APP: &str = "qISDqgnZDLOTJnwl.23";
