@@ -34,6 +34,8 @@ pub(crate) struct Hunt {
     needs_archive: bool,
     /// Whether the hunt plays life stories, which have no workloads or faults to choose.
     pub(crate) is_life_story: bool,
+    /// With `--quick`: the first seed, and the seconds to ask for. If that seed stops catching the bug, later ones run.
+    pub(crate) quick: (u64, u64),
 }
 
 const fn hunt(
@@ -49,6 +51,7 @@ const fn hunt(
         rate: 400,
         needs_archive: false,
         is_life_story: false,
+        quick: (1, 5),
     }
 }
 
@@ -60,6 +63,7 @@ const fn light_hunt(
 ) -> Hunt {
     Hunt {
         rate: 50,
+        quick: (5, 5),
         ..hunt(canary, workloads, nemeses)
     }
 }
@@ -95,6 +99,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     // This bug appears only if every member loses some unsynced writes.
     Hunt {
         seconds: 30,
+        quick: (2, 10),
         ..hunt(
             "acknowledge-before-fsync",
             &[Workload::Register, Workload::Set],
@@ -164,6 +169,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     Hunt {
         seconds: 30,
         rate: 2000,
+        quick: (2, 10),
         ..hunt(
             "unknown-proposal-retried",
             &[Workload::Append, Workload::Register, Workload::Set],
@@ -171,11 +177,14 @@ pub(crate) const HUNTS: &[Hunt] = &[
         )
     },
     // A lagging follower checks commands against outdated permissions before it forwards them.
-    hunt(
-        "rights-at-door-only",
-        &[Workload::Users],
-        &["slow-sync-follower"],
-    ),
+    Hunt {
+        quick: (2, 10),
+        ..hunt(
+            "rights-at-door-only",
+            &[Workload::Users],
+            &["slow-sync-follower"],
+        )
+    },
     hunt("token-outlives-user", &[Workload::Users], &["kill-one"]),
     // The rate is high enough that the follower needs a snapshot.
     Hunt {
@@ -230,6 +239,9 @@ pub struct Arguments {
     /// Choose workloads and faults randomly from the seed, instead of using each canary's own.
     #[arg(long, requires = "sim")]
     pub swarm: bool,
+    /// Use three members and the shortest runs that are known to catch each bug, so that a debug build is fast enough.
+    #[arg(long, requires = "sim", conflicts_with_all = ["swarm", "seed", "time"])]
+    pub quick: bool,
 }
 
 impl Hunt {
@@ -283,6 +295,7 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
             seconds: arguments.time.as_secs(),
             jobs: arguments.jobs,
             swarm: arguments.swarm,
+            quick: arguments.quick,
         };
         return hunt.run().await;
     }

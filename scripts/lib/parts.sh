@@ -2,6 +2,7 @@
 # shellcheck shell=bash
 
 needs_go() { command -v go > /dev/null || skip "no Go here to build $1 with"; }
+needs_node() { node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' || skip "no Node 20 here, which the page's tests need"; }
 needs_etcd() { [ -x "$ETCD/etcd" ] || needs_go "$(basename "$ETCD")"; setup_etcd; }
 needs_old_etcdctl() { [ -x "$OLD_ETCDCTL" ] || command -v apt-get > /dev/null || skip "no etcdctl of Debian's here"; setup_old_etcdctl; }
 needs_old_etcd() { [ -x "$OLD_ETCD" ] || command -v apt-get > /dev/null || skip "no etcd 3.4 of Debian's here"; setup_old_etcd; }
@@ -57,7 +58,7 @@ part cluster first shared "runs every command of scripts/cluster"
 prepare_cluster() { need curl; }
 part_cluster() { smoke_cluster; }
 
-# The CI tier.
+# The CI tier uses only the debug build, because an optimized one would take a third of its 45 minutes.
 
 part lints ci alone "runs clippy, rustdoc, shellcheck, go vet, ruff and mypy, and checks the dependencies of the crates"
 part_lints() {
@@ -72,7 +73,58 @@ part_lints() {
 part bench-faults ci shared "tests how scripts/bench faults computes its figures"
 part_bench-faults() { needs_go "the benchmark"; (cd cluster-tests/clients/go && go test ./faults); }
 
-part simulation ci alone "runs clusters in simulated time with many seeds, and checks that a seed reproduces its run"
+part ui-lints ci alone "type-checks and lints the web page"
+part_ui-lints() { needs_node; setup_ui_packages; ui_checks; }
+
+part bugs ci alone "checks that the simulation catches every planted bug, and passes the same runs without it"
+part_bugs() { "$LAB" canaries --sim --quick; }
+
+# rolling_upgrade LAB COMMIT
+rolling_upgrade() {
+    setup_released "$2"
+    "$1" run "${BUSY[@]}" --upgrade-from "$RELEASED" --nemesis rolling-restart --time 40s \
+        --report "target/partition/upgrade-$2"
+}
+
+part upgrade ci alone "runs a rolling upgrade from the newest released commit under load"
+part_upgrade() { rolling_upgrade "$LAB" "${RELEASED_COMMITS[-1]}"; }
+
+part disks ci alone "tests full disks, odd file systems and the directory's migration"
+prepare_disks() { need strace; setup_released 5583af4; }
+part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4; }
+
+# compare_requests LAB COUNT
+compare_requests() {
+    "$1" differential --requests "$2" --dir "$(memory_dir)"
+    # A run of its own: once a cluster asks who calls, it refuses whatever else is compared.
+    "$1" differential --areas users --requests "$(($2 / 40))" --dir "$(memory_dir)"
+}
+
+part differential ci shared "sends the same random requests to etcd and Quorate, also as several users, and compares every response"
+prepare_differential() { needs_etcd; [ -z "$LONG" ] || build_optimized; }
+part_differential() {
+    if [ -z "$LONG" ]; then
+        compare_requests "$LAB" 20000
+    else
+        compare_requests "$OPTIMIZED_LAB" 100000
+    fi
+}
+
+part traps ci shared "tests the API's edge cases on Quorate and etcd"
+prepare_traps() { needs_etcd; }
+part_traps() { "$LAB" traps; }
+
+part gateway ci shared "compares the JSON gateway with etcd's"
+prepare_gateway() { needs_etcd; }
+part_gateway() { "$LAB" gateway; }
+
+part etcdctl ci shared "runs etcd's own etcdctl against etcd and Quorate"
+prepare_etcdctl() { needs_etcd; need curl; }
+part_etcdctl() { smoke_etcdctl; }
+
+# The full tier.
+
+part simulation full alone "runs clusters in simulated time with many seeds, and checks that a seed reproduces its run"
 prepare_simulation() { build_optimized; }
 part_simulation() {
     local seed
@@ -89,11 +141,11 @@ part_simulation() {
     [ -z "$LONG" ] || "$OPTIMIZED_LAB" sim --seeds 1000.. --life-story --budget 10m
 }
 
-part bugs ci alone "checks that the simulation catches every planted bug"
-prepare_bugs() { build_optimized; }
-part_bugs() { "$OPTIMIZED_LAB" canaries --sim; }
+part bugs-full-size full alone "checks that the simulation catches every planted bug in clusters and runs of the usual size"
+prepare_bugs-full-size() { build_optimized; }
+part_bugs-full-size() { "$OPTIMIZED_LAB" canaries --sim; }
 
-part ignored-tests ci alone "runs the Rust tests that are slow, or need etcd, an S3 server or a released program"
+part ignored-tests full alone "runs the Rust tests that are slow, or need etcd, an S3 server or a released program"
 prepare_ignored-tests() {
     needs_etcd
     needs_old_etcd
@@ -105,56 +157,35 @@ prepare_ignored-tests() {
 }
 part_ignored-tests() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored; }
 
-part upgrade ci alone "runs a rolling upgrade from earlier builds under load"
-prepare_upgrade() { build_optimized; }
-part_upgrade() {
+part all-upgrades full alone "runs a rolling upgrade from each released commit under load"
+prepare_all-upgrades() { build_optimized; }
+part_all-upgrades() {
     local commit
     for commit in "${RELEASED_COMMITS[@]}"; do
-        setup_released "$commit"
-        "$OPTIMIZED_LAB" run "${BUSY[@]}" --upgrade-from "$RELEASED" --nemesis rolling-restart --time 40s \
-            --report "target/partition/upgrade-$commit"
+        rolling_upgrade "$OPTIMIZED_LAB" "$commit"
     done
 }
 
-part ui ci shared "type-checks and lints the web page, and tests it in a browser"
-prepare_ui() {
-    node -e 'process.exit(parseInt(process.versions.node) >= 20 ? 0 : 1)' || skip "no Node 20 here, which the page's tests need"
-    setup_ui
-    ui_checks
-    build_optimized
-}
+part ui full shared "tests the web page in a browser"
+prepare_ui() { needs_node; setup_ui; build_optimized; }
 part_ui() { ui_stories "$OPTIMIZED/quorate"; }
 
-part applications ci shared "runs etcd's grpc-proxy, CoreDNS, grpcio, Patroni and Traefik through a killed leader and a lost quorum"
+part applications full shared "runs etcd's grpc-proxy, CoreDNS, grpcio, Patroni and Traefik through a killed leader and a lost quorum"
 prepare_applications() { needs_etcd; setup_applications; }
 part_applications() {
     [ -z "$LONG" ] || applications_story etcd
     applications_story quorate
 }
 
-part differential ci shared "sends the same random requests to etcd and Quorate, also as several users, and compares every response"
-prepare_differential() { needs_etcd; build_optimized; }
-part_differential() {
-    local requests=20000
-    [ -z "$LONG" ] || requests=100000
-    "$OPTIMIZED_LAB" differential --requests "$requests" --dir "$(memory_dir)"
-    # A run of its own: once a cluster asks who calls, it refuses whatever else is compared.
-    "$OPTIMIZED_LAB" differential --areas users --requests "$((requests / 40))" --dir "$(memory_dir)"
-}
-
-part faults ci shared "tests malformed input, idle watchers, many leases, undo with watchers, and fsync before every reply"
+part faults full shared "tests malformed input, idle watchers, many leases, undo with watchers, and fsync before every reply"
 prepare_faults() { build_optimized; }
 part_faults() { "$OPTIMIZED_LAB" faults; }
 
-part ctl ci shared "compares the output of Quorate's client with etcdctl 3.4"
+part ctl full shared "compares the output of Quorate's client with etcdctl 3.4"
 prepare_ctl() { needs_etcd; needs_old_etcdctl; build_optimized; }
 part_ctl() { ETCDCTL_BIN="$OLD_ETCDCTL" "$OPTIMIZED_LAB" ctl; }
 
-part traps ci shared "tests the API's edge cases on Quorate and etcd"
-prepare_traps() { needs_etcd; build_optimized; }
-part_traps() { "$OPTIMIZED_LAB" traps; }
-
-part control ci shared "runs the fault checks on a real etcd, to rule out false alarms"
+part control full shared "runs the fault checks on a real etcd, to rule out false alarms"
 prepare_control() { needs_etcd; build_optimized; }
 part_control() {
     "$OPTIMIZED_LAB" run "${BUSY[@]}" --cluster etcd --time 45s --nemesis kill-one,kill-leader,kill-all \
@@ -162,7 +193,7 @@ part_control() {
     "$OPTIMIZED_LAB" faults --program etcd
 }
 
-part migration ci shared "migrates from etcd and back with snapshots, and live from etcd 3.4; compares revisions and HashKV"
+part migration full shared "migrates from etcd and back with snapshots, and live from etcd 3.4; compares revisions and HashKV"
 prepare_migration() { needs_etcd; needs_old_etcd; need curl; }
 part_migration() {
     smoke_migration
@@ -170,19 +201,9 @@ part_migration() {
     smoke_old_etcd_left
 }
 
-part etcdctl ci shared "runs etcd's own etcdctl against etcd and Quorate"
-prepare_etcdctl() { needs_etcd; need curl; }
-part_etcdctl() { smoke_etcdctl; }
-
-part old-etcdctl ci shared "runs Debian's etcdctl 3.4 against Quorate"
+part old-etcdctl full shared "runs Debian's etcdctl 3.4 against Quorate"
 prepare_old-etcdctl() { needs_old_etcdctl; need curl; }
 part_old-etcdctl() { smoke_old_etcdctl; }
-
-part gateway ci shared "compares the JSON gateway with etcd's"
-prepare_gateway() { needs_etcd; build_optimized; }
-part_gateway() { "$OPTIMIZED_LAB" gateway; }
-
-# The full tier.
 
 part soak full alone "simulates hours between distant members, and as many seeds as fit in a minute"
 prepare_soak() { build_optimized; }

@@ -17,6 +17,10 @@ setup_ui() {
     # nginx is only unpacked, because installing it would start a server.
     PATH="$UI_PATH" command -v nginx > /dev/null || (unpack_debian nginx "$TOOLS") || true
     (need strace) || true
+    setup_ui_packages
+}
+
+setup_ui_packages() {
     [ "$UI/node_modules/.package-lock.json" -nt "$UI/package-lock.json" ] && return
     say "installing what the page's tests need into $UI/node_modules"
     (cd "$UI" && npm ci --no-fund --no-audit >&2 && touch node_modules/.package-lock.json)

@@ -29,6 +29,8 @@ pub struct Hunt {
     pub jobs: usize,
     /// Whether to draw workloads and faults from the seed, instead of using the canary's.
     pub swarm: bool,
+    /// Whether to use three members, and each canary's own first seed and length.
+    pub quick: bool,
 }
 
 /// The result for one canary.
@@ -121,6 +123,7 @@ impl Hunt {
         };
         let simulator = simulator.planted(HUNTS[at].canary);
         let (first, count) = self.seeds;
+        let first = if self.quick { HUNTS[at].quick.0 } else { first };
         for seed in first..first.saturating_add(count.max(1)) {
             let run = self.run_of(at, seed);
             row.seeds += 1;
@@ -151,14 +154,19 @@ impl Hunt {
     }
 
     fn run_of(&self, at: usize, seed: u64) -> Run {
-        let wishes = if self.swarm && !HUNTS[at].is_life_story {
+        let mut wishes = if self.swarm && !HUNTS[at].is_life_story {
             Vec::new()
         } else {
             HUNTS[at].sim_arguments()
         };
+        let mut seconds = self.seconds;
+        if self.quick && !HUNTS[at].is_life_story {
+            wishes.extend(["--nodes", "3"].map(str::to_owned));
+            seconds = HUNTS[at].quick.1;
+        }
         Run {
             seed,
-            seconds: self.seconds,
+            seconds,
             wishes,
         }
     }
