@@ -154,6 +154,15 @@ fn dropout(cluster: Cluster<'_>) -> Option<Link<'_>> {
 pub(super) fn slow_link(cluster: Cluster<'_>) -> Option<Finding> {
     let ((from, to), blamed, headline) = slowness(cluster)?;
     let mut finding = cluster.fault(Kind::SlowLink, &blamed);
+    // A leader's slow links make its followers lag, and the cause must not be listed after that symptom.
+    if matches!(blamed[..], [only] if only.id == cluster.frame.leader) {
+        let lagging = [Trouble::Behind, Trouble::FarBehind]
+            .map(|it| cluster.with_trouble(it))
+            .concat();
+        finding.severity = finding
+            .severity
+            .max(cluster.fault(Kind::SlowLink, &lagging).severity);
+    }
     let mut evidence = format!(
         "Several recent round trips from {} to {} took about {}.",
         cluster.name(from.id),

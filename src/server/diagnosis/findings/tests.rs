@@ -2,6 +2,7 @@ use super::*;
 use crate::diagnosis::frame::{Alarm, Evidence, MemberState};
 use crate::diagnosis::frames::Frames;
 use quorate_node::Observation;
+use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
     Condition, ExpiringCertificate, InspectResponse, InspectedAlarm, LinkCondition, Position,
 };
@@ -133,6 +134,19 @@ fn short_failure_of_a_lossy_members_link_is_reported_as_part_of_the_loss() {
         );
         assert!(found.evidence.contains("n2 can't call"));
     }
+}
+
+#[test]
+fn leaders_slow_links_are_listed_before_the_follower_that_they_hold_back() {
+    let mut frame = healthy(3);
+    let slow = |peer| LinkCondition {
+        peer,
+        slow_ms: 400,
+        ..LinkCondition::default()
+    };
+    frame.report(1).links.extend([2, 3].map(slow));
+    frame.report(3).set_service(Service::Relaying);
+    assert_eq!(frame.kinds(), ["slow-link", "member-behind"]);
 }
 
 #[test]
