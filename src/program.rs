@@ -191,7 +191,7 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         }
     }
     let env = Env::real();
-    let _log = match telemetry::start(&config, &env) {
+    let log = match telemetry::start(&config, &env) {
         Ok(guard) => guard,
         Err(error) => return fail(&format!("cannot start logging: {error:#}"), 1),
     };
@@ -207,7 +207,10 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         tracing::warn!("{warning}");
     }
     let snapshot = member.and_then(|member| member.snapshot);
-    match server::run_with_snapshot(config, snapshot.as_deref(), env) {
+    let outcome = server::run_with_snapshot(config, snapshot.as_deref(), env);
+    // Flush the log first, so that the error is the last line.
+    drop(log);
+    match outcome {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => fail(&format!("{error:#}"), 1),
     }
