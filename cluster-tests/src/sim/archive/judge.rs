@@ -268,6 +268,11 @@ impl Audit<'_> {
         let (Some((stored, _)), Some(before)) = (stored, before) else {
             return Ok(());
         };
+        // A deposed leader whose disk hangs still reports its old role.
+        let is_successor = |it: &Sample| it.term > before.term && at(it) <= stored;
+        if leaders.clone().any(is_successor) {
+            return Ok(());
+        }
         let same = leaders.filter(|it| it.term == before.term);
         // A paused leader records nothing either. Gaps in its samples reveal the pause.
         let mut periods = (at(before)..time).step_by(AWAKE_MS);
