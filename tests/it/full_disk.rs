@@ -387,6 +387,13 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
     defragment(&server).await;
     let _taken = disk.leave(150 << 20);
     server.wait_for_log("alarm NOSPACE raised");
+    // A member that is short of space first purges its log, which would free enough.
+    let log = server.place.data_dir.join("member/log");
+    eventually("the log to be purged", async || {
+        (log.read_dir().ok()?.count() <= 9).then_some(())
+    })
+    .await;
+    let _taken = disk.leave(120 << 20);
     server.wait_for_log("dropped undo history to free space");
     server.wait_for_log("disk space has recovered");
     assert!(!can_go_back_to(&server, "20") && can_go_back_to(&server, "200"));
