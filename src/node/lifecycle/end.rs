@@ -7,7 +7,12 @@ use super::removal::{self, Dismissal};
 use crate::membership::hand_over;
 use quorate_base::config::Config;
 use quorate_raft::{Consensus, FatalError, Links, REMOVED};
+use std::time::Duration;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep};
+
+/// How long no forwarded batch must be open, so that the last responses have left.
+const QUIET: Duration = Duration::from_millis(10);
 
 pub(super) enum End {
     Asked,
@@ -83,10 +88,16 @@ impl End {
         config: &Config,
         data_dir: &mut DataDir,
         consensus: &Consensus,
+        links: &Links,
     ) {
         match self {
             Self::Asked | Self::Lost(_) | Self::Halted(FatalError::StateDamaged(_)) => {
+                let term = consensus.term();
+                let has_led = consensus.leads(term);
                 hand_over(consensus).await;
+                if has_led && !consensus.leads(term) {
+                    answer_forwarded(consensus, links).await;
+                }
             }
             Self::Removed => {
                 match config.stateful_set {
@@ -113,5 +124,20 @@ impl End {
             }
             Self::Halted(FatalError::NewerFormat(_)) | Self::Duplicate(_) | Self::Fatal(_) => {}
         }
+    }
+}
+
+/// A former leader learns the outcome of its last batches only from its successor. Closing the peer port before that would
+/// leave the followers' clients without one.
+async fn answer_forwarded(consensus: &Consensus, links: &Links) {
+    let until = Instant::now() + consensus.election_timeout().min(Duration::from_secs(1));
+    let mut quiet_checks = 0;
+    while quiet_checks < 2 && Instant::now() < until {
+        sleep(QUIET).await;
+        quiet_checks = if links.meters().forwarded.value() == 0 {
+            quiet_checks + 1
+        } else {
+            0
+        };
     }
 }

@@ -286,7 +286,8 @@ impl OpenMember {
 
         let loss = DirWatch::until_loss(watch.as_ref(), &snapshots, &self.closer);
         let end = End::wait(&consensus, &self.links, halted, self.stop.clone(), loss).await;
-        end.prepare(&self.config, data_dir, &consensus).await;
+        end.prepare(&self.config, data_dir, &consensus, &self.links)
+            .await;
         hub.close();
         let closed = self.close(tasks, &consensus, end.uploads_rest()).await;
         over.send_replace(true);
