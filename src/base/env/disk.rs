@@ -73,6 +73,10 @@ pub trait DiskFile: Send + Sync {
         self.read_exact_at(&mut buffer, offset)?;
         Ok(buffer)
     }
+    /// Like [`Self::read_vec_at`], but bypasses the page cache if possible, to see what is really on the disk.
+    fn read_uncached_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
+        self.read_vec_at(bytes, offset)
+    }
     /// Writes all of `bytes` at `offset`, growing the file if need be.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
     /// Makes the written bytes (and the length) durable: `fdatasync`.
@@ -113,16 +117,37 @@ pub fn private_temporary_dir() -> io::Result<tempfile::TempDir> {
     builder.prefix("quorate-").permissions(private).tempdir()
 }
 
+/// Whether a read failed because of the file's contents: a bad sector, or a checksum of the file system.
+pub fn is_damage(error: &io::Error) -> bool {
+    use rustix::io::Errno;
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::IO | Errno::BADMSG | Errno::UCLEAN)
+    ) || matches!(
+        error.kind(),
+        io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof
+    )
+}
+
 /// Reads a whole small file; `None` if it does not exist.
 pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     if !disk.exists(path)? {
         return Ok(None);
     }
-    let file = disk.open(path)?;
+    let file = disk.open_to_read(path)?;
     let len = usize::try_from(file.len()?).map_err(io::Error::other)?;
     let mut bytes = vec![0; len];
     file.read_exact_at(&mut bytes, 0)?;
     Ok(Some(bytes))
+}
+
+/// Like [`read_file`], but a file with a bad sector counts as missing.
+pub fn read_unless_damaged(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match read_file(disk, path) {
+        // If the whole disk is failing, so does the lookup.
+        Err(error) if is_damage(&error) => disk.exists(path).map(|_| None),
+        read => read,
+    }
 }
 
 /// Replaces a small file atomically, so that a crash leaves either the old or the new content. It writes a temporary

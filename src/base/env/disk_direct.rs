@@ -1,4 +1,4 @@
-//! Writes that bypass the page cache, including durable ones.
+//! Reads and writes that bypass the page cache, including durable writes.
 //!
 //! A durable write is one call with `O_DIRECT` and `O_DSYNC`, instead of a write and an `fdatasync`. The kernel then
 //! doesn't copy the data into its pages or search for dirty ones. In return, whole blocks must be written, from aligned
@@ -23,6 +23,29 @@ pub(super) fn reopen(file: &File, flags: OFlags) -> io::Result<File> {
         .custom_flags((OFlags::DIRECT | flags).bits().cast_signed())
         // Open it through /proc, because the file may have been renamed since it was opened.
         .open(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+/// Returns `None` if the file system doesn't support such a read, or returns too little.
+pub(super) fn read(file: &File, bytes: usize, offset: u64) -> io::Result<Option<Vec<u8>>> {
+    let mut options = OpenOptions::new();
+    options
+        .read(true)
+        .custom_flags(OFlags::DIRECT.bits().cast_signed());
+    let Ok(direct) = options.open(format!("/proc/self/fd/{}", file.as_raw_fd())) else {
+        return Ok(None);
+    };
+    let whole = bytes.next_multiple_of(BLOCK);
+    let mut space = vec![0; whole + BLOCK];
+    let start = space.as_ptr().align_offset(BLOCK).min(BLOCK);
+    match direct.read_at(&mut space[start..start + whole], offset) {
+        Ok(read) if read >= bytes => {
+            space.truncate(start + bytes);
+            space.drain(..start);
+            Ok(Some(space))
+        }
+        Err(error) if super::disk::is_damage(&error) => Err(error),
+        Ok(_) | Err(_) => Ok(None),
+    }
 }
 
 /// A second handle to an append-only file. Its writes are durable when they return.

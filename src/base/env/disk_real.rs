@@ -183,6 +183,11 @@ impl DiskFile for RealFile {
         Ok(buffer)
     }
 
+    fn read_uncached_at(&self, bytes: usize, offset: u64) -> io::Result<Vec<u8>> {
+        let direct = super::disk_direct::read(&self.file, bytes, offset)?;
+        direct.map_or_else(|| self.read_vec_at(bytes, offset), Ok)
+    }
+
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         self.forget_last_block();
         self.file.write_all_at(bytes, offset)

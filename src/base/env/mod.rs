@@ -19,6 +19,7 @@
 //! | [`supervisor`] | status notifications to systemd |
 //! | [`user`] | the user that the process runs as |
 //! | `log_file` | log files and their rotation |
+//! | [`mirrored_file`] | small files with a checksum and a second copy |
 //! | `settings_file` | reads configuration and certificate files |
 //! | [`threads`] | threads that run blocking jobs in order, and the runtimes |
 //!
@@ -38,6 +39,7 @@ pub mod disk_real;
 pub mod local_members;
 pub mod log_file;
 mod lost_file;
+pub mod mirrored_file;
 pub mod network;
 pub mod network_dns;
 pub mod network_memory;

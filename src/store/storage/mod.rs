@@ -14,6 +14,7 @@
 //! * `headroom`: the disk space that they need.
 //! * `checkpoint`: copies of the directory, with or without hard links.
 //! * `rescue`: notices lost files, and copies the rows that are still readable.
+//! * `state_files`: reads the files against their checksums.
 //! * [`batch`]: changes that are written atomically.
 //! * [`view`]: point reads and cursors.
 //! * [`keys`]: the column families and their key layouts.
@@ -30,6 +31,7 @@ mod headroom;
 pub mod keys;
 pub mod options;
 mod rescue;
+mod state_files;
 mod table_sums;
 pub mod varint;
 pub mod view;
@@ -40,6 +42,7 @@ pub use engine::Engine;
 pub use headroom::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Headroom};
 pub use keys::Family;
 pub use options::EngineOptions;
+pub use state_files::{StateFile, StateFileReader};
 pub use table_sums::table_sums;
 pub use view::{Bounds, Cursor, Pinned, Scan, View};
 

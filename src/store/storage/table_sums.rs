@@ -36,7 +36,7 @@ pub fn table_sums(manifest: &[u8]) -> Result<BTreeMap<String, u32>, Malformed> {
 
 #[derive(Default)]
 pub(super) struct Tables {
-    sums: BTreeMap<String, u32>,
+    pub(super) sums: BTreeMap<String, u32>,
     /// The names of the tables that haven't been deleted.
     pub(super) live: BTreeSet<String>,
     /// Where the last complete record ends.
@@ -54,7 +54,7 @@ pub(super) fn tables(manifest: &[u8]) -> Result<Tables, Malformed> {
         let mut input = Input::new(block);
         // If a header doesn't fit at the end of a block, the rest is zero padding.
         while input.rest().len() >= HEADER_BYTES {
-            let [.., low, high, kind] = *input.take(HEADER_BYTES)? else {
+            let [a, b, c, d, low, high, kind] = *input.take(HEADER_BYTES)? else {
                 return Err(Malformed);
             };
             let Ok(part) = input.take(u16::from_le_bytes([low, high]).into()) else {
@@ -63,6 +63,9 @@ pub(super) fn tables(manifest: &[u8]) -> Result<Tables, Malformed> {
                     .then_some(tables)
                     .ok_or(Malformed);
             };
+            if record_sum(kind, part) != [a, b, c, d] {
+                return Err(Malformed);
+            }
             match kind {
                 1 | 2 => record.clear(),
                 3 | 4 => {}
@@ -76,6 +79,12 @@ pub(super) fn tables(manifest: &[u8]) -> Result<Tables, Malformed> {
         }
     }
     Ok(tables)
+}
+
+/// RocksDB stores a record's CRC-32C rotated, and with a constant added.
+fn record_sum(kind: u8, part: &[u8]) -> [u8; 4] {
+    let sum = crc_fast::crc32_iscsi(&[&[kind], part].concat());
+    sum.rotate_right(15).wrapping_add(0xa282_ead8).to_le_bytes()
 }
 
 fn read_record(record: &[u8], tables: &mut Tables) -> Result<(), Malformed> {
@@ -190,7 +199,8 @@ mod tests {
         #[test]
         fn a_garbage_manifest_causes_no_panic(bytes: Vec<u8>, length: u8) {
             table_sums(&bytes).ok();
-            let record = [&[0, 0, 0, 0, length, 0, 1], bytes.as_slice()].concat();
+            let sum = record_sum(1, bytes.get(..length.into()).unwrap_or_default());
+            let record = [&sum[..], &[length, 0, 1], &bytes].concat();
             table_sums(&record).ok();
         }
     }

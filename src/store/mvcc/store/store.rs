@@ -88,6 +88,7 @@ pub struct CheckpointInfo {
     pub head: Head,
     pub applied: Option<Position>,
     pub membership: Option<Membership>,
+    pub alarms: Alarms,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -440,6 +441,7 @@ impl Store {
             applied: head.applied,
             head,
             membership: read_membership(&view)?,
+            alarms: Alarms::read(&view)?,
         })
     }
 
