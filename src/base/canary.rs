@@ -98,6 +98,10 @@ pub enum Canary {
     /// A lagging member relays a call to the leader, and then serves an older state itself. Seen by a client that reads
     /// its own writes from a follower with a slow link.
     StaleAfterRelay,
+    /// A repair writes the new log without the vote. Seen when the member reports an older term afterward.
+    RepairForgetsVote,
+    /// A repair keeps only the entries before the damage. Seen when a majority is damaged, and elects a leader without them.
+    RepairEndsEarly,
 }
 
 /// The number of revisions whose deletions [`Canary::CompactionLosesDelete`] loses.
@@ -175,6 +179,8 @@ mod choice {
         ("slow-is-dead", Canary::SlowIsDead),
         ("unreachable-leader-stays", Canary::UnreachableLeaderStays),
         ("stale-after-relay", Canary::StaleAfterRelay),
+        ("repair-forgets-vote", Canary::RepairForgetsVote),
+        ("repair-ends-early", Canary::RepairEndsEarly),
     ];
 
     static PLANTED: OnceLock<(&str, Canary)> = OnceLock::new();

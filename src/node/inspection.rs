@@ -13,7 +13,7 @@ use quorate_proto::peer::condition::Service;
 use quorate_proto::peer::{
     BundlePartRequest, Condition, DroppedHistory, InspectRequest, InspectResponse,
 };
-use quorate_raft::{Client, DiskSpace, InspectSource, Links, position_to_proto};
+use quorate_raft::{Client, DiskSpace, InspectSource, Links, RepairStatus, position_to_proto};
 use quorate_store::watch::Hub;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock, Weak};
@@ -63,6 +63,7 @@ pub struct Inspector {
     reporter: OnceLock<Weak<dyn Reporter>>,
     /// In milliseconds since 1970.
     started_ms: u64,
+    pub repairs: RepairStatus,
 }
 
 impl InspectSource for Inspector {
@@ -77,6 +78,7 @@ impl InspectSource for Inspector {
         answer.free_bytes = meters.free_bytes.value();
         answer.missing_bytes = Some(meters.missing_bytes.value());
         answer.dropped_history = self.dropped_history();
+        answer.repairs = Some(self.repairs.lock().clone());
         answer.disk_full = self.replica.consensus.disk_space() != DiskSpace::Enough;
         QUORATE_VERSION.clone_into(&mut answer.version);
         answer.started_ms = self.started_ms;
@@ -102,6 +104,7 @@ impl Inspector {
             links: running.links.separate(),
             mtu_checks: Mutex::default(),
             reporter: OnceLock::new(),
+            repairs: running.peers.donor().status.clone(),
             started_ms: availability.replica.unix_ms(),
         }
     }

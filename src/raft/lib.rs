@@ -22,7 +22,7 @@
 //! | the leader's log is purged even if a follower is slow | housekeeping in `node` resets its stream ([`peer::append`]) |
 //! | heartbeats and votes continue while the state machine is slow | `peer/append/server.rs` (`APPLY_LAG_MAX`), [`apply::applier`] (its own thread) |
 //! | a member that comes back with an empty disk can't vote twice | [`peer::identity`]: data directories have identities |
-//! | a follower that lost part of its log stops permanently | `peer/append/acknowledged.rs` |
+//! | a member with damaged files gets copies before it votes again | [`repair`], `peer/append/acknowledged.rs` |
 //! | election timers that stretch with slow disks and links | [`consensus::election`] |
 //! | heartbeats are answered without waiting for the disk | [`peer::append::heartbeat`] |
 //! | reads confirm leadership with their own quorum round | [`consensus::read_index`] |
@@ -37,6 +37,7 @@ mod fatal;
 mod formats;
 pub mod log;
 mod peer;
+mod repair;
 mod snapshot;
 mod stopwatch;
 mod type_config;
@@ -75,9 +76,13 @@ pub use peer::members::MembershipHandler;
 pub use peer::meters::{PeerMeter, PeerMeters};
 pub use peer::prober::probe;
 pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
+pub use repair::donor::{Donor, RepairStatus};
+pub use repair::fetch::is_state_offered;
+pub use repair::mender::{Mender, RepairOutcome};
+pub use repair::offline::{Rescued, rescue};
+pub use repair::survey::{Survey, state_damage};
 pub use snapshot::channel::PeerConnection;
 pub use snapshot::rate_limit::RateLimit;
-pub use snapshot::receive::SnapshotReceiver;
 pub use snapshot::snapshots::Snapshots;
 pub use snapshot::state_copy::StateCopy;
 pub use snapshot::transfer_meter::TransferMeter;

@@ -114,6 +114,7 @@ impl<'a> ApiSide<'a> {
             failed = open => failed,
         };
         drop(tasks);
+        self.vitals.progress.set_stage("stopping");
         self.vitals.node.send_replace(None);
         front.close(node).await;
         if let Some(set) = config.stateful_set.as_ref().filter(|_| !*over.borrow())

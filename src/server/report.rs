@@ -43,8 +43,16 @@ pub(super) async fn run(supervisor: Arc<Supervisor>, vitals: Vitals) {
     let (mut sent_ready, mut is_failing) = (false, false);
     let mut last = String::new();
     loop {
-        let Some(node) = serving.borrow_and_update().clone() else {
-            return;
+        let node = serving.borrow_and_update().clone();
+        let Some(node) = node else {
+            // The member is stopping, or starting again for a repair, which the watchdog must not interrupt.
+            if timeout(pause, serving.changed()).await.is_err() {
+                last = one_line(&vitals.progress.follow().borrow());
+                supervisor
+                    .notify(&format!("STATUS={last}\nWATCHDOG=1\n"))
+                    .ok();
+            }
+            continue;
         };
         let mut lines = String::new();
         if !sent_ready {

@@ -8,7 +8,7 @@ use super::report::Vitals;
 use crate::start::{Start, decide, prepare_to_join};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
-use quorate_node::{self as node, ClusterExists, Running};
+use quorate_node::{self as node, ClusterExists, Running, StartAgain};
 use quorate_store::archive::{Bucket, Keys};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -42,12 +42,28 @@ pub(super) async fn member(
     vitals: Vitals,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
+    loop {
+        match Box::pin(life(&config, snapshot, &env, &vitals, stop.clone())).await {
+            Err(error) if error.is::<StartAgain>() && !*stop.borrow() => {}
+            ended => return ended,
+        }
+    }
+}
+
+/// Runs a member until it stops, or finds damage that it must start again to repair.
+async fn life(
+    config: &Config,
+    snapshot: Option<&Path>,
+    env: &Env,
+    vitals: &Vitals,
+    stop: watch::Receiver<bool>,
+) -> anyhow::Result<()> {
     // Bad settings and ports in use are reported before any data is touched.
-    node::check_tokens(&config, &env)?;
+    node::check_tokens(config, env)?;
     if let Archive::To(archive) = &config.archive {
-        Bucket::open(&archive.url, archive.uses_machine_role, &env)?;
+        Bucket::open(&archive.url, archive.uses_machine_role, env)?;
         if let Some(path) = &config.archive_key_file {
-            Keys::from_file(path, &env)?;
+            Keys::from_file(path, env)?;
         }
     }
     let Ports {
@@ -55,15 +71,15 @@ pub(super) async fn member(
         peers,
         peer_env,
         certificates,
-    } = Ports::open(&config, &env).await?;
-    let front = Front::start(clients, &config, &env, &vitals.progress).await?;
+    } = Ports::open(config, env).await?;
+    let front = Front::start(clients, config, env, &vitals.progress).await?;
     let mut progress_log = JoinSet::new();
     progress_log.spawn(vitals.progress.clone().log());
 
     let start = Start {
-        config: &config,
+        config,
         snapshot,
-        env: &env,
+        env,
         peer_env: &peer_env,
         progress: &vitals.progress,
         worker: env.threads.worker("start")?,
@@ -74,7 +90,7 @@ pub(super) async fn member(
     };
 
     let mut over = running.over.clone();
-    let api = ApiSide::start(running, certificates, &config, &env, &vitals)?;
+    let api = ApiSide::start(running, certificates, config, env, vitals)?;
     let served = Box::pin(api.serve(front, progress_log, stop, over.clone())).await;
 
     api.archive.prepare_to_stop();
@@ -84,7 +100,9 @@ pub(super) async fn member(
     // The Raft side can close the state store only after the API side has been dropped.
     drop(api);
     let ended = raft.end().await;
-    if let Err(error) = &ended {
+    if let Err(error) = &ended
+        && !error.is::<StartAgain>()
+    {
         tracing::error!("{error:#}");
     }
     ended.and(served)
@@ -114,6 +132,7 @@ async fn start_consensus(
         }
         let refused = match raft.end().await {
             Err(error) if error.is::<ClusterExists>() => error,
+            Err(error) if error.is::<StartAgain>() => continue,
             ended => return ended.map(|()| None),
         };
         let prepared = Box::pin(prepare_to_join(&start, refused));

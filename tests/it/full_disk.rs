@@ -434,7 +434,7 @@ async fn lagging_member_spends_its_ballast_when_the_quorum_needs_it() {
 #[tokio::test]
 #[ignore = "needs user namespaces"]
 async fn member_that_loses_files_on_a_full_disk_waits_for_room_to_save_them() {
-    let (disk, mut server) = SmallDisk::with_member("400m");
+    let (disk, server) = SmallDisk::with_member("400m");
     assert_eq!(load(&server, 1).await, [""; 0]);
     defragment(&server).await;
     let dir = server.place.data_dir.join("member");
@@ -446,8 +446,6 @@ async fn member_that_loses_files_on_a_full_disk_waits_for_room_to_save_them() {
     server.wait_for_log("free up disk space so that this member can save");
     drop(taken);
     server.wait_for_log("it has saved all its data");
-    server.child.wait().unwrap();
-    server.spawn_again(serve(), &[]);
     server.becomes_ready();
     assert!(server.run(&["get", "k/", "--prefix"]).len() > 12 << 20);
 }

@@ -116,6 +116,7 @@ pub(super) fn config(
         max_txn_ops: size(given, "max-txn-ops", TXN_OPS)?,
         watch_progress_interval: watch_progress(given)?,
         initial_corrupt_check: corruption::initial(given)?,
+        scrub_interval: corruption::scrub_interval(given)?,
         corrupt_check_time: corruption::check_time(given)?,
         extensive_metrics: extensive_metrics(given),
         auth_token: auth_token::auth_token(given)?,

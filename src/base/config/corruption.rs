@@ -72,3 +72,10 @@ pub(super) fn check_time(given: &Given) -> Result<Option<Duration>, ConfigError>
     let every = given.duration("corrupt-check-time")?;
     Ok(every.filter(|every| !every.is_zero()))
 }
+
+pub(super) fn scrub_interval(given: &Given) -> Result<Option<Duration>, ConfigError> {
+    let every = given
+        .duration("scrub-interval")?
+        .unwrap_or(Duration::from_secs(24 * 3600));
+    Ok(Some(every).filter(|every| !every.is_zero()))
+}

@@ -264,6 +264,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     Flag { help: "file, or stderr, for the audit log: one JSON line per request, with its user", ..own("audit-log", "QUORATE_AUDIT_LOG") },
     Flag { default: "read", help: "web page at /ui: 'read', 'write' to allow changes, or 'off'", ..own("ui", "QUORATE_UI") },
     Flag { form: Duration, default: "0s", help: "how long to retain compacted history for 'quorate revert'; 0 disables", ..own("undo-retention", "QUORATE_UNDO_RETENTION") },
+    Flag { form: Duration, default: "24h", help: "how often this member reads all its files to find and repair damage; 0 disables", ..own("scrub-interval", "QUORATE_SCRUB_INTERVAL") },
     Flag { form: Integer, default: "0", help: "memory in bytes that caches, queues and responses must fit in; 0 means the cgroup's limit, -1 no limit", ..own("memory-limit-bytes", "QUORATE_MEMORY_LIMIT_BYTES") },
     Flag { help: "copy every write to s3://BUCKET/PREFIX, gs://, az:// or file:///; 'none' ends the archive", ..own("archive", "QUORATE_ARCHIVE") },
     Flag { form: Duration, default: "1s", help: "how often the leader sends new writes to the archive", ..own("archive-interval", "QUORATE_ARCHIVE_INTERVAL") },

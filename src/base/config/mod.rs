@@ -168,6 +168,8 @@ pub struct Config {
     pub initial_corrupt_check: bool,
     /// How often the leader compares all rows on all members. `None` means never.
     pub corrupt_check_time: Option<Duration>,
+    /// How often the member verifies all its files. `None` means never.
+    pub scrub_interval: Option<Duration>,
     /// `--metrics extensive`: also measure the duration of each call.
     pub extensive_metrics: bool,
     /// The thresholds for logging a slow command or read, and a slow client call.

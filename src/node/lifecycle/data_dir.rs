@@ -5,6 +5,8 @@
 //! <data-dir>/member/identity.json   cluster, member, incarnation, whether it may vote
 //! <data-dir>/member/peers.json      incarnations of the peers (raft/peer/identity)
 //! <data-dir>/member/log/            the Raft log
+//! <data-dir>/member/vote, seal      what the log has promised (raft/log/promises)
+//! <data-dir>/member/repairs.json    the record of repairs (damage)
 //! <data-dir>/member/state-000001/   RocksDB; `state.current` names the one in use
 //! <data-dir>/member/snapshot/       checkpoints
 //! <data-dir>/member/times           timestamps of revisions (node/times)
@@ -19,8 +21,8 @@
 use super::new_cluster::{NewCluster, NewClusterFlags};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
-use quorate_base::env::disk::{read_file, write_file_durably};
-use quorate_base::env::{Disk, Randomness};
+use quorate_base::env::disk::write_file_durably;
+use quorate_base::env::{Disk, Randomness, mirrored_file};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_raft::{REMOVED, check_formats};
 use serde::{Deserialize, Serialize};
@@ -61,9 +63,12 @@ pub struct IdentityFile {
     /// The member has learned that it was removed from the cluster, so the directory cannot be used again.
     #[serde(default)]
     pub removed: bool,
-    /// If set, the directory lacks data that its member had acknowledged, and must not serve again. Holds the reason.
+    /// If set, the directory lacks data that its member had acknowledged, and must not vote like that. Holds the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost: Option<String>,
+    /// If set, the next start verifies and repairs the files. Holds what was noticed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub damage: Option<String>,
     /// Identifies the backup that the initial state came from, or 0 if the cluster started empty.
     #[serde(default)]
     pub origin: u64,
@@ -90,6 +95,7 @@ impl IdentityFile {
             bootstrapped: false,
             removed: false,
             lost: None,
+            damage: None,
             origin: 0,
             etcd_log_end: None,
             restored_for: None,
@@ -108,8 +114,8 @@ impl IdentityFile {
 pub(super) struct DataDir {
     pub member_dir: PathBuf,
     pub identity: IdentityFile,
-    /// The format on disk. Clones share it, and hold its lock while they write the identity.
-    format: Arc<Mutex<u32>>,
+    /// The identity on disk. Clones share it, and hold its lock while they write the file.
+    stored: Arc<Mutex<IdentityFile>>,
     disk: Arc<dyn Disk>,
     _lock: Arc<dyn Send + Sync>,
 }
@@ -137,7 +143,7 @@ impl DataDir {
         let identity = found.unwrap_or_else(|| IdentityFile::new(cluster, node, randomness));
         let mut opened = Self {
             member_dir,
-            format: Arc::new(Mutex::new(identity.format_version)),
+            stored: Arc::new(Mutex::new(identity.clone())),
             identity,
             disk,
             _lock: lock.into(),
@@ -163,6 +169,27 @@ impl DataDir {
     pub(super) fn mark_lost(&mut self, reason: &str) -> io::Result<()> {
         self.identity.lost = Some(reason.to_owned());
         self.store()
+    }
+
+    /// Durably records whether the files need a repair.
+    pub(super) fn mark_damaged(&mut self, damage: Option<String>) -> io::Result<()> {
+        self.identity.damage = damage;
+        self.store()
+    }
+
+    /// Writes the identity again if either copy has changed. Returns whether the first one was damaged.
+    pub(super) fn mend(&self) -> io::Result<bool> {
+        let stored = self.stored.lock();
+        mirrored_file::mend(
+            self.disk.as_ref(),
+            &self.member_dir.join(IDENTITY),
+            &*stored,
+        )
+    }
+
+    /// Adopts what a clone has stored.
+    pub(super) fn refresh(&mut self) {
+        self.identity = self.stored.lock().clone();
     }
 
     /// Reassigns a directory whose first start never completed to the member that the flags now describe, for example
@@ -199,21 +226,23 @@ impl DataDir {
 
     /// Durably locks out the releases that only know the first format.
     pub(super) fn raise_format(&self) -> anyhow::Result<()> {
-        let mut format = self.format.lock();
-        if *format < DATA_FORMAT_VERSION {
-            // Another clone may have changed the identity.
-            let identity = read_identity(self.disk.as_ref(), &self.member_dir)?;
-            let mut identity = identity.context("the identity file is missing")?;
-            identity.format_version = DATA_FORMAT_VERSION;
-            write_identity(self.disk.as_ref(), &self.member_dir, &identity)?;
-            *format = DATA_FORMAT_VERSION;
+        let mut stored = self.stored.lock();
+        if stored.format_version < DATA_FORMAT_VERSION {
+            let raised = IdentityFile {
+                format_version: DATA_FORMAT_VERSION,
+                ..stored.clone()
+            };
+            write_identity(self.disk.as_ref(), &self.member_dir, &raised)?;
+            *stored = raised;
         }
         Ok(())
     }
 
     pub(super) fn store(&mut self) -> io::Result<()> {
-        let format = self.format.lock();
-        self.identity.format_version = *format;
+        let mut stored = self.stored.lock();
+        self.identity.format_version = stored.format_version;
+        // Even if the write fails, the next one must not go back.
+        stored.clone_from(&self.identity);
         write_identity(self.disk.as_ref(), &self.member_dir, &self.identity)
     }
 }
@@ -352,8 +381,7 @@ pub fn write_identity(
     member_dir: &Path,
     identity: &IdentityFile,
 ) -> io::Result<()> {
-    let bytes = serde_json::to_vec_pretty(identity).map_err(io::Error::other)?;
-    write_file_durably(disk, &member_dir.join(IDENTITY), &bytes)
+    mirrored_file::write(disk, &member_dir.join(IDENTITY), identity)
 }
 
 /// Reads a directory's identity, if it has one. Fails if the directory belongs to another member or holds foreign data.
@@ -407,7 +435,8 @@ pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Optio
     }
     let path = member_dir.join(IDENTITY);
     let shown = path.display();
-    let Some(bytes) = read_file(disk, &path).with_context(|| format!("cannot read {shown}"))?
+    let Some(bytes) = mirrored_file::read::<VersionOnly>(disk, &path)
+        .with_context(|| format!("cannot read {shown}"))?
     else {
         return Ok(None);
     };

@@ -1,5 +1,6 @@
 //! Why a member stops, and what it does before it closes.
 
+use super::damage::Damaged;
 use super::data_dir::DataDir;
 use super::dir_watch::Loss;
 use super::join::claim_own_id;
@@ -63,12 +64,15 @@ impl End {
     /// The result of the member's run. `closed` is the result of closing it.
     pub(super) fn outcome(self, closed: anyhow::Result<()>) -> anyhow::Result<()> {
         match self {
+            Self::Halted(FatalError::Damaged(damage) | FatalError::LogLost(damage)) => {
+                Err(Damaged(damage).into())
+            }
             Self::Halted(halt) => anyhow::bail!("this member had to stop: {halt}"),
             Self::Lost(Loss::Directory(lost)) => anyhow::bail!(
                 "this member had to stop: its data directory was deleted, moved or replaced while it was running \
                  ({lost}); if it was moved, move it back, and otherwise replace this member or restore a backup"
             ),
-            Self::Lost(Loss::File(lost)) => anyhow::bail!("this member had to stop: {lost}"),
+            Self::Lost(Loss::File(lost)) => Err(Damaged(lost.to_string()).into()),
             Self::Duplicate(reason) => {
                 anyhow::bail!("this member had to stop: {reason}")
             }
@@ -90,8 +94,11 @@ impl End {
         consensus: &Consensus,
         links: &Links,
     ) {
+        if matches!(self, Self::Halted(FatalError::Damaged(_)) | Self::Fatal(_)) {
+            consensus.log().repeat_vote();
+        }
         match self {
-            Self::Asked | Self::Lost(_) | Self::Halted(FatalError::StateDamaged(_)) => {
+            Self::Asked | Self::Lost(_) | Self::Halted(FatalError::Damaged(_)) => {
                 let term = consensus.term();
                 let has_led = consensus.leads(term);
                 hand_over(consensus).await;

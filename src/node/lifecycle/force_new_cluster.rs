@@ -136,7 +136,8 @@ pub(super) async fn apply(
 /// The other members that this data directory knows.
 pub(super) struct Others<'a> {
     pub membership: &'a Membership,
-    pub machine: &'a StateMachine,
+    /// `None` during a repair.
+    pub machine: Option<&'a StateMachine>,
     pub links: &'a Links,
     pub pins: &'a Pins,
     pub pods: Option<&'a PodCheck>,
@@ -233,11 +234,15 @@ impl Others<'_> {
         if seen.leader != 0 {
             return Some(PeerStatus::HasLeader);
         }
-        let claim = self.machine.store().members().claim(node);
+        let claim = self.machine.and_then(|it| it.store().members().claim(node));
         let known = claim.or_else(|| self.pins.known(node));
         let incarnation = greeted.unwrap_or(seen.incarnation);
         // A new, empty directory under a lost member's ID can never vote, so it counts as absent.
         if seen.member_id != node || known.is_some_and(|known| known != incarnation) {
+            return None;
+        }
+        // So does a member that can't repair its files.
+        if seen.repairs.is_some_and(|it| !it.obstacle.is_empty()) {
             return None;
         }
         Some(match seen.vote {

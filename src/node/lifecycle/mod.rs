@@ -10,18 +10,21 @@
 //! | [`data_dir`] | the directory's owner and lock |
 //! | [`migration`] | raises the directory's format after an upgrade |
 //! | [`dir_watch`] [`rescue`] | notices lost files; saves what the member still has |
+//! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
+//! | [`state`] | opens the state and its snapshots |
 //! | [`commit_mark`] | how much of the log a member can replay without a leader |
 //! | [`file_system`] | tries the features of the file system |
 //! | [`open_files`] | checks the limit on open files |
 //! | [`initial_check`] | `--initial-corrupt-check` |
 //! | [`force_new_cluster`] | `--force-new-cluster` |
 //! | [`end`] | why a member stops, and what it does before it closes |
-//! | [`peer_port`] | the connections of other members |
+//! | [`peers`] [`peer_port`] | the connections to and from other members |
 //! | [`removal`] | how a member learns that it was removed, or is a duplicate |
 //! | [`lost_quorum`] | logs the recovery options when the majority is gone |
 
 mod bootstrap;
 mod commit_mark;
+mod damage;
 pub mod data_dir;
 mod dir_watch;
 mod end;
@@ -34,13 +37,18 @@ mod migration;
 mod new_cluster;
 mod open_files;
 mod peer_port;
+mod peers;
 mod progress;
 mod removal;
+mod repair;
 mod rescue;
 mod run;
+mod scrub;
 mod start_mode;
+mod state;
 
 pub use bootstrap::ClusterExists;
+pub use damage::{StartAgain, disk_advice};
 pub use join::Joining;
 pub use new_cluster::{InitialCluster, NewCluster, NewClusterFlags};
 pub use progress::Progress;

@@ -1,8 +1,10 @@
 //! The current stage of startup, or what it is waiting for. The log, `/readyz` and systemd report it.
 
+use parking_lot::Mutex;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 /// Most starts finish within this time, and log nothing.
 const LOG_AFTER: Duration = Duration::from_secs(2);
@@ -12,17 +14,24 @@ const TEXT_CHARS_MAX: usize = 1000;
 
 /// Cheap to clone; clones share the stage.
 #[derive(Clone)]
-pub struct Progress(watch::Sender<String>);
+pub struct Progress {
+    stage: watch::Sender<String>,
+    /// When this process has repaired its files.
+    repairs: Arc<Mutex<Vec<Instant>>>,
+}
 
 impl Default for Progress {
     fn default() -> Self {
-        Self(watch::Sender::new("starting".to_owned()))
+        Self {
+            stage: watch::Sender::new("starting".to_owned()),
+            repairs: Arc::default(),
+        }
     }
 }
 
 impl Progress {
     pub fn follow(&self) -> watch::Receiver<String> {
-        self.0.subscribe()
+        self.stage.subscribe()
     }
 
     pub fn set_stage(&self, stage: &str) {
@@ -32,16 +41,26 @@ impl Progress {
     /// Appends `advice` in full even if the stage is cut short, because half a command is worse than none.
     pub fn set_stage_with_advice(&self, stage: &str, advice: &str) {
         let stage = String::from_iter(stage.chars().take(TEXT_CHARS_MAX)) + advice;
-        if *self.0.borrow() != stage {
-            self.0.send_replace(stage);
+        if *self.stage.borrow() != stage {
+            self.stage.send_replace(stage);
         }
+    }
+
+    pub(super) fn count_repair(&self) {
+        self.repairs.lock().push(Instant::now());
+    }
+
+    pub(super) fn repairs_in_last_day(&self) -> u32 {
+        let mut repairs = self.repairs.lock();
+        repairs.retain(|it| it.elapsed() < Duration::from_secs(24 * 3600));
+        repairs.len().try_into().unwrap_or(u32::MAX)
     }
 
     /// Logs the stage every few seconds, until it is dropped.
     pub async fn log(self) {
         sleep(LOG_AFTER).await;
         loop {
-            tracing::warn!(stage = *self.0.borrow(), "still starting");
+            tracing::warn!(stage = *self.stage.borrow(), "still starting");
             sleep(LOG_EVERY).await;
         }
     }

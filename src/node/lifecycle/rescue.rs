@@ -2,23 +2,22 @@
 //!
 //! It runs whatever the reason for stopping, because a failed read or a signal can come before the next check.
 
+use super::damage::Damaged;
 use super::data_dir::{DataDir, LOCK};
 use super::dir_watch::{DirWatch, Loss};
 use crate::upkeep::Ballast;
 use anyhow::{Context, ensure};
-use quorate_base::env::{LostFile, Threads, Worker};
-use std::sync::Arc;
+use quorate_base::env::{LostFile, Worker};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 const RETRY_PAUSE: Duration = Duration::from_secs(3);
 
-/// Call this after consensus has stopped. Fails if files were lost, and the error says whether everything was saved.
+/// Call this after consensus has stopped. Fails with [`Damaged`] if files were lost, so that the next start verifies them.
 /// `patience` limits only the check, because saving a large state takes minutes.
 pub(super) async fn run(
     watch: DirWatch,
     data_dir: DataDir,
-    threads: Arc<dyn Threads>,
     worker: &Worker,
     patience: Duration,
 ) -> anyhow::Result<()> {
@@ -32,13 +31,9 @@ pub(super) async fn run(
         return Ok(());
     };
     tracing::warn!(%lost, "saving the data that this member still has; don't kill it");
-    let cause = format!("this member had to stop: {lost}");
     let saved = loop {
-        let (watch, mut data_dir, threads) = (watch.clone(), data_dir.clone(), threads.clone());
-        match worker
-            .run(move || save(&watch, &mut data_dir, &threads))
-            .await?
-        {
+        let (watch, mut data_dir) = (watch.clone(), data_dir.clone());
+        match worker.run(move || save(&watch, &mut data_dir)).await? {
             // People delete files when a disk is full. Exiting would close the only copies. RocksDB reports only a text.
             Err(error) if format!("{error:#}").contains("No space left on device") => {
                 tracing::error!(
@@ -50,20 +45,17 @@ pub(super) async fn run(
         }
     };
     match saved {
-        Ok(()) => anyhow::bail!(
-            "{cause}; it has saved all its data, so stop the program that did this, and then start the member again"
-        ),
-        Err(error) => anyhow::bail!(
-            "{cause}, and it could not save everything ({error:#}); replace this member or restore a backup"
-        ),
+        Ok(()) => {
+            tracing::warn!(%lost, "it has saved all its data; stop the program that did this");
+        }
+        Err(error) => {
+            tracing::error!(%lost, error = format!("{error:#}"), "it could not save everything");
+        }
     }
+    Err(Damaged(lost.to_string()).into())
 }
 
-fn save(
-    watch: &DirWatch,
-    data_dir: &mut DataDir,
-    threads: &Arc<dyn Threads>,
-) -> anyhow::Result<()> {
+fn save(watch: &DirWatch, data_dir: &mut DataDir) -> anyhow::Result<()> {
     let (log, lock) = (watch.consensus.log(), watch.member_dir.join(LOCK));
     let relocked = (!watch.disk.exists(&lock)?).then(|| watch.disk.lock(&lock));
     let _lock = relocked
@@ -76,24 +68,16 @@ fn save(
     // Without its last segment, a log looks intact but shorter. A start from that must not vote.
     data_dir.identity.lost = lost_before
         .clone()
-        .or(lost_segment.as_ref().map(incomplete));
+        .or(lost_segment.as_ref().map(LostFile::to_string));
     data_dir.store().context("cannot write the identity")?;
     watch.pins.save().context("cannot write the peers")?;
     let state = watch.state_dir().save(&watch.consensus.store().load_full());
     if lost_segment.is_some() {
         let applied = *state.as_ref().unwrap_or(&None);
-        let is_complete = log
-            .rewrite(applied, threads)
-            .context("cannot write the Raft log")?;
+        let is_complete = log.rewrite(applied).context("cannot write the Raft log")?;
         ensure!(is_complete, "the newest log entries are unreadable");
         data_dir.identity.lost = lost_before;
         data_dir.store().context("cannot write the identity")?;
     }
     state.map(drop).context("cannot copy the state")
-}
-
-fn incomplete(lost: &LostFile) -> String {
-    format!(
-        "{lost}; replace this member, or if it was the only one, start it with --force-new-cluster"
-    )
 }

@@ -1,31 +1,34 @@
 //! A member's lifecycle on Raft's runtime, in order: open the directory and the state, check that it can vote, start
 //! consensus, run until stopped, and close.
 
+use super::damage::{self, Damaged, Journal, StartAgain};
 use super::data_dir::DataDir;
 use super::dir_watch::DirWatch;
 use super::end::End;
+use super::peers::{Listening, Peers};
 use super::progress::Progress;
+use super::repair::Repair;
+use super::scrub::Scrubber;
 use super::start_mode::StartMode;
+use super::state::{State, state_dir};
 use super::{
-    commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, migration, open_files,
-    peer_port, rescue,
+    commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, migration, rescue,
 };
 use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
 use crate::upkeep::{Ballast, Compactor, Housekeeping, LogLimits, raise_when_supported};
 use anyhow::Context;
 use quorate_base::config::Config;
-use quorate_base::env::{Env, Listener, Worker, allocator, process};
+use quorate_base::env::disk::is_damage;
+use quorate_base::env::{Env, Listener, Worker, allocator};
 use quorate_base::memory::{Budget, Memory};
 use quorate_base::types::Position;
-use quorate_raft::log::{LogOptions, SegmentedLog};
+use quorate_raft::log::{LogError, LogOptions, SegmentedLog};
 use quorate_raft::{
-    AddressBook, Applier, Consensus, FatalError, Lane, LinkTimes, Links, Locator, Parts,
-    PeerService, Pins, SelfIdentity, SnapshotReceiver, Snapshots, StateDir, Timers, Workers,
-    last_membership, members_of, probe,
+    Applier, Consensus, FatalError, Lane, Links, Locator, Parts, PeerService, SelfIdentity,
+    Snapshots, Timers, Workers, last_membership, members_of, probe,
 };
-use quorate_store::state_machine::{StateMachine, StateOptions};
-use quorate_store::storage::{BackgroundWork, COMPACTION_BYTES_MAX};
+use quorate_store::state_machine::StateMachine;
 use quorate_store::watch::Hub;
 use std::sync::Arc;
 use std::time::Duration;
@@ -70,7 +73,8 @@ pub struct Running {
 }
 
 /// Runs consensus on the current runtime until `stop` becomes true or a fatal error occurs. Reports the stages of
-/// startup to `progress`, and sends on `running` once consensus has started.
+/// startup to `progress`, and sends on `running` once consensus has started. Fails with [`StartAgain`] before and after a
+/// repair.
 pub async fn run(
     config: Config,
     env: Env,
@@ -80,7 +84,32 @@ pub async fn run(
     running: oneshot::Sender<Running>,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
-    let (member, mut data_dir) = OpenMember::open(config, env, start_mode, progress, stop)?;
+    progress.set_stage("opening the data directory");
+    let (mut data_dir, peers) = open_directory(&config, &env, &start_mode)?;
+    let journal = Journal::new(&env, &data_dir);
+    journal.mend_small_files(&data_dir, &peers.pins);
+    if data_dir.identity.damage.is_some() {
+        let repair = Repair {
+            config: &config,
+            env: &env,
+            data_dir,
+            peers: &peers,
+            pods: start_mode.pod_check(),
+            journal: &journal,
+            progress: &progress,
+        };
+        return Box::pin(repair.run(listeners, stop)).await;
+    }
+    let member = OpenMember::open(
+        config,
+        env,
+        start_mode,
+        &mut data_dir,
+        peers,
+        progress,
+        stop,
+    );
+    let member = member.map_err(|error| request_repair(error, &mut data_dir, &journal))?;
     let (log, closer) = (member.log.clone(), member.closer.clone());
     let (in_use, over) = (watch::Sender::default(), watch::Sender::new(false));
     let outcome = member
@@ -92,12 +121,64 @@ pub async fn run(
     let close_log = timeout(CLOSE_TIMEOUT, closer.run(move || log.close()));
     let released = timeout(CLOSE_TIMEOUT, in_use.closed());
     let (closed, released) = tokio::join!(close_log, released);
+    let outcome = match closed {
+        Ok(_) => outcome.map_err(|error| request_repair(error, &mut data_dir, &journal)),
+        Err(_) => outcome,
+    };
     drop(data_dir);
-    outcome?;
+    match outcome {
+        // Only a new process can open the state then.
+        Err(error) if error.is::<StartAgain>() && released.is_err() => anyhow::bail!("{error}"),
+        outcome => outcome?,
+    }
     closed
         .context(DISK_HANGS)??
         .context("cannot close the Raft log")?;
     released.context(STATE_IN_USE)
+}
+
+fn open_directory(
+    config: &Config,
+    env: &Env,
+    start_mode: &StartMode,
+) -> anyhow::Result<(DataDir, Peers)> {
+    Ballast::new(env.disk.clone(), &config.data_dir).release_if_full();
+    let (cluster, node) = start_mode.identity();
+    let data_dir = DataDir::open(
+        &config.data_dir,
+        env.disk.clone(),
+        env.randomness.as_ref(),
+        cluster,
+        node,
+    )?;
+    // The simulated disk knows only the member's usual files.
+    if !data_dir.identity.bootstrapped && !env.threads.is_inline() {
+        file_system::check(env.disk.as_ref(), &data_dir.member_dir)?;
+    }
+    let me = SelfIdentity {
+        cluster,
+        node,
+        incarnation: data_dir.identity.incarnation,
+    };
+    let peers = Peers::open(config, env, &data_dir, me, start_mode.initial_members())?;
+    Ok((data_dir, peers))
+}
+
+/// If damage has caused `error`, marks the directory for a repair and returns [`StartAgain`].
+fn request_repair(
+    error: anyhow::Error,
+    data_dir: &mut DataDir,
+    journal: &Journal,
+) -> anyhow::Error {
+    data_dir.refresh();
+    let Some(damage) = damage::behind(&error).filter(|_| data_dir.identity.bootstrapped) else {
+        return error;
+    };
+    tracing::error!(damage, "this member's files need a repair");
+    match data_dir.mark_damaged(Some(journal.shorten(&damage))) {
+        Ok(()) => StartAgain(damage).into(),
+        Err(unmarked) => error.context(format!("cannot begin a repair ({unmarked})")),
+    }
 }
 
 /// Runs `work`. Returns `None` if the member is asked to stop first.
@@ -118,8 +199,7 @@ struct OpenMember {
     env: Env,
     start_mode: StartMode,
     me: SelfIdentity,
-    pins: Pins,
-    links: Links,
+    peers: Peers,
     timers: Timers,
     memory: Arc<Memory>,
     log: SegmentedLog,
@@ -129,57 +209,21 @@ struct OpenMember {
     last_call: watch::Sender<bool>,
 }
 
-/// What a member holds on disk besides its log.
-struct State {
-    dir: StateDir,
-    machine: StateMachine,
-    snapshots: Snapshots,
-}
-
 impl OpenMember {
     fn open(
         config: Config,
         env: Env,
         start_mode: StartMode,
+        data_dir: &mut DataDir,
+        peers: Peers,
         progress: Progress,
         stop: watch::Receiver<bool>,
-    ) -> anyhow::Result<(Self, DataDir)> {
-        progress.set_stage("opening the data directory");
-        let disk = env.disk.clone();
-        Ballast::new(disk.clone(), &config.data_dir).release_if_full();
-        let (cluster, node) = start_mode.identity();
-        let mut data_dir = DataDir::open(
-            &config.data_dir,
-            disk.clone(),
-            env.randomness.as_ref(),
-            cluster,
-            node,
-        )?;
-        // The simulated disk knows only the member's usual files.
-        if !data_dir.identity.bootstrapped && !env.threads.is_inline() {
-            file_system::check(disk.as_ref(), &data_dir.member_dir)?;
-        }
-        let me = SelfIdentity {
-            cluster,
-            node,
-            incarnation: data_dir.identity.incarnation,
-        };
-        let pins = Pins::open(
-            me,
-            start_mode.initial_members(),
-            disk.clone(),
-            data_dir.member_dir.join("peers.json"),
-            env.threads.worker("files")?,
-        )?;
-        pins.set_origin(data_dir.identity.origin);
-        pins.set_process(env.randomness.next_u64().max(1));
+    ) -> anyhow::Result<Self> {
+        let me = peers.pins.me();
         let timers = Timers {
             heartbeat: config.heartbeat_interval,
             election: config.election_timeout,
         };
-        let times = LinkTimes::from_election_timeout(timers.election);
-        let addresses = AddressBook::new(config.peer_dial.clone());
-        let links = Links::new(pins.clone(), env.network.clone(), addresses, times);
         let closer = env.threads.worker("close")?;
         let log_dir = data_dir.member_dir.join("log");
         let budget = Budget::of(&config, &env);
@@ -189,16 +233,30 @@ impl OpenMember {
         }
         let mut log_options = LogOptions::default();
         log_options.cache_bytes = budget.buffer(log_options.cache_bytes);
-        let log = SegmentedLog::open(&log_dir, &disk, &env.threads, log_options)
-            .context("cannot open the Raft log")?;
-        data_dir.reassign(cluster, node, !log.is_pristine())?;
-        let member = Self {
+        let log = SegmentedLog::open(&log_dir, &env.disk, &env.threads, log_options).map_err(
+            |error| match &error {
+                LogError::Io {
+                    action: "read",
+                    source,
+                    ..
+                } if is_damage(source) => Damaged(format!("{error}: {source}")).into(),
+                _ => anyhow::Error::new(error).context("cannot open the Raft log"),
+            },
+        )?;
+        data_dir.reassign(me.cluster, me.node, !log.is_pristine())?;
+        if log.is_pristine() && data_dir.identity.bootstrapped {
+            // Without this mark, the new, empty log would pass for a whole one.
+            data_dir.mark_lost("the Raft log is missing")?;
+        }
+        if let Err(error) = log.start_sealing() {
+            tracing::warn!(%error, "cannot create the seal, so damage at the log's end will look like a torn write");
+        }
+        Ok(Self {
             config,
             env,
             start_mode,
             me,
-            pins,
-            links,
+            peers,
             timers,
             memory: Memory::new(budget),
             log,
@@ -206,8 +264,7 @@ impl OpenMember {
             progress,
             stop,
             last_call: watch::Sender::new(false),
-        };
-        Ok((member, data_dir))
+        })
     }
 
     /// Starts consensus, runs it to its end, and stops it. The log stays open.
@@ -219,17 +276,9 @@ impl OpenMember {
         in_use: watch::Sender<()>,
         over: &watch::Sender<bool>,
     ) -> anyhow::Result<()> {
-        let state = self.open_state(data_dir, in_use)?;
         let (halt, halted) = mpsc::channel(1);
-        let mut tasks = JoinSet::new();
-        let listed = self.config.initial_cluster.iter();
-        let listed = listed.map(|(_, urls)| urls.clone()).collect();
-        let (locator, locating) = Locator::new(self.links.clone(), listed);
-        tasks.spawn(locating);
-        let peers = self.peer_service(&state.snapshots, &locator, halt.clone())?;
-        for listener in listeners {
-            tasks.spawn(peer_port::serve(listener, peers.clone()));
-        }
+        let (state, port) = self.open_state(data_dir, listeners, in_use, halt.clone())?;
+        let (peers, locator, mut tasks) = (port.service, port.locator, port.tasks);
         let checked = Box::pin(self.check_can_vote(data_dir, &state, &locator));
         let Some(must_force) = unless_stopped(&self.stop, checked).await else {
             return Ok(());
@@ -260,9 +309,11 @@ impl OpenMember {
             self.closer.clone(),
         ));
         let reconfigurer = self.reconfigurer(&consensus, &peers);
+        let scrubber = self.scrubber(data_dir, &consensus, &snapshots, &peers)?;
+        tasks.spawn(scrubber.run(self.config.scrub_interval, halt.clone()));
         let compactor =
             self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots, halt)?;
-        tasks.spawn(probe(consensus.clone(), self.links.clone(), locator));
+        tasks.spawn(probe(consensus.clone(), self.peers.links.clone(), locator));
         let watch = self.watch_directory(data_dir, &consensus);
         let member = Running {
             identity: MemberIdentity {
@@ -271,7 +322,7 @@ impl OpenMember {
                 name: self.config.name.clone(),
             },
             consensus: consensus.clone(),
-            links: self.links.clone(),
+            links: self.peers.links.clone(),
             hub: hub.clone(),
             memory: self.memory.clone(),
             peers,
@@ -285,8 +336,15 @@ impl OpenMember {
         running.send(member).ok();
 
         let loss = DirWatch::until_loss(watch.as_ref(), &snapshots, &self.closer);
-        let end = End::wait(&consensus, &self.links, halted, self.stop.clone(), loss).await;
-        end.prepare(&self.config, data_dir, &consensus, &self.links)
+        let end = End::wait(
+            &consensus,
+            &self.peers.links,
+            halted,
+            self.stop.clone(),
+            loss,
+        )
+        .await;
+        end.prepare(&self.config, data_dir, &consensus, &self.peers.links)
             .await;
         hub.close();
         let closed = self.close(tasks, &consensus, end.uploads_rest()).await;
@@ -297,7 +355,7 @@ impl OpenMember {
 
     fn watch_directory(&self, data_dir: &DataDir, consensus: &Consensus) -> Option<DirWatch> {
         let (disk, dir) = (self.env.disk.clone(), data_dir.member_dir.clone());
-        DirWatch::new(disk, dir, consensus.clone(), self.pins.clone())
+        DirWatch::new(disk, dir, consensus.clone(), self.peers.pins.clone())
     }
 
     async fn rescue(
@@ -316,62 +374,45 @@ impl OpenMember {
             (_, Err(error)) if error.is::<Elapsed>() => return Ok(()),
             _ => LAST_CHECK_TIMEOUT,
         };
-        let threads = self.env.threads.clone();
-        rescue::run(watch, data_dir.clone(), threads, &self.closer, patience).await
+        rescue::run(watch, data_dir.clone(), &self.closer, patience).await
     }
 
-    fn open_state(&self, data_dir: &DataDir, in_use: watch::Sender<()>) -> anyhow::Result<State> {
-        let (env, member_dir) = (&self.env, &data_dir.member_dir);
-        let mut options = StateOptions {
-            hash_seed: env.randomness.next_u64(),
-            in_use,
-            ..StateOptions::default().within(self.memory.budget)
-        };
-        if env.threads.is_inline() {
-            options.engine.background = BackgroundWork::Awaited;
-        } else {
-            // The disk's monitor resumes them once it knows that they fit.
-            let free = env.disk.free_bytes(member_dir);
-            options.engine.starts_paused = free.is_ok_and(|free| free < 2 * COMPACTION_BYTES_MAX);
-        }
-        options.engine.stagger_flushes(self.me.node);
-        let dir = StateDir::new(member_dir.clone(), env.disk.clone(), options);
-        let tables = dir.tables().context("cannot inspect the state")?;
-        open_files::check(tables, process::open_files_max())?;
-        let machine = dir.open().context("cannot open the state")?;
-        let snapshots = Snapshots::open(
-            member_dir.join("snapshot"),
-            env.disk.clone(),
-            env.randomness.clone(),
-            env.threads.worker("snapshot")?,
-        )
-        .context("cannot open snapshots")?;
-        if !env.threads.is_inline() && !file_system::has_hard_links(env.disk.as_ref(), member_dir) {
-            snapshots.set_copied();
-        }
-        Ok(State {
-            dir,
-            machine,
-            snapshots,
+    fn scrubber(
+        &self,
+        data_dir: &DataDir,
+        consensus: &Consensus,
+        snapshots: &Snapshots,
+        service: &PeerService,
+    ) -> anyhow::Result<Scrubber> {
+        Ok(Scrubber {
+            consensus: consensus.clone(),
+            snapshots: snapshots.clone(),
+            data_dir: data_dir.clone(),
+            disk: self.env.disk.clone(),
+            pins: self.peers.pins.clone(),
+            links: self.peers.links.clone(),
+            journal: Journal::new(&self.env, data_dir),
+            status: service.donor().status.clone(),
+            worker: self.env.threads.worker("scrub")?,
         })
     }
 
-    /// Creates the service that handles calls from other members. It sends fatal errors to `halt`.
-    fn peer_service(
+    /// Opens the state, and then the peer port, which sends fatal errors to `halt`.
+    fn open_state(
         &self,
-        snapshots: &Snapshots,
-        locator: &Locator,
+        data_dir: &DataDir,
+        listeners: Vec<Box<dyn Listener>>,
+        in_use: watch::Sender<()>,
         halt: mpsc::Sender<FatalError>,
-    ) -> anyhow::Result<PeerService> {
-        Ok(PeerService::new(
-            self.config.name.clone(),
-            self.pins.clone(),
-            locator.clone(),
-            SnapshotReceiver::new(snapshots.clone()),
-            self.links.meters().clone(),
-            self.env.threads.worker("inspect")?,
-            halt,
-        ))
+    ) -> anyhow::Result<(State, Listening)> {
+        let (env, journal) = (&self.env, Journal::new(&self.env, data_dir));
+        let dir = state_dir(env, data_dir, self.memory.budget, in_use);
+        let state = State::open(env, &data_dir.member_dir, dir, &self.log, &journal)?;
+        let port = self
+            .peers
+            .listen(&self.config, env, listeners, &state.snapshots, halt)?;
+        journal.publish(&port.service.donor().status);
+        Ok((state, port))
     }
 
     /// Checks that the log is complete, that no other directory has this member's ID, and, if the flags ask for it,
@@ -390,9 +431,9 @@ impl OpenMember {
         }
         let others = force_new_cluster::Others {
             membership: &membership,
-            machine: &state.machine,
-            links: &self.links,
-            pins: &self.pins,
+            machine: Some(&state.machine),
+            links: &self.peers.links,
+            pins: &self.peers.pins,
             pods: self.start_mode.pod_check(),
         };
         let must_force =
@@ -405,8 +446,8 @@ impl OpenMember {
             let time_limit = self.timers.election.max(FIRST_CALL_TIMEOUT_MIN);
             self.start_mode
                 .prepare(
-                    &self.links,
-                    &self.pins,
+                    &self.peers.links,
+                    &self.peers.pins,
                     &self.log,
                     time_limit,
                     self.config.stateful_set.is_some(),
@@ -418,7 +459,7 @@ impl OpenMember {
             let members = members_of(&state.machine).context("cannot read the membership")?;
             let hasher = self.env.threads.worker("hasher")?;
             let store = state.machine.store().clone();
-            initial_check::check(store, &members, &self.links, &hasher).await?;
+            initial_check::check(store, &members, &self.peers.links, &hasher).await?;
         }
         Ok(must_force)
     }
@@ -430,8 +471,7 @@ impl OpenMember {
     ) -> anyhow::Result<()> {
         let identity = &data_dir.identity;
         if let Some(reason) = &identity.lost {
-            let shown = self.config.data_dir.display();
-            anyhow::bail!("data directory {shown} is incomplete: {reason}");
+            anyhow::bail!(Damaged(reason.clone()));
         }
         // A restored state has applied only the bootstrap entry.
         let restored = (identity.origin != 0).then_some(0);
@@ -470,8 +510,8 @@ impl OpenMember {
             log: self.log.clone(),
             applier,
             committed,
-            pins: self.pins.clone(),
-            links: self.links.clone(),
+            pins: self.peers.pins.clone(),
+            links: self.peers.links.clone(),
             timers: self.timers,
             randomness: self.env.randomness.clone(),
             snapshot_entries: self.config.snapshot_count,
@@ -504,7 +544,7 @@ impl OpenMember {
 
     /// Creates the leader's side of membership changes, and enables consensus calls on the peer port.
     fn reconfigurer(&self, consensus: &Consensus, peers: &PeerService) -> Reconfigurer {
-        self.pins.set_registry(consensus.downgrade());
+        self.peers.pins.set_registry(consensus.downgrade());
         let rules = Rules {
             is_strict: self.config.strict_reconfig_check,
             learners_max: self.config.max_learners,
@@ -538,10 +578,10 @@ impl OpenMember {
             halt,
         );
         tasks.spawn(housekeeping.run());
-        let (links, is_pod) = (self.links.clone(), self.config.stateful_set.is_some());
+        let (links, is_pod) = (self.peers.links.clone(), self.config.stateful_set.is_some());
         tasks.spawn(lost_quorum::log_when_lost(consensus.clone(), links, is_pod));
         let lanes = &[Lane::Control, Lane::Entries];
-        tasks.spawn(self.links.clone().keep_open(lanes));
+        tasks.spawn(self.peers.links.clone().keep_open(lanes));
         tasks.spawn(raise_when_supported(consensus.clone()));
         let worker = self.env.threads.worker("compactor")?;
         let ballast = Ballast::new(self.env.disk.clone(), &self.config.data_dir);

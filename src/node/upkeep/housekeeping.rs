@@ -108,14 +108,13 @@ impl Housekeeping {
     /// RocksDB blocks writers when four memtables are waiting to be flushed, so applying moves off Raft's thread well
     /// before that.
     ///
-    /// Unreadable rows stop the member, just as a damaged page stops etcd. Without those rows the member could give
-    /// wrong responses, so an operator must replace it.
+    /// Unreadable rows stop the member for a repair, because it could give wrong responses without them.
     fn watch_store(&self) {
         let store = self.consensus.store().load();
         let damage = store.damage().map(str::to_owned);
         if let Some(damage) = damage.or_else(|| self.snapshots.transfers().damage()) {
             // The channel has one slot. If it is full, the process is already stopping.
-            self.halt.try_send(FatalError::StateDamaged(damage)).ok();
+            self.halt.try_send(FatalError::Damaged(damage)).ok();
         }
         let sizes = store.sizes();
         // Treat the store as slow if its properties cannot be read.

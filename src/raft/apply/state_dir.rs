@@ -5,7 +5,7 @@
 //! complete new one.
 
 use quorate_base::canary::{Canary, planted};
-use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::env::disk::{read_unless_damaged, write_file_durably};
 use quorate_base::env::{Disk, LostFile};
 use quorate_base::types::Position;
 use quorate_store::mvcc::Store;
@@ -75,11 +75,10 @@ impl StateDir {
 
     /// Fails if the state has a newer format. Modifies nothing.
     pub fn check_format(&self) -> io::Result<()> {
-        match self.current()? {
-            Some(name) => {
-                Store::check_format(&self.member_dir.join(name)).map_err(io::Error::other)
-            }
-            None => Ok(()),
+        match Store::check_format(&self.current_or_first()?) {
+            Err(error) if error.is_newer_format() => Err(io::Error::other(error)),
+            // Opening the state reports anything else.
+            _ => Ok(()),
         }
     }
 
@@ -142,11 +141,14 @@ impl StateDir {
             return store.durable_applied().map_err(io::Error::other);
         }
         let (name, applied) = (self.unused_name(&open)?, store.applied());
-        let dir = self.member_dir.join(&name);
+        // A start removes this directory if the copy is interrupted.
+        let dir = self.member_dir.join("snapshot/tmp-saving");
         if let Err(error) = store.copy_rows(&dir) {
             self.disk.remove_dir_all(&dir).ok();
             return Err(io::Error::other(error));
         }
+        self.disk.rename(&dir, &self.member_dir.join(&name))?;
+        self.disk.sync_dir(&self.member_dir)?;
         self.set_current(&name)?;
         Ok(applied)
     }
@@ -184,18 +186,41 @@ impl StateDir {
         Ok(self.current()?.map(|name| self.member_dir.join(name)))
     }
 
-    fn current(&self) -> io::Result<Option<String>> {
-        let Some(bytes) = read_file(self.disk.as_ref(), &self.member_dir.join(CURRENT))? else {
-            return Ok(None);
-        };
-        let name = String::from_utf8(bytes).map_err(io::Error::other)?;
-        let name = name.trim().to_owned();
-        if state_number(&name).is_none() {
-            return Err(io::Error::other(format!(
-                "{CURRENT} does not name a state directory: {name:?}"
-            )));
+    /// The directory that [`Self::open`] would use.
+    pub fn current_or_first(&self) -> io::Result<PathBuf> {
+        Ok(self
+            .member_dir
+            .join(self.current()?.unwrap_or_else(|| state_name(1))))
+    }
+
+    /// Writes `state.current` again if it is damaged, and returns whether it was.
+    pub fn mend(&self) -> io::Result<bool> {
+        // In this order, a snapshot that is installed meanwhile can't look like damage.
+        let (named, current) = (self.named()?, self.current()?);
+        match current.filter(|it| Some(it) != named.as_ref()) {
+            Some(current) if self.named()? == named => self.set_current(&current).map(|()| true),
+            _ => Ok(false),
         }
-        Ok(Some(name))
+    }
+
+    /// A directory gets its name only once it is complete. So if the file names none, the newest one is right.
+    fn current(&self) -> io::Result<Option<String>> {
+        let named = self.named()?;
+        if !self.disk.exists(&self.member_dir)? {
+            return Ok(named);
+        }
+        let names = self.disk.list(&self.member_dir)?.into_iter();
+        let states = names.filter(|it| state_number(it).is_some());
+        let best = states.max_by_key(|it| (Some(it) == named.as_ref(), state_number(it)));
+        Ok(best.or(named))
+    }
+
+    fn named(&self) -> io::Result<Option<String>> {
+        let bytes = read_unless_damaged(self.disk.as_ref(), &self.member_dir.join(CURRENT))?;
+        let name = String::from_utf8_lossy(&bytes.unwrap_or_default())
+            .trim()
+            .to_owned();
+        Ok(state_number(&name).map(|_| name))
     }
 
     fn set_current(&self, name: &str) -> io::Result<()> {

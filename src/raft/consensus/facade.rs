@@ -352,7 +352,7 @@ impl Consensus {
     }
 
     /// Checks that this member still has every entry up to `acknowledged`, the last one that it acknowledged to
-    /// `leader`. If entries are missing, returns the reason why it must never vote again. A leader from an older term
+    /// `leader`. If entries are missing, says which. A leader from an older term
     /// is ignored, because its entries may have been replaced since.
     pub(crate) fn has_lost(&self, leader: &Vote, acknowledged: u64) -> Option<String> {
         // Read the vote and the end of the log together: a newer leader's vote is saved before its entries replace any.
@@ -366,8 +366,7 @@ impl Consensus {
         }
         Some(format!(
             "the Raft log ends at entry {held}, but this member had acknowledged everything up to \
-             entry {acknowledged}: the end of the log was damaged or lost, and may have included a \
-             vote; remove this member from the cluster and add it again with an empty data directory"
+             entry {acknowledged}"
         ))
     }
 

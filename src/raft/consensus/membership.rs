@@ -95,6 +95,20 @@ pub fn voters_of(machine: &StateMachine) -> io::Result<BTreeSet<NodeId>> {
 }
 
 impl Consensus {
+    /// The last membership in the log, and its position.
+    pub(crate) fn newest_membership(&self) -> Option<(Position, Membership)> {
+        let stored = self
+            .raft()
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .clone();
+        Some((
+            position_of(stored.log_id().as_ref()?),
+            stored.membership().clone(),
+        ))
+    }
+
     /// This member's effective membership. It might not be committed yet.
     pub fn effective_membership(&self) -> EffectiveMembership {
         let metrics = self.raft().metrics();

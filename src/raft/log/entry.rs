@@ -14,6 +14,53 @@ pub struct LogEntry {
     pub payload: Bytes,
 }
 
+/// Consecutive entries of one term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    pub term: u64,
+    pub first: u64,
+    pub last: u64,
+    /// Whether the payloads can be read. Otherwise only the positions are known.
+    pub is_intact: bool,
+}
+
+impl Span {
+    /// Groups ascending positions, each with whether it is intact.
+    pub fn join(entries: impl IntoIterator<Item = (Position, bool)>) -> Vec<Self> {
+        let mut spans: Vec<Self> = Vec::new();
+        for (Position { term, index }, is_intact) in entries {
+            match spans.last_mut() {
+                Some(span)
+                    if (span.term, span.last + 1, span.is_intact) == (term, index, is_intact) =>
+                {
+                    span.last = index;
+                }
+                _ => spans.push(Self {
+                    term,
+                    first: index,
+                    last: index,
+                    is_intact,
+                }),
+            }
+        }
+        spans
+    }
+
+    pub fn start(&self) -> Position {
+        Position {
+            term: self.term,
+            index: self.first,
+        }
+    }
+
+    pub fn end(&self) -> Position {
+        Position {
+            term: self.term,
+            index: self.last,
+        }
+    }
+}
+
 /// Raft's hard state: the term, the candidate voted for, and whether a quorum granted it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {

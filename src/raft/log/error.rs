@@ -24,9 +24,9 @@ pub enum LogError {
         known: u32,
     },
     /// Durable data is missing or corrupt. Truncating the log here could lose acknowledged writes,
-    /// so the operator has to decide. The log was not modified.
+    /// so it needs a repair. The log was not modified.
     #[error(
-        "raft log: {} is damaged at offset {offset}: {reason}; nothing was changed",
+        "raft log: {} is damaged at offset {offset}: {reason}",
         file.display()
     )]
     Damaged {

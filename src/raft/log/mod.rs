@@ -19,7 +19,7 @@
 //! 4. At startup, [`recovery`] replays the segments. Each segment starts with a record that says
 //!    where the previous one ended, so only the last segment can be torn. Each record carries its
 //!    group number, and a power failure can tear only the last group. So an invalid record that is
-//!    followed by a *later group* is corruption, and the log refuses to open.
+//!    followed by a *later group* is corruption, and the log must be repaired before it opens.
 //!
 //! After a failed write or sync, every later call fails and `node` stops the process. Nothing is
 //! retried, because the kernel may have dropped the dirty pages.
@@ -30,16 +30,22 @@
 //! * [`record`], [`segment`]: the on-disk format. [`index`]: entry locations and the payload cache.
 //! * [`segmented_log`]: the interface. [`shared`]: the queue and the processing of groups.
 //!   [`reading`]: reads entries that are no longer cached. [`write_delay`]: how slow the disk is.
-//! * [`rescue`]: notices lost segments, and writes the log again.
+//! * [`rescue`]: notices lost segments, and writes the log again. [`scrub`]: verifies an open log.
+//! * [`promises`]: the vote and the log's end, outside the log. [`scan`], [`salvage`], [`rebuild`]: for repairs.
 
 mod entry;
 mod error;
 mod index;
 mod prefill;
+mod promises;
 mod reading;
+mod rebuild;
 mod record;
 mod recovery;
 mod rescue;
+mod salvage;
+mod scan;
+mod scrub;
 mod segment;
 mod segment_pool;
 mod segmented_log;
@@ -47,8 +53,10 @@ mod shared;
 mod write_delay;
 mod writer;
 
-pub use entry::{Done, LogEntry, LogOptions, LogState, LogStats, Vote};
+pub use entry::{Done, LogEntry, LogOptions, LogState, LogStats, Span, Vote};
 pub use error::LogError;
+pub use rebuild::LogBuilder;
+pub use salvage::{Fact, SalvagedLog};
 pub use segmented_log::SegmentedLog;
 #[cfg(test)]
 mod tests;

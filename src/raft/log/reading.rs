@@ -4,11 +4,11 @@ use super::entry::LogEntry;
 use super::error::LogError;
 use super::index::Place;
 use super::record::{self, HEADER_BYTES, Record};
-use super::segment::Segment;
-use super::segment_pool::SegmentPool;
+use super::segment::{Segment, Sequence};
 use bytes::Bytes;
 use quorate_base::types::Position;
 use std::io;
+use std::path::PathBuf;
 
 /// Approximate maximum size of one disk read.
 const READ_BYTES: u32 = 1 << 20;
@@ -42,7 +42,11 @@ impl Run {
             && next.offset - first.offset <= READ_BYTES
     }
 
-    pub(super) fn read(&self, pool: &SegmentPool, entries: &mut Vec<LogEntry>) -> io::Result<()> {
+    pub(super) fn read(
+        &self,
+        path: impl Fn(Sequence) -> PathBuf,
+        entries: &mut Vec<LogEntry>,
+    ) -> io::Result<()> {
         let (Some((_, first)), Some((_, last))) = (self.entries.first(), self.entries.last())
         else {
             return Ok(());
@@ -57,7 +61,7 @@ impl Run {
         for (position, place) in &self.entries {
             let bytes = buffer.slice((place.offset - first.offset) as usize..);
             let payload = self.check(*position, &bytes).ok_or_else(|| {
-                let file = pool.path(self.segment.header.sequence);
+                let file = path(self.segment.header.sequence);
                 let reason = "an entry read back is not what was written".to_owned();
                 LogError::Damaged {
                     file,

@@ -19,14 +19,14 @@
 //!   record is durable. So if no segment has a state record, none can have been removed, and the
 //!   oldest file must be segment 1. If it has a higher number, the log isn't empty: it has lost its
 //!   vote and its entries, and recovery fails.
-//!
-//! Corruption of the very last synced group looks like a torn write, and no log can tell the two
-//! apart. Only the leader that received this member's acknowledgement of the group can detect the
-//! loss (`raft/peer/append/acknowledged`).
+//! * **The log reaches as far as it [promised](super::promises).** Corruption of the last synced group looks like a torn
+//!   write only if a power failure has also lost its seal. Then only the leader that received this member's
+//!   acknowledgement can detect the loss (`raft/peer/append/acknowledged`).
 
 use super::entry::Vote;
 use super::error::LogError;
 use super::index::{Index, Place};
+use super::promises::Promises;
 use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, SegmentStart, header_at};
 use super::segment::{
     FORMAT_VERSION, ParsedHeader, RECORDS_AT, SUFFIX, Segment, SegmentHeader, Sequence,
@@ -63,7 +63,11 @@ struct OpenSegment {
 }
 
 /// Replays and verifies the whole log without modifying any file.
-pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError> {
+pub(super) fn recover(
+    disk: &dyn Disk,
+    dir: &Path,
+    promises: &Promises,
+) -> Result<Recovered, LogError> {
     let (files, mut unused, mut incarnation) = open_files(disk, dir)?;
     // Find the last segment with a state record. Later ones hold at most a torn first group.
     let used = files
@@ -120,6 +124,7 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError
         segments.push((file.segment.clone(), greatest));
     }
     replay.refuse_missing_front(&files)?;
+    refuse_broken_promise(dir, files[..used].last(), end.0, promises)?;
 
     let next_sequence = match files[..used].last().or(files.first()) {
         None => 1,
@@ -146,6 +151,21 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError
         unused,
         is_renamed: files.iter().any(OpenSegment::is_renamed),
     })
+}
+
+/// Fails if the log, which ends at `offset` of the segment `last`, is known to have been longer.
+fn refuse_broken_promise(
+    dir: &Path,
+    last: Option<&OpenSegment>,
+    offset: u64,
+    promises: &Promises,
+) -> Result<(), LogError> {
+    let reached = (last.map_or(0, |it| it.segment.header.sequence), offset);
+    match last {
+        _ if reached >= promises.end() => Ok(()),
+        Some(last) => Err(last.damaged(offset, "the log ends here, but was longer")),
+        None => Err(damaged(dir, 0, "its records are missing")),
+    }
 }
 
 /// Opens every segment and reads its header and state record. Also returns the spare files, and the
@@ -204,7 +224,10 @@ pub(super) fn check_formats(disk: &dyn Disk, dir: &Path) -> Result<(), LogError>
         if parse_spare_name(&name).is_some() || parse_segment_name(&name).is_some() {
             let path = dir.join(&name);
             let file = disk.open(&path).map_err(LogError::io("open", &path))?;
-            known_header(&*file, &path)?;
+            // Opening the log reports anything else.
+            if let Err(newer @ LogError::NewerFormat { .. }) = known_header(&*file, &path) {
+                return Err(newer);
+            }
         }
     }
     Ok(())
@@ -222,7 +245,7 @@ fn known_header(file: &dyn DiskFile, path: &Path) -> Result<Option<SegmentHeader
     }
 }
 
-fn read_start(segment: &Segment, path: &Path) -> Result<Option<SegmentStart>, LogError> {
+pub(super) fn read_start(segment: &Segment, path: &Path) -> Result<Option<SegmentStart>, LogError> {
     let mut bytes = [0; 256];
     if segment.bytes < RECORDS_AT + bytes.len() as u64 {
         // A segment is this short only if it was sealed and truncated after its last record, so it

@@ -3,16 +3,13 @@
 //! Little is lost while the process runs. The vote and the newest entries are in memory, and a deleted segment can still
 //! be read through its open file.
 
-use super::entry::LogOptions;
-use super::segment::{ParsedHeader, Segment, SegmentHeader, parse_segment_name, parse_spare_name};
+use super::rebuild::LogBuilder;
+use super::segment::{ParsedHeader, Segment, SegmentHeader};
 use super::segmented_log::SegmentedLog;
-use quorate_base::env::{LostFile, Threads};
+use quorate_base::env::LostFile;
 use quorate_base::types::Position;
 use std::io;
-use std::sync::{Arc, mpsc};
 
-/// Inside the log's directory, because that can be on a disk of its own.
-const STAGING: &str = "rescue";
 const CHUNK_BYTES: usize = 1 << 20;
 
 impl SegmentedLog {
@@ -39,62 +36,31 @@ impl SegmentedLog {
     /// Replaces the files of a closed log with new ones, which hold the vote and the entries after `durably_applied`.
     /// Returns false if some of those can't be read, so that the new log ends early. Blocks.
     ///
-    /// A crash can leave a mix of old and new files, so the caller must first mark the directory as unusable.
-    pub fn rewrite(
-        &self,
-        durably_applied: Option<Position>,
-        threads: &Arc<dyn Threads>,
-    ) -> io::Result<bool> {
-        let pool = &self.shared.pool;
-        let (disk, staging) = (&pool.disk, pool.dir.join(STAGING));
-        if disk.exists(&staging)? {
-            disk.remove_dir_all(&staging)?;
-        }
-        let options = LogOptions {
-            segment_bytes: 4 * CHUNK_BYTES as u64,
-            cache_bytes: 0,
-        };
-        let new = Self::open(&staging, disk, threads, options)?;
-        if pool.is_renamed() {
-            new.rename_segments()?;
-        }
-        let is_complete = self.copy_to(&new, durably_applied)?;
-        new.close()?;
-        for name in disk.list(&pool.dir)? {
-            if parse_segment_name(&name).is_some() || parse_spare_name(&name).is_some() {
-                disk.remove_file(&pool.dir.join(name))?;
-            }
-        }
-        for name in disk.list(&staging)? {
-            disk.rename(&staging.join(&name), &pool.dir.join(name))?;
-        }
-        disk.remove_dir_all(&staging)?;
-        disk.sync_dir(&pool.dir)?;
-        Ok(is_complete)
-    }
-
-    fn copy_to(&self, new: &Self, durably_applied: Option<Position>) -> io::Result<bool> {
-        let state = self.state();
-        if let Some(vote) = state.vote {
-            new.save_vote(vote, Box::new(drop))?;
-        }
+    /// The caller must first mark the directory as incomplete.
+    pub fn rewrite(&self, durably_applied: Option<Position>) -> io::Result<bool> {
+        let (pool, state) = (&self.shared.pool, self.state());
         // During the install of a snapshot, the state may not match the log. The next start sorts that out.
         let purged = state
             .purged
             .max(durably_applied.filter(|it| self.holds(*it)));
-        if let Some(purged) = purged {
-            new.purge(purged)?;
-        }
-        let mut next = purged.map_or(0, |it| it.index + 1);
+        // If the new log ends early, a repair will need this copy.
+        self.mend_vote_copy()?;
+        let mut new = LogBuilder::new(
+            pool.disk.clone(),
+            &pool.dir,
+            state.vote,
+            purged,
+            pool.is_renamed(),
+        )?;
+        let next = |new: &LogBuilder| new.last().map_or(0, |it| it.index + 1);
         while let Ok(entries) =
-            self.read_locked(self.shared.inner.lock(), next, u64::MAX, CHUNK_BYTES)
-            && let Some(last) = entries.last()
+            self.read_locked(self.shared.inner.lock(), next(&new), u64::MAX, CHUNK_BYTES)
+            && !entries.is_empty()
         {
-            next = last.position.index + 1;
-            let (done, written) = mpsc::sync_channel(1);
-            new.append(entries, Box::new(move |result| drop(done.send(result))))?;
-            written.recv().map_err(io::Error::other)??;
+            new.append(entries)?;
         }
-        Ok(new.state().last == state.last)
+        let is_complete = new.last() == state.last;
+        new.install()?;
+        Ok(is_complete)
     }
 }

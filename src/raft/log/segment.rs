@@ -78,7 +78,11 @@ impl SegmentHeader {
             return ParsedHeader::Nothing;
         }
         let version = u32_at(bytes, 8);
-        if version > FORMAT_VERSION {
+        let mut ours = *bytes;
+        ours[8..12].copy_from_slice(&FORMAT_VERSION.to_le_bytes());
+        let is_flipped = (version ^ FORMAT_VERSION).is_power_of_two()
+            && crc_fast::crc32_iscsi(&ours[..32]) == u32_at(bytes, 32);
+        if version > FORMAT_VERSION && !is_flipped {
             return ParsedHeader::Newer(version);
         }
         let sequence = Sequence::try_from(u64_at(bytes, 16));

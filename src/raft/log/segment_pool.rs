@@ -23,6 +23,7 @@ use quorate_base::env::{Disk, DiskFile};
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Size of a segment that the writer must fill itself.
 const SMALL_SEGMENT_BYTES: u64 = 1 << 20;
@@ -36,6 +37,8 @@ pub(super) struct SegmentPool {
     inner: Mutex<Inner>,
     /// Segments from this one on have the new suffix. Hold a read lock while using a segment's path.
     renamed_from: RwLock<Sequence>,
+    /// Whether the new names are durable. The writer asks for each group, and must not wait for the lock above.
+    is_renamed: AtomicBool,
     changed: Condvar,
     prefill: Prefill,
 }
@@ -81,6 +84,7 @@ impl SegmentPool {
                 stop: false,
             }),
             renamed_from: RwLock::new(Sequence::MAX),
+            is_renamed: AtomicBool::new(false),
             changed: Condvar::new(),
             prefill: Prefill::default(),
         }
@@ -105,7 +109,7 @@ impl SegmentPool {
     }
 
     pub(super) fn is_renamed(&self) -> bool {
-        *self.renamed_from.read() != Sequence::MAX
+        self.is_renamed.load(Ordering::Relaxed)
     }
 
     /// Gives all present and future segments the new suffix. Recovery accepts any mix of the two.
@@ -131,7 +135,9 @@ impl SegmentPool {
             *renamed_from = sequence.min(*renamed_from);
         }
         *renamed_from = 0;
-        self.sync_dir()
+        self.sync_dir()?;
+        self.is_renamed.store(true, Ordering::Relaxed);
+        Ok(())
     }
 
     /// Initializes the pool after recovery, with the next unused numbers and the reusable files.

@@ -1,10 +1,11 @@
 //! The log's interface.
 
-use super::entry::{Done, LogEntry, LogOptions, LogState, LogStats, PAYLOAD_BYTES_MAX, Vote};
+use super::entry::{Done, LogEntry, LogOptions, LogState, LogStats, PAYLOAD_BYTES_MAX, Span, Vote};
 use super::error::LogError;
 use super::index::Index;
+use super::promises::{Promises, Seal, VoteFile};
 use super::reading::Run;
-use super::recovery;
+use super::recovery::{self, Recovered};
 use super::segment::RECORDS_AT;
 use super::segment_pool::SegmentPool;
 use super::shared::{Inner, Live, Shared, copy};
@@ -18,7 +19,7 @@ use quorate_base::types::Position;
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -65,6 +66,47 @@ fn start_writing(
     ])
 }
 
+/// Continues a recovered log in a new segment. Returns its writer, and all segments.
+fn begin_segment(
+    pool: &Arc<SegmentPool>,
+    recovered: &mut Recovered,
+) -> Result<(Writer, VecDeque<Live>), LogError> {
+    let mut segments: VecDeque<Live> = recovered
+        .segments
+        .drain(..)
+        .map(|(segment, greatest)| Live { segment, greatest })
+        .collect();
+    // If only the process crashed, the records may exist only in the page cache. A sync is not enough: if a sync
+    // failed before the crash, the kernel may consider the pages clean and report success without writing them.
+    // Rewriting the records marks the pages dirty again.
+    let last = segments.back().map(|last| last.segment.clone());
+    if let Some(last) = &last {
+        let path = pool.path(last.header.sequence);
+        last.file
+            .write_all_at(&recovered.last_records, RECORDS_AT)
+            .and_then(|()| last.file.sync())
+            .map_err(LogError::io("rewrite", path))?;
+    }
+    let end = recovered.start.previous_end;
+    let writer = Writer::start(pool.clone(), recovered.start)?;
+    segments.push_back(Live {
+        segment: writer.segment().clone(),
+        greatest: None,
+    });
+    // The new segment's state record says where the old segment's records end, so the old file can be truncated
+    // there.
+    if let Some(last) = last.filter(|last| end < last.bytes) {
+        let path = pool.path(last.header.sequence);
+        last.file
+            .set_len(end)
+            .map_err(LogError::io("shorten", path))?;
+        let sealed = segments.len() - 2;
+        segments[sealed].segment.bytes = end;
+    }
+
+    Ok((writer, segments))
+}
+
 impl SegmentedLog {
     /// Opens the log in `dir`, which is created if missing. Blocks during the replay. The caller
     /// holds the lock of the data directory, so that no other process has the log open.
@@ -80,48 +122,18 @@ impl SegmentedLog {
             disk.sync_dir(parent)
                 .map_err(LogError::io("sync directory", parent))?;
         }
-        let recovered = recovery::recover(&**disk, dir)?;
+        let promises =
+            Promises::read(&**disk, dir).map_err(LogError::io("read the vote next to", dir))?;
+        let mut recovered = recovery::recover(&**disk, dir, &promises)?;
         let pool = Arc::new(SegmentPool::new(disk.clone(), dir, options.segment_bytes));
         let spares =
             recovery::remove_unused(&**disk, dir, &recovered.unused, pool.segment_bytes())?;
         pool.resume(recovered.next_sequence, recovered.next_incarnation, spares);
-        if recovered.is_renamed {
+        if recovered.is_renamed || promises.copy.is_some() {
             pool.rename_all()?;
         }
 
-        let mut segments: VecDeque<Live> = recovered
-            .segments
-            .into_iter()
-            .map(|(segment, greatest)| Live { segment, greatest })
-            .collect();
-        // If only the process crashed, the records may exist only in the page cache. A sync is not enough: if a sync
-        // failed before the crash, the kernel may consider the pages clean and report success without writing them.
-        // Rewriting the records marks the pages dirty again.
-        let last = segments.back().map(|last| last.segment.clone());
-        if let Some(last) = &last {
-            let path = pool.path(last.header.sequence);
-            last.file
-                .write_all_at(&recovered.last_records, RECORDS_AT)
-                .and_then(|()| last.file.sync())
-                .map_err(LogError::io("rewrite", path))?;
-        }
-        let end = recovered.start.previous_end;
-        let writer = Writer::start(pool.clone(), recovered.start)?;
-        segments.push_back(Live {
-            segment: writer.segment().clone(),
-            greatest: None,
-        });
-        // The new segment's state record says where the old segment's records end, so the old file can be truncated
-        // there.
-        if let Some(last) = last.filter(|last| end < last.bytes) {
-            let path = pool.path(last.header.sequence);
-            last.file
-                .set_len(end)
-                .map_err(LogError::io("shorten", path))?;
-            let sealed = segments.len() - 2;
-            segments[sealed].segment.bytes = end;
-        }
-
+        let (mut writer, segments) = begin_segment(&pool, &mut recovered)?;
         let turns = threads.is_inline().then(|| threads.clone());
         let shared = Arc::new(Shared {
             inner: Mutex::new(Inner {
@@ -136,6 +148,7 @@ impl SegmentedLog {
                 failure: None,
                 segments,
                 durably_purged: recovered.start.purged,
+                durable: writer.seal(),
                 stats: LogStats::default(),
             }),
             work: Condvar::new(),
@@ -144,7 +157,22 @@ impl SegmentedLog {
             pool,
             cache_bytes: options.cache_bytes,
             syncs: writer.syncs().clone(),
+            vote_file: VoteFile::new(disk.clone(), dir),
+            seal_file: OnceLock::new(),
         });
+        if shared.pool.is_renamed() {
+            // The copy is ahead if the log's last write was torn. Even without a vote to add, this brings the copy up to date.
+            let is_ahead = |copy: &Vote| recovered.vote.is_none_or(|it| it.term < copy.term);
+            let ahead = promises.copy.map(|it| it.vote).filter(is_ahead);
+            shared.inner.lock().vote = ahead.or(recovered.vote);
+            let mut ops = Vec::from_iter(ahead.map(|vote| Op::Vote(vote, Box::new(drop))));
+            shared.write_group(&mut writer, &mut ops);
+            shared
+                .inner
+                .lock()
+                .check_failure()
+                .map_err(LogError::io("write the vote of", dir))?;
+        }
         shared.retire();
         let joiners = start_writing(&shared, writer, &**threads, dir)?;
         let owner = Arc::new(Owner {
@@ -157,7 +185,40 @@ impl SegmentedLog {
     /// Gives the segments a suffix that no log rotation matches, for good. Older releases would overlook them and open a
     /// shorter log, so the caller must lock those out first. Blocks. After an error, the log still works.
     pub fn rename_segments(&self) -> Result<(), LogError> {
-        self.shared.pool.rename_all()
+        let was_renamed = self.shared.pool.is_renamed();
+        self.shared.pool.rename_all()?;
+        if !was_renamed {
+            // The next write creates the vote's second copy.
+            self.repeat_vote();
+        }
+        Ok(())
+    }
+
+    /// From now on, records next to the log's directory how far the log is durable. Call this before any write. Blocks.
+    pub fn start_sealing(&self) -> io::Result<()> {
+        let file = Seal::open(&*self.shared.pool.disk, &self.shared.pool.dir)?;
+        self.shared.seal_file.get_or_init(|| file);
+        self.shared.seal(self.shared.inner.lock().durable);
+        Ok(())
+    }
+
+    /// The entries that the log holds, after the last purged one.
+    pub fn spans(&self) -> Vec<Span> {
+        let index = &self.shared.inner.lock().index;
+        let mut spans = Span::join(index.purged().map(|it| (it, false)));
+        let mut first = index.range().0;
+        for Position { term, index: last } in index.term_ends(usize::MAX).into_iter().rev() {
+            if last >= first {
+                spans.push(Span {
+                    term,
+                    first,
+                    last,
+                    is_intact: true,
+                });
+                first = last + 1;
+            }
+        }
+        spans
     }
 
     /// Fails if the log has a newer format. Modifies nothing.
@@ -211,9 +272,15 @@ impl SegmentedLog {
     /// Writes the current vote again unless another write is pending, so that [`Self::oldest_pending`] reveals a disk that
     /// has begun to hang since the last write.
     pub fn probe_disk(&self) {
+        if self.oldest_pending().is_none() {
+            self.repeat_vote();
+        }
+    }
+
+    /// Queues the current vote again, so that a repair can tell that no newer one is hidden in earlier damage.
+    pub fn repeat_vote(&self) {
         let inner = self.shared.inner.lock();
-        let is_idle = inner.writing_since.or(inner.queued_since).is_none();
-        if let Some(vote) = inner.vote.filter(|_| is_idle && inner.check().is_ok()) {
+        if let Some(vote) = inner.vote.filter(|_| inner.check().is_ok()) {
             self.shared.submit(inner, Op::Vote(vote, Box::new(drop)));
         }
     }
@@ -329,7 +396,7 @@ impl SegmentedLog {
         }
         let mut from_disk = Vec::new();
         for run in runs {
-            run.read(&self.shared.pool, &mut from_disk)?;
+            run.read(|it| self.shared.pool.path(it), &mut from_disk)?;
         }
         from_disk.append(&mut entries);
         Ok(from_disk)
@@ -435,7 +502,13 @@ impl SegmentedLog {
         for joiner in std::mem::take(&mut *self.owner.threads.lock()) {
             joiner.join().map_err(io::Error::other)?;
         }
-        self.shared.inner.lock().check_failure()
+        self.shared.inner.lock().check_failure()?;
+        let durable = self.shared.inner.lock().durable;
+        self.shared.seal(Seal {
+            is_final: true,
+            ..durable
+        });
+        Ok(())
     }
 }
 

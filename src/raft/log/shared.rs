@@ -2,18 +2,20 @@
 
 use super::entry::{LogStats, Vote};
 use super::index::{Index, Place};
+use super::promises::{Seal, VoteFile};
 use super::reading::Run;
 use super::segment::{Segment, Sequence};
 use super::segment_pool::SegmentPool;
 use super::write_delay::WriteDelay;
 use super::writer::{Op, Syncs, Writer, Written};
 use parking_lot::{Condvar, Mutex, MutexGuard};
-use quorate_base::env::Threads;
+use quorate_base::env::threads::both;
+use quorate_base::env::{DiskFile, Threads};
 use quorate_base::types::Position;
 use std::collections::VecDeque;
 use std::error::Error;
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use tokio::time::Instant;
 
 pub(super) struct Shared {
@@ -28,6 +30,8 @@ pub(super) struct Shared {
     pub(super) pool: Arc<SegmentPool>,
     pub(super) cache_bytes: usize,
     pub(super) syncs: Arc<Syncs>,
+    pub(super) vote_file: VoteFile,
+    pub(super) seal_file: OnceLock<Box<dyn DiskFile>>,
 }
 
 pub(super) struct Inner {
@@ -43,6 +47,7 @@ pub(super) struct Inner {
     pub(super) failure: Option<(io::ErrorKind, String)>,
     pub(super) segments: VecDeque<Live>,
     pub(super) durably_purged: Option<Position>,
+    pub(super) durable: Seal,
     pub(super) stats: LogStats,
 }
 
@@ -112,15 +117,15 @@ impl Shared {
     }
 
     pub(super) fn write_group(&self, writer: &mut Writer, ops: &mut Vec<Op>) {
-        let result = writer.write_group(ops);
-        match result {
-            Ok(written) => {
-                self.publish(written);
+        match self.write_with_vote_copy(writer, ops) {
+            Ok(()) => {
+                self.publish(writer.written(), writer.seal());
                 // Run the callbacks before `retire`, because the segment pool can hold its lock for the duration of a
                 // sync.
                 for done in writer.dones() {
                     done(Ok(()));
                 }
+                self.seal(writer.seal());
                 self.retire();
             }
             Err(error) => {
@@ -135,8 +140,30 @@ impl Shared {
         }
     }
 
+    fn write_with_vote_copy(&self, writer: &mut Writer, ops: &mut Vec<Op>) -> io::Result<()> {
+        match writer.vote_copy(ops) {
+            // One sync after the other would make elections on slow disks twice as long.
+            Some(copy) if self.turns.is_none() && !self.vote_file.covers(copy) => {
+                let (copied, written) =
+                    both(|| self.vote_file.keep(copy), || writer.write_group(ops));
+                written.and(copied)?;
+            }
+            _ => writer.write_group(ops)?,
+        }
+        writer
+            .vote_copy(&[])
+            .map_or(Ok(()), |copy| self.vote_file.keep(copy))
+    }
+
+    pub(super) fn seal(&self, seal: Seal) {
+        if let Some(file) = self.seal_file.get() {
+            // An older seal stays true.
+            file.write_all_at(&seal.encode(), 0).ok();
+        }
+    }
+
     /// Records where the entries of a durable group are, and trims the cache.
-    pub(super) fn publish(&self, written: &Written) {
+    pub(super) fn publish(&self, written: &Written, durable: Seal) {
         let mut guard = self.inner.lock();
         let inner = &mut *guard;
         let begun = written.begun.iter().cloned();
@@ -157,6 +184,7 @@ impl Shared {
         if let Some(queued) = inner.writing_since.take() {
             inner.write_delay.record(queued, Instant::now());
         }
+        inner.durable = durable;
         inner.durably_purged = written.purged;
     }
 

@@ -8,6 +8,7 @@
 use super::entry::{Done, LogEntry, Vote};
 use super::error::LogError;
 use super::index::Place;
+use super::promises::{Seal, VoteCopy};
 use super::record::{self, Link, Record, SegmentStart};
 use super::segment::{RECORDS_AT, Segment};
 use super::segment_pool::SegmentPool;
@@ -122,13 +123,42 @@ impl Writer {
         &self.segment
     }
 
+    /// How far the log is durable, unless a write has failed.
+    pub(super) fn seal(&self) -> Seal {
+        Seal {
+            segment: self.segment.header.sequence,
+            offset: self.offset,
+            last: self.state.last,
+            is_final: false,
+        }
+    }
+
+    /// What the vote's second copy must hold, with the votes among `ops`. `None` if no copy is kept yet.
+    pub(super) fn vote_copy(&self, ops: &[Op]) -> Option<VoteCopy> {
+        let newest = ops.iter().rev().find_map(|op| match op {
+            Op::Vote(vote, _) => Some(*vote),
+            _ => None,
+        });
+        Some(VoteCopy {
+            vote: newest
+                .or(self.state.vote)
+                .filter(|_| self.pool.is_renamed())?,
+            segment: self.segment.header.sequence,
+        })
+    }
+
+    /// The changes that the last group made.
+    pub(super) fn written(&self) -> &Written {
+        &self.written
+    }
+
     pub(super) fn syncs(&self) -> &Arc<Syncs> {
         &self.syncs
     }
 
     /// Writes `ops` as one group. `Ok` means that the whole group is durable. Whether it succeeds or fails,
     /// [`Self::dones`] then returns the callbacks.
-    pub(super) fn write_group(&mut self, ops: &mut Vec<Op>) -> io::Result<&Written> {
+    pub(super) fn write_group(&mut self, ops: &mut Vec<Op>) -> io::Result<()> {
         self.written.clear();
         let mut result = Ok(());
         // After an error, skip encoding the remaining operations, but still collect their callbacks.
@@ -146,7 +176,7 @@ impl Writer {
             self.buffer.shrink_to(BUFFER_BYTES);
         }
         self.written.purged = self.state.purged;
-        Ok(&self.written)
+        Ok(())
     }
 
     /// Callbacks of the last group, in order.

@@ -213,7 +213,7 @@ impl Links {
     }
 
     /// The connections to all other members that have an address.
-    pub(super) fn to_all(&self) -> BTreeMap<NodeId, PeerLinks> {
+    pub(crate) fn to_all(&self) -> BTreeMap<NodeId, PeerLinks> {
         let members = BTreeMap::from_iter(self.inner.members.lock().clone());
         let others = members.iter().filter(|(node, _)| **node != self.me().node);
         others

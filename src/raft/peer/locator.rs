@@ -19,7 +19,7 @@
 
 use super::identity::{Source, duplicate};
 use super::links::Links;
-use crate::type_config::Membership;
+use crate::type_config::{MemberNode, Membership};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::FuturesUnordered;
@@ -134,6 +134,38 @@ impl Locator {
             }
         }
         Ok(())
+    }
+
+    /// Asks the members at these URLs for the membership, because no file of this member has one any more.
+    pub async fn find_members(&self, listed: &[(String, Urls)]) {
+        let urls = Vec::from_iter(listed.iter().flat_map(|it| it.1.clone()));
+        for mut client in self.links.anonymous_clients(&urls) {
+            if let Ok(Ok(roster)) =
+                timeout(self.move_timeout(), client.roster(peer::RosterRequest {})).await
+                && roster.get_ref().cluster_id == self.links.me().cluster
+            {
+                let nodes = roster.into_inner().members.into_iter().map(|it| {
+                    (
+                        it.id,
+                        MemberNode {
+                            name: it.name,
+                            peer_urls: it.peer_urls,
+                            votes: !it.is_learner,
+                        },
+                    )
+                });
+                let nodes = BTreeMap::from_iter(nodes);
+                if let Ok(membership) =
+                    Membership::new(vec![nodes.keys().copied().collect()], nodes)
+                {
+                    return self.links.update_members(&membership);
+                }
+            }
+        }
+    }
+
+    pub(super) fn is_member(&self, node: NodeId) -> bool {
+        self.others().contains(&node)
     }
 
     /// Checks that a call comes from the member itself, not from a process with a copy of its data directory.

@@ -11,6 +11,7 @@
 //! | ID claims, the member list, membership changes | `node` | [`members`] |
 //! | supported feature levels | [`levels`] | [`service`] |
 //! | hashes that members compare | [`hashes`] | [`hashes`] |
+//! | copies for a repair | [`crate::repair::fetch`] | [`crate::repair::donor`] |
 //! | inspection by tests and operators | `cluster-tests`, `node` | [`inspect`] |
 //!
 //! [`address_book`] knows where to dial, [`dialler`] dials, and [`locator`] finds members that have moved.

@@ -19,7 +19,9 @@ use crate::consensus::read_index::ReadFailure;
 use crate::fatal::FatalError;
 use crate::peer::append::heartbeat::{self, Purpose};
 use crate::peer::append::server;
+use crate::repair::donor::Donor;
 use crate::snapshot::receive::{Refused, SnapshotReceiver, check_position, higher_vote};
+use crate::snapshot::snapshots::Snapshots;
 use crate::type_config::{TypeConfig, Vote, position_of};
 use crate::wire::{self, WireError};
 use futures_util::stream::BoxStream;
@@ -68,6 +70,7 @@ struct Shared {
     consensus: OnceLock<Consensus>,
     membership_handler: OnceLock<Arc<dyn MembershipHandler>>,
     receiver: SnapshotReceiver,
+    donor: Donor,
     meters: PeerMeters,
     forwards: Semaphore,
     /// The queue to the task that proposes batches.
@@ -86,18 +89,19 @@ impl PeerService {
         name: String,
         pins: Pins,
         locator: Locator,
-        receiver: SnapshotReceiver,
+        snapshots: Snapshots,
         meters: PeerMeters,
         inspector: Worker,
         fatal: mpsc::Sender<FatalError>,
     ) -> Self {
         let shared = Arc::new(Shared {
             name,
+            donor: Donor::new(pins.me().node, snapshots.clone()),
             pins,
             locator,
             consensus: OnceLock::new(),
             membership_handler: OnceLock::new(),
-            receiver,
+            receiver: SnapshotReceiver::new(snapshots),
             meters,
             forwards: Semaphore::new(forward::FORWARDS_MAX),
             forward_calls: OnceLock::new(),
@@ -172,6 +176,10 @@ impl PeerService {
         Some((self.shared.pins.me().cluster, members))
     }
 
+    pub fn donor(&self) -> &Donor {
+        &self.shared.donor
+    }
+
     pub fn into_server(self) -> PeerServer<Self> {
         PeerServer::new(self)
             .max_decoding_message_size(PEER_MESSAGE_BYTES_MAX)
@@ -192,6 +200,20 @@ impl PeerService {
             traffic.belongs_to(|| self.shared.meters.of(caller.node).traffic.clone());
         }
         Ok(caller)
+    }
+
+    /// Admits a call for this member's data. Returns consensus, unless it isn't running.
+    async fn check_recipient<T>(&self, request: &Request<T>) -> Result<Option<&Consensus>, Status> {
+        match self
+            .shared
+            .locator
+            .is_member(self.caller(request).await?.node)
+        {
+            true => Ok(self.shared.consensus.get()),
+            false => Err(Status::failed_precondition(
+                "only members of this cluster can ask for its data",
+            )),
+        }
     }
 
     fn consensus(&self) -> Result<&Consensus, Status> {
@@ -286,6 +308,7 @@ pub(crate) fn stopped(error: impl std::fmt::Display) -> Status {
 impl Peer for PeerService {
     type AppendStream = BoxStream<'static, Result<peer::AppendResponse, Status>>;
     type PulseStream = BoxStream<'static, Result<peer::PulseResponse, Status>>;
+    type FetchStateStream = BoxStream<'static, Result<peer::StatePiece, Status>>;
 
     async fn append(
         &self,
@@ -510,6 +533,10 @@ impl Peer for PeerService {
         request: Request<peer::HelloRequest>,
     ) -> Result<Response<peer::HelloResponse>, Status> {
         let caller = self.caller(&request).await?;
+        if !self.donor().status.lock().repairing.is_empty() {
+            // Otherwise the caller would count on this member for a quorum.
+            return Err(Status::unavailable("this member is repairing its files"));
+        }
         let consensus = self.shared.consensus.get();
         if let Some(consensus) = consensus
             && request.metadata().contains_key(members::CHECK_MEMBERSHIP)
@@ -549,6 +576,32 @@ impl Peer for PeerService {
         let revision = request.into_inner().revision;
         let hashed = hashes::deep_hash(store, &self.shared.inspector, revision);
         Ok(Response::new(hashed.await?))
+    }
+
+    async fn holdings(
+        &self,
+        request: Request<peer::HoldingsRequest>,
+    ) -> Result<Response<peer::HoldingsResponse>, Status> {
+        let consensus = self.check_recipient(&request).await?;
+        let holdings = self.donor().holdings(consensus, request.get_ref().term);
+        holdings.await.map(Response::new)
+    }
+
+    async fn fetch_entries(
+        &self,
+        request: Request<peer::Span>,
+    ) -> Result<Response<peer::FetchedEntries>, Status> {
+        let consensus = self.check_recipient(&request).await?;
+        let entries = self.donor().entries(consensus, request.get_ref());
+        entries.await.map(Response::new)
+    }
+
+    async fn fetch_state(
+        &self,
+        request: Request<peer::FetchStateRequest>,
+    ) -> Result<Response<Self::FetchStateStream>, Status> {
+        let consensus = self.check_recipient(&request).await?;
+        self.donor().state(consensus).await.map(Response::new)
     }
 
     async fn change_members(
@@ -615,6 +668,7 @@ impl Peer for PeerService {
             incarnation: me.incarnation,
             process: self.shared.pins.process(),
             role: "starting".to_owned(),
+            repairs: Some(self.donor().status.lock().clone()),
             ..peer::InspectResponse::default()
         };
         let Some(consensus) = self.shared.consensus.get() else {

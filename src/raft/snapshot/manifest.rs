@@ -1,14 +1,15 @@
 //! `manifest.json`, which marks a directory as a snapshot. It holds the format version, the label
 //! and the list of files.
 
-use super::dir::SnapshotFile;
+use super::dir::{DATA, SnapshotFile};
 use super::label::Label;
 use quorate_base::env::Disk;
-use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::env::disk::{read_unless_damaged, write_file_durably};
 use quorate_base::types::Position;
+use quorate_store::mvcc::Membership;
 use serde::{Deserialize, Serialize};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Incremented when the meaning of a snapshot's files changes. Version 1 held a state in format 1
 /// (`storage::format`), which this build can still read.
@@ -60,14 +61,14 @@ impl Manifest {
     /// A manifest written by a newer build is an error.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(NAME);
-        let Some(bytes) = read_file(disk, &path)? else {
+        let Some(bytes) = read_unless_damaged(disk, &path)? else {
             return Ok(None);
         };
         refuse_newer(&bytes, &path)?;
         match serde_json::from_slice(&bytes) {
             Ok(manifest) => Ok(Some(manifest)),
             Err(error) => {
-                tracing::warn!(path = %path.display(), %error, "removing damaged snapshot");
+                tracing::warn!(path = %path.display(), %error, "ignoring damaged snapshot");
                 Ok(None)
             }
         }
@@ -85,11 +86,34 @@ pub(crate) fn check_formats(disk: &dyn Disk, snapshots: &Path) -> io::Result<()>
             continue;
         }
         let path = snapshots.join(name).join(NAME);
-        if let Some(bytes) = read_file(disk, &path)? {
+        if let Some(bytes) = read_unless_damaged(disk, &path)? {
             refuse_newer(&bytes, &path)?;
         }
     }
     Ok(())
+}
+
+/// The data directory of each snapshot, and its membership if the manifest is readable. Modifies nothing.
+pub(crate) fn snapshots_in(
+    disk: &dyn Disk,
+    snapshots: &Path,
+) -> io::Result<Vec<(PathBuf, Option<Membership>)>> {
+    let names = if disk.exists(snapshots)? {
+        disk.list(snapshots)?
+    } else {
+        Vec::new()
+    };
+    let dirs = names
+        .iter()
+        .filter(|it| is_snapshot_dir(disk, snapshots, it));
+    let found = dirs.map(|name| snapshots.join(name)).map(|dir| {
+        let manifest = Manifest::read(disk, &dir).ok().flatten();
+        (
+            dir.join(DATA),
+            manifest.and_then(|it| it.label().membership),
+        )
+    });
+    Ok(found.collect())
 }
 
 /// Tells a snapshot from what operators, file managers and the file system itself leave in `snapshots`.

@@ -35,6 +35,14 @@ const FILES_MAX: usize = 100_000;
 /// The maximum time between the call that offers the files and the arrival of the connection that carries them.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
+pub(crate) fn is_plain_name(name: &str) -> bool {
+    (1..128).contains(&name.len())
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+        && !name.starts_with('.')
+}
+
 /// Rejects an offer that this version cannot install, or whose names are not plain file names.
 fn check_offer(offer: &peer::SnapshotOffer) -> Result<(), Refused> {
     if offer.format_version > SNAPSHOT_FORMAT_VERSION {
@@ -47,17 +55,9 @@ fn check_offer(offer: &peer::SnapshotOffer) -> Result<(), Refused> {
     if offer.format_version < OLDEST_SNAPSHOT_FORMAT {
         return Err(Status::failed_precondition("the snapshot format is too old").into());
     }
-    let sane = |name: &str| {
-        !name.is_empty()
-            && name.len() < 128
-            && name
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-            && !name.starts_with('.')
-    };
-    if !sane(&offer.snapshot_id)
+    if !is_plain_name(&offer.snapshot_id)
         || offer.files.len() > FILES_MAX
-        || !offer.files.iter().all(|file| sane(&file.name))
+        || !offer.files.iter().all(|file| is_plain_name(&file.name))
     {
         return Err(
             Status::invalid_argument("snapshot offer has invalid names or too many files").into(),
@@ -84,7 +84,7 @@ fn internal(error: impl std::fmt::Display) -> Status {
 /// Receives one snapshot at a time, the most recently offered one. A new offer aborts the running transfer, because its
 /// sender may have been deposed after its disk hung.
 #[derive(Clone)]
-pub struct SnapshotReceiver {
+pub(crate) struct SnapshotReceiver {
     snapshots: Snapshots,
     current: Arc<Mutex<Option<Receiving>>>,
     expected: Arc<SyncMutex<Option<ExpectedConnection>>>,
@@ -144,7 +144,7 @@ pub(super) struct Receiving {
 }
 
 impl SnapshotReceiver {
-    pub fn new(snapshots: Snapshots) -> Self {
+    pub(crate) fn new(snapshots: Snapshots) -> Self {
         Self {
             snapshots,
             current: Arc::default(),

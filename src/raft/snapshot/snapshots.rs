@@ -172,6 +172,34 @@ impl Snapshots {
         self.shared.kept.lock().current.clone()
     }
 
+    /// Whether the current snapshot, if any, holds what its manifest says. That file has no checksum. Blocks.
+    pub fn is_label_true(&self) -> bool {
+        self.current().is_none_or(|Snapshot { meta, snapshot }| {
+            let held = Store::read_checkpoint(&snapshot.data_dir()).ok();
+            let label = held.map(|it| Label {
+                last: it.applied,
+                membership: it.membership,
+            });
+            let files = SnapshotFile::list(self.disk().as_ref(), &snapshot.data_dir());
+            label.and_then(|it| it.to_meta().ok()) == Some(meta)
+                && files.is_ok_and(|files| snapshot.files().iter().all(|it| files.contains(it)))
+        })
+    }
+
+    /// Durably gives up the current snapshot. Consensus must not be running. Blocks.
+    pub fn discard(&self) -> io::Result<()> {
+        if let Some(current) = self.current() {
+            let name = self.fresh_name("tmp-");
+            let aside = self.dir().join(&name);
+            self.disk()
+                .rename(&self.dir().join(current.snapshot.id()), &aside)?;
+            self.shared.kept.lock().current = None;
+            self.disk().sync_dir(self.dir())?;
+            remove(name, aside, self.resources());
+        }
+        Ok(())
+    }
+
     /// Whether a snapshot was installed, but no snapshot of the new state has been built yet.
     pub fn is_due(&self) -> bool {
         let kept = self.shared.kept.lock();
@@ -341,7 +369,9 @@ fn find(dir: &Path, resources: &Resources) -> io::Result<Option<Snapshot>> {
     let Some(manifest) = Manifest::read(resources.disk.as_ref(), dir)? else {
         return Ok(None);
     };
-    let meta = manifest.label().to_meta()?;
+    let (Ok(meta), true) = (manifest.label().to_meta(), dir.ends_with(&manifest.id)) else {
+        return Ok(None);
+    };
     let dir = dir.to_owned();
     let snapshot = SnapshotDir::new(manifest.id, dir, manifest.files, resources.clone());
     Ok(Some(Snapshot { meta, snapshot }))

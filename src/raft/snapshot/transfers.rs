@@ -35,14 +35,14 @@ struct Transfer {
 }
 
 /// Marks a transfer as running until it is dropped, whether or not the transfer succeeded.
-pub(super) struct TransferGuard {
+pub(crate) struct TransferGuard {
     transfers: SnapshotTransfers,
     number: u64,
 }
 
 impl SnapshotTransfers {
     /// Registers the transfer of a snapshot that ends at `last_index`.
-    pub(super) fn begin(&self, last_index: u64) -> TransferGuard {
+    pub(crate) fn begin(&self, last_index: u64) -> TransferGuard {
         let mut table = self.table.lock();
         table.next += 1;
         let number = table.next;

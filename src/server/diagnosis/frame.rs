@@ -3,7 +3,7 @@
 use super::archive::ArchiveState;
 use super::verdict::Verdict;
 use quorate_base::types::NodeId;
-use quorate_proto::peer::{Condition, DroppedHistory};
+use quorate_proto::peer::{Condition, DroppedHistory, RepairReport};
 use serde::{Serialize, Serializer};
 
 /// The cluster's state at one moment. Times are Unix milliseconds.
@@ -108,6 +108,7 @@ pub struct Evidence {
     pub revision: i64,
     /// `None` if it doesn't respond, or runs an older version.
     pub condition: Option<Condition>,
+    pub repairs: RepairReport,
 }
 
 /// The details that a member reports only in response to an `Inspect` call.

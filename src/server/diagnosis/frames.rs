@@ -367,6 +367,11 @@ impl Tracked {
                 log_pending_ms: report.log_pending_ms,
                 slow_sync_ms: self.slow_disk.slow_micros(t).map_or(0.0, millis),
                 revision: report.revision,
+                repairs: report
+                    .repairs
+                    .clone()
+                    .filter(|_| !is_silent)
+                    .unwrap_or_default(),
                 condition: report.condition.clone().filter(|_| !is_silent),
             },
             details: (is_full_report(report) && report.role != "starting").then(|| Details {

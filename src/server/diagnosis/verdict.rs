@@ -16,6 +16,7 @@ macro_rules! kinds {
 
 kinds! {
     CertificateExpired "certificate-expired",
+    Repairing "repairing",
     NoQuorum "no-quorum",
     Corrupt "corrupt",
     QuotaExceeded "quota-exceeded",
@@ -23,6 +24,7 @@ kinds! {
     StaleAlarm "stale-alarm",
     DiskHung "disk-hung",
     MemberDown "member-down",
+    StateDamaged "state-damaged",
     LargePacketsLost "large-packets-lost",
     NoEntries "no-entries",
     BrokenLink "broken-link",
@@ -37,6 +39,7 @@ kinds! {
     QuotaHistory "quota-history",
     QuotaLow "quota-low",
     DiskLow "disk-low",
+    Repaired "repaired",
     UndoShortened "undo-shortened",
     ArchiveBehind "archive-behind",
     ArchiveDamaged "archive-damaged",

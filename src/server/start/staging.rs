@@ -5,6 +5,7 @@
 
 use anyhow::anyhow;
 use quorate_base::env::Env;
+use quorate_base::env::mirrored_file;
 use quorate_base::sha256::Sha256;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_node::NewCluster;
@@ -177,8 +178,10 @@ impl Staging {
 
     fn unseal(&self) -> io::Result<()> {
         let (disk, identity) = (&self.env.disk, self.dir.join(IDENTITY));
-        if disk.exists(&identity)? {
-            disk.remove_file(&identity)?;
+        for path in [mirrored_file::copy_of(&identity), identity] {
+            if disk.exists(&path)? {
+                disk.remove_file(&path)?;
+            }
         }
         disk.sync_dir(&self.dir)
     }

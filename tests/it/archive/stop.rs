@@ -153,7 +153,7 @@ fn member_whose_directory_is_deleted_uploads_the_rest() {
     member.wait_for_log("uploaded a base");
     member.text(&["put", "k", "v"]);
     std::fs::remove_dir_all(member.place.data_dir.join("member/log")).unwrap();
-    member.wait_for_log("this member had to stop");
-    member.remaining_log();
+    member.wait_for_log("the archive has every write of this member");
+    member.kill();
     assert_restores(&archive, 2);
 }

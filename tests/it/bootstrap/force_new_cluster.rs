@@ -25,6 +25,22 @@ fn forced(cluster: &Cluster, number: usize) -> Config {
     }
 }
 
+/// Without the seal, the first member can't know that its state has every entry.
+fn lose_log(cluster: &Cluster) {
+    let member = cluster.data_dir(0).join("member");
+    std::fs::remove_dir_all(member.join("log")).unwrap();
+    std::fs::remove_file(member.join("seal")).unwrap();
+}
+
+async fn stop_once_it_waits(cluster: &mut Cluster) {
+    eventually("the member to wait for a repair", async || {
+        let report = cluster.inspect(0).await?.repairs?;
+        (!report.obstacle.is_empty()).then_some(())
+    })
+    .await;
+    cluster.stop(0);
+}
+
 async fn end_of(cluster: &mut Cluster, number: usize) -> anyhow::Result<()> {
     let member = cluster.take(number);
     tokio::task::spawn_blocking(|| member.end()).await.unwrap()
@@ -118,11 +134,9 @@ async fn forced_member_can_start_without_its_log() {
     cluster.put(0, "a", "1").await;
     cluster.converged().await;
     (0..3).for_each(|number| cluster.stop(number));
-    let log = cluster.data_dir(0).join("member/log");
-    std::fs::remove_dir_all(log).unwrap();
+    lose_log(&cluster);
     cluster.start(0);
-    let reason = end_of(&mut cluster, 0).await.unwrap_err().to_string();
-    assert!(reason.contains("cannot safely vote again"), "{reason}");
+    stop_once_it_waits(&mut cluster).await;
     let config = forced(&cluster, 0);
     cluster.start_with(0, config);
     cluster.put(0, "b", "2").await;
@@ -272,12 +286,11 @@ async fn ignored_force_flag_does_not_let_a_member_vote_without_its_log() {
     cluster.put(0, "a", "1").await;
     cluster.converged().await;
     (0..3).for_each(|number| cluster.stop(number));
-    std::fs::remove_dir_all(cluster.data_dir(0).join("member/log")).unwrap();
-    // The start without `--force-new-cluster` fails too, but it lets the flag take effect on the next start.
+    lose_log(&cluster);
+    // The start without `--force-new-cluster` waits too, but it lets the flag take effect on the next start.
     for config in [forced(&cluster, 0), cluster.config(0)] {
         cluster.start_with(0, config);
-        let reason = end_of(&mut cluster, 0).await.unwrap_err().to_string();
-        assert!(reason.contains("cannot safely vote again"), "{reason}");
+        stop_once_it_waits(&mut cluster).await;
     }
     assert_eq!(voters_after_forcing(&mut cluster, 0).await, 1);
 }

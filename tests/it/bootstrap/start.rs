@@ -1,6 +1,7 @@
 //! Restarts: after a crash at a bad moment, with missing files, with a newer build's directory, and with different
 //! flags.
 
+use crate::harness::process::{Server, serve};
 use crate::harness::{Cluster, eventually};
 use quorate::proto::etcdserverpb::{DefragmentRequest, PutRequest};
 use std::collections::BTreeMap;
@@ -17,6 +18,7 @@ fn unmark(cluster: &Cluster, number: usize) {
     let identity = fs::read_to_string(&path).unwrap();
     let unmarked = identity.replace("\"bootstrapped\": true", "\"bootstrapped\": false");
     assert_ne!(identity, unmarked);
+    let unmarked = unmarked.replace("checksum", "ignored");
     fs::write(&path, unmarked).unwrap();
 }
 
@@ -54,6 +56,8 @@ async fn crash_before_bootstrap_is_followed_by_a_normal_first_start() {
         }
     }
     fs::remove_file(member.join("state.current")).unwrap();
+    fs::remove_file(member.join("seal")).unwrap();
+    fs::write(member.join("vote"), "").unwrap();
     cluster.start(0);
     cluster.put(0, "b", "2").await;
     assert!(is_marked(&cluster, 0));
@@ -80,19 +84,21 @@ async fn crash_between_the_first_entry_and_the_bootstrapped_marker_loses_nothing
     }
 }
 
-#[tokio::test]
-async fn a_member_without_its_log_does_not_vote() {
-    for size in [1, 3] {
-        let mut cluster = Cluster::started(size);
-        cluster.put(0, "a", "1").await;
-        cluster.stop(0);
-        fs::remove_dir_all(member_dir(&cluster, 0).join("log")).unwrap();
-        // A failed start must leave no thread writing to the directory, or the next start would conflict with it.
-        for _ in 0..5 {
-            cluster.start(0);
-            let reason = end_of(&mut cluster, 0).await;
-            assert!(reason.contains("cannot safely vote again"), "{reason}");
-        }
+#[test]
+fn member_without_any_copy_of_its_vote_does_not_vote() {
+    let (mut members, flags) = Server::three(serve);
+    let (member, flags) = (&mut members[0], flags[0].each_ref().map(String::as_str));
+    member.kill();
+    let dir = member.place.data_dir.join("member");
+    fs::remove_dir_all(dir.join("log")).unwrap();
+    for name in ["vote", "seal"] {
+        fs::write(dir.join(name), "").unwrap();
+    }
+    // The first start leaves an empty log, which the second must not trust.
+    for _ in 0..2 {
+        member.spawn_again(serve(), &flags);
+        member.wait_for_log("can never vote safely again");
+        member.kill();
     }
 }
 

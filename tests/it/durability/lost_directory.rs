@@ -1,4 +1,4 @@
-//! A member stops if its data directory or some of its files disappear while it runs.
+//! A member stops if its data directory disappears while it runs, and saves its data if only some files do.
 
 use crate::harness::eventually;
 use crate::harness::process::{Server, serve};
@@ -39,7 +39,7 @@ fn in_directory(member: &Server, script: &str) -> bool {
 
 /// The accidents hit the same directory, one after another.
 fn assert_saves_everything_after(accidents: &[&str]) {
-    let mut member = Server::started(&[]);
+    let member = Server::started(&[]);
     let mut expected = String::new();
     for (number, accident) in accidents.iter().enumerate() {
         member.text(&["put", &format!("k{number}"), "v"]);
@@ -49,8 +49,6 @@ fn assert_saves_everything_after(accidents: &[&str]) {
         assert!(in_directory(&member, accident), "{accident}");
         member.signal(rustix::process::Signal::CONT);
         member.wait_for_log("it has saved all its data");
-        assert_eq!(member.child.wait().unwrap().code(), Some(1));
-        member.spawn_again(serve(), &[]);
         member.becomes_ready();
         assert_eq!(
             member.text(&["get", "--prefix", "k"]),

@@ -1,4 +1,4 @@
-//! A member that has lost the last entries of its log. Damage at the end of a log looks the same as a torn write.
+//! A member that has lost the last entries of its log. Without a seal, that looks the same as a torn write.
 
 use crate::harness::{Cluster, eventually};
 use quorate::config::Config;
@@ -71,7 +71,7 @@ async fn published(cluster: &Cluster, number: usize, config: &Config) {
 /// Found by seed 149 of the simulation. The leader must keep running when a follower has lost entries that it had
 /// acknowledged.
 #[tokio::test]
-async fn losing_acknowledged_entries_stops_the_follower_but_not_the_leader() {
+async fn follower_gets_lost_entries_back_from_the_leader_that_it_acknowledged_them_to() {
     let mut cluster = Cluster::started_with_slow_elections(3);
     let leader = cluster.leader().await;
     let victim = (leader + 1) % 3;
@@ -80,6 +80,11 @@ async fn losing_acknowledged_entries_stops_the_follower_but_not_the_leader() {
     config.advertise_client_urls = vec!["http://elsewhere:2379".to_owned()];
     cluster.put(leader, "k", "before").await;
     cluster.converged().await;
+    let vote = cluster.data_dir(victim).join("member/vote");
+    eventually("the vote's second copy", async || {
+        vote.exists().then_some(())
+    })
+    .await;
     cluster.stop(victim);
     // The state is flushed when the member stops, and rarely before. Putting this older copy back later simulates `kill
     // -9`.
@@ -102,21 +107,21 @@ async fn losing_acknowledged_entries_stops_the_follower_but_not_the_leader() {
     fs::remove_dir_all(&state).unwrap();
     copy(older.path(), &state);
     damage_last_record(&data_dir);
+    // A power failure can lose the seal.
+    fs::remove_file(data_dir.join("member/seal")).unwrap();
 
-    cluster.start_with(victim, config.clone());
-    let end = cluster.take(victim).end().unwrap_err().to_string();
-    assert!(end.contains("had acknowledged everything up to"), "{end}");
-    assert!(end.contains("remove this member from the cluster"), "{end}");
-    cluster.start(third);
+    cluster.start_with(victim, config);
     cluster.put(leader, "k", "after").await;
+    let repairs = fs::read_to_string(data_dir.join("member/repairs.json")).unwrap();
+    assert!(
+        repairs.contains("had acknowledged everything up to"),
+        "{repairs}"
+    );
     assert_eq!(
         term(&cluster, leader).await,
         led,
         "there must be no election"
     );
-    // The member must refuse to start from now on. Otherwise it could vote before a leader tells it about the lost
-    // entries again.
-    cluster.start_with(victim, config);
-    let end = cluster.take(victim).end().unwrap_err().to_string();
-    assert!(end.contains("is incomplete"), "{end}");
+    // Otherwise the leader would wait for a successor when it stops.
+    cluster.stop(leader);
 }

@@ -213,8 +213,8 @@ fn a_damaged_segment_header_is_refused() {
 #[test]
 fn newer_format_is_rejected_with_a_clear_error_and_not_modified() {
     let (disk, path) = three_groups();
-    // Changing the version's second byte makes it 0x4001.
-    disk.flip(&path, 9, 0x40).unwrap();
+    // Changing the version's second byte makes it 0x6001. A single flipped bit would count as damage.
+    disk.flip(&path, 9, 0x60).unwrap();
     let bytes = disk.bytes(&path).unwrap();
     let before = disk.changes();
     let error = open(&disk).map(|_| ()).unwrap_err();
@@ -222,7 +222,7 @@ fn newer_format_is_rejected_with_a_clear_error_and_not_modified() {
         matches!(
             error,
             LogError::NewerFormat {
-                found: 0x4001,
+                found: 0x6001,
                 known: 1,
                 ..
             }

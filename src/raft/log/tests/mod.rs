@@ -6,6 +6,7 @@ mod failures;
 mod format;
 mod renaming;
 mod rescue;
+mod salvage;
 mod scenarios;
 
 use super::{Done, LogEntry, LogError, LogOptions, SegmentedLog};

@@ -29,10 +29,7 @@ fn rewritten_log_keeps_the_vote_and_reports_whether_it_has_every_unapplied_entry
             }
         }
         assert!(log.check_files().is_err());
-        assert_eq!(
-            log.rewrite(Some(at(1, applied)), &threads).unwrap(),
-            end == 200
-        );
+        assert_eq!(log.rewrite(Some(at(1, applied))).unwrap(), end == 200);
         let log = open();
         assert_eq!(log.state().vote, Some(vote));
         assert_eq!(read_all(&log), entries(1, applied + 1..end));

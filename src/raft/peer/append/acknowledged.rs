@@ -1,13 +1,12 @@
 //! Tracks what each peer has acknowledged to this leader, to detect a peer that has lost part of its log.
 //!
-//! Damage to the last group in a log looks like a torn write, so the member truncates that group and starts. It has
+//! After a power failure, damage to the last group can look like a torn write, so the member drops it and starts. It has
 //! then lost entries that it had acknowledged, and possibly its last vote. Raft doesn't tolerate this: such a member
-//! could help elect a leader that lacks committed entries, so it must never vote again. Only the leader that received
+//! could help elect a leader that lacks committed entries, so it must not vote like that. Only the leader that received
 //! the acknowledgment can detect the loss.
 //!
 //! So every append includes the last entry that the peer has acknowledged to this leader. A peer whose log is shorter
-//! stops permanently ([`crate::peer::service`]), as in etcd ("was the raft log corrupted, truncated, or lost?"), and
-//! must be removed and added again. If a peer still responds that it lacks an acknowledged entry, the response is not
+//! stops ([`crate::peer::service`]) and repairs it. If a peer still responds that it lacks an acknowledged entry, the response is not
 //! passed to openraft. The leader must keep running, because it is healthy and might be the last member with that
 //! entry.
 

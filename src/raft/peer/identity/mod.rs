@@ -25,8 +25,7 @@
 //!   accepted it. A member with a wiped directory doesn't know the number.
 
 use parking_lot::Mutex;
-use quorate_base::env::disk::{read_file, write_file_durably};
-use quorate_base::env::{Disk, Worker};
+use quorate_base::env::{Disk, Worker, mirrored_file};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -189,6 +188,8 @@ struct Inner {
     process: OnceLock<u64>,
     moved_to: OnceLock<Vec<String>>,
     table: Mutex<BTreeMap<NodeId, u64>>,
+    /// Held while the file is in use, so that readers of `table` never wait for the disk.
+    writing: Mutex<()>,
     disk: Arc<dyn Disk>,
     path: PathBuf,
     worker: Worker,
@@ -217,8 +218,7 @@ fn write_pins(disk: &dyn Disk, path: &Path, incarnations: BTreeMap<NodeId, u64>)
         format_version: PINS_FORMAT_VERSION,
         incarnations,
     };
-    let bytes = serde_json::to_vec_pretty(&file).map_err(io::Error::other)?;
-    write_file_durably(disk, path, &bytes)
+    mirrored_file::write(disk, path, &file)
 }
 
 impl Pins {
@@ -230,7 +230,10 @@ impl Pins {
         path: PathBuf,
         worker: Worker,
     ) -> io::Result<Self> {
-        let table = match read_file(disk.as_ref(), &path)? {
+        let read = mirrored_file::read::<PinsFile>(disk.as_ref(), &path);
+        let table = match read
+            .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?
+        {
             None => BTreeMap::new(),
             Some(bytes) => {
                 let file: PinsFile = serde_json::from_slice(&bytes)
@@ -255,6 +258,7 @@ impl Pins {
                 process: OnceLock::new(),
                 moved_to: OnceLock::new(),
                 table,
+                writing: Mutex::default(),
                 disk,
                 path,
                 worker,
@@ -370,14 +374,14 @@ impl Pins {
             .run(move || {
                 // Hold the lock during the write. Concurrent pins must not overwrite each other's
                 // file, and only the first of a node's two incarnations may be pinned.
-                let mut table = inner.table.lock();
-                if let Some(known) = table.get(&node) {
+                let _writing = inner.writing.lock();
+                let mut next = inner.table.lock().clone();
+                if let Some(known) = next.get(&node) {
                     return Ok(Some(*known));
                 }
-                let mut next = table.clone();
                 next.insert(node, incarnation);
                 write_pins(inner.disk.as_ref(), &inner.path, next.clone())?;
-                *table = next;
+                *inner.table.lock() = next;
                 Ok(None)
             })
             .await?
@@ -390,8 +394,20 @@ impl Pins {
 
     /// Writes that file again. Blocks.
     pub fn save(&self) -> io::Result<()> {
-        let table = self.inner.table.lock();
-        write_pins(self.inner.disk.as_ref(), &self.inner.path, table.clone())
+        let _writing = self.inner.writing.lock();
+        let table = self.inner.table.lock().clone();
+        write_pins(self.inner.disk.as_ref(), &self.inner.path, table)
+    }
+
+    /// Writes that file again if either copy has changed. Returns whether the first one was damaged. Blocks.
+    pub fn mend(&self) -> io::Result<bool> {
+        let _writing = self.inner.writing.lock();
+        let file = PinsFile {
+            format_version: PINS_FORMAT_VERSION,
+            incarnations: self.inner.table.lock().clone(),
+        };
+        Ok(!file.incarnations.is_empty()
+            && mirrored_file::mend(self.inner.disk.as_ref(), &self.inner.path, &file)?)
     }
 
     /// Checks the headers of a call, and pins the caller's incarnation.

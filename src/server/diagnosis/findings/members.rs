@@ -1,6 +1,7 @@
 //! Findings about the quorum, and about members that are down, paused or behind.
 
 use super::cluster::{Cluster, Trouble, condition, failure, runs};
+use super::damage::is_repairing;
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::text::{agreeing, duration_text};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
@@ -123,7 +124,8 @@ fn errors(cluster: Cluster<'_>, down: &[&MemberState]) -> String {
 }
 
 pub(super) fn down(cluster: Cluster<'_>) -> Option<Finding> {
-    let down = cluster.with_trouble(Trouble::Down);
+    let mut down = cluster.with_trouble(Trouble::Down);
+    down.retain(|it| !is_repairing(it));
     let absence = |it: &&MemberState| {
         let reported = cluster
             .frame

@@ -3,6 +3,7 @@
 mod archive;
 mod cluster;
 mod configuration;
+mod damage;
 mod members;
 mod network;
 mod storage;
@@ -28,6 +29,9 @@ const RULES: &[Rule] = &[
     network::large_packets_lost,
     network::no_entries,
     network::silent_name_server,
+    damage::repairing,
+    damage::unrepaired,
+    damage::repaired,
     storage::corrupt,
     storage::quota,
     storage::stale_alarm,

@@ -21,6 +21,7 @@ mod leases;
 mod memory;
 mod network;
 mod process;
+mod repairs;
 mod server;
 mod storage;
 mod watching;
@@ -44,6 +45,7 @@ pub(super) fn text(
     server::write(&mut page, &health.node);
     server::write_health(&mut page, health, checks);
     storage::write(&mut page, &health.node);
+    repairs::write(&mut page, &health.node);
     archive::write(&mut page, &health.node);
     leases::write(&mut page, &health.node);
     watching::write(&mut page, &health.node);

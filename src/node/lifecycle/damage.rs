@@ -1,0 +1,181 @@
+//! Recognizes the errors that a repair can fix, and keeps the record of repairs.
+
+use super::data_dir::DataDir;
+use quorate_base::env::disk::{read_file, write_file_durably};
+use quorate_base::env::{Clock, Disk, Env};
+use quorate_proto::peer::RepairReport;
+use quorate_raft::{Pins, RepairStatus, StateDir};
+use quorate_store::state_machine::StateOptions;
+use serde::{Deserialize, Serialize};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+const FILE: &str = "repairs.json";
+const KEPT_MAX: usize = 20;
+const DAY_MS: u64 = 24 * 3600 * 1000;
+/// A member's report should fit into one packet.
+const TEXT_CHARS_MAX: usize = 200;
+
+/// The member's files need a repair. Holds what is wrong.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(super) struct Damaged(pub(super) String);
+
+/// The member has released its directory, and must be started again: to repair it, or because it has been repaired.
+#[derive(Debug, thiserror::Error)]
+#[error("this member must start again: {0}")]
+pub struct StartAgain(pub(super) String);
+
+/// Returns what is damaged, if that is why the member has failed.
+pub(super) fn behind(error: &anyhow::Error) -> Option<String> {
+    // openraft and RocksDB keep only the text of a cause.
+    let text = format!("{error:#}");
+    let signs = [
+        "Corruption: ",
+        "is damaged at offset",
+        "state on disk is damaged",
+    ];
+    (error.is::<Damaged>() || signs.iter().any(|it| text.contains(it))).then_some(text)
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct History {
+    total: u64,
+    /// Oldest first.
+    repairs: Vec<Repair>,
+    /// Damage to the state for which no member had a copy.
+    unrepaired: String,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Repair {
+    at_ms: u64,
+    damage: String,
+    source: String,
+}
+
+/// `repairs.json`. Nothing depends on it, so it starts over if it is damaged. Its methods block.
+#[derive(Clone)]
+pub(super) struct Journal {
+    disk: Arc<dyn Disk>,
+    clock: Arc<dyn Clock>,
+    member_dir: PathBuf,
+}
+
+impl Journal {
+    pub(super) fn new(env: &Env, data_dir: &DataDir) -> Self {
+        Self {
+            disk: env.disk.clone(),
+            clock: env.clock.clone(),
+            member_dir: data_dir.member_dir.clone(),
+        }
+    }
+
+    /// Leaves out the directory's path.
+    pub(super) fn shorten(&self, damage: &str) -> String {
+        let relative = damage.replace(&format!("{}/", self.member_dir.display()), "");
+        relative.chars().take(TEXT_CHARS_MAX).collect()
+    }
+
+    pub(super) fn record_repair(&self, damage: &str, source: &str) {
+        let mut history = self.read();
+        history.total = history.total.saturating_add(1);
+        history
+            .repairs
+            .drain(..history.repairs.len().saturating_sub(KEPT_MAX - 1));
+        history.repairs.push(Repair {
+            at_ms: self.clock.unix_ms(),
+            damage: self.shorten(damage),
+            source: source.to_owned(),
+        });
+        let in_last_day = self.recent(&history).count() as u64;
+        tracing::warn!(
+            damage,
+            source,
+            in_last_day,
+            advice = disk_advice(in_last_day),
+            "repaired this member's files"
+        );
+        self.write(&history);
+    }
+
+    /// An empty text clears the record.
+    pub(super) fn set_unrepaired(&self, damage: &str) {
+        let (history, unrepaired) = (self.read(), self.shorten(damage));
+        if history.unrepaired != unrepaired {
+            self.write(&History {
+                unrepaired,
+                ..history
+            });
+        }
+    }
+
+    pub(super) fn publish(&self, status: &RepairStatus) {
+        let history = self.read();
+        let (mut report, last) = (status.lock(), self.recent(&history).last());
+        *report = RepairReport {
+            total: history.total,
+            in_last_day: self.recent(&history).count() as u64,
+            last_at_ms: last.map_or(0, |it| it.at_ms),
+            last_damage: last.map(|it| it.damage.clone()).unwrap_or_default(),
+            last_source: last.map(|it| it.source.clone()).unwrap_or_default(),
+            ..report.clone()
+        };
+        if report.state_damage.is_empty() {
+            report.state_damage.clone_from(&history.unrepaired);
+        }
+    }
+
+    /// Writes damaged small files again. A failure is only logged, because the member can still read them.
+    pub(super) fn mend_small_files(&self, data_dir: &DataDir, pins: &Pins) {
+        let dirs = StateDir::new(
+            self.member_dir.clone(),
+            self.disk.clone(),
+            StateOptions::default(),
+        );
+        self.note_mended("identity.json", "its second copy", data_dir.mend());
+        self.note_mended("peers.json", "its second copy", pins.mend());
+        self.note_mended("state.current", "the list of files", dirs.mend());
+    }
+
+    pub(super) fn note_mended(&self, file: &str, source: &str, was_damaged: io::Result<bool>) {
+        match was_damaged {
+            Ok(true) => self.record_repair(&format!("{file} is damaged or missing"), source),
+            Ok(false) => {}
+            Err(error) => tracing::warn!(file, %error, "cannot write this file again"),
+        }
+    }
+
+    fn recent<'a>(&self, history: &'a History) -> impl Iterator<Item = &'a Repair> {
+        let now = self.clock.unix_ms();
+        history
+            .repairs
+            .iter()
+            .filter(move |it| it.at_ms.abs_diff(now) < DAY_MS)
+    }
+
+    fn read(&self) -> History {
+        let bytes = read_file(&*self.disk, &self.member_dir.join(FILE))
+            .ok()
+            .flatten();
+        serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default()
+    }
+
+    fn write(&self, history: &History) {
+        let bytes = serde_json::to_vec_pretty(history).map_err(io::Error::other);
+        if let Err(error) =
+            bytes.and_then(|it| write_file_durably(&*self.disk, &self.member_dir.join(FILE), &it))
+        {
+            tracing::warn!(%error, "cannot write the record of repairs");
+        }
+    }
+}
+
+/// What an operator should do about a disk that has needed this many repairs in a day.
+pub fn disk_advice(repairs: u64) -> &'static str {
+    match repairs {
+        0 | 1 => "Check the kernel log. One repair is no reason to replace the disk.",
+        _ => "Replace the disk, unless a program or a person has changed the files.",
+    }
+}

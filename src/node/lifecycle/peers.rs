@@ -1,0 +1,83 @@
+//! A member's connections to the others, and its peer port. Both a repair and consensus need them.
+
+use super::data_dir::DataDir;
+use super::peer_port;
+use quorate_base::config::Config;
+use quorate_base::env::{Env, Listener};
+use quorate_base::types::NodeId;
+use quorate_raft::{
+    AddressBook, FatalError, LinkTimes, Links, Locator, PeerService, Pins, SelfIdentity, Snapshots,
+};
+use std::collections::BTreeSet;
+use std::io;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+pub(super) struct Peers {
+    pub(super) pins: Pins,
+    pub(super) links: Links,
+}
+
+/// Serves other members until `tasks` is dropped.
+pub(super) struct Listening {
+    pub(super) service: PeerService,
+    pub(super) locator: Locator,
+    pub(super) tasks: JoinSet<()>,
+}
+
+impl Peers {
+    pub(super) fn open(
+        config: &Config,
+        env: &Env,
+        data_dir: &DataDir,
+        me: SelfIdentity,
+        initial: BTreeSet<NodeId>,
+    ) -> io::Result<Self> {
+        let file = data_dir.member_dir.join("peers.json");
+        let pins = Pins::open(
+            me,
+            initial,
+            env.disk.clone(),
+            file,
+            env.threads.worker("files")?,
+        )?;
+        pins.set_origin(data_dir.identity.origin);
+        pins.set_process(env.randomness.next_u64().max(1));
+        let times = LinkTimes::from_election_timeout(config.election_timeout);
+        let addresses = AddressBook::new(config.peer_dial.clone());
+        let links = Links::new(pins.clone(), env.network.clone(), addresses, times);
+        Ok(Self { pins, links })
+    }
+
+    /// The service sends fatal errors to `halt`.
+    pub(super) fn listen(
+        &self,
+        config: &Config,
+        env: &Env,
+        listeners: Vec<Box<dyn Listener>>,
+        snapshots: &Snapshots,
+        halt: mpsc::Sender<FatalError>,
+    ) -> io::Result<Listening> {
+        let listed = config.initial_cluster.iter().map(|(_, urls)| urls.clone());
+        let (locator, locating) = Locator::new(self.links.clone(), listed.collect());
+        let service = PeerService::new(
+            config.name.clone(),
+            self.pins.clone(),
+            locator.clone(),
+            snapshots.clone(),
+            self.links.meters().clone(),
+            env.threads.worker("inspect")?,
+            halt,
+        );
+        let mut tasks = JoinSet::new();
+        tasks.spawn(locating);
+        for listener in listeners {
+            tasks.spawn(peer_port::serve(listener, service.clone()));
+        }
+        Ok(Listening {
+            service,
+            locator,
+            tasks,
+        })
+    }
+}

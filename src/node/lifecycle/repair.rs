@@ -1,0 +1,248 @@
+//! A start that repairs the member's files instead of running consensus. `raft/repair` decides how.
+
+use super::damage::{Journal, StartAgain};
+use super::data_dir::DataDir;
+use super::force_new_cluster::{self, Others};
+use super::peers::{Listening, Peers};
+use super::progress::Progress;
+use super::start_mode::PodCheck;
+use super::state::{open_snapshots, state_dir};
+use anyhow::{Context, bail};
+use quorate_base::config::Config;
+use quorate_base::env::disk::is_damage;
+use quorate_base::env::{Env, Listener, Worker};
+use quorate_base::memory::Budget;
+use quorate_raft::{Mender, REMOVED, RepairOutcome, Survey};
+use std::io::ErrorKind;
+use std::time::Duration;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
+
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Each attempt to copy a state makes its donor flush, so the pause after failed ones grows to this.
+const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// After this long, a member whose state still opens stops waiting for silent members. The scrubber notices their return.
+const SILENCE_MAX: Duration = Duration::from_secs(10);
+/// The next request may meet the damage again at once.
+const CARRY_ON_PAUSE: Duration = Duration::from_secs(1);
+/// A process repairs this often in a day without a pause.
+const PROMPT_REPAIRS: u32 = 3;
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
+const LAST_JOB_TIMEOUT: Duration = Duration::from_secs(8);
+
+pub(super) struct Repair<'a> {
+    pub(super) config: &'a Config,
+    pub(super) env: &'a Env,
+    pub(super) data_dir: DataDir,
+    pub(super) peers: &'a Peers,
+    pub(super) pods: Option<&'a PodCheck>,
+    pub(super) journal: &'a Journal,
+    pub(super) progress: &'a Progress,
+}
+
+impl Repair<'_> {
+    /// Fails with [`StartAgain`] once it is done, and returns `Ok` if the member is stopped first.
+    pub(super) async fn run(
+        mut self,
+        listeners: Vec<Box<dyn Listener>>,
+        mut stop: watch::Receiver<bool>,
+    ) -> anyhow::Result<()> {
+        let snapshots = open_snapshots(self.env, &self.data_dir.member_dir)?;
+        let mut port = self.peers.listen(
+            self.config,
+            self.env,
+            listeners,
+            &snapshots,
+            mpsc::channel(1).0,
+        )?;
+        let again = StartAgain("its repair has ended".to_owned());
+        let outcome = tokio::select! {
+            done = Box::pin(self.repair(&port, snapshots.worker())) => done.and(Err(again.into())),
+            _ = stop.wait_for(|stop| *stop) => Ok(()),
+        };
+        port.tasks.shutdown().await;
+        // The directory stays locked until the worker has finished with its files.
+        let data_dir = self.data_dir;
+        timeout(
+            LAST_JOB_TIMEOUT,
+            snapshots.worker().run(move || drop(data_dir)),
+        )
+        .await
+        .ok();
+        outcome
+    }
+
+    async fn repair(&mut self, port: &Listening, worker: &Worker) -> anyhow::Result<()> {
+        let cause = self.data_dir.identity.damage.clone().unwrap_or_default();
+        self.show(port, &cause, None);
+        let (mut mender, found) = self.survey(port, worker).await?;
+        let damage = found.as_deref().unwrap_or(&cause);
+        self.show(port, damage, None);
+        self.back_off(port, damage).await;
+        let (begun, mut failure_pause, mut accepts_loss) = (Instant::now(), RETRY_PAUSE, false);
+        loop {
+            if mender.membership().is_none() {
+                port.locator
+                    .find_members(&self.config.initial_cluster)
+                    .await;
+            }
+            match mender.attempt(begun.elapsed() >= SILENCE_MAX).await {
+                Ok(RepairOutcome::Repaired(donors)) => break self.note_repaired(damage, &donors),
+                Ok(RepairOutcome::NoBetterState) => {
+                    tracing::error!(
+                        damage,
+                        "this member cannot get an intact state, so it serves what it can still read"
+                    );
+                    self.journal.set_unrepaired(damage);
+                    break sleep(CARRY_ON_PAUSE).await;
+                }
+                Ok(RepairOutcome::Removed) => {
+                    self.data_dir.mark_removed()?;
+                    bail!("{REMOVED}");
+                }
+                Ok(RepairOutcome::Waiting(_)) if accepts_loss => {
+                    break self.accept_loss(&mut mender, damage).await?;
+                }
+                Ok(RepairOutcome::Waiting(reason)) => {
+                    accepts_loss = self.is_forced(&mender).await?;
+                    if !accepts_loss {
+                        self.show(port, damage, Some(&reason));
+                        sleep(RETRY_PAUSE).await;
+                    }
+                }
+                Err(error) => {
+                    self.show(
+                        port,
+                        damage,
+                        Some(&self.journal.shorten(&error.to_string())),
+                    );
+                    sleep(failure_pause).await;
+                    failure_pause = FAILURE_PAUSE_MAX.min(2 * failure_pause);
+                    // Its own files have changed since the survey.
+                    if is_damage(&error) || error.kind() == ErrorKind::NotFound {
+                        self.progress.count_repair();
+                        return Ok(());
+                    }
+                }
+            }
+        }
+        self.data_dir
+            .mark_damaged(None)
+            .context("cannot record the end of the repair")
+    }
+
+    fn note_repaired(&mut self, damage: &str, donors: &[String]) {
+        let source = match donors {
+            [] => "its own files".to_owned(),
+            donors => donors.join(" and "),
+        };
+        self.progress.count_repair();
+        self.journal.set_unrepaired("");
+        self.journal.record_repair(damage, &source);
+        self.data_dir.identity.lost = None;
+    }
+
+    async fn accept_loss(&mut self, mender: &mut Mender, damage: &str) -> anyhow::Result<()> {
+        self.data_dir.mark_lost(damage)?;
+        let last_entry = mender.accept_loss().await?.map(|it| it.index);
+        tracing::error!(
+            damage,
+            last_entry,
+            "--force-new-cluster: dropped the log from its damage on; any later writes are lost"
+        );
+        Ok(())
+    }
+
+    async fn back_off(&self, port: &Listening, damage: &str) {
+        let pause = pause_before(self.progress.repairs_in_last_day() + 1);
+        if !pause.is_zero() {
+            let reason = format!(
+                "its files keep getting damaged, so it pauses for {pause:?}; replace the disk"
+            );
+            self.show(port, damage, Some(&reason));
+            sleep(pause).await;
+        }
+    }
+
+    /// Also returns the damage that it has found.
+    async fn survey(
+        &self,
+        port: &Listening,
+        worker: &Worker,
+    ) -> anyhow::Result<(Mender, Option<String>)> {
+        let (dir, disk) = (self.data_dir.member_dir.clone(), self.env.disk.clone());
+        let (log_dir, has_lost_end) = (dir.join("log"), self.data_dir.identity.lost.is_some());
+        let survey = worker
+            .run(move || Survey::of(&dir, &disk, has_lost_end))
+            .await?;
+        let survey = survey.context("cannot verify this member's files")?;
+        let (damage, budget) = (survey.damage(), Budget::of(self.config, self.env));
+        let dirs = state_dir(self.env, &self.data_dir, budget, watch::Sender::default());
+        let mender = Mender::new(
+            survey,
+            dirs,
+            log_dir,
+            self.peers.links.clone(),
+            port.service.donor().clone(),
+        );
+        if let Some(membership) = mender.membership()
+            && let Err(duplicate) = port
+                .locator
+                .locate_self(membership, &self.config.advertise_peer_urls)
+                .await
+        {
+            bail!("{}", duplicate.message());
+        }
+        Ok((mender, damage))
+    }
+
+    /// Whether `--force-new-cluster` passes its usual checks. If not, this records whether it is set, like any start.
+    async fn is_forced(&mut self, mender: &Mender) -> anyhow::Result<bool> {
+        let is_set = self.config.force_new_cluster;
+        if self.data_dir.identity.forced == Some(is_set) || (is_set && !mender.has_intact_state()) {
+            return Ok(false);
+        }
+        let others = Others {
+            membership: &mender.membership().cloned().unwrap_or_default(),
+            machine: None,
+            links: &self.peers.links,
+            pins: &self.peers.pins,
+            pods: self.pods,
+        };
+        force_new_cluster::is_due(self.config, &mut self.data_dir, &others, self.progress).await
+    }
+
+    fn show(&self, port: &Listening, damage: &str, obstacle: Option<&str>) {
+        let (damage, mut report) = (
+            self.journal.shorten(damage),
+            port.service.donor().status.lock(),
+        );
+        match obstacle {
+            None => self.progress.set_stage(&format!("repairing its files: {damage}")),
+            Some(obstacle) => self.progress.set_stage_with_advice(
+                &format!("waiting to repair its files ({damage}): {obstacle}"),
+                ". If no other copy will return, save what is left with `quorate snapshot rescue FILE DATA-DIR...`",
+            ),
+        }
+        (report.repairing, report.obstacle) = (damage, obstacle.unwrap_or_default().to_owned());
+    }
+}
+
+/// Keeps a failing disk from drawing one copy after another from the healthy members.
+fn pause_before(repairs_in_last_day: u32) -> Duration {
+    match repairs_in_last_day.checked_sub(PROMPT_REPAIRS + 1) {
+        None => Duration::ZERO,
+        Some(excess) => PAUSE_MAX.min(Duration::from_secs(2_u64.saturating_pow(excess))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_doubles_after_three_repairs_up_to_an_hour() {
+        let seconds = [1, 3, 4, 5, 10, 16, 500].map(|it| pause_before(it).as_secs());
+        assert_eq!(seconds, [0, 0, 1, 2, 64, 3600, 3600]);
+    }
+}

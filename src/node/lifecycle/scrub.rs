@@ -1,0 +1,245 @@
+//! Reads all of a running member's files now and then, so that damage is found while other copies are still intact.
+
+use super::damage::Journal;
+use super::data_dir::DataDir;
+use quorate_base::env::disk::free_bytes_min;
+use quorate_base::env::{Disk, Worker};
+use quorate_raft::{
+    Consensus, FatalError, Links, Pins, RepairStatus, Snapshots, is_state_offered, state_damage,
+};
+use quorate_store::storage::StateFile;
+use std::io::{self, ErrorKind::InvalidData};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+const BYTES_PER_SECOND: u32 = 8 << 20;
+/// A member that restarts every day must get its turn too.
+const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
+/// Leaves the disk idle for a moment, however short the interval is.
+const REST_MIN: Duration = Duration::from_millis(100);
+const DONOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Repairs leave the member's report a day after they were made.
+const REPORT_INTERVAL: Duration = Duration::from_secs(600);
+
+#[derive(Clone)]
+pub(super) struct Scrubber {
+    pub(super) consensus: Consensus,
+    pub(super) snapshots: Snapshots,
+    pub(super) data_dir: DataDir,
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) pins: Pins,
+    pub(super) links: Links,
+    pub(super) journal: Journal,
+    pub(super) status: RepairStatus,
+    pub(super) worker: Worker,
+}
+
+impl Scrubber {
+    /// Runs until it is dropped, or has asked for a repair through `halt`.
+    pub(super) async fn run(self, interval: Option<Duration>, halt: mpsc::Sender<FatalError>) {
+        tokio::select! {
+            damage = self.repairable_damage() => drop(halt.try_send(FatalError::Damaged(damage))),
+            _ = async { tokio::join!(self.scrub_regularly(interval), self.report_regularly()) } => {}
+        }
+    }
+
+    /// Also covers damage that was found while sending a copy. Stopping for a damaged state helps only if there is a copy,
+    /// but a stop flushes the state, which makes the older part of the log unnecessary.
+    async fn repairable_damage(&self) -> String {
+        let mut examined = String::new();
+        loop {
+            sleep(DONOR_CHECK_INTERVAL).await;
+            let report = self.status.lock().clone();
+            let (log, state) = (report.log_damage, report.state_damage);
+            if state.is_empty() && !log.is_empty() {
+                return log;
+            }
+            if state.is_empty() {
+                continue;
+            }
+            let is_new = std::mem::replace(&mut examined, state.clone()) != state;
+            if self.can_fetch_state().await || (is_new && log.is_empty() && self.can_replay().await)
+            {
+                return state;
+            }
+        }
+    }
+
+    async fn can_fetch_state(&self) -> bool {
+        let (disk, store) = (self.disk.clone(), self.consensus.store().load_full());
+        let fits = move || {
+            let needed = store.sizes().map_or(0, |it| it.on_disk) + 2 * free_bytes_min(0);
+            disk.free_bytes(store.dir())
+                .is_ok_and(|free| free >= needed)
+        };
+        self.worker.run(fits).await.unwrap_or(false)
+            && is_state_offered(&self.links, self.consensus.log().state().purged).await
+    }
+
+    /// Whether the log reaches back to the start or to an intact snapshot. The next snapshot would share the damage, so
+    /// this reads at full speed.
+    async fn can_replay(&self) -> bool {
+        let current = self.snapshots.current();
+        let is_intact = move || {
+            current.is_some_and(|it| matches!(state_damage(&it.snapshot.data_dir()), Ok(None)))
+        };
+        self.consensus.log().state().purged.is_none()
+            || self.worker.run(is_intact).await.unwrap_or(false)
+    }
+
+    async fn report_regularly(&self) {
+        loop {
+            sleep(REPORT_INTERVAL).await;
+            self.with_journal(|_| ()).await.ok();
+        }
+    }
+
+    async fn scrub_regularly(&self, interval: Option<Duration>) {
+        let Some(interval) = interval else { return };
+        sleep(interval.min(FIRST_PASS_AFTER)).await;
+        loop {
+            let begun = Instant::now();
+            match self.scrub().await {
+                Ok(()) => self.status.lock().scrubs += 1,
+                Err(error) => tracing::warn!(%error, "cannot verify this member's files"),
+            }
+            sleep(interval.saturating_sub(begun.elapsed()).max(REST_MIN)).await;
+        }
+    }
+
+    async fn scrub(&self) -> io::Result<()> {
+        let (data_dir, pins, log) = (
+            self.data_dir.clone(),
+            self.pins.clone(),
+            self.consensus.log().clone(),
+        );
+        self.with_journal(move |journal| {
+            journal.mend_small_files(&data_dir, &pins);
+            journal.note_mended(
+                "vote",
+                "its log",
+                log.mend_vote_copy().map(|it| it.is_some()),
+            );
+        })
+        .await?;
+        let state_dir = || self.consensus.store().load().dir().to_owned();
+        let dir = state_dir();
+        let damage = self
+            .damage_in(dir.clone(), None)
+            .await?
+            .filter(|_| dir == state_dir());
+        let text = self.journal.shorten(damage.as_deref().unwrap_or_default());
+        let before = std::mem::replace(&mut self.status.lock().state_damage, text.clone());
+        if damage.is_some() && before.is_empty() {
+            tracing::error!(
+                damage,
+                "the state is damaged, and will be repaired once there is a copy, and room for it"
+            );
+        }
+        self.with_journal(move |journal| journal.set_unrepaired(&text))
+            .await?;
+        if damage.is_none() {
+            self.scrub_snapshot(dir).await?;
+        }
+        self.scrub_log().await
+    }
+
+    async fn scrub_snapshot(&self, state_dir: PathBuf) -> io::Result<()> {
+        // Holding the snapshot would keep its files on the disk after it was replaced.
+        let current = || self.snapshots.current().map(|it| it.snapshot.data_dir());
+        if let Some(dir) = current()
+            && let Some(damage) = self.damage_in(dir.clone(), Some(state_dir)).await?
+            && current() == Some(dir)
+            && self.snapshots.has_room()
+        {
+            self.snapshots.build(self.consensus.store().clone()).await?;
+            self.with_journal(move |journal| journal.record_repair(&damage, "its state"))
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn scrub_log(&self) -> io::Result<()> {
+        for number in self.consensus.log().segment_numbers() {
+            let log = self.consensus.log().clone();
+            match self.worker.run(move || log.verify_segment(number)).await? {
+                Err(error) if error.kind() == InvalidData => {
+                    self.status.lock().log_damage = self.journal.shorten(&error.to_string());
+                }
+                bytes => pace(bytes?).await,
+            }
+        }
+        Ok(())
+    }
+
+    /// Skips the files that are hard links to those in `verified`.
+    async fn damage_in(
+        &self,
+        dir: PathBuf,
+        verified: Option<PathBuf>,
+    ) -> io::Result<Option<String>> {
+        let list = async || {
+            let dir = dir.clone();
+            // RocksDB may be switching to a new MANIFEST at this moment.
+            self.worker
+                .run(move || StateFile::list(&dir).or_else(|_| StateFile::list(&dir)))
+                .await?
+        };
+        let read_all = async {
+            for file in list().await? {
+                let link = verified.as_ref().map(|it| it.join(file.name()));
+                // A compaction may have removed it since it was listed.
+                if let Err(error) = self.read(file.clone(), link).await
+                    && list().await?.contains(&file)
+                {
+                    return Err(error);
+                }
+            }
+            Ok(())
+        };
+        match read_all.await {
+            Err(error) if error.kind() == InvalidData => Ok(Some(error.to_string())),
+            read => read.map(|()| None),
+        }
+    }
+
+    async fn read(&self, file: StateFile, link: Option<PathBuf>) -> io::Result<()> {
+        let disk = self.disk.clone();
+        let open = move || {
+            let id = |path: &PathBuf| disk.file_id(path).ok().flatten();
+            let is_same = link
+                .as_ref()
+                .and_then(id)
+                .is_some_and(|it| Some(it) == id(&file.path));
+            (!is_same).then(|| file.open()).transpose()
+        };
+        let mut next = self.worker.run(open).await??;
+        while let Some(mut reader) = next.take() {
+            let (piece, reader) = self
+                .worker
+                .run(move || (reader.next_piece(), reader))
+                .await?;
+            if let Some(bytes) = piece?.map(|it| it.len()) {
+                pace(bytes as u64).await;
+                next = Some(reader);
+            }
+        }
+        Ok(())
+    }
+
+    async fn with_journal(&self, work: impl FnOnce(&Journal) + Send + 'static) -> io::Result<()> {
+        let (journal, status) = (self.journal.clone(), self.status.clone());
+        let job = move || {
+            work(&journal);
+            journal.publish(&status);
+        };
+        self.worker.run(job).await
+    }
+}
+
+async fn pace(bytes: u64) {
+    sleep(Duration::from_secs(bytes) / BYTES_PER_SECOND).await;
+}

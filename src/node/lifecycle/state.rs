@@ -1,0 +1,102 @@
+//! Opens what a member holds on disk besides its log.
+
+use super::damage::{Damaged, Journal};
+use super::data_dir::DataDir;
+use super::{file_system, open_files};
+use anyhow::{Context, bail};
+use quorate_base::env::{Env, process};
+use quorate_base::memory::Budget;
+use quorate_raft::log::SegmentedLog;
+use quorate_raft::{Snapshots, StateDir, state_damage};
+use quorate_store::state_machine::{StateMachine, StateOptions};
+use quorate_store::storage::{BackgroundWork, COMPACTION_BYTES_MAX, StateFile};
+use std::io::ErrorKind;
+use std::path::Path;
+use tokio::sync::watch;
+
+pub(super) struct State {
+    pub(super) dir: StateDir,
+    pub(super) machine: StateMachine,
+    pub(super) snapshots: Snapshots,
+}
+
+impl State {
+    /// Fails with [`Damaged`] if the state needs a repair.
+    pub(super) fn open(
+        env: &Env,
+        member_dir: &Path,
+        dir: StateDir,
+        log: &SegmentedLog,
+        journal: &Journal,
+    ) -> anyhow::Result<Self> {
+        let tables = dir.tables().context("cannot inspect the state")?;
+        open_files::check(tables, process::open_files_max())?;
+        let current = dir.current_or_first()?;
+        match StateFile::manifest(&current) {
+            Err(error)
+                if error.kind() == ErrorKind::InvalidData && (tables > 0 || !log.is_pristine()) =>
+            {
+                bail!(Damaged(error.to_string()))
+            }
+            _ => {}
+        }
+        let machine = dir.open().map_err(|error| match state_damage(&current) {
+            Ok(Some(damage)) if !log.is_pristine() => Damaged(damage).into(),
+            _ => anyhow::Error::new(error).context("cannot open the state"),
+        })?;
+        if machine.applied() < log.state().purged {
+            bail!(Damaged(format!(
+                "{} has lost its newest writes",
+                current.display()
+            )));
+        }
+        let snapshots = open_snapshots(env, member_dir)?;
+        if !snapshots.is_label_true() {
+            snapshots
+                .discard()
+                .context("cannot remove a damaged snapshot")?;
+            journal.record_repair("the snapshot is damaged", "its state");
+        }
+        Ok(Self {
+            dir,
+            machine,
+            snapshots,
+        })
+    }
+}
+
+pub(super) fn state_dir(
+    env: &Env,
+    data_dir: &DataDir,
+    budget: Budget,
+    in_use: watch::Sender<()>,
+) -> StateDir {
+    let mut options = StateOptions {
+        hash_seed: env.randomness.next_u64(),
+        in_use,
+        ..StateOptions::default().within(budget)
+    };
+    if env.threads.is_inline() {
+        options.engine.background = BackgroundWork::Awaited;
+    } else {
+        // The disk's monitor resumes them once it knows that they fit.
+        let free = env.disk.free_bytes(&data_dir.member_dir);
+        options.engine.starts_paused = free.is_ok_and(|free| free < 2 * COMPACTION_BYTES_MAX);
+    }
+    options.engine.stagger_flushes(data_dir.identity.node);
+    StateDir::new(data_dir.member_dir.clone(), env.disk.clone(), options)
+}
+
+pub(super) fn open_snapshots(env: &Env, member_dir: &Path) -> anyhow::Result<Snapshots> {
+    let snapshots = Snapshots::open(
+        member_dir.join("snapshot"),
+        env.disk.clone(),
+        env.randomness.clone(),
+        env.threads.worker("snapshot")?,
+    )
+    .context("cannot open snapshots")?;
+    if !env.threads.is_inline() && !file_system::has_hard_links(env.disk.as_ref(), member_dir) {
+        snapshots.set_copied();
+    }
+    Ok(snapshots)
+}

@@ -1,0 +1,232 @@
+//! Answers a damaged member's calls for data. A member that is under repair itself answers from its intact parts.
+
+use super::holdings::{Holdings, span_from_proto};
+use super::survey::Survey;
+use crate::consensus::facade::Consensus;
+use crate::consensus::log_store::READ_BYTES_MAX;
+use crate::snapshot::snapshots::Snapshots;
+use crate::wire::{encode_membership, position_to_proto};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use parking_lot::{Mutex, MutexGuard};
+use quorate_base::types::NodeId;
+use quorate_proto::peer;
+use quorate_store::mvcc::{AlarmKind, Alarms};
+use quorate_store::storage::{StateFile, StateFileReader};
+use std::io;
+use std::sync::Arc;
+use tonic::Status;
+
+/// What a member tells others about its damage and its repairs. Clones share it.
+#[derive(Clone, Default)]
+pub struct RepairStatus(Arc<Mutex<peer::RepairReport>>);
+
+impl RepairStatus {
+    pub fn lock(&self) -> MutexGuard<'_, peer::RepairReport> {
+        self.0.lock()
+    }
+}
+
+#[derive(Clone)]
+pub struct Donor {
+    me: NodeId,
+    pub(super) snapshots: Snapshots,
+    /// Set during a repair.
+    pub(super) survey: Arc<Mutex<Option<Survey>>>,
+    pub status: RepairStatus,
+}
+
+impl Donor {
+    pub(crate) fn new(me: NodeId, snapshots: Snapshots) -> Self {
+        Self {
+            me,
+            snapshots,
+            survey: Arc::default(),
+            status: RepairStatus::default(),
+        }
+    }
+
+    fn survey(&self) -> Result<Survey, Status> {
+        let survey = self.survey.lock().clone();
+        survey.ok_or_else(|| Status::unavailable("this member is starting"))
+    }
+
+    /// `term` is that of the caller's vote.
+    pub(crate) async fn holdings(
+        &self,
+        consensus: Option<&Consensus>,
+        term: u64,
+    ) -> Result<peer::HoldingsResponse, Status> {
+        let (mut holdings, offers_state, membership) = match consensus {
+            Some(consensus) => {
+                // A leader never resumes its term after a restart, so its log has every entry that it has ever sent.
+                let own = consensus.term();
+                let is_newest = own >= term || consensus.read_index().await.is_ok();
+                let store = consensus.store().load_full();
+                let holdings = Holdings {
+                    fragments: vec![consensus.log().spans()],
+                    state: store.applied(),
+                    marks: store.marks(),
+                    is_current_leader: is_newest
+                        && consensus.leads(own)
+                        && consensus
+                            .log()
+                            .state()
+                            .vote
+                            .is_some_and(|it| it.term == own),
+                };
+                let is_intact =
+                    store.damage().is_none() && self.status.lock().state_damage.is_empty();
+                let can_send = self.snapshots.has_room() && !is_suspect(&store.alarms(), self.me);
+                (
+                    holdings,
+                    is_intact && can_send,
+                    consensus.newest_membership(),
+                )
+            }
+            None => {
+                let survey = self.survey()?;
+                let is_trusted = survey
+                    .state
+                    .iter()
+                    .any(|it| !is_suspect(&it.info.alarms, self.me));
+                (survey.holdings(), is_trusted, survey.membership)
+            }
+        };
+        if !offers_state {
+            (holdings.state, holdings.marks) = (None, Vec::new());
+        }
+        Ok(peer::HoldingsResponse {
+            membership_position: membership.as_ref().map(|it| position_to_proto(it.0)),
+            membership: membership
+                .map(|it| encode_membership(&it.1))
+                .unwrap_or_default(),
+            ..holdings.to_proto()
+        })
+    }
+
+    pub(crate) async fn entries(
+        &self,
+        consensus: Option<&Consensus>,
+        span: &peer::Span,
+    ) -> Result<peer::FetchedEntries, Status> {
+        let span = span_from_proto(span)
+            .ok_or_else(|| Status::invalid_argument("invalid range of entries"))?;
+        let worker = self.snapshots.worker();
+        let entries = match consensus.map(|it| it.log().clone()) {
+            Some(log) => {
+                worker
+                    .run(move || log.read(span.first, span.last + 1, READ_BYTES_MAX))
+                    .await?
+            }
+            None => {
+                let log = self.survey()?.log;
+                worker
+                    .run(move || log.entries(span.start(), span.last))
+                    .await?
+            }
+        };
+        if let Err(error) = &entries
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            self.status.lock().log_damage = error.to_string();
+        }
+        let entries = entries?.into_iter().map(|it| peer::Entry {
+            term: it.position.term,
+            index: it.position.index,
+            payload: it.payload,
+        });
+        Ok(peer::FetchedEntries {
+            entries: entries.collect(),
+        })
+    }
+
+    pub(crate) async fn state(
+        &self,
+        consensus: Option<&Consensus>,
+    ) -> Result<BoxStream<'static, Result<peer::StatePiece, Status>>, Status> {
+        let (dir, held) = match consensus {
+            Some(consensus) => {
+                let copy = self.snapshots.copy(consensus.store().clone()).await?;
+                // The caller will need the entries after this state.
+                let transfer = self
+                    .snapshots
+                    .transfers()
+                    .begin(copy.head.applied.map_or(0, |it| it.index));
+                (copy.data_dir(), Some((copy, transfer)))
+            }
+            None => (
+                self.survey()?
+                    .state
+                    .ok_or_else(|| Status::not_found("no intact state"))?
+                    .dir,
+                None,
+            ),
+        };
+        let disk = self.snapshots.disk().clone();
+        let list = move || {
+            let files = StateFile::list(&dir)?;
+            let sizes = files.iter().map(|it| disk.file_bytes(&it.path));
+            io::Result::Ok(Sending {
+                total_bytes: sizes.sum::<io::Result<u64>>()?,
+                files,
+                reader: None,
+            })
+        };
+        let sending = self.read_state(list).await?;
+        let pieces = stream::try_unfold(
+            (self.clone(), sending, held),
+            |(this, mut sending, held)| async move {
+                let (piece, sending) = this
+                    .read_state(move || Ok((sending.next_piece()?, sending)))
+                    .await?;
+                Ok(piece.map(|piece| (piece, (this, sending, held))))
+            },
+        );
+        Ok(pieces.boxed())
+    }
+
+    async fn read_state<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Status> {
+        let read = self.snapshots.worker().run(read).await?;
+        if let Err(error) = &read
+            && error.kind() == io::ErrorKind::InvalidData
+        {
+            self.status.lock().state_damage = error.to_string();
+        }
+        Ok(read?)
+    }
+}
+
+/// Whether a CORRUPT alarm names this member, or says that no majority agrees.
+pub(super) fn is_suspect(alarms: &Alarms, me: NodeId) -> bool {
+    alarms
+        .iter()
+        .any(|it| it.kind == AlarmKind::Corrupt && [0, me].contains(&it.member))
+}
+
+struct Sending {
+    /// The last one is being sent.
+    files: Vec<StateFile>,
+    reader: Option<StateFileReader>,
+    total_bytes: u64,
+}
+
+impl Sending {
+    fn next_piece(&mut self) -> io::Result<Option<peer::StatePiece>> {
+        while let Some(file) = self.files.last() {
+            let mut reader = self.reader.take().map_or_else(|| file.open(), Ok)?;
+            if let Some(bytes) = reader.next_piece()? {
+                self.reader = Some(reader);
+                return Ok(Some(peer::StatePiece {
+                    name: file.name(),
+                    bytes: bytes.into(),
+                    total_bytes: self.total_bytes,
+                }));
+            }
+            self.files.pop();
+        }
+        Ok(None)
+    }
+}

@@ -1,0 +1,155 @@
+//! Asks other members for their holdings, their entries and their state.
+
+use super::holdings::{Holdings, span_to_proto};
+use super::survey::IntactState;
+use crate::log::{LogEntry, Span};
+use crate::peer::links::{Client, Links};
+use crate::snapshot::receive::is_plain_name;
+use crate::snapshot::snapshots::Snapshots;
+use futures_util::future::join_all;
+use quorate_base::env::disk::free_bytes_min;
+use quorate_base::env::{Disk, DiskFile};
+use quorate_base::types::{NodeId, Position};
+use quorate_proto::peer;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::timeout;
+use tonic::Status;
+
+const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+/// For a megabyte over a thin link, or a flush on a slow disk. The connection's watchdog notices a dead donor sooner.
+const PIECE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Asks all other members. `term` is that of this member's vote.
+pub(super) async fn holdings(
+    links: &Links,
+    term: u64,
+) -> Vec<(NodeId, Result<peer::HoldingsResponse, Status>)> {
+    let calls = links
+        .to_all()
+        .into_iter()
+        .map(|(node, mut peer)| async move {
+            let limit = ASK_TIMEOUT.max(links.election_timeout(node));
+            let answer =
+                timeout(limit, peer.control.holdings(peer::HoldingsRequest { term })).await;
+            let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")));
+            (node, answer.map(tonic::Response::into_inner))
+        });
+    join_all(calls).await
+}
+
+/// Whether another member offers a state that has applied `position`.
+pub async fn is_state_offered(links: &Links, position: Option<Position>) -> bool {
+    let answers = holdings(links, 0)
+        .await
+        .into_iter()
+        .filter_map(|(_, answer)| answer.ok());
+    answers
+        .filter_map(|it| Holdings::from_proto(&it).state)
+        .any(|it| Some(it) >= position)
+}
+
+/// Returns at least the first entry of `span`.
+pub(super) async fn entries(mut from: Client, span: Span) -> io::Result<Vec<LogEntry>> {
+    let fetched = within(from.fetch_entries(span_to_proto(span)))
+        .await?
+        .into_inner()
+        .entries;
+    let wanted = (span.first..=span.last).map(|index| Position {
+        term: span.term,
+        index,
+    });
+    let entries = wanted.zip(fetched).map_while(|(position, entry)| {
+        let is_it = (entry.term, entry.index) == (position.term, position.index);
+        is_it.then_some(LogEntry {
+            position,
+            payload: entry.payload,
+        })
+    });
+    let entries = Some(Vec::from_iter(entries)).filter(|it| !it.is_empty());
+    entries.ok_or_else(|| io::Error::other("the donor no longer has these entries"))
+}
+
+/// Durably copies a member's state into a temporary directory, and verifies it there.
+pub(super) async fn state(mut from: Client, snapshots: &Snapshots) -> io::Result<IntactState> {
+    let (worker, disk, dir) = (
+        snapshots.worker(),
+        snapshots.disk().clone(),
+        snapshots.temporary(),
+    );
+    let mut files = Receiving {
+        disk: disk.clone(),
+        dir: dir.clone(),
+        open: None,
+    };
+    let received = async {
+        let mut pieces = within(from.fetch_state(peer::FetchStateRequest {}))
+            .await?
+            .into_inner();
+        while let Some(piece) = within(pieces.message()).await? {
+            files = worker
+                .run(move || files.write(&piece).map(|()| files))
+                .await??;
+        }
+        worker.run(move || files.finish()).await?
+    };
+    let received = received.await;
+    if received.is_err() {
+        // The next start removes whatever is left.
+        worker.run(move || disk.remove_dir_all(&dir).ok()).await?;
+    }
+    received
+}
+
+async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> io::Result<T> {
+    let answer = timeout(PIECE_TIMEOUT, call).await?;
+    answer.map_err(|status| io::Error::other(status.message().to_owned()))
+}
+
+struct Receiving {
+    disk: Arc<dyn Disk>,
+    dir: PathBuf,
+    /// The current file, with its name and length.
+    open: Option<(Box<dyn DiskFile>, String, u64)>,
+}
+
+impl Receiving {
+    fn write(&mut self, piece: &peer::StatePiece) -> io::Result<()> {
+        if !is_plain_name(&piece.name) {
+            return Err(io::Error::other("the donor sent an invalid file name"));
+        }
+        let (file, at) = match self.open.take() {
+            Some((file, name, at)) if name == piece.name => (file, at),
+            before => {
+                before.map_or_else(|| self.begin(piece.total_bytes), |(file, ..)| file.sync())?;
+                (self.disk.create(&self.dir.join(&piece.name))?, 0)
+            }
+        };
+        file.write_all_at(&piece.bytes, at)?;
+        self.open = Some((file, piece.name.clone(), at + piece.bytes.len() as u64));
+        Ok(())
+    }
+
+    fn begin(&self, total_bytes: u64) -> io::Result<()> {
+        self.disk.create_dir_all(&self.dir)?;
+        let needed = total_bytes.saturating_add(free_bytes_min(0));
+        match needed
+            .saturating_sub(self.disk.free_bytes(&self.dir)?)
+            .div_ceil(1_000_000)
+        {
+            0 => Ok(()),
+            megabytes => Err(io::Error::new(
+                io::ErrorKind::StorageFull,
+                format!("it doesn't fit next to the damaged one; free up {megabytes} MB"),
+            )),
+        }
+    }
+
+    fn finish(self) -> io::Result<IntactState> {
+        self.open.ok_or(io::ErrorKind::UnexpectedEof)?.0.sync()?;
+        self.disk.sync_dir(&self.dir)?;
+        IntactState::verify(&self.dir)?.map_err(io::Error::other)
+    }
+}

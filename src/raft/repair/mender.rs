@@ -1,0 +1,362 @@
+//! Carries out the plan. A crash at any point is safe, provided that the next start surveys the files again.
+
+use super::donor::Donor;
+use super::fetch;
+use super::holdings::Holdings;
+use super::plan::{self, Copies, Route, Step, end_of};
+use super::survey::{IntactState, Survey};
+use crate::apply::state_dir::StateDir;
+use crate::log::{Fact, LogBuilder, Vote};
+use crate::peer::identity::is_removal_error;
+use crate::peer::links::{Client, Links};
+use crate::type_config::Membership;
+use crate::wire::{decode_membership, position_from_proto};
+use quorate_base::canary::{Canary, planted};
+use quorate_base::types::{HexId, NodeId, Position};
+use quorate_store::storage::StateFile;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tonic::Code;
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum RepairOutcome {
+    /// Holds the names of the members that have sent data.
+    Repaired(Vec<String>),
+    /// The log is whole and the state still opens, but there is no better one, or no room for it.
+    NoBetterState,
+    /// Holds the reason.
+    Waiting(String),
+    Removed,
+}
+
+pub struct Mender {
+    survey: Survey,
+    state_dir: Arc<StateDir>,
+    log_dir: PathBuf,
+    links: Links,
+    donor: Donor,
+    /// How far the new log must reach. It is fixed once known, so that a busy leader doesn't keep moving it.
+    end: Fact<Position>,
+    sources: BTreeSet<NodeId>,
+    /// The members whose last transfer failed. The others are tried first.
+    failed: BTreeSet<NodeId>,
+    can_damaged_state_open: bool,
+}
+
+impl Mender {
+    /// From now on, the member offers its intact parts to others.
+    pub fn new(
+        survey: Survey,
+        state_dir: StateDir,
+        log_dir: PathBuf,
+        links: Links,
+        donor: Donor,
+    ) -> Self {
+        *donor.survey.lock() = Some(survey.clone());
+        Self {
+            end: survey.log.end,
+            survey,
+            state_dir: Arc::new(state_dir),
+            log_dir,
+            links,
+            donor,
+            sources: BTreeSet::new(),
+            failed: BTreeSet::new(),
+            can_damaged_state_open: true,
+        }
+    }
+
+    pub fn membership(&self) -> Option<&Membership> {
+        self.survey.membership.as_ref().map(|it| &it.1)
+    }
+
+    /// After an error, or if it has to wait, the caller tries again. `is_late` stops the wait for silent members.
+    pub async fn attempt(&mut self, is_late: bool) -> io::Result<RepairOutcome> {
+        let me = self.links.me().node;
+        // The first round asks nobody, because the member's own files are often enough.
+        let (mut copies, mut silent, mut has_asked) = (Copies::new(), Vec::new(), false);
+        loop {
+            copies.insert(me, self.survey.holdings());
+            match self.decide(&copies) {
+                Step::Rebuild(route) => {
+                    self.rebuild(route).await?;
+                    return Ok(RepairOutcome::Repaired(
+                        self.sources.iter().map(|it| self.name(*it)).collect(),
+                    ));
+                }
+                Step::TakeState(node) => match self.take_state(node).await {
+                    Err(error)
+                        if error.kind() == io::ErrorKind::StorageFull
+                            && self.can_carry_on().await? =>
+                    {
+                        return Ok(RepairOutcome::NoBetterState);
+                    }
+                    taken => taken?,
+                },
+                Step::Wait if !has_asked => {}
+                Step::Wait if (is_late || silent.is_empty()) && self.can_carry_on().await? => {
+                    return Ok(RepairOutcome::NoBetterState);
+                }
+                Step::Wait => return Ok(RepairOutcome::Waiting(self.lack(&copies, &silent))),
+            }
+            let Some(answers) = self.ask().await else {
+                return Ok(RepairOutcome::Removed);
+            };
+            ((copies, silent), has_asked) = (answers, true);
+        }
+    }
+
+    /// Keeps the state and the log up to the damage. The member must not vote in its old cluster afterward. Returns the new
+    /// end of the log.
+    pub async fn accept_loss(&mut self) -> io::Result<Option<Position>> {
+        let route = self.own_route();
+        let end = end_of(&route).or(self.survey.applied());
+        self.rebuild(route).await?;
+        Ok(end)
+    }
+
+    /// Whether [`Self::accept_loss`] would keep the member's state.
+    pub fn has_intact_state(&self) -> bool {
+        self.survey.state_damage.is_none()
+    }
+
+    fn own_route(&self) -> Route {
+        let me = self.links.me().node;
+        plan::furthest(
+            me,
+            self.survey.applied(),
+            &Copies::from([(me, self.survey.holdings())]),
+        )
+    }
+
+    fn decide(&mut self, copies: &Copies) -> Step {
+        if planted(Canary::RepairEndsEarly) && self.has_intact_state() {
+            return Step::Rebuild(self.own_route());
+        }
+        if self.end == Fact::Lost
+            && let Some(bound) = plan::bound_lost_end(self.survey.log.term, copies)
+        {
+            self.end = Fact::Known(Some(bound));
+        }
+        let (Fact::Known(_), Fact::Known(end)) = (self.survey.log.vote, self.end) else {
+            return Step::Wait;
+        };
+        let (me, members) = (self.links.me().node, self.links.member_ids().len());
+        let mut reliable = copies.clone();
+        for (_, holdings) in reliable
+            .iter_mut()
+            .filter(|(node, _)| self.failed.contains(node))
+        {
+            (holdings.state, holdings.fragments) = (None, Vec::new());
+        }
+        match plan::decide(me, end, &reliable, members) {
+            Step::Wait if copies.len() > 1 => {
+                self.failed.clear();
+                plan::decide(me, end, copies, members)
+            }
+            step => step,
+        }
+    }
+
+    /// Returns the answers and the silent members, or `None` if this member was removed.
+    async fn ask(&mut self) -> Option<(Copies, Vec<NodeId>)> {
+        let (mut copies, mut silent) = (Copies::new(), Vec::new());
+        for (node, answer) in fetch::holdings(&self.links, self.survey.log.term).await {
+            match answer {
+                Ok(answer) => {
+                    copies.insert(node, Holdings::from_proto(&answer));
+                    // Members may have been replaced while this one was down.
+                    if let Some(at) = answer.membership_position.map(position_from_proto)
+                        && self.survey.membership.as_ref().is_none_or(|own| own.0 < at)
+                        && let Ok(membership) = decode_membership(&answer.membership)
+                    {
+                        self.links.update_members(&membership);
+                        self.survey.membership = Some((at, membership));
+                    }
+                }
+                Err(status) if is_removal_error(&status) => return None,
+                Err(status) if status.code() == Code::Unimplemented => {}
+                Err(_) => silent.push(node),
+            }
+        }
+        Some((copies, silent))
+    }
+
+    fn lack(&self, copies: &Copies, silent: &[NodeId]) -> String {
+        if self.survey.log.vote == Fact::Lost {
+            return "no copy of its vote is left, so it can never vote safely again; replace this member".to_owned();
+        }
+        let lack = match (self.end, &self.survey.state_damage) {
+            (Fact::Lost, _) => {
+                "the end of its log is lost, and only a leader of the other members can say what that held"
+            }
+            (_, Some(_)) => "no member offers an intact, undisputed state that fits its log",
+            (_, None) => "no member offers the damaged entries",
+        };
+        let absent = self
+            .links
+            .member_ids()
+            .into_iter()
+            .filter(|it| !copies.contains_key(it));
+        absent.fold(lack.to_owned(), |text, node| match silent.contains(&node) {
+            true => format!("{text}; {} doesn't answer", self.name(node)),
+            false => format!(
+                "{text}; {} must be upgraded to send copies",
+                self.name(node)
+            ),
+        })
+    }
+
+    /// Serving the undamaged keys is better than waiting for a copy that doesn't exist.
+    async fn can_carry_on(&mut self) -> io::Result<bool> {
+        let (log, dirs) = (&self.survey.log, self.state_dir.clone());
+        let (None, Fact::Known(purged), true) =
+            (&log.damage, log.purged, self.can_damaged_state_open)
+        else {
+            return Ok(false);
+        };
+        let opens = move || {
+            let dir = dirs.current_or_first()?;
+            StateFile::manifest(&dir)?;
+            Ok(dirs.open_machine(&dir)?.applied() >= purged)
+        };
+        self.can_damaged_state_open = self.on_disk(opens).await.unwrap_or(false);
+        Ok(self.can_damaged_state_open)
+    }
+
+    async fn take_state(&mut self, node: NodeId) -> io::Result<()> {
+        let fetched = fetch::state(self.client(node)?, &self.donor.snapshots).await;
+        let state = self.note_transfer(node, "the state", fetched)?;
+        self.install_state(state.dir.clone(), Some(state)).await
+    }
+
+    /// Makes the directory `from`, which holds `state` or nothing, the current state. The next start removes the old one.
+    async fn install_state(&mut self, from: PathBuf, state: Option<IntactState>) -> io::Result<()> {
+        let dirs = self.state_dir.clone();
+        let install = move || {
+            drop(dirs.replace(&from, |dir| dirs.open_machine(dir))?);
+            dirs.current_or_first()
+        };
+        let dir = self.on_disk(install).await?;
+        self.survey.state = state.map(|it| IntactState { dir, ..it });
+        self.survey.state_damage = None;
+        *self.donor.survey.lock() = Some(self.survey.clone());
+        Ok(())
+    }
+
+    async fn rebuild(&mut self, route: Route) -> io::Result<()> {
+        let (log, applied) = (self.survey.log.clone(), self.survey.applied());
+        let is_log_whole = log.damage.is_none()
+            && log.end == Fact::Known(end_of(&route).or(applied))
+            && matches!(log.purged, Fact::Known(purged) if purged <= applied);
+        let new_log = if is_log_whole {
+            None
+        } else {
+            Some(self.write_log(route).await?)
+        };
+        if !self.has_intact_state() {
+            // The snapshot may be the last copy, so it stays until the end.
+            let (state, snapshots) = (self.survey.state.clone(), self.donor.snapshots.clone());
+            let copy = move || {
+                let dir = snapshots.temporary();
+                snapshots.disk().create_dir_all(&dir)?;
+                state.map_or(Ok(()), |it| it.copy_to(&**snapshots.disk(), &dir, true))?;
+                Ok(dir)
+            };
+            let dir = self.on_disk(copy).await?;
+            self.install_state(dir, self.survey.state.clone()).await?;
+        }
+        let snapshots = self.donor.snapshots.clone();
+        self.on_disk(move || {
+            new_log.map_or(Ok(()), LogBuilder::install)?;
+            // It may share damaged tables, or be older than the new log's start. Consensus builds a new one.
+            snapshots.discard()
+        })
+        .await
+    }
+
+    async fn write_log(&mut self, route: Route) -> io::Result<LogBuilder> {
+        let (old, applied) = (self.survey.log.clone(), self.survey.applied());
+        let term = old
+            .term
+            .max(end_of(&route).or(applied).map_or(0, |it| it.term));
+        let vote = match old.vote {
+            _ if planted(Canary::RepairForgetsVote) => None,
+            Fact::Known(Some(vote)) if vote.term == term => Some(Vote {
+                committed: false,
+                ..vote
+            }),
+            // That term has had its leader, so the member votes for nobody in it.
+            _ => Some(Vote {
+                term,
+                node: 0,
+                committed: false,
+            }),
+        };
+        // Only a renamed log keeps a second copy of its vote, and a guess must not get one.
+        let is_renamed = old.is_renamed && old.vote != Fact::Lost;
+        let (disk, dir) = (self.donor.snapshots.disk().clone(), self.log_dir.clone());
+        let mut new = self
+            .on_disk(move || LogBuilder::new(disk, &dir, vote, applied, is_renamed))
+            .await?;
+        for (node, mut span) in route {
+            while span.first <= span.last {
+                let entries = if node == self.links.me().node {
+                    let old = old.clone();
+                    self.on_disk(move || old.entries(span.start(), span.last))
+                        .await?
+                } else {
+                    let fetched = fetch::entries(self.client(node)?, span).await;
+                    self.note_transfer(node, "entries", fetched)?
+                };
+                span.first += entries.len() as u64;
+                new = self
+                    .on_disk(move || new.append(entries).map(|()| new))
+                    .await?;
+            }
+        }
+        Ok(new)
+    }
+
+    fn note_transfer<T>(
+        &mut self,
+        node: NodeId,
+        what: &str,
+        result: io::Result<T>,
+    ) -> io::Result<T> {
+        match result {
+            Ok(_) => self.sources.insert(node),
+            Err(_) => self.failed.insert(node),
+        };
+        result.map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("cannot copy {what} from {}: {error}", self.name(node)),
+            )
+        })
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        self.donor.snapshots.worker().run(job).await?
+    }
+
+    fn client(&self, node: NodeId) -> io::Result<Client> {
+        Ok(self
+            .links
+            .to_all()
+            .remove(&node)
+            .ok_or(io::ErrorKind::NotConnected)?
+            .entries)
+    }
+
+    fn name(&self, node: NodeId) -> String {
+        let member = self.membership().and_then(|it| it.get_node(&node));
+        let name = member.map(|it| it.name.clone()).filter(|it| !it.is_empty());
+        name.unwrap_or_else(|| HexId(node).to_string())
+    }
+}

@@ -1,0 +1,24 @@
+//! Repairs a member's log and state before its consensus starts. To the other members, it looks like a crashed one.
+//!
+//! **Data can come from any member, but promises can't.** The promises are the vote and the end of the log. A repaired
+//! member has its own vote, and a log that is at least as up to date as before. Any applied state is committed, and a term
+//! and an index identify an entry. So one intact copy of each is enough, and its donor needs no quorum.
+//!
+//! | file | contents |
+//! |---|---|
+//! | [`holdings`] | what a member has intact |
+//! | [`plan`] | the decision, as a pure function of all members' holdings |
+//! | [`survey`] | verifies a member's files |
+//! | [`donor`] [`fetch`] | both ends of the peer calls |
+//! | [`mender`] | carries out the decision |
+//! | [`offline`] | the same decision for stopped members' directories |
+
+pub(crate) mod donor;
+pub(crate) mod fetch;
+mod holdings;
+pub(crate) mod mender;
+pub(crate) mod offline;
+mod plan;
+#[cfg(test)]
+mod plan_tests;
+pub(crate) mod survey;

@@ -1,0 +1,133 @@
+//! Decides how a damaged member gets a whole log and state. No I/O.
+//!
+//! The new log may be any leader's log that ends at or after the old one, comparing terms first. Elections rely on the same
+//! fact: such a log has every entry that this member's acknowledgements have helped to commit.
+
+use super::holdings::Holdings;
+use crate::log::Span;
+use quorate_base::types::{NodeId, Position};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The holdings of this member and of those that answer.
+pub(super) type Copies = BTreeMap<NodeId, Holdings>;
+
+/// The entries to put after a state, in order, each span with a member that has it.
+pub(super) type Route = Vec<(NodeId, Span)>;
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Keep this member's state, or start from an empty one if it has none, and write a log with these entries.
+    Rebuild(Route),
+    /// Copy this member's state, and then decide again.
+    TakeState(NodeId),
+    Wait,
+}
+
+/// `end` is where this member's log ended. `members` is the size of the cluster.
+pub(super) fn decide(me: NodeId, end: Option<Position>, copies: &Copies, members: usize) -> Step {
+    let later = ends(copies).filter(|it| Some(*it) > end);
+    let targets = Vec::from_iter(end.into_iter().chain(later));
+    let complete = |state: Option<Position>| match state >= end {
+        true => Some(Route::new()),
+        false => targets
+            .iter()
+            .map(|it| route(me, state, *it, copies))
+            .find(|it| end_of(it) >= end),
+    };
+    if let Some(route) = complete(copies.get(&me).and_then(|it| it.state)) {
+        return Step::Rebuild(route);
+    }
+    let donors = copies.iter().filter(|(_, it)| {
+        it.state.is_some() && !is_disputed(it, copies, members) && complete(it.state).is_some()
+    });
+    // A follower's disk is less in demand than the leader's.
+    let best = donors.max_by_key(|(_, it)| (!it.is_current_leader, it.state));
+    best.map_or(Step::Wait, |(node, _)| Step::TakeState(*node))
+}
+
+/// A position that covers everything which a member with a vote in `term` can have acknowledged, for when the end of its
+/// log is destroyed.
+pub(super) fn bound_lost_end(term: u64, copies: &Copies) -> Option<Position> {
+    let leaders = copies.values().filter(|it| it.is_current_leader);
+    let of_leader = leaders.flat_map(Holdings::ends).max();
+    of_leader.or_else(|| ends(copies).find(|it| it.term > term))
+}
+
+/// The route that gets furthest from `state`, for an operator who accepts a loss.
+pub(super) fn furthest(me: NodeId, state: Option<Position>, copies: &Copies) -> Route {
+    let routes = ends(copies).map(|target| route(me, state, target, copies));
+    routes.max_by_key(end_of).unwrap_or_default()
+}
+
+pub(super) fn end_of(route: &Route) -> Option<Position> {
+    route.last().map(|(_, span)| span.end())
+}
+
+/// Newest first.
+fn ends(copies: &Copies) -> impl Iterator<Item = Position> {
+    BTreeSet::from_iter(copies.values().flat_map(Holdings::ends))
+        .into_iter()
+        .rev()
+}
+
+/// Follows the log that ends at `target`, from `state` up to the first entry that nobody has.
+fn route(me: NodeId, state: Option<Position>, target: Position, copies: &Copies) -> Route {
+    let (lineage, mut route) = (lineage(target, copies), Route::new());
+    if state.is_some_and(|it| lineage.get(&it.term) < Some(&it.index)) {
+        return route;
+    }
+    loop {
+        let first = end_of(&route).or(state).map_or(0, |it| it.index + 1);
+        let spans = copies
+            .iter()
+            .flat_map(|(node, it)| it.fragments.iter().flatten().map(|span| (*node, span)));
+        let usable = spans.filter_map(|(node, span)| {
+            let last = span.last.min(*lineage.get(&span.term)?);
+            (span.is_intact && (span.first..=last).contains(&first)).then_some((
+                node,
+                Span {
+                    first,
+                    last,
+                    ..*span
+                },
+            ))
+        });
+        match usable.max_by_key(|(node, span)| (*node == me, span.last)) {
+            Some(next) => route.push(next),
+            None => return route,
+        }
+    }
+}
+
+/// For each term, the last index that is proven to be in the log that ends at `target`.
+///
+/// A log with an entry has all earlier entries of that term. And two logs that share an entry are equal up to it.
+fn lineage(target: Position, copies: &Copies) -> BTreeMap<u64, u64> {
+    let mut proven = BTreeMap::from([(target.term, target.index)]);
+    loop {
+        let before = proven.clone();
+        for fragment in copies.values().flat_map(|it| &it.fragments) {
+            let shared = fragment
+                .iter()
+                .rposition(|it| proven.get(&it.term) >= Some(&it.first));
+            for span in &fragment[..shared.unwrap_or(0)] {
+                let last = proven.entry(span.term).or_default();
+                *last = span.last.max(*last);
+            }
+        }
+        if proven == before {
+            return proven;
+        }
+    }
+}
+
+/// Whether another member's state differed at the same entry, and no majority sides with this one.
+fn is_disputed(donor: &Holdings, copies: &Copies, members: usize) -> bool {
+    donor.marks.iter().any(|own| {
+        let all = copies
+            .values()
+            .filter_map(|it| it.marks.iter().find(|mark| mark.at == own.at));
+        let equal = all.clone().filter(|it| it.hash == own.hash).count();
+        equal < all.count() && equal <= members / 2
+    })
+}

@@ -1,0 +1,158 @@
+//! Verifies the log and the state of a member whose consensus isn't running. Changes nothing.
+
+use super::holdings::Holdings;
+use crate::apply::state_dir::StateDir;
+use crate::log::{Fact, SalvagedLog};
+use crate::snapshot::manifest::snapshots_in;
+use crate::type_config::Membership;
+use crate::wire::{MEMBERSHIP, decode_membership};
+use bytes::Bytes;
+use quorate_base::env::Disk;
+use quorate_base::types::Position;
+use quorate_store::mvcc::hash::digest::Mark;
+use quorate_store::mvcc::{CheckpointInfo, Store};
+use quorate_store::state_machine::StateOptions;
+use quorate_store::storage::StateFile;
+use std::error::Error;
+use std::io::{self, ErrorKind::InvalidData};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub struct Survey {
+    pub(super) log: Arc<SalvagedLog>,
+    /// The newest intact state: the current one, or else a snapshot.
+    pub(super) state: Option<IntactState>,
+    /// What is wrong with the current state.
+    pub(super) state_damage: Option<String>,
+    /// The newest membership that any file has.
+    pub(super) membership: Option<(Position, Membership)>,
+}
+
+#[derive(Clone)]
+pub(super) struct IntactState {
+    pub(super) dir: PathBuf,
+    pub(super) info: CheckpointInfo,
+}
+
+impl Survey {
+    /// `has_lost_end` says that the log is known to be incomplete. Blocks.
+    pub fn of(member_dir: &Path, disk: &Arc<dyn Disk>, has_lost_end: bool) -> io::Result<Self> {
+        let log = SalvagedLog::read(&**disk, &member_dir.join("log"), has_lost_end)?;
+        let dirs = StateDir::new(member_dir.to_owned(), disk.clone(), StateOptions::default());
+        let current = dirs.current_or_first()?;
+        let (mut state, mut state_damage) = match IntactState::verify(&current)? {
+            Ok(state) => (Some(state), None),
+            Err(damage) => (None, Some(damage)),
+        };
+        let applied = |state: &Option<IntactState>| state.as_ref().and_then(|it| it.info.applied);
+        if matches!(log.purged, Fact::Known(purged) if purged > applied(&state)) {
+            state_damage
+                .get_or_insert_with(|| format!("{} has lost its newest writes", current.display()));
+        }
+        let stored = Store::read_checkpoint(&current).ok();
+        let mut memberships = vec![stored.and_then(|it| it.membership), logged_membership(&log)];
+        for (dir, membership) in snapshots_in(&**disk, &member_dir.join("snapshot"))? {
+            memberships.push(membership);
+            if state_damage.is_some()
+                && let Ok(snapshot) = IntactState::verify(&dir)?
+                && snapshot.info.applied > applied(&state)
+            {
+                state = Some(snapshot);
+            }
+        }
+        let decoded = memberships
+            .into_iter()
+            .flatten()
+            .filter_map(|(at, bytes)| Some((at, decode_membership(&bytes).ok()?)));
+        Ok(Self {
+            log: Arc::new(log),
+            state,
+            state_damage,
+            membership: decoded.max_by_key(|it| it.0),
+        })
+    }
+
+    pub fn damage(&self) -> Option<String> {
+        let all = self.log.damage.iter().chain(&self.state_damage).cloned();
+        all.reduce(|log, state| format!("{log}, and {state}"))
+    }
+
+    pub(super) fn applied(&self) -> Option<Position> {
+        self.state.as_ref()?.info.applied
+    }
+
+    pub(super) fn holdings(&self) -> Holdings {
+        Holdings {
+            fragments: self.log.fragments(),
+            state: self.applied(),
+            marks: self
+                .state
+                .iter()
+                .filter_map(|it| Mark::of(&it.info.head))
+                .collect(),
+            is_current_leader: false,
+        }
+    }
+}
+
+impl IntactState {
+    /// Durably copies its files into the directory `to`. With `links`, tables are shared if possible. Blocks.
+    pub(super) fn copy_to(&self, disk: &dyn Disk, to: &Path, links: bool) -> io::Result<()> {
+        for file in StateFile::list(&self.dir)? {
+            let path = to.join(file.name());
+            if links && file.name().ends_with(".sst") && disk.hard_link(&file.path, &path).is_ok() {
+                continue;
+            }
+            let (mut reader, copy, mut at) = (file.open()?, disk.create(&path)?, 0);
+            while let Some(piece) = reader.next_piece()? {
+                copy.write_all_at(&piece, at)?;
+                at += piece.len() as u64;
+            }
+            copy.sync()?;
+        }
+        disk.sync_dir(to)
+    }
+
+    /// Reads every byte. The inner error says what is damaged. Blocks.
+    pub(super) fn verify(dir: &Path) -> io::Result<Result<Self, String>> {
+        let read_all = || -> io::Result<()> {
+            for file in StateFile::list(dir)? {
+                let mut reader = file.open()?;
+                while reader.next_piece()?.is_some() {}
+            }
+            Ok(())
+        };
+        match read_all() {
+            Err(error) if error.kind() == InvalidData => return Ok(Err(error.to_string())),
+            read => read?,
+        }
+        match Store::read_checkpoint(dir) {
+            Ok(info) => Ok(Ok(Self {
+                dir: dir.to_owned(),
+                info,
+            })),
+            Err(error) => {
+                let cause = error.source().unwrap_or(&error).to_string();
+                // RocksDB reports only a text.
+                match error.is_newer_format() || cause.starts_with("IO error") {
+                    true => Err(io::Error::other(error)),
+                    false => Ok(Err(format!("{} is damaged: {cause}", dir.display()))),
+                }
+            }
+        }
+    }
+}
+
+/// What is wrong with the state in `dir`, if anything. Reads every byte. Blocks.
+pub fn state_damage(dir: &Path) -> io::Result<Option<String>> {
+    Ok(IntactState::verify(dir)?.err())
+}
+
+fn logged_membership(log: &SalvagedLog) -> Option<(Position, Bytes)> {
+    let at = log.last_of_kind(MEMBERSHIP)?;
+    Some((
+        at,
+        log.entries(at, at.index).ok()?.pop()?.payload.slice(1..),
+    ))
+}

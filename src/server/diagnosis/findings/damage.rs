@@ -1,0 +1,102 @@
+//! Findings about damaged files and their repairs.
+
+use super::cluster::Cluster;
+use crate::diagnosis::frame::MemberState;
+use crate::diagnosis::text::duration_text;
+use crate::diagnosis::verdict::{Finding, Kind, Severity};
+use quorate_node::disk_advice;
+use quorate_proto::peer::RepairReport;
+
+pub(super) fn is_repairing(state: &MemberState) -> bool {
+    !state.evidence.repairs.repairing.is_empty()
+}
+
+/// One sentence for each member.
+fn each(
+    cluster: Cluster<'_>,
+    members: &[&MemberState],
+    text: impl Fn(&RepairReport) -> String,
+) -> String {
+    let sentence = |it: &&MemberState| {
+        format!(
+            "On {}, {}.",
+            cluster.name(it.id),
+            text(&it.evidence.repairs)
+        )
+    };
+    Vec::from_iter(members.iter().map(sentence)).join(" ")
+}
+
+pub(super) fn repairing(cluster: Cluster<'_>) -> Option<Finding> {
+    let members = cluster.having(is_repairing);
+    members.first()?;
+    let (are, waits) = (
+        cluster.subject(&members, "is", "are"),
+        members
+            .iter()
+            .any(|it| !it.evidence.repairs.obstacle.is_empty()),
+    );
+    let next = match (waits, cluster.leader()) {
+        (false, _) => "Wait for the repair before you restart another member.",
+        (true, Some(_)) => "Remove that obstacle, or replace the member.",
+        (true, None) => {
+            "Bring back any stopped members. If there are none, save the data with `quorate snapshot rescue`."
+        }
+    };
+    Some(Finding {
+        headline: format!(
+            "{are} {} damaged files.",
+            if waits {
+                "waiting to repair"
+            } else {
+                "repairing"
+            }
+        ),
+        evidence: each(cluster, &members, |it| match it.obstacle.as_str() {
+            "" => it.repairing.clone(),
+            obstacle => format!("{}. It waits because {obstacle}", it.repairing),
+        }),
+        next: next.to_owned(),
+        ..cluster.fault(Kind::Repairing, &members)
+    })
+}
+
+pub(super) fn unrepaired(cluster: Cluster<'_>) -> Option<Finding> {
+    let members =
+        cluster.having(|it| !is_repairing(it) && !it.evidence.repairs.state_damage.is_empty());
+    members.first()?;
+    Some(Finding {
+        headline: format!("{} a damaged state, and no copy to replace it with.", cluster.subject(&members, "has", "have")),
+        evidence: each(cluster, &members, |it| it.state_damage.clone()),
+        next: "Bring back or upgrade the other members, and make room for a second state. Without an intact copy, restore a backup or the archive.".to_owned(),
+        ..cluster.finding(Kind::StateDamaged, Severity::Degraded, &members)
+    })
+}
+
+pub(super) fn repaired(cluster: Cluster<'_>) -> Option<Finding> {
+    let members = cluster.having(|it| it.evidence.repairs.in_last_day > 0);
+    let most = members
+        .iter()
+        .map(|it| it.evidence.repairs.in_last_day)
+        .max()?;
+    let often = if most > 1 {
+        format!(" {most} times in a day")
+    } else {
+        String::new()
+    };
+    Some(Finding {
+        headline: format!(
+            "{} repaired damaged files{often}.",
+            cluster.subject(&members, "has", "have")
+        ),
+        evidence: each(cluster, &members, |it| {
+            let age = duration_text(cluster.frame.t.abs_diff(it.last_at_ms));
+            format!(
+                "the last repair was {age} ago, from {} ({})",
+                it.last_source, it.last_damage
+            )
+        }),
+        next: disk_advice(most).to_owned(),
+        ..cluster.finding(Kind::Repaired, Severity::Warning, &members)
+    })
+}
