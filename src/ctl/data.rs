@@ -13,6 +13,7 @@ use super::archive::RestoreFlags;
 use super::options::{Global, parse};
 use super::outcome::{Done, Failure};
 use super::print::{Format, counted, draw_table};
+use super::rescue::RescueOptions;
 use super::{terminal, usage};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use quorate_base::config::{
@@ -44,9 +45,12 @@ struct DataOptions {
 
 #[derive(Subcommand)]
 enum DataCommand {
+    // Scripts may use these abbreviations, which would otherwise match `rescue` too.
+    #[command(aliases = ["r", "re", "res"])]
     Restore(Box<RestoreOptions>),
     Status(StatusOptions),
     Hashkv(HashKvOptions),
+    Rescue(RescueOptions),
 }
 
 /// The etcdutl commands that work on backups.
@@ -129,7 +133,7 @@ struct HashKvOptions {
     rev: i64,
 }
 
-/// Adds `snapshot restore`, `status` and `hashkv` to the command, for man pages and completions.
+/// Adds `snapshot restore`, `rescue`, `status` and `hashkv` to the command, for man pages and completions.
 pub(super) fn described(snapshot: clap::Command) -> clap::Command {
     let command = |name| {
         DataCommand::augment_subcommands(clap::Command::new("data"))
@@ -141,9 +145,10 @@ pub(super) fn described(snapshot: clap::Command) -> clap::Command {
         .mut_subcommand("restore", |_| command("restore"))
         .mut_subcommand("status", |_| command("status"))
         .mut_subcommand("hashkv", |_| command("hashkv"))
+        .mut_subcommand("rescue", |_| command("rescue"))
 }
 
-/// If `words` invoke `snapshot restore`, `status` or `hashkv`, returns the equivalent arguments for `quorate data`.
+/// If `words` invoke `snapshot restore`, `rescue`, `status` or `hashkv`, returns the equivalent arguments for `quorate data`.
 /// These commands work on files and need no cluster.
 pub fn as_data_arguments(words: &[OsString]) -> Option<Vec<OsString>> {
     let words = flags_last(words, DataOptions::command);
@@ -154,7 +159,7 @@ pub fn as_data_arguments(words: &[OsString]) -> Option<Vec<OsString>> {
         let word = word.to_str().unwrap_or_default();
         word.len() > 1 && name.starts_with(word)
     };
-    let is_ours = ["restore", "status", "hashkv"];
+    let is_ours = ["restore", "status", "hashkv", "rescue"];
     let is_ours = is_ours.iter().any(|name| begins(name, command));
     (begins("snapshot", snapshot) && is_ours).then(|| words[1..].to_vec())
 }
@@ -229,6 +234,7 @@ fn execute(command: DataCommand, format: &str, env: &Env) -> Result<Done, Failur
     let format = Format::parse(format)?;
     match command {
         DataCommand::Restore(options) => run_restore(*options, env),
+        DataCommand::Rescue(options) => options.run(env),
         DataCommand::Status(options) => {
             let summary = inspect(&options.file, &env.disk);
             let summary = summary.map_err(|error| Failure::error(format!("{error:#}")))?;

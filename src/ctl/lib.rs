@@ -52,6 +52,7 @@ mod outcome;
 mod past;
 mod print;
 mod repl;
+mod rescue;
 mod roster;
 mod run;
 mod session;

@@ -28,6 +28,7 @@ pub(super) async fn run(session: &Session, command: &SnapshotCommand) -> Result<
             };
             save(session, arguments, format.unwrap_or(usual)).await
         }
+        SnapshotCommand::Rescue(_) => Err(elsewhere("`snapshot rescue` and `restore`")),
         SnapshotCommand::Restore(_) | SnapshotCommand::Status(_) | SnapshotCommand::Hashkv(_) => {
             Err(elsewhere("`snapshot restore`, `status` and `hashkv`"))
         }

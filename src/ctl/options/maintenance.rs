@@ -56,6 +56,9 @@ pub(crate) enum SnapshotCommand {
     /// Prints the hash of a backup's keys and their history
     #[command(disable_help_flag = true)]
     Hashkv(Elsewhere),
+    /// Writes a backup of all that is left in damaged data directories
+    #[command(disable_help_flag = true)]
+    Rescue(Elsewhere),
 }
 
 #[derive(Subcommand, Debug)]

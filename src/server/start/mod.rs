@@ -8,6 +8,7 @@
 //! | [`join`] | finds a running cluster, and this member in it |
 //! | [`restore`] [`from_archive`] [`from_etcd`] | data from a snapshot file, from the archive, or from etcd's data directory |
 //! | [`auto_restore`] | members that have all lost their data restore the archive together |
+//! | [`rescue`] | a backup from damaged data directories, for a restore |
 //! | [`staging`] | where that data is assembled, so that a kill never leaves half a member |
 //! | [`mod@fetch`] | an HTTP request to Kubernetes or to another initial member |
 //! | [`first_user`] | a root password that applies before the first client |
@@ -24,6 +25,7 @@ pub mod from_archive;
 pub mod from_etcd;
 mod join;
 pub mod peer_url;
+pub mod rescue;
 pub mod restore;
 mod shell;
 mod staging;
