@@ -55,6 +55,9 @@ smoke_cluster() (
     says '^n3 .* dead' smoke status
     smoke restart 3
     smoke up
+    smoke damage 3
+    smoke up
+    says "repaired this member's files" smoke logs 3 -n 1000
     pids="$pids $(smoke status | awk '$1 ~ /^n[0-9]+$/ { print $2 }')"
     # A plain `up` has written nothing. With --load, the open page sees writes.
     keys() { "$TARGET/debug/quorate" --endpoints "$(smoke_endpoint 1)" --command-timeout 60s get --prefix --keys-only "$1"; }

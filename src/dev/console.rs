@@ -23,7 +23,7 @@ const TICK: Duration = Duration::from_millis(50);
 const HELP: &str = "
   k  kill the leader      h  heal everything    ?  show this help
   p  pause the leader     s  run a storm        q  quit
-  c  cut off the leader
+  c  cut off the leader   d  damage the leader's disk
 ";
 
 /// The console's state while it owns the terminal.
@@ -95,6 +95,7 @@ impl Console<'_> {
             b'k' => hit_leader(Fault::Kill),
             b'p' => hit_leader(Fault::Pause),
             b'c' => hit_leader(Fault::Cut),
+            b'd' => hit_leader(Fault::Damage),
             b'h' => self.live.inject(Fault::HealAll),
             b's' => self.storm.start(SECONDS_DEFAULT),
             b'?' => return self.lines.push(HELP.to_owned()),

@@ -137,6 +137,7 @@ async fn execute(control: &Control, request: Request<Incoming>) -> Result<String
         "/pause" => inject(Fault::Pause, "stands still (SIGSTOP)"),
         "/resume" => inject(Fault::Resume, "runs on (SIGCONT)"),
         "/restart" => inject(Fault::Restart, "was started again"),
+        "/damage" => inject(Fault::Damage, "was started again with a damaged log"),
         "/partition" => {
             let topology = Topology::parse(&argument, cluster.plan.places.count())?;
             cluster.members.lock().partition(&topology);

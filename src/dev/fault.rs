@@ -14,6 +14,8 @@ pub(super) enum Fault {
     Restart(usize),
     Pause(usize),
     Resume(usize),
+    /// Kills a member, damages its log, and starts it again.
+    Damage(usize),
     /// Cuts all of a member's links, in both directions.
     Cut(usize),
     Heal(usize),
@@ -58,6 +60,7 @@ impl Fault {
             "restart" => Self::Restart(member()?),
             "pause" => Self::Pause(member()?),
             "resume" => Self::Resume(member()?),
+            "damage" => Self::Damage(member()?),
             "cut" => Self::Cut(member()?),
             "heal" => Self::Heal(member()?),
             // `wire` is an older name for `toggle-link`.
@@ -67,7 +70,8 @@ impl Fault {
             },
             "heal-all" => Self::HealAll,
             other => {
-                let known = "kill, restart, pause, resume, cut, heal, toggle-link or heal-all";
+                let known =
+                    "kill, restart, pause, resume, damage, cut, heal, toggle-link or heal-all";
                 return Err(format!("unknown fault {other:?}: use {known}"));
             }
         })
@@ -100,6 +104,11 @@ impl Fault {
             Self::Resume(n) => healed(
                 format!("{} was resumed", name(n)),
                 "SIGCONT: it picks up where it left off.",
+            ),
+            Self::Damage(n) => fault(
+                n,
+                "damaged",
+                "It was killed, a bit of its log was flipped, and it was started again.",
             ),
             Self::Cut(n) => fault(
                 n,

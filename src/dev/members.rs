@@ -7,6 +7,7 @@ use super::fault::Fault;
 use super::places::{Places, name};
 use super::plan::Plan;
 use anyhow::{Context, Result, bail, ensure};
+use quorate_rig::damage::flip_record;
 use quorate_rig::links::diallers::Diallers;
 use quorate_rig::links::link_state::{Cut, LinkStates};
 use quorate_rig::links::network_conditions::NetworkConditions;
@@ -15,8 +16,10 @@ use quorate_rig::links::topology::Topology;
 use quorate_rig::process::Process;
 use quorate_rig::process_handle::Signal;
 use quorate_server::diagnosis::events::Event;
+use rand::SeedableRng;
+use rand::rngs::StdRng;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 /// The running members, numbered from 1. Dropping this kills them.
@@ -28,6 +31,8 @@ pub(super) struct Members {
     /// The directed links that are cut, as `(from, to)`.
     cuts: BTreeSet<(usize, usize)>,
     _proxies: Vec<Proxy>,
+    /// Holds the data directories. `None` for etcd.
+    home: Option<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -86,6 +91,7 @@ impl Members {
             conditions,
             cuts: BTreeSet::new(),
             _proxies: proxies,
+            home: (!plan.is_etcd()).then(|| plan.home.clone()),
         })
     }
 
@@ -203,6 +209,7 @@ impl Members {
             Fault::Kill(member) => self.life(member) == Life::Killed,
             Fault::Pause(member) => self.life(member) == Life::Paused,
             Fault::Restart(member) | Fault::Resume(member) => self.life(member) == Life::Runs,
+            Fault::Damage(_) => false,
             Fault::Cut(member) => self.is_cut_off(member),
             Fault::Heal(member) => self.cuts().all(|(from, _)| from != member),
             Fault::ToggleLink(a, b) => self.is_cut(a, b),
@@ -240,6 +247,7 @@ impl Members {
                 process.kill();
                 process.start()?;
             }
+            Fault::Damage(member) => self.damage(member)?,
             Fault::Pause(member) => {
                 ensure!(
                     self.life(member) == Life::Runs,
@@ -286,6 +294,20 @@ impl Members {
         }
         let is_cut = matches!(fault, Fault::ToggleLink(a, b) if self.is_cut(a, b));
         Ok(fault.event(is_cut))
+    }
+
+    fn damage(&mut self, member: usize) -> Result<()> {
+        let home = self.home.as_ref().context("etcd would not start again")?;
+        ensure!(
+            self.places.count() > 1,
+            "the only member has no copy to repair from"
+        );
+        let dir = home.join(name(member)).join("member");
+        let process = self.process(member)?;
+        process.kill();
+        let damaged = flip_record(&dir, &mut StdRng::from_os_rng());
+        process.start()?;
+        damaged.context("cannot damage the log")
     }
 
     fn process(&mut self, member: usize) -> Result<&mut Process> {

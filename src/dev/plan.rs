@@ -29,7 +29,7 @@ pub(super) enum Server {
 pub(super) struct Plan {
     pub(super) places: Places,
     /// Holds each member's data and log: `n1/`, `n1.log`, and so on.
-    home: PathBuf,
+    pub(super) home: PathBuf,
     server: Server,
     /// The initial cluster token. It is fixed, so that the member IDs are the same every time.
     token: &'static str,

@@ -26,13 +26,14 @@ function memberRow(member, press) {
     fault("Pause", ["pause", "resume"]),
     fault("Kill", ["kill", "restart"]),
   ];
+  const damage = button("Damage", () => press?.({ fault: "damage", member: id }));
   const box = el(
     "div",
     { class: "member" },
     el("div", { class: "who" }, mark, el("div", el("b", name || id), role)),
     el("div", { class: "strip" }, svg),
     behind,
-    press && el("div", { class: "faults", role: "group", "aria-label": `Faults for ${name}` }, cut, pausing, kill),
+    press && el("div", { class: "faults", role: "group", "aria-label": `Faults for ${name}` }, cut, pausing, kill, damage),
   );
   let [drawn, said] = ["", ""];
   return {
