@@ -86,6 +86,7 @@ const fn life_story_hunt(canary: &'static str) -> Hunt {
 
 /// The highest operation rate that is worth its CPU time in a simulation.
 const SIMULATED_RATE: u32 = 400;
+const QUICK_RATE: u32 = 100;
 
 pub(crate) const HUNTS: &[Hunt] = &[
     // This bug appears when a client reads from a different member than it wrote to.
@@ -99,7 +100,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     // This bug appears only if every member loses some unsynced writes.
     Hunt {
         seconds: 30,
-        quick: (2, 10),
+        quick: (2, 5),
         ..hunt(
             "acknowledge-before-fsync",
             &[Workload::Register, Workload::Set],
@@ -169,7 +170,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     Hunt {
         seconds: 30,
         rate: 2000,
-        quick: (2, 10),
+        quick: (3, 5),
         ..hunt(
             "unknown-proposal-retried",
             &[Workload::Append, Workload::Register, Workload::Set],
@@ -178,7 +179,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     },
     // A lagging follower checks commands against outdated permissions before it forwards them.
     Hunt {
-        quick: (2, 10),
+        quick: (3, 5),
         ..hunt(
             "rights-at-door-only",
             &[Workload::Users],
@@ -213,6 +214,12 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Serializable, Workload::Register],
         &["lost-packets-follower"],
     ),
+    hunt(
+        "repair-forgets-vote",
+        &[Workload::Set],
+        &["damage-majority"],
+    ),
+    hunt("repair-ends-early", &[Workload::Set], &["damage-majority"]),
 ];
 
 /// The command-line arguments of `canaries`.
@@ -246,7 +253,7 @@ pub struct Arguments {
 
 impl Hunt {
     /// The simulator's flags for this hunt's workloads and faults.
-    pub(crate) fn sim_arguments(&self) -> Vec<String> {
+    pub(crate) fn sim_arguments(&self, is_quick: bool) -> Vec<String> {
         if self.is_life_story {
             return vec!["--life-story".to_owned()];
         }
@@ -254,7 +261,12 @@ impl Hunt {
         let pairs = [
             ("--workload", workloads.join(",")),
             ("--nemesis", self.nemeses.join(",")),
-            ("--rate", self.rate.min(SIMULATED_RATE).to_string()),
+            (
+                "--rate",
+                self.rate
+                    .min(if is_quick { QUICK_RATE } else { SIMULATED_RATE })
+                    .to_string(),
+            ),
         ];
         let words = pairs.into_iter().map(|(flag, of)| [flag.to_owned(), of]);
         let archive = self.needs_archive.then(|| "--archive".to_owned());

@@ -6,7 +6,7 @@ use super::local::Cluster;
 use super::proxies::Proxies;
 use crate::history::timeline::Life;
 use crate::schedule::effect::World;
-use crate::schedule::fault::{DiskFault, Fault};
+use crate::schedule::fault::{Corruption, DiskFault, Fault, Store};
 use anyhow::{Context as _, Result};
 use rand::rngs::StdRng;
 use std::collections::BTreeMap;
@@ -43,7 +43,9 @@ impl ControlledCluster for Cluster {
             Fault::Degrade { quality, .. } if quality.lookup_ms > 0 => {
                 "only the simulation can delay name lookups"
             }
-            Fault::Damage { .. } => "only the simulation can damage files",
+            Fault::Damage { .. } if !self.data_dir(1).join("member/log").exists() => {
+                "only Quorate's files can be damaged"
+            }
             Fault::Clock { .. } => "only the simulation can change a member's clock",
             _ if fault.needs_supervisor() && self.supervisor(1).is_err() => {
                 "this kernel doesn't let the laboratory intercept system calls"
@@ -87,6 +89,19 @@ impl ControlledCluster for Cluster {
                 done(*transition);
             }
             Ok(())
+        })
+    }
+
+    fn damage<'a>(
+        &'a mut self,
+        node: usize,
+        what: Store,
+        how: Corruption,
+        random: &'a mut StdRng,
+    ) -> BoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let done = how.strike(&self.data_dir(node).join("member"), what, random)?;
+            Ok(done.unwrap_or_else(|| "there was nothing to damage".to_owned()))
         })
     }
 

@@ -2,7 +2,7 @@
 
 use super::fault::{Change, Corruption, DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
 use super::half_broken;
-use super::kind::{Expectation, KILL_FOLLOWERS, Nemesis, StepPattern};
+use super::kind::{Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
 use crate::cluster::link_state::{Cut, LinkState};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -347,6 +347,25 @@ pub const CATALOGUE: &[Nemesis] = &[
     })),
     simulated(nemesis("damage-snapshot", SERVES, |random| {
         damage(Store::Snapshot, random)
+    })),
+    nemesis(REPAIRS[0], SERVES, |random| Fault::Damage {
+        who: Who::One,
+        what: Store::ALL[random.random_range(0..Store::ALL.len())],
+        how: Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
+    }),
+    at_leader(nemesis(REPAIRS[1], NO_MAJORITY, |random| {
+        let what =
+            [Store::Log, Store::State, Store::Log, Store::SmallFiles][random.random_range(0..4)];
+        let how = match what {
+            // A majority that loses the ends of its logs has to wait for an operator.
+            Store::Log => Corruption::Flip,
+            _ => Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
+        };
+        Fault::Damage {
+            who: Who::Majority,
+            what,
+            how,
+        }
     })),
     simulated(nemesis("clock-jump", SERVES, |random| Fault::Clock {
         who: Who::One,

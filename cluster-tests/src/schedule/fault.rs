@@ -4,6 +4,7 @@
 //! chained (Omni-Paxos), dangling (Howard and Abraham), and swizzle (FoundationDB). Deaf and mute are one-way cuts.
 
 use crate::cluster::link_state::{Cut, LinkState};
+pub use quorate_rig::damage::{Damage as Corruption, Part as Store};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -60,8 +61,7 @@ pub enum Fault {
     SlowConsumers { watchers: usize },
     /// The members' disks are faulty. A member that exits as a result is restarted when its disk recovers.
     Disk { who: Who, trouble: DiskFault },
-    /// The member is killed, its files are damaged, and it is restarted when the fault ends. If it can't run with the
-    /// damage, it is replaced, as an operator would do.
+    /// The member is killed, its files are damaged, and it is restarted when the fault ends. It must repair itself.
     Damage {
         who: Who,
         what: Store,
@@ -211,28 +211,6 @@ impl DiskFault {
             Self::WriteError | Self::SyncError | Self::Hang => true,
         }
     }
-}
-
-/// A part of a member's data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Store {
-    /// Raft's log.
-    Log,
-    /// The key-value store.
-    State,
-    /// The newest snapshot.
-    Snapshot,
-}
-
-/// How a file is damaged.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Corruption {
-    /// One bit is flipped.
-    Flip,
-    /// The file is truncated.
-    Truncate,
 }
 
 /// The shape of a partition, in terms of roles.
@@ -473,25 +451,6 @@ impl fmt::Display for DiskFault {
             Self::WriteError => "that fails to write",
             Self::SyncError => "that fails to sync",
             Self::Hang => "that hangs",
-        })
-    }
-}
-
-impl fmt::Display for Store {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Log => "its log",
-            Self::State => "its state",
-            Self::Snapshot => "its snapshot",
-        })
-    }
-}
-
-impl fmt::Display for Corruption {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(match self {
-            Self::Flip => "a bit flips in",
-            Self::Truncate => "the end is cut off",
         })
     }
 }

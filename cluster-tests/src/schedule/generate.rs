@@ -179,6 +179,9 @@ impl<'a> ScheduleSpec<'a> {
                 continue;
             }
             self.push_steps(name, at, length, &mut steps, random)?;
+            if super::nemesis::REPAIRS.contains(&name.as_str()) {
+                at += interrupt_repair(at + length, &mut steps, random)?;
+            }
             at += length
                 + random
                     .random_range(self.pace.pause_ms.clone())
@@ -253,6 +256,25 @@ impl<'a> ScheduleSpec<'a> {
         steps.sort_by_key(|step| step.at_ms);
         Ok(())
     }
+}
+
+/// Adds faults just after damaged members start again at `from_ms`. Returns how long they last.
+fn interrupt_repair(from_ms: u64, steps: &mut Vec<Step>, random: &mut StdRng) -> Result<u64> {
+    let mut at_ms = from_ms;
+    for _ in 0..random.random_range(0..=3) {
+        let name =
+            ["power-cut", "power-cut", "kill-all", "isolate-follower"][random.random_range(0..4)];
+        at_ms += random.random_range(10..150);
+        let for_ms = random.random_range(200..1000);
+        steps.push(Step {
+            at_ms,
+            for_ms,
+            nemesis: COMBINED.to_owned(),
+            fault: (known(name)?.make)(random),
+        });
+        at_ms += for_ms;
+    }
+    Ok(at_ms - from_ms)
 }
 
 fn damages(step: &Step) -> bool {

@@ -7,6 +7,9 @@ use std::ops::Range;
 /// The simulator adds this fault to every eighth seed. See [`Nemesis::is_drawn`].
 pub const KILL_FOLLOWERS: &str = "kill-followers";
 
+/// Damage whose repair is interrupted by further faults. The simulator adds one of them to some seeds.
+pub const REPAIRS: [&str; 2] = ["damage-any", "damage-majority"];
+
 /// What must hold while a fault lasts, in addition to safety, which must always hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expectation {
@@ -59,7 +62,7 @@ impl Nemesis {
     /// Whether a seed's main random stream can draw this fault, alone or in a combination. The set of such faults must
     /// never change, because that would alter the seeds that serve as regression tests.
     pub fn is_drawn(&self) -> bool {
-        !self.is_half_broken() && self.name != KILL_FOLLOWERS
+        !self.is_half_broken() && self.name != KILL_FOLLOWERS && !REPAIRS.contains(&self.name)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Looks up nemeses by name and by cluster size.
 
 pub use super::catalogue::CATALOGUE;
-pub use super::kind::{Expectation, KILL_FOLLOWERS, Nemesis, StepPattern};
+pub use super::kind::{Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
 
 /// The nemeses that suit a cluster of this size. `simulated` includes those that only a simulation supports.
 pub fn fitting(nodes: usize, simulated: bool) -> impl Iterator<Item = &'static Nemesis> {
@@ -59,8 +59,8 @@ mod tests {
 
     #[test]
     fn available_faults_depend_on_cluster_size_and_simulation() {
-        assert_eq!(fitting(5, false).count(), 68);
-        assert_eq!(fitting(3, false).count(), 67);
+        assert_eq!(fitting(5, false).count(), 70);
+        assert_eq!(fitting(3, false).count(), 69);
         let alone: Vec<&str> = fitting(1, true).map(|nemesis| nemesis.name).collect();
         assert_eq!(alone, ["kill-all", "power-cut"]);
         assert_eq!(fitting(5, true).count(), CATALOGUE.len());

@@ -157,7 +157,7 @@ impl Hunt {
         let mut wishes = if self.swarm && !HUNTS[at].is_life_story {
             Vec::new()
         } else {
-            HUNTS[at].sim_arguments()
+            HUNTS[at].sim_arguments(self.quick)
         };
         let mut seconds = self.seconds;
         if self.quick && !HUNTS[at].is_life_story {

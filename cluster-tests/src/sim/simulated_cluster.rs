@@ -1,7 +1,6 @@
 //! The simulated cluster as a run sees it.
 
 use super::archive::{Ending, SimBucket};
-use super::disk::{Damage, Part};
 use super::net::{Fabric, HostNetwork};
 use super::roster::{Order, Roster};
 use super::world::{client_url, node_of, peer_url};
@@ -171,16 +170,7 @@ impl ControlledCluster for SimulatedCluster {
         how: Corruption,
         _: &'a mut StdRng,
     ) -> BoxFuture<'a, Result<String>> {
-        let part = match what {
-            Store::Log => Part::Log,
-            Store::State => Part::State,
-            Store::Snapshot => Part::Snapshot,
-        };
-        let damage = match how {
-            Corruption::Flip => Damage::FlipBit,
-            Corruption::Truncate => Damage::Truncate,
-        };
-        Box::pin(self.order(Order::Damage(node, part, damage)))
+        Box::pin(self.order(Order::Damage(node, what, how)))
     }
 
     fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>> {

@@ -70,12 +70,22 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides, root: &Path) -> Result<
         drawn.push(KILL_FOLLOWERS.to_owned());
     }
     drawn.extend(half_broken(seed));
+    if seed >= 1000 && seed % 4 == 2 {
+        drawn.retain(|name| !name.starts_with(DAMAGE));
+        drawn.push(nemesis::REPAIRS[usize::from(seed % 8 == 2)].to_owned());
+    }
     let nemeses = or(&wishes.nemeses, drawn);
     let rate = wishes.rate.unwrap_or(random.random_range(30..=120));
     let mut setup = setup(seed, nodes, root, &mut random);
     // Decide from the seed's number instead of a random draw. An extra draw would change the behavior of the seeds that
     // serve as regression tests.
     setup.archive = (wishes.archive || seed % 4 == 3).then(|| ArchiveSettings::draw(seed));
+    if nemeses
+        .iter()
+        .any(|name| nemesis::REPAIRS.contains(&name.as_str()))
+    {
+        setup.flags.push("--scrub-interval=1s".to_owned());
+    }
     if workloads.contains(&Workload::Users) {
         setup.flags.push(CHEAP_PASSWORDS.to_owned());
     }

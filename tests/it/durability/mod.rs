@@ -13,5 +13,6 @@ mod past_insight;
 mod past_json;
 mod past_reads;
 mod released;
+mod repair;
 mod snapshots;
 mod undo;

@@ -208,8 +208,7 @@ impl ScheduleRunner {
                 let since: Instant = *done_since.get_or_insert_with(Instant::now);
                 match self.examine().await {
                     Ok(()) => return interrupted,
-                    // The check can fail because a damaged member is about to exit. That member will then be replaced,
-                    // so keep waiting.
+                    // The check can fail because a damaged member is starting again for a repair, so keep waiting.
                     Err(_) if since.elapsed() < CLUSTER_TIMEOUT => {}
                     Err(error) => {
                         self.record_error(format!("{error:#}"));
@@ -220,8 +219,8 @@ impl ScheduleRunner {
         }
     }
 
-    /// Makes damaged members read all their data, as an operator would. This exposes latent damage while a member that
-    /// exits because of it can still be replaced.
+    /// Makes damaged members read all their data, as an operator would. This exposes latent damage while there is
+    /// still time to repair it.
     async fn examine(&mut self) -> Result<()> {
         let present = self.target.nodes().await;
         for &node in self.damaged.keys() {
@@ -229,7 +228,8 @@ impl ScheduleRunner {
             if present.contains(&node) && !self.verified.contains(&node) {
                 let mut observer = self.target.observer(node).await?;
                 let look = observer.observe(true, STATUS_TIMEOUT).await;
-                look.with_context(|| format!("n{node} was damaged, and does not read all"))?;
+                let hash = look.and_then(|it| it.fingerprint.context("it is still starting"));
+                hash.with_context(|| format!("n{node} was damaged, and does not read all"))?;
                 self.verified.insert(node);
             }
         }
@@ -252,7 +252,7 @@ impl ScheduleRunner {
         let leader = tokio::time::timeout(leader_timeout, known).await;
         let leader = leader.ok().and_then(Result::ok).and_then(|now| now.leader);
         let nodes = self.target.nodes().await;
-        // A damaged member may exit at any time, so the majority must not depend on it.
+        // A damaged member may begin a repair at any time, so the majority must not depend on it.
         let roles = Roles::new(leader, &nodes, &mut self.random)
             .excluding_from_quorum(|node| self.damaged.contains_key(&node));
         let mut window = self.window(number, step, leader);
@@ -355,9 +355,9 @@ impl ScheduleRunner {
             .apply(&world, &self.api_faults, &mut self.random)
             .await;
         for (node, why) in self.applier.take_ended() {
-            match self.damaged.remove(&node) {
-                Some((number, nemesis)) => self.replace(node, number, nemesis, &why),
-                None => self.record_error(format!("n{node} {ENDED_BY_ITSELF}; {why}")),
+            self.record_error(format!("n{node} {ENDED_BY_ITSELF}; {why}"));
+            if let Some((number, nemesis)) = self.damaged.remove(&node) {
+                self.replace(node, number, nemesis, &why);
             }
         }
         made?;
@@ -388,7 +388,7 @@ impl ScheduleRunner {
         Ok(())
     }
 
-    /// Replaces a member that exited because its files are damaged.
+    /// Replaces a member that exited instead of repairing its files, so that the rest of the run can be judged.
     fn replace(&mut self, node: usize, number: usize, nemesis: String, why: &str) {
         self.applier.give_up(node);
         self.api_faults.give_up(node);

@@ -234,7 +234,7 @@ async fn member_that_exits_unexpectedly_is_reported_and_restarted() {
 }
 
 #[tokio::test]
-async fn damaged_member_that_exits_is_replaced() {
+async fn damaged_member_that_exits_fails_the_run_and_is_replaced() {
     let mock = MockCluster::three();
     let mut runner = runner(&mock).await;
     let fault = Fault::Damage {
@@ -265,7 +265,7 @@ async fn damaged_member_that_exits_is_replaced() {
         "n1 is killed, and the end is cut off its log: n1; n1: the end is cut off its log";
     let replaced = "n1 does not run on with its damage and is replaced; it fell over";
     assert_eq!(windows, [(7, damaged), (7, replaced)]);
-    assert!(runner.errors.is_empty());
+    assert_eq!(runner.errors.len(), 1);
 }
 
 #[tokio::test]

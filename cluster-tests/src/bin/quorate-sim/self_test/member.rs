@@ -166,7 +166,7 @@ pub(super) fn run() -> Result<()> {
     // Check that the damage injector can find a log file and flip a bit in it.
     lab.crash(Some(8), member)?;
     let mut random = StdRng::seed_from_u64(1);
-    let what = lab.disk.damage(Part::Log, Damage::FlipBit, &mut random);
+    let what = lab.disk.damage(Part::Log, Damage::Flip, &mut random);
     what.context("no log file to damage")?;
     Ok(())
 }

@@ -351,7 +351,7 @@ fn damage_report_names_the_file_that_was_corrupted() {
     let lab = Lab::new();
     let mut random = StdRng::seed_from_u64(1);
     for part in [Part::Log, Part::State, Part::Snapshot] {
-        assert_eq!(lab.disk.damage(part, Damage::FlipBit, &mut random), None);
+        assert_eq!(lab.disk.damage(part, Damage::Flip, &mut random), None);
     }
     lab.state();
     let current = lab.at("member/state.current");
@@ -362,7 +362,7 @@ fn damage_report_names_the_file_that_was_corrupted() {
     file.write_all_at(&[0; 5000], 10).unwrap();
     let report = lab
         .disk
-        .damage(Part::Log, Damage::FlipBit, &mut random)
+        .damage(Part::Log, Damage::Flip, &mut random)
         .unwrap();
     assert!(report.contains("member/log/1.log"), "{report}");
     let bytes = read_file(&lab.disk, &log).unwrap().unwrap();
@@ -376,11 +376,11 @@ fn damage_report_names_the_file_that_was_corrupted() {
 
     let mut hit = BTreeSet::new();
     for _ in 0..20 {
-        let report = lab.disk.damage(Part::State, Damage::FlipBit, &mut random);
+        let report = lab.disk.damage(Part::State, Damage::Flip, &mut random);
         let (_, name) = report.as_deref().unwrap().split_once("member/").unwrap();
         hit.insert(name.to_owned());
     }
-    assert_eq!(hit.len(), 2, "{hit:?}");
+    assert_eq!(hit.len(), 3, "{hit:?}");
     lab.disk
         .create_dir_all(&lab.at("member/snapshot/a/data"))
         .unwrap();

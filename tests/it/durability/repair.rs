@@ -1,0 +1,249 @@
+//! Members repair their damaged files, and an operator can rescue what no member can repair.
+
+use crate::harness::eventually;
+use crate::harness::process::{Place, Server, serve};
+use quorate_rig::damage::{Damage, Part};
+use rustix::process::Signal;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+const REPAIRED: &str = "repaired this member's files";
+const KEYS: usize = 12;
+
+fn dir(member: &Server) -> PathBuf {
+    member.place.data_dir.join("member")
+}
+
+fn fill(member: &Server) {
+    for number in 0..KEYS {
+        member.text(&["put", &format!("key-{number:02}"), "value"]);
+    }
+}
+
+fn keys(member: &Server) -> usize {
+    member
+        .text(&["get", "--prefix", "key-"])
+        .matches("\nvalue\n")
+        .count()
+}
+
+fn stop(member: &mut Server) {
+    member.signal(Signal::TERM);
+    member.child.wait().unwrap();
+}
+
+fn start(member: &mut Server, flags: &[String; 2]) {
+    member.spawn_again(serve(), &flags.each_ref().map(String::as_str));
+}
+
+/// Flips a bit of `text` in each file of `part` that has it.
+fn flip(member: &Server, part: Part, text: &str) {
+    let flipped = part
+        .files(&dir(member))
+        .unwrap()
+        .into_iter()
+        .filter_map(|path| {
+            let bytes = fs::read(&path).unwrap();
+            let at = bytes
+                .windows(text.len())
+                .take(1 << 16)
+                .position(|it| it == text.as_bytes())?;
+            Damage::Flip
+                .apply(&path, (at + text.len() - 1) as u64, 1)
+                .ok()
+        });
+    assert_ne!(flipped.count(), 0, "no {text} in {part}");
+}
+
+/// Three killed members, each of which has all keys in its log, and none in its state's files.
+async fn killed_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
+    let (mut members, flags) = Server::three(serve);
+    fill(&members[0]);
+    let has_copy = |it| fs::metadata(dir(it).join("vote")).is_ok_and(|it| it.len() > 0);
+    eventually("the votes' second copies", async || {
+        members.iter().all(has_copy).then_some(())
+    })
+    .await;
+    // An entry can be applied before it is durable, so two more rounds make sure of the earlier ones.
+    for member in members.iter().cycle().take(6) {
+        member.text(&["put", "later", ""]);
+    }
+    members.iter_mut().for_each(Server::kill);
+    (members, flags)
+}
+
+/// Returns the exit code, the output, and how many keys the backup restores.
+fn rescue(members: &[Server]) -> (i32, String, usize) {
+    let (place, client) = (Place::new(), || members[0].client());
+    let file = place.data_dir.with_extension("db");
+    let dirs = members.iter().map(|it| &it.place.data_dir);
+    let output = client()
+        .args(["snapshot", "rescue"])
+        .arg(&file)
+        .args(dirs)
+        .output()
+        .unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    // This abbreviation is older than `rescue`.
+    let mut restore = client();
+    restore
+        .args(["snapshot", "res"])
+        .arg(&file)
+        .arg("--data-dir")
+        .arg(&place.data_dir);
+    assert!(restore.output().unwrap().status.success(), "{text}");
+    let restored = Server::spawn(serve(), place, &[]);
+    restored.becomes_ready();
+    (output.status.code().unwrap(), text, keys(&restored))
+}
+
+#[tokio::test]
+async fn three_damaged_logs_heal_each_other_and_can_be_rescued_together() {
+    let (mut members, flags) = killed_cluster().await;
+    for (member, keys) in members.iter().zip([[1, 2], [2, 3], [3, 1]]) {
+        for key in keys {
+            flip(member, Part::Log, &format!("key-0{key}"));
+        }
+    }
+    let (code, text, rescued) = rescue(&members);
+    assert_eq!((code, rescued), (0, KEYS), "{text}");
+    for (member, flags) in members.iter_mut().zip(&flags) {
+        start(member, flags);
+    }
+    for member in &members {
+        member.becomes_ready();
+        assert_eq!(keys(member), KEYS);
+        assert!(
+            member
+                .page("/metrics")
+                .contains("\nquorate_repairs_total 1\n")
+        );
+    }
+    let finding = members[0].wait_for_log(r#""kind":"repaired""#);
+    assert!(finding.contains("is damaged at offset"), "{finding}");
+}
+
+#[tokio::test]
+async fn member_whose_log_is_gone_waits_for_a_leader_of_the_others() {
+    let (mut members, flags) = killed_cluster().await;
+    fs::remove_dir_all(dir(&members[0]).join("log")).unwrap();
+    start(&mut members[0], &flags[0]);
+    start(&mut members[1], &flags[1]);
+    let finding = members[1].wait_for_log(r#""kind":"repairing""#);
+    assert!(finding.contains("its records are missing"), "{finding}");
+    members[0].wait_for_log("the end of its log is lost");
+    start(&mut members[2], &flags[2]);
+    members[0].becomes_ready();
+    assert_eq!(keys(&members[0]), KEYS);
+}
+
+#[test]
+fn scrubber_gets_two_damaged_states_replaced_by_the_third() {
+    let scrubbing = || {
+        let mut program = serve();
+        program.arg("--scrub-interval=200ms");
+        program
+    };
+    let (mut members, flags) = Server::three(serve);
+    fill(&members[0]);
+    for (member, flags) in members.iter_mut().zip(&flags) {
+        // This first accident leaves a log that no longer reaches back to the start.
+        assert_eq!(keys(member), KEYS);
+        stop(member);
+        flip(member, Part::Log, "key-03");
+        member.spawn_again(scrubbing(), &flags.each_ref().map(String::as_str));
+        assert!(member.wait_for_log(REPAIRED).contains("its own files"));
+        member.becomes_ready();
+    }
+    for member in &members[..2] {
+        flip(member, Part::State, "value");
+    }
+    for member in &members[..2] {
+        let line = member.wait_for_log(REPAIRED);
+        assert!(
+            line.contains(".sst is damaged") && line.contains(r#""source":"n"#),
+            "{line}"
+        );
+        assert!(line.contains("Replace the disk"), "{line}");
+        member.becomes_ready();
+    }
+    assert!(members.iter().all(|it| keys(it) == KEYS));
+}
+
+#[test]
+fn only_member_repairs_its_small_files_and_rebuilds_its_state_from_the_log() {
+    let mut member = Server::started(&[]);
+    fill(&member);
+    let remove = |member: &Server, name| fs::remove_file(dir(member).join(name)).unwrap();
+    let accidents: [&dyn Fn(&Server); 4] = [
+        &|it| flip(it, Part::SmallFiles, "state-000001"),
+        &|it| remove(it, "identity.json"),
+        &|it| {
+            Damage::Flip
+                .apply(&dir(it).join("identity.json"), 70, 0)
+                .unwrap();
+        },
+        &|it| remove(it, "state-000001/CURRENT"),
+    ];
+    for accident in accidents {
+        stop(&mut member);
+        accident(&member);
+        member.spawn_again(serve(), &[]);
+        member.wait_for_log(REPAIRED);
+        member.becomes_ready();
+        assert_eq!(keys(&member), KEYS);
+    }
+}
+
+fn listing(dir: &Path) -> Vec<u8> {
+    let mut find = std::process::Command::new("find");
+    find.arg(dir)
+        .args(["-printf", "%p %s %T@\n"])
+        .output()
+        .unwrap()
+        .stdout
+}
+
+#[test]
+fn only_member_with_a_lost_entry_names_the_rescue_and_can_be_forced() {
+    let mut members = [Server::started(&[])];
+    fill(&members[0]);
+    members[0].kill();
+    flip(&members[0], Part::Log, "key-09");
+    let before = listing(&dir(&members[0]));
+    let (code, text, rescued) = rescue(&members);
+    assert_eq!((code, rescued), (6, 9), "{text}");
+    assert!(
+        text.contains("rescued revision 10") && text.contains("are missing"),
+        "{text}"
+    );
+    let [mut member] = members;
+    assert_eq!(listing(&dir(&member)), before);
+    member.spawn_again(serve(), &[]);
+    member.wait_for_log("quorate snapshot rescue");
+    member.restart_with(serve(), &["--force-new-cluster"]);
+    member.becomes_ready();
+    assert_eq!(keys(&member), 9);
+}
+
+#[test]
+fn only_member_replaces_a_damaged_table_from_its_snapshot_and_otherwise_keeps_serving() {
+    let mut member = Server::started(&[]);
+    fill(&member);
+    stop(&mut member);
+    // This repair leaves a snapshot, and a log that starts after it.
+    flip(&member, Part::Log, "key-03");
+    member.spawn_again(serve(), &[]);
+    member.becomes_ready();
+    member.text(&["put", "later", "unusual"]);
+    member.restart_with(serve(), &["--scrub-interval=200ms"]);
+    member.becomes_ready();
+    flip(&member, Part::State, "unusual");
+    assert!(member.wait_for_log(REPAIRED).contains("its own files"));
+    member.becomes_ready();
+    assert_eq!(member.text(&["get", "later"]), "later\nunusual\n");
+    // RocksDB reads a table's properties only when it opens the file.
+    flip(&member, Part::State, "block.based.table.index.type");
+    member.wait_for_log(r#""kind":"state-damaged""#);
+    assert_eq!(keys(&member), KEYS);
+}
