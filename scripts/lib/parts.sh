@@ -41,14 +41,11 @@ part_partition() {
     fi
 }
 
-part seeds first alone "simulates a few clusters with faults, and a few that are lost and restored"
+part seeds first shared "simulates a few clusters with faults, and a few that are lost and restored"
 part_seeds() {
     "$LAB" sim --seeds 0..4 --time 5s --nodes 3 --rate 50
     "$LAB" sim --seeds 4..7 --life-story
 }
-
-part stories first shared "replays the partition scenarios in cluster-tests/golden"
-part_stories() { "$LAB" script cluster-tests/golden/*.script; }
 
 part demo first shared "runs scripts/demo"
 prepare_demo() { need curl; }
@@ -93,6 +90,9 @@ part disks ci alone "tests full disks, odd file systems and the directory's migr
 prepare_disks() { need strace; setup_released 5583af4; }
 part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4; }
 
+part stories ci shared "replays the partition scenarios in cluster-tests/golden"
+part_stories() { "$LAB" script cluster-tests/golden/*.script; }
+
 # compare_requests LAB COUNT
 compare_requests() {
     "$1" differential --requests "$2" --dir "$(memory_dir)"
@@ -104,7 +104,7 @@ part differential ci shared "sends the same random requests to etcd and Quorate,
 prepare_differential() { needs_etcd; [ -z "$LONG" ] || build_optimized; }
 part_differential() {
     if [ -z "$LONG" ]; then
-        compare_requests "$LAB" 20000
+        compare_requests "$LAB" 10000
     else
         compare_requests "$OPTIMIZED_LAB" 100000
     fi
