@@ -156,4 +156,6 @@ pub const GOALS: &[Goal] = &[
     goal(22, "1000 pages, p99 ratio", ANY, AtMost(1.10)),
     goal(23, "sampling, a member each second", ANY, AtMost(10_000.0)),
     goal(24, "a healthy bucket, servers ratio", ANY, AtMost(1.05)),
+    goal(25, "scrubbing, p99 ratio", ANY, AtMost(1.10)),
+    goal(26, "repair of 2 GB, took", ANY, AtMost(30.0)),
 ];

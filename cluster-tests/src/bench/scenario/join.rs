@@ -16,7 +16,7 @@ use std::io::Write as _;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const KEYS: Keys = Keys {
+pub(super) const KEYS: Keys = Keys {
     count: 200_000,
     value_bytes: 10_240,
 };
@@ -24,7 +24,7 @@ const BYTES: u64 = KEYS.count * KEYS.value_bytes as u64;
 /// The keys that clients put during the join.
 const SMALL: Keys = Keys::new(10_000);
 const PER_SECOND: f64 = 2_000.0;
-const CALLERS: usize = 1_000;
+pub(super) const CALLERS: usize = 1_000;
 /// The load runs in slices of this length until the new member serves.
 const SLICE: Duration = Duration::from_secs(2);
 
@@ -76,7 +76,7 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-async fn puts(connections: &[Connection], duration: Duration) -> Result<Outcome> {
+pub(super) async fn puts(connections: &[Connection], duration: Duration) -> Result<Outcome> {
     let callers = KvCaller::many(connections, Call::Put, SMALL, CALLERS);
     let arrivals = Arrivals {
         per_second: PER_SECOND,

@@ -14,6 +14,7 @@ mod load;
 mod million;
 mod overload;
 mod pages;
+mod repair;
 mod secured;
 mod sizing;
 mod steady;
@@ -61,6 +62,8 @@ pub enum Scenario {
     Pages,
     /// The overhead of archiving for puts, with a healthy, slow or unreachable bucket (row 24).
     Archive,
+    /// The overhead of scrubbing, and a repair of 2 GB (rows 25 and 26).
+    Repair,
     /// Puts of 10 kB, and a mix of guarded updates, watchers and paged lists.
     Kubernetes,
     /// Hundreds of greedy and slow clients, on members with 256 MiB. Runs only if it is named.
@@ -77,7 +80,7 @@ impl fmt::Display for Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Load,
         Self::Latency,
         Self::Million,
@@ -92,6 +95,7 @@ impl Scenario {
         Self::Secured,
         Self::Pages,
         Self::Archive,
+        Self::Repair,
         Self::Kubernetes,
     ];
     /// The scenarios that fit in three minutes.
@@ -99,7 +103,10 @@ impl Scenario {
 
     /// Whether the scenario runs only in the first round. These are slow, and their figures depend on size, not timing.
     pub fn runs_once(self) -> bool {
-        matches!(self, Self::Join | Self::Growth | Self::Sizing)
+        matches!(
+            self,
+            Self::Join | Self::Repair | Self::Growth | Self::Sizing
+        )
     }
 
     pub fn applies_to(self, system: System) -> bool {
@@ -107,7 +114,13 @@ impl Scenario {
             System::Quorate => true,
             System::Etcd => !matches!(
                 self,
-                Self::Join | Self::Cores | Self::Pages | Self::Archive | Self::Crowd | Self::Sizing
+                Self::Join
+                    | Self::Repair
+                    | Self::Cores
+                    | Self::Pages
+                    | Self::Archive
+                    | Self::Crowd
+                    | Self::Sizing
             ),
             // The empty server stores nothing, so only the basic load scenario applies to it.
             System::Empty => self == Self::Load,
@@ -133,6 +146,7 @@ impl Scenario {
             Self::Kubernetes => kubernetes::measure(setup).await,
             Self::Crowd => crowd::measure(setup).await,
             Self::Sizing => sizing::measure(setup).await,
+            Self::Repair => repair::measure(setup).await,
             Self::Archive => archive::measure(setup).await,
         }
     }

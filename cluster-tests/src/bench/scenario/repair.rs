@@ -1,0 +1,54 @@
+//! Rows 25 and 26 in `bench/goals.rs`: what scrubbing 2 GB adds to puts, and how long a member takes to replace that state.
+
+use super::join::{CALLERS, KEYS, puts};
+use crate::bench::figures::{Figures, Unit};
+use crate::bench::setup::{Running, Setup};
+use crate::cluster::local::CLUSTER_TIMEOUT;
+use crate::metrics::metric;
+use anyhow::{Context as _, Result, ensure};
+use quorate_rig::damage::Part;
+use std::time::Instant;
+
+pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
+    let mut figures = Figures::default();
+    let usual = put_p99(setup, "--scrub-interval=0s").await?.0;
+    // All three members then scrub without a break, on one disk.
+    let (scrubbing, mut servers) = put_p99(setup, "--scrub-interval=1s").await?;
+    figures.add("no scrubbing, p99", Unit::Millis, usual);
+    figures.add("scrubbing, p99 ratio", Unit::Ratio, scrubbing / usual);
+
+    let node = servers.followers()[0];
+    let cluster = servers.cluster()?;
+    cluster.member(node)?.kill();
+    let dir = cluster.data_dir(node).join("member");
+    // Losing a table of the snapshot too rules out a local repair.
+    for part in [Part::State, Part::Snapshot] {
+        let oldest = part.files(&dir)?.into_iter().next();
+        std::fs::remove_file(oldest.context("there is no table")?)?;
+    }
+    let start = Instant::now();
+    cluster.member(node)?.start()?;
+    cluster.wait_serving(&[node], CLUSTER_TIMEOUT * 10).await?;
+    figures.add(
+        "repair of 2 GB, took",
+        Unit::Seconds,
+        start.elapsed().as_secs_f64(),
+    );
+    let repairs = metric(&servers.address(node)?, "quorate_repairs_total").await?;
+    ensure!(repairs == 1, "the member reports {repairs} repairs");
+    Ok(figures)
+}
+
+async fn put_p99(setup: &Setup, flag: &str) -> Result<(f64, Running)> {
+    let mut servers = setup
+        .start(3, &["--quota-backend-bytes=17179869184", flag])
+        .await?;
+    servers.fill(KEYS, 0).await?;
+    servers.wait_until_idle().await?;
+    let connections = servers.connections(&servers.followers(), CALLERS).await?;
+    puts(&connections, Setup::WARM_UP).await?;
+    let p99 = puts(&connections, 3 * setup.duration)
+        .await?
+        .quantile_ms(0.99);
+    Ok((p99, servers))
+}
