@@ -46,6 +46,9 @@ pub struct Observation {
     /// Log fsyncs since startup, or 0 if not reported. etcd has them in its metrics.
     pub log_fsyncs: u64,
     pub snapshots_installed: u64,
+    pub repairs: u64,
+    /// Changes whenever a Quorate member starts, even within one process.
+    pub process: u64,
     pub fingerprint: Option<Fingerprint>,
 }
 
@@ -134,6 +137,8 @@ async fn from_inspect(
         member_id: answer.member_id,
         term: answer.term,
         term_lags: false,
+        repairs: answer.repairs.map_or(0, |it| it.total),
+        process: answer.process,
         leader: answer.leader,
         role: answer.role,
         learner: answer.learners.contains(&answer.member_id),

@@ -98,9 +98,9 @@ pub enum Canary {
     /// A lagging member relays a call to the leader, and then serves an older state itself. Seen by a client that reads
     /// its own writes from a follower with a slow link.
     StaleAfterRelay,
-    /// A repair writes the new log without the vote. Seen when the member reports an older term afterward.
+    /// A repair writes the new log without the vote, and the second copy is ignored. Seen as an older term afterward.
     RepairForgetsVote,
-    /// A repair keeps only the entries before the damage. Seen when a majority is damaged, and elects a leader without them.
+    /// A repair drops the entries that the state lacks. Seen when a majority is damaged, and elects a leader without them.
     RepairEndsEarly,
 }
 

@@ -79,6 +79,8 @@ pub struct Sample {
     pub purged: u64,
     pub revision: i64,
     pub snapshots_installed: u64,
+    #[serde(default)]
+    pub repairs: u64,
     /// How many times the process has been started.
     pub boot: u32,
 }

@@ -13,6 +13,7 @@
 use super::finding::{Finding, Violation};
 use crate::history::recording::Recording;
 use crate::history::timeline::Sample;
+use crate::schedule::fault::{DiskFault, Fault};
 use std::collections::BTreeMap;
 
 /// The maximum number of violations to report.
@@ -128,6 +129,16 @@ pub fn terms_rise(recording: &Recording) -> Finding {
 }
 
 pub fn order(recording: &Recording) -> Finding {
+    let has_damage = recording.windows.iter().any(|it| {
+        matches!(
+            it.fault,
+            Fault::Damage { .. }
+                | Fault::Disk {
+                    trouble: DiskFault::ReadError,
+                    ..
+                }
+        )
+    });
     let mut violations = Vec::new();
     for (at, sample) in recording.samples.iter().enumerate() {
         let mut check = |fine: bool, words: &str| {
@@ -154,6 +165,11 @@ pub fn order(recording: &Recording) -> Finding {
             sample.applied <= sample.last_log.max(sample.snapshot)
                 || installs(&recording.samples, at),
             "applied entries that are in neither its log nor its snapshot",
+        );
+        // A repair would otherwise hide a bug that loses data in a crash.
+        check(
+            sample.repairs == 0 || has_damage,
+            "had to repair files that no fault had damaged",
         );
         // A follower's commit index can be ahead of its log.
         check(

@@ -84,6 +84,7 @@ impl Sampler {
         self.tasks.spawn(async move {
             let mut ticks = interval(PERIOD);
             ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            let mut before = None;
             loop {
                 ticks.tick().await;
                 let boot = samples.boots.of(node);
@@ -94,6 +95,13 @@ impl Sampler {
                     && samples.boots.of(node) == boot
                     && seen.role != "starting"
                 {
+                    // A member that repairs itself starts again on its own.
+                    if before.is_some_and(|(same, process)| same == boot && process != seen.process)
+                    {
+                        samples.boots.started(node);
+                    }
+                    let boot = samples.boots.of(node);
+                    before = Some((boot, seen.process));
                     samples.note(sample(at, node, boot, &seen));
                 } else {
                     samples.publish();
@@ -168,6 +176,7 @@ fn sample(at: u64, node: usize, boot: u32, seen: &Observation) -> Sample {
         purged: seen.purged_index,
         revision: seen.revision,
         snapshots_installed: seen.snapshots_installed,
+        repairs: seen.repairs,
         boot,
     }
 }

@@ -353,20 +353,23 @@ pub const CATALOGUE: &[Nemesis] = &[
         what: Store::ALL[random.random_range(0..Store::ALL.len())],
         how: Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
     }),
-    at_leader(nemesis(REPAIRS[1], NO_MAJORITY, |random| {
-        let what =
-            [Store::Log, Store::State, Store::Log, Store::SmallFiles][random.random_range(0..4)];
-        let how = match what {
-            // A majority that loses the ends of its logs has to wait for an operator.
-            Store::Log => Corruption::Flip,
-            _ => Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
-        };
-        Fault::Damage {
-            who: Who::Majority,
-            what,
-            how,
-        }
-    })),
+    lasting(
+        at_leader(nemesis(REPAIRS[1], NO_MAJORITY, |random| {
+            let what = [Store::Log, Store::State, Store::Log, Store::SmallFiles]
+                [random.random_range(0..4)];
+            let how = match what {
+                // A majority that loses the ends of its logs has to wait for an operator.
+                Store::Log => Corruption::Flip,
+                _ => Corruption::ALL[random.random_range(0..Corruption::ALL.len())],
+            };
+            Fault::Damage {
+                who: Who::Majority,
+                what,
+                how,
+            }
+        })),
+        2000..3000,
+    ),
     simulated(nemesis("clock-jump", SERVES, |random| Fault::Clock {
         who: Who::One,
         offset_ms: random.random_range(-3_600_000..3_600_000),

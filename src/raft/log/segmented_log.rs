@@ -12,6 +12,7 @@ use super::shared::{Inner, Live, Shared, copy};
 use super::write_delay::WriteDelay;
 use super::writer::{Op, Writer};
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_base::canary::{Canary, planted};
 use quorate_base::env::threads::Joiner;
 use quorate_base::env::{Disk, Threads};
 use quorate_base::telemetry::metrics::{Durations, Latencies};
@@ -164,6 +165,7 @@ impl SegmentedLog {
             // The copy is ahead if the log's last write was torn. Even without a vote to add, this brings the copy up to date.
             let is_ahead = |copy: &Vote| recovered.vote.is_none_or(|it| it.term < copy.term);
             let ahead = promises.copy.map(|it| it.vote).filter(is_ahead);
+            let ahead = ahead.filter(|_| !planted(Canary::RepairForgetsVote));
             shared.inner.lock().vote = ahead.or(recovered.vote);
             let mut ops = Vec::from_iter(ahead.map(|vote| Op::Vote(vote, Box::new(drop))));
             shared.write_group(&mut writer, &mut ops);

@@ -133,7 +133,7 @@ impl Mender {
 
     fn decide(&mut self, copies: &Copies) -> Step {
         if planted(Canary::RepairEndsEarly) && self.has_intact_state() {
-            return Step::Rebuild(self.own_route());
+            return Step::Rebuild(Route::new());
         }
         if self.end == Fact::Lost
             && let Some(bound) = plan::bound_lost_end(self.survey.log.term, copies)

@@ -43,6 +43,17 @@ impl Skew {
     }
 }
 
+/// Files are damaged while their members are down. A damaged majority then runs on its own, so that the intact members
+/// can't make up for what it has forgotten.
+fn down_for_damage(who: Who, roles: &Roles, is_later: bool, world: &mut World) {
+    let (damaged, is_on_its_own) = (roles.who(who), who == Who::Majority && is_later);
+    for node in roles.who(Who::All) {
+        if damaged.contains(&node) != is_on_its_own {
+            world.worsen_life(node, Life::Down);
+        }
+    }
+}
+
 impl World {
     /// Combines the effects of two faults.
     #[must_use]
@@ -146,11 +157,8 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
             let affected = roles.who(*who).into_iter();
             world.disks = affected.map(|node| (node, *trouble)).collect();
         }
-        // Files are damaged while the member is down.
         Fault::Damage { who, .. } => {
-            for node in roles.who(*who) {
-                world.worsen_life(node, Life::Down);
-            }
+            down_for_damage(*who, roles, elapsed_ms > length_ms / 4, &mut world)
         }
         Fault::Clock {
             who,

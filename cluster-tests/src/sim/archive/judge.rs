@@ -170,7 +170,9 @@ impl Audit<'_> {
         ensure!(
             lines.len() <= 1
                 || snapshot_count < ROOMY_SNAPSHOT_COUNT
-                || samples.iter().any(|it| it.snapshots_installed > 0),
+                || samples
+                    .iter()
+                    .any(|it| it.snapshots_installed + it.repairs > 0),
             "there are {} timelines, although every member had the whole log",
             lines.len()
         );

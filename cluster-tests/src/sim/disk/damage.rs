@@ -6,9 +6,9 @@ use quorate::env::Disk;
 pub use quorate_rig::damage::{Damage, Part};
 use quorate_rig::damage::{block, spot};
 use rand::rngs::StdRng;
-use rand::seq::IteratorRandom;
+use rand::seq::IndexedRandom;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 impl SimDisk {
     /// Damages one file of a stopped member, and describes the damage. Returns `None` if there is no such file or it
@@ -36,7 +36,22 @@ impl SimDisk {
             .list(&member.join(dir))?
             .into_iter()
             .map(|name| dir.join(name));
-        let Some(name) = names.filter(|it| part.includes(it)).choose(random) else {
+        let names = Vec::from_iter(names.filter(|it| part.includes(it)));
+        // A segment that is only prepared has no records, and is rarely worth the run.
+        let has_records = |name| {
+            memory
+                .open(&member.join(name))
+                .and_then(|it| it.read_vec_at(8, 4096))
+                .is_ok_and(|it| it != [0; 8])
+        };
+        let weight = |name: &PathBuf| {
+            if part == Part::Log && has_records(name.clone()) {
+                10
+            } else {
+                1
+            }
+        };
+        let Ok(name) = names.choose_weighted(random, weight).cloned() else {
             return Ok(None);
         };
         let path = member.join(&name);
