@@ -90,6 +90,13 @@ impl AvailabilityWatch {
                 _ if is_on_standby => Relaying,
                 Serving | Relaying if self.is_starved.load(Ordering::Relaxed) => CutOff,
                 Serving if symptoms.lag.waited > self.lag_max() => Relaying,
+                // A call can wait for the lag twice. With a slow disk of its own, a member needn't suspect a silent leader.
+                Serving
+                    if symptoms.lag.waited > LAG_MAX
+                        && consensus.log().write_delay() > LAG_MAX / 4 =>
+                {
+                    Relaying
+                }
                 Stranded => Starting,
                 _ => now,
             };

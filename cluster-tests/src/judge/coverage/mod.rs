@@ -11,7 +11,7 @@ use super::liveness::{acknowledged, longest_silence};
 use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::history::timeline::Window;
-use crate::schedule::fault::{Fault, Who};
+use crate::schedule::fault::{DiskFault, Fault, Who};
 use crate::schedule::nemesis;
 use crate::workload::probe::PROBE;
 use std::collections::{BTreeMap, BTreeSet};
@@ -167,7 +167,19 @@ pub fn load(recording: &Recording) -> Finding {
         let inside = answered_in(window.began, window.ended);
         // The liveness judge checks that the cluster served. This only checks that there was enough load.
         let served = longest_silence(&writes, window.began, window.ended) <= bound(within);
-        if served && window.ended - window.began > bound(within) && inside < FAULT_WRITES {
+        // If a kill makes the quorum depend on a slow disk, each write takes seconds.
+        let is_slowed = happened(recording).any(|it| {
+            matches!(
+                it.fault,
+                Fault::Disk {
+                    trouble: DiskFault::Slow { .. },
+                    ..
+                }
+            ) && it.began < window.began
+                && window.ended < it.ended
+        });
+        let needed = if is_slowed { 1 } else { FAULT_WRITES };
+        if served && window.ended - window.began > bound(within) && inside < needed {
             violations.push(vacuous(
                 format!("only {inside} writes during {}", window.nemesis),
                 "too few to show anything",
