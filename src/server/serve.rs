@@ -44,7 +44,9 @@ pub(super) async fn member(
 ) -> anyhow::Result<()> {
     loop {
         match Box::pin(life(&config, snapshot, &env, &vitals, stop.clone())).await {
-            Err(error) if error.is::<StartAgain>() && !*stop.borrow() => {}
+            // The directory is marked, so the next start repairs it.
+            Err(error) if error.is::<StartAgain>() && *stop.borrow() => return Ok(()),
+            Err(error) if error.is::<StartAgain>() => {}
             ended => return ended,
         }
     }

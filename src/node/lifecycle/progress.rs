@@ -11,6 +11,9 @@ const LOG_AFTER: Duration = Duration::from_secs(2);
 /// Together with [`TEXT_CHARS_MAX`], this limits the log output to about 20 MB a day.
 const LOG_EVERY: Duration = Duration::from_secs(5);
 const TEXT_CHARS_MAX: usize = 1000;
+/// A process repairs this often in a day without a pause.
+const PROMPT_REPAIRS: u32 = 3;
+const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
 /// Cheap to clone; clones share the stage.
 #[derive(Clone)]
@@ -50,10 +53,14 @@ impl Progress {
         self.repairs.lock().push(Instant::now());
     }
 
-    pub(super) fn repairs_in_last_day(&self) -> u32 {
+    /// How long the next repair should still wait.
+    pub(super) fn repair_pause(&self) -> Option<Duration> {
         let mut repairs = self.repairs.lock();
         repairs.retain(|it| it.elapsed() < Duration::from_secs(24 * 3600));
-        repairs.len().try_into().unwrap_or(u32::MAX)
+        let pause = pause_before((repairs.len() + 1).try_into().unwrap_or(u32::MAX));
+        pause
+            .checked_sub(repairs.last()?.elapsed())
+            .filter(|it| !it.is_zero())
     }
 
     /// Logs the stage every few seconds, until it is dropped.
@@ -63,5 +70,24 @@ impl Progress {
             tracing::warn!(stage = *self.stage.borrow(), "still starting");
             sleep(LOG_EVERY).await;
         }
+    }
+}
+
+/// Keeps a failing disk from drawing one copy after another from the healthy members.
+fn pause_before(repairs_in_last_day: u32) -> Duration {
+    match repairs_in_last_day.checked_sub(PROMPT_REPAIRS + 1) {
+        None => Duration::ZERO,
+        Some(excess) => PAUSE_MAX.min(Duration::from_secs(2_u64.saturating_pow(excess))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pause_doubles_after_three_repairs_up_to_an_hour() {
+        let seconds = [1, 3, 4, 5, 10, 16, 500].map(|it| pause_before(it).as_secs());
+        assert_eq!(seconds, [0, 0, 1, 2, 64, 3600, 3600]);
     }
 }

@@ -12,7 +12,7 @@ use quorate_base::config::Config;
 use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Env, Listener, Worker};
 use quorate_base::memory::Budget;
-use quorate_raft::{Mender, REMOVED, RepairOutcome, Survey};
+use quorate_raft::{Mender, REMOVED, RepairOutcome, Survey, others_have_quorum};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -25,9 +25,7 @@ const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The next request may meet the damage again at once.
 const CARRY_ON_PAUSE: Duration = Duration::from_secs(1);
-/// A process repairs this often in a day without a pause.
-const PROMPT_REPAIRS: u32 = 3;
-const PAUSE_MAX: Duration = Duration::from_secs(3600);
+const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LAST_JOB_TIMEOUT: Duration = Duration::from_secs(8);
 
 pub(super) struct Repair<'a> {
@@ -77,7 +75,6 @@ impl Repair<'_> {
         self.show(port, &cause, None);
         let (mut mender, found) = self.survey(port, worker).await?;
         let damage = found.as_deref().unwrap_or(&cause);
-        self.show(port, damage, None);
         self.back_off(port, damage).await;
         let (begun, mut failure_pause, mut accepts_loss) = (Instant::now(), RETRY_PAUSE, false);
         loop {
@@ -153,15 +150,20 @@ impl Repair<'_> {
         Ok(())
     }
 
+    /// Pauses only while the others have a quorum without this member.
     async fn back_off(&self, port: &Listening, damage: &str) {
-        let pause = pause_before(self.progress.repairs_in_last_day() + 1);
-        if !pause.is_zero() {
+        while let Some(left) = self.progress.repair_pause() {
             let reason = format!(
-                "its files keep getting damaged, so it pauses for {pause:?}; replace the disk"
+                "its files keep getting damaged, so it pauses for {} s or until it is restarted; replace the disk",
+                left.as_secs() + 1
             );
             self.show(port, damage, Some(&reason));
-            sleep(pause).await;
+            sleep(left.min(QUORUM_CHECK_INTERVAL)).await;
+            if !others_have_quorum(&self.peers.links).await {
+                break;
+            }
         }
+        self.show(port, damage, None);
     }
 
     /// Also returns the damage that it has found.
@@ -225,24 +227,5 @@ impl Repair<'_> {
             ),
         }
         (report.repairing, report.obstacle) = (damage, obstacle.unwrap_or_default().to_owned());
-    }
-}
-
-/// Keeps a failing disk from drawing one copy after another from the healthy members.
-fn pause_before(repairs_in_last_day: u32) -> Duration {
-    match repairs_in_last_day.checked_sub(PROMPT_REPAIRS + 1) {
-        None => Duration::ZERO,
-        Some(excess) => PAUSE_MAX.min(Duration::from_secs(2_u64.saturating_pow(excess))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn pause_doubles_after_three_repairs_up_to_an_hour() {
-        let seconds = [1, 3, 4, 5, 10, 16, 500].map(|it| pause_before(it).as_secs());
-        assert_eq!(seconds, [0, 0, 1, 2, 64, 3600, 3600]);
     }
 }

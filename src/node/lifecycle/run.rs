@@ -393,6 +393,7 @@ impl OpenMember {
             links: self.peers.links.clone(),
             journal: Journal::new(&self.env, data_dir),
             status: service.donor().status.clone(),
+            progress: self.progress.clone(),
             worker: self.env.threads.worker("scrub")?,
         })
     }

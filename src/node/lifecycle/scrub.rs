@@ -2,8 +2,10 @@
 
 use super::damage::Journal;
 use super::data_dir::DataDir;
+use super::progress::Progress;
 use quorate_base::env::disk::free_bytes_min;
 use quorate_base::env::{Disk, Worker};
+use quorate_raft::log::SalvagedLog;
 use quorate_raft::{
     Consensus, FatalError, Links, Pins, RepairStatus, Snapshots, is_state_offered, state_damage,
 };
@@ -34,6 +36,7 @@ pub(super) struct Scrubber {
     pub(super) links: Links,
     pub(super) journal: Journal,
     pub(super) status: RepairStatus,
+    pub(super) progress: Progress,
     pub(super) worker: Worker,
 }
 
@@ -49,9 +52,10 @@ impl Scrubber {
     /// Also covers damage that was found while sending a copy. Stopping for a damaged state helps only if there is a copy,
     /// but a stop flushes the state, which makes the older part of the log unnecessary.
     async fn repairable_damage(&self) -> String {
-        let mut examined = String::new();
+        // If a repair has already given up on this damage, the member's own files aren't enough.
+        let mut examined = self.status.lock().state_damage.clone();
         loop {
-            sleep(DONOR_CHECK_INTERVAL).await;
+            sleep(DONOR_CHECK_INTERVAL + self.progress.repair_pause().unwrap_or_default()).await;
             let report = self.status.lock().clone();
             let (log, state) = (report.log_damage, report.state_damage);
             if state.is_empty() && !log.is_empty() {
@@ -83,11 +87,16 @@ impl Scrubber {
     /// this reads at full speed.
     async fn can_replay(&self) -> bool {
         let current = self.snapshots.current();
-        let is_intact = move || {
+        let (disk, log_dir) = (self.disk.clone(), self.data_dir.member_dir.join("log"));
+        // Purged entries count too, for as long as their segments remain.
+        let has_first_segment = self.consensus.log().segment_numbers().first() == Some(&1);
+        let check = move || {
             current.is_some_and(|it| matches!(state_damage(&it.snapshot.data_dir()), Ok(None)))
+                || (has_first_segment
+                    && SalvagedLog::read(&*disk, &log_dir, false)
+                        .is_ok_and(|it| it.has_every_entry()))
         };
-        self.consensus.log().state().purged.is_none()
-            || self.worker.run(is_intact).await.unwrap_or(false)
+        self.worker.run(check).await.unwrap_or(false)
     }
 
     async fn report_regularly(&self) {

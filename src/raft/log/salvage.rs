@@ -37,6 +37,8 @@ pub struct SalvagedLog {
     pub vote: Fact<Vote>,
     pub end: Fact<Position>,
     pub purged: Fact<Position>,
+    /// The last entry according to the seal, which may be behind.
+    pub sealed: Option<Position>,
     /// The highest term of any vote that is left.
     pub term: u64,
     /// Whether the segments have the new suffix.
@@ -67,7 +69,10 @@ impl SalvagedLog {
             }
         });
         let scan = |sequence| Scan::of(files[&sequence].1.clone(), sequence, near.unwrap_or(0));
-        let mut log = Self::default();
+        let mut log = Self {
+            sealed: promises.seal.last,
+            ..Self::default()
+        };
         match recover(disk, dir, &promises) {
             Err(error @ LogError::NewerFormat { .. }) => return Err(error.into()),
             Err(LogError::Damaged {
@@ -241,6 +246,16 @@ impl SalvagedLog {
             Span::join(slots.iter().map(|it| (it.position, it.payload.is_some())))
         };
         self.fragments.iter().map(spans).collect()
+    }
+
+    /// Whether the log can be replayed from an empty state.
+    pub fn has_every_entry(&self) -> bool {
+        let is_whole = |slots: &Vec<Slot>| {
+            (0..)
+                .zip(slots)
+                .all(|(index, it)| it.position.index == index && it.payload.is_some())
+        };
+        self.fragments.last().is_some_and(is_whole)
     }
 
     /// The newest intact entry whose payload starts with this byte.

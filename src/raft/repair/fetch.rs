@@ -51,6 +51,12 @@ pub async fn is_state_offered(links: &Links, position: Option<Position>) -> bool
         .any(|it| Some(it) >= position)
 }
 
+pub async fn others_have_quorum(links: &Links) -> bool {
+    // Such a term makes a leader confirm itself.
+    let mut answers = holdings(links, u64::MAX).await.into_iter();
+    answers.any(|(_, answer)| answer.is_ok_and(|it| it.is_current_leader))
+}
+
 /// Returns at least the first entry of `span`.
 pub(super) async fn entries(mut from: Client, span: Span) -> io::Result<Vec<LogEntry>> {
     let fetched = within(from.fetch_entries(span_to_proto(span)))

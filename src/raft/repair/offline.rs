@@ -90,7 +90,11 @@ pub fn rescue(
         .min_by_key(|(covered, voters)| 2 * covered >= *voters)
         .unwrap_or_default();
     Ok(Some(Rescued {
-        newest: copies.values().filter_map(|it| it.ends().max()).max(),
+        newest: copies
+            .values()
+            .filter_map(|it| it.ends().max())
+            .chain(members.iter().filter_map(|it| it.1.log.sealed))
+            .max(),
         covered,
         voters,
         is_suspect: best.is_some_and(|it| it.0),

@@ -68,7 +68,7 @@ pub(super) fn unrepaired(cluster: Cluster<'_>) -> Option<Finding> {
     Some(Finding {
         headline: format!("{} a damaged state, and no copy to replace it with.", cluster.subject(&members, "has", "have")),
         evidence: each(cluster, &members, |it| it.state_damage.clone()),
-        next: "Bring back or upgrade the other members, and make room for a second state. Without an intact copy, restore a backup or the archive.".to_owned(),
+        next: "Bring back or upgrade the other members, and make room for a second state. Otherwise try `quorate snapshot rescue`, or restore a backup or the archive.".to_owned(),
         ..cluster.finding(Kind::StateDamaged, Severity::Degraded, &members)
     })
 }
