@@ -76,6 +76,13 @@ const fn archive_hunt(canary: &'static str, nemeses: &'static [&'static str]) ->
     }
 }
 
+const fn repair_hunt(canary: &'static str) -> Hunt {
+    Hunt {
+        quick: (3, 5),
+        ..hunt(canary, &[Workload::Set], &["damage-majority"])
+    }
+}
+
 const fn life_story_hunt(canary: &'static str) -> Hunt {
     Hunt {
         needs_archive: true,
@@ -214,12 +221,8 @@ pub(crate) const HUNTS: &[Hunt] = &[
         &[Workload::Serializable, Workload::Register],
         &["lost-packets-follower"],
     ),
-    hunt(
-        "repair-forgets-vote",
-        &[Workload::Set],
-        &["damage-majority"],
-    ),
-    hunt("repair-ends-early", &[Workload::Set], &["damage-majority"]),
+    repair_hunt("repair-forgets-vote"),
+    repair_hunt("repair-ends-early"),
 ];
 
 /// The command-line arguments of `canaries`.

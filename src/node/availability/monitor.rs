@@ -5,6 +5,7 @@ use super::AvailabilityWatch;
 use super::Relayed;
 use super::symptoms::Symptoms;
 use crate::NodeError;
+use quorate_base::canary::{Canary, planted};
 use quorate_base::config::request_timeout;
 use quorate_raft::{DiskSpace, Lane, LeaderHint, Links};
 use std::sync::Arc;
@@ -145,6 +146,10 @@ impl AvailabilityWatch {
     }
 
     fn can_call_leader(&self) -> bool {
+        // Planted bug: followers go by heartbeats alone too. Otherwise their clients move to the leader, and rarely notice.
+        if planted(Canary::UnreachableLeaderStays) {
+            return true;
+        }
         let LeaderHint::Other(leader, member) = self.replica.leader_watch().hint() else {
             return true;
         };
