@@ -48,7 +48,9 @@ impl SmallDisk {
     fn leave(&self, free: u64) -> std::fs::File {
         let space = rustix::fs::statvfs(&self.path).unwrap();
         let file = tempfile::tempfile_in(&self.path).unwrap();
-        let bytes = space.f_bavail * space.f_frsize - free;
+        let bytes = (space.f_bavail * space.f_frsize)
+            .saturating_sub(free)
+            .max(1);
         rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, bytes).unwrap();
         file
     }
@@ -387,13 +389,9 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
     defragment(&server).await;
     let _taken = disk.leave(150 << 20);
     server.wait_for_log("alarm NOSPACE raised");
-    // A member that is short of space first purges its log, which would free enough.
-    let log = server.place.data_dir.join("member/log");
-    eventually("the log to be purged", async || {
-        (log.read_dir().ok()?.count() <= 9).then_some(())
-    })
-    .await;
-    let _taken = disk.leave(120 << 20);
+    // Until then, the member may free enough by purging its log and removing old tables.
+    server.wait_for_log(r#""kind":"disk-full""#);
+    let _taken = disk.leave(150 << 20);
     server.wait_for_log("dropped undo history to free space");
     server.wait_for_log("disk space has recovered");
     assert!(!can_go_back_to(&server, "20") && can_go_back_to(&server, "200"));
