@@ -270,6 +270,18 @@ async fn directory_with_renamed_segments_and_dropped_history_is_readable() {
     }
 }
 
+#[tokio::test]
+async fn stored_vote_seal_and_second_copies_replace_a_lost_log_and_identity() {
+    let data = unpack("level-10", "promises.tar.xz");
+    let dir = data.path().join("n1");
+    std::fs::remove_dir_all(dir.join("member/log")).unwrap();
+    std::fs::remove_file(dir.join("member/identity.json")).unwrap();
+    let mut cluster = Cluster::new(1);
+    cluster.start_with(0, only_member(&cluster, &dir));
+    let value = eventually("a repair", async || cluster.get(0, "k", false).await).await;
+    assert_eq!(value, "v");
+}
+
 /// The directory of `users.tar.xz`, the sample of a member with users.
 const WITH_USERS: &str = "level-2";
 const TOKEN_OF_APP: &str = "qISDqgnZDLOTJnwl.23";

@@ -243,7 +243,7 @@ fn only_member_replaces_a_damaged_table_from_its_snapshot_and_otherwise_keeps_se
     member.becomes_ready();
     assert_eq!(member.text(&["get", "later"]), "later\nunusual\n");
     // RocksDB reads a table's properties only when it opens the file.
-    flip(&member, Part::State, "block.based.table.index.type");
+    flip(&member, Part::State, "rocksdb.block.based");
     member.wait_for_log(r#""kind":"state-damaged""#);
     assert_eq!(keys(&member), KEYS);
 }
