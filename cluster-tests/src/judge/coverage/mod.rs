@@ -140,6 +140,21 @@ pub fn faults(recording: &Recording) -> Finding {
     Finding::of(JUDGE, PROMISE, evaluated, summary, violations)
 }
 
+fn writes_needed(recording: &Recording, window: &Window) -> usize {
+    // If a kill makes the quorum depend on a slow disk, each write takes seconds.
+    let is_slowed = happened(recording).any(|it| {
+        matches!(
+            it.fault,
+            Fault::Disk {
+                trouble: DiskFault::Slow { .. },
+                ..
+            }
+        ) && it.began < window.began
+            && window.ended < it.ended
+    });
+    if is_slowed { 1 } else { FAULT_WRITES }
+}
+
 pub fn load(recording: &Recording) -> Finding {
     const JUDGE: &str = "coverage-load";
     const PROMISE: &str = "Clients were busy throughout.";
@@ -167,18 +182,7 @@ pub fn load(recording: &Recording) -> Finding {
         let inside = answered_in(window.began, window.ended);
         // The liveness judge checks that the cluster served. This only checks that there was enough load.
         let served = longest_silence(&writes, window.began, window.ended) <= bound(within);
-        // If a kill makes the quorum depend on a slow disk, each write takes seconds.
-        let is_slowed = happened(recording).any(|it| {
-            matches!(
-                it.fault,
-                Fault::Disk {
-                    trouble: DiskFault::Slow { .. },
-                    ..
-                }
-            ) && it.began < window.began
-                && window.ended < it.ended
-        });
-        let needed = if is_slowed { 1 } else { FAULT_WRITES };
+        let needed = writes_needed(recording, window);
         if served && window.ended - window.began > bound(within) && inside < needed {
             violations.push(vacuous(
                 format!("only {inside} writes during {}", window.nemesis),

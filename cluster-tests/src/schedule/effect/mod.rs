@@ -158,7 +158,7 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
             world.disks = affected.map(|node| (node, *trouble)).collect();
         }
         Fault::Damage { who, .. } => {
-            down_for_damage(*who, roles, elapsed_ms > length_ms / 4, &mut world)
+            down_for_damage(*who, roles, elapsed_ms > length_ms / 4, &mut world);
         }
         Fault::Clock {
             who,
