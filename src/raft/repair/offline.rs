@@ -73,7 +73,8 @@ pub fn rescue(
     }
     let ends = |node: NodeId| {
         members.iter().filter(move |it| it.0 == node).map(|it| {
-            if it.1.log.is_torn {
+            // A destroyed last record can leave no trace, so only the seal can confirm where the log ended.
+            if it.1.log.is_torn || it.1.log.end != Fact::Known(it.1.log.sealed) {
                 Fact::Lost
             } else {
                 it.1.log.end

@@ -68,6 +68,14 @@ async fn killed_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
     for member in members.iter().cycle().take(6) {
         member.text(&["put", "later", ""]);
     }
+    let sealed = |it| fs::read(dir(it).join("seal")).unwrap()[16..32].to_vec();
+    eventually("the same last entry in every seal", async || {
+        members
+            .iter()
+            .all(|it| sealed(it) == sealed(&members[0]))
+            .then_some(())
+    })
+    .await;
     members.iter_mut().for_each(Server::kill);
     (members, flags)
 }
@@ -192,6 +200,20 @@ fn only_member_repairs_its_small_files_and_rebuilds_its_state_from_the_log() {
         member.wait_for_log(REPAIRED);
         member.becomes_ready();
         assert_eq!(keys(&member), KEYS);
+    }
+}
+
+#[test]
+fn rescue_is_partial_if_the_seal_is_missing_or_behind() {
+    let mut members = [Server::started(&[])];
+    let seal = dir(&members[0]).join("seal");
+    let early = fs::read(&seal).unwrap();
+    fill(&members[0]);
+    members[0].kill();
+    for left in [early, Vec::new()] {
+        fs::write(&seal, left).unwrap();
+        let (code, text, rescued) = rescue(&members);
+        assert_eq!((code, rescued), (6, KEYS), "{text}");
     }
 }
 
