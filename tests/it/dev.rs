@@ -330,7 +330,13 @@ fn dev_cluster_survives_a_killed_leader_and_is_removed_on_exit() {
         assert!(begun.elapsed() < TIMEOUT);
     }
     let key = "{\"key\":\"aw==\"}";
-    let (status, answer) = ask(&page, "POST /v3/kv/range", "", key);
+    let (status, answer) = loop {
+        // The put shows that one member serves again. The page may ask the other one.
+        let (status, answer) = ask(&page, "POST /v3/kv/range", "", key);
+        if !answer.contains("waiting for a quorum") || begun.elapsed() > TIMEOUT {
+            break (status, answer);
+        }
+    };
     assert_eq!(
         (status, answer.contains("\"value\":\"Mg==\"")),
         (200, true),

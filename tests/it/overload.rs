@@ -1,7 +1,7 @@
 //! An overloaded member rejects requests immediately, or drops them at their deadline.
 
 use crate::harness::http::get;
-use crate::harness::{Cluster, ELECTION, eventually};
+use crate::harness::{Cluster, eventually};
 use quorate::config::Config;
 use quorate::proto::etcdserverpb::watch_request::RequestUnion;
 use quorate::proto::etcdserverpb::{PutRequest, WatchCreateRequest, WatchRequest};
@@ -57,7 +57,8 @@ async fn put_within(cluster: &Cluster, number: usize, timeout: &str) -> String {
 
 #[tokio::test]
 async fn expired_request_is_not_proposed() {
-    let (mut cluster, left) = alone(ELECTION).await;
+    // The put must expire within two election timeouts, after which the member rejects it for lack of a quorum.
+    let (mut cluster, left) = alone(Duration::from_secs(3)).await;
     let answer = put_within(&cluster, left, "300m").await;
     assert!(answer.starts_with("HTTP/1.1 504"), "{answer}");
     assert!(

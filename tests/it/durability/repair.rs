@@ -76,6 +76,10 @@ async fn killed_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
             .then_some(())
     })
     .await;
+    // Otherwise the last two could elect a leader while the first one exits.
+    for member in &members {
+        member.signal(Signal::KILL);
+    }
     members.iter_mut().for_each(Server::kill);
     (members, flags)
 }
