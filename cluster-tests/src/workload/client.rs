@@ -1,6 +1,6 @@
 //! A rate-limited client that sends one operation at a time, and records each operation with its outcome.
 
-use super::wire::perform;
+use super::wire::perform_in_time;
 use crate::caller::Caller;
 use crate::feature::Feature;
 use crate::history::call::{Answer, Call, Found, Range, Txn};
@@ -236,7 +236,7 @@ impl Client {
                 if let Some((_, caller)) = &self.caller {
                     member_client = member_client.with_caller(caller.clone());
                 }
-                perform(&mut member_client, &call).await
+                perform_in_time(&mut member_client, &call).await
             }
             Err(status) => Err(status),
         };

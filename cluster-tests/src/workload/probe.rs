@@ -6,7 +6,7 @@
 //! know that it is partitioned. A probe reads the key that the previous probe has just written through another member.
 
 use super::client::{ClientContext, DEADLINE, failure};
-use super::wire::perform;
+use super::wire::perform_in_time;
 use crate::history::call::{Call, Range, Txn};
 use crate::history::operation::{Operation, Outcome};
 use crate::member_client::MemberClient;
@@ -73,7 +73,7 @@ async fn probe(
     client: String,
 ) {
     let invoked = context.recorder.now();
-    let outcome = match perform(&mut member_client, &call).await {
+    let outcome = match perform_in_time(&mut member_client, &call).await {
         Ok((header, answer)) => Outcome::Ok { header, answer },
         Err(status) => failure(&status),
     };

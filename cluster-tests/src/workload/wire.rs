@@ -23,6 +23,15 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 use tonic::Status;
 
+/// The connection's deadline covers only the response's headers, and a machine can lose power before it sends the rest.
+pub async fn perform_in_time(
+    client: &mut MemberClient,
+    call: &Call,
+) -> Result<(Header, Answer), Status> {
+    let answer = tokio::time::timeout(2 * DEADLINE, perform(client, call)).await;
+    answer.map_err(|_| Status::deadline_exceeded("the response was cut short"))?
+}
+
 /// Sends the call to one member.
 pub async fn perform(client: &mut MemberClient, call: &Call) -> Result<(Header, Answer), Status> {
     match call {
