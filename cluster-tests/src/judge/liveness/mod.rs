@@ -142,6 +142,22 @@ fn serves(window: &Window, timeout: u64) -> Option<(u64, u64)> {
     Some((within, within * timeout + slowness(window)?))
 }
 
+/// Whether a member that the fault spares had just been restarted, and hadn't begun to answer yet.
+fn is_still_starting(recording: &Recording, window: &Window) -> bool {
+    let has_answered = |node: usize, since: u64| {
+        let mut samples = recording.samples.iter();
+        samples.any(|it| it.node == node && (since..=window.began).contains(&it.at))
+    };
+    happened(recording).any(|earlier| {
+        matches!(earlier.fault, Fault::Kill { .. } | Fault::PowerCut { .. })
+            && (earlier.ended..earlier.ended + START).contains(&window.began)
+            && earlier
+                .struck
+                .iter()
+                .any(|node| !window.struck.contains(node) && !has_answered(*node, earlier.ended))
+    })
+}
+
 pub fn during(recording: &Recording) -> Finding {
     const JUDGE: &str = "liveness-during";
     const PROMISE: &str = "The cluster accepts writes as long as a majority can communicate.";
@@ -156,6 +172,7 @@ pub fn during(recording: &Recording) -> Finding {
         else {
             continue;
         };
+        let bound = bound + START * u64::from(is_still_starting(recording, window));
         let silence = longest_silence(&writes, window.began, until);
         judged += 1;
         if worst.is_none_or(|(longest, _)| silence > longest) {
