@@ -61,6 +61,7 @@ pub use peer::address_book::AddressBook;
 pub use peer::dialler::GREETING_TIMEOUT;
 pub use peer::forward::{FORWARDS_MAX, ForwardCall, Forwarded};
 pub use peer::hashes::HashUnknown;
+pub use peer::identity::attempt::{RestoreAttempt, is_latecomer_error};
 pub use peer::identity::{
     MemberRegistry, Pins, REMOVED, SelfIdentity, is_duplicate_error, is_of_another_cluster,
     is_removal_error,

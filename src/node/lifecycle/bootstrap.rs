@@ -8,18 +8,21 @@
 //! vote, and two such sets intersect. As a result, the very first start of a three-member cluster needs all three.
 //! Afterward two suffice, as usual. While it waits, the member reports which members are missing and why.
 //!
+//! A restore by hand needs [only a majority](super::restored). If one has begun without this member, it joins as a latecomer.
+//!
 //! Pods of a StatefulSet need a response from every initial member, and give up as soon as one belongs to another
 //! cluster. Each pod reads the replica count separately, so two pods can have different lists of initial members. Both
 //! lists contain the first pod, so only one of them can form a cluster. A pod that gives up returns [`ClusterExists`],
 //! and then asks to join instead.
 
+use super::join::claim_late;
 use super::progress::Progress;
 use anyhow::{bail, ensure};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
-use quorate_raft::{Links, MemberNode, Pins, REMOVED, is_removal_error};
+use quorate_raft::{Links, MemberNode, Pins, REMOVED, is_latecomer_error, is_removal_error};
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::time::Duration;
@@ -29,6 +32,9 @@ use tokio::time::{sleep, timeout};
 const RETRY: Duration = Duration::from_millis(50);
 /// The upper bound for a timeout that doubles after each attempt.
 const TIME_LIMIT_MAX: Duration = Duration::from_secs(10);
+
+pub(super) const NO_LEADER: &str =
+    "its restore began without this member, and has no leader that could admit it";
 
 /// A pod cannot bootstrap a cluster, because another pod belongs to one or is bootstrapping a different one. Nothing has
 /// been written to the log.
@@ -71,6 +77,9 @@ pub(super) async fn ask_initial_members(
         match others.next().await {
             Some(answer) => answer?,
             None => bail!("no other initial member is left to contact"),
+        }
+        if pins.attempt().is_some() {
+            break;
         }
     }
     Ok(())
@@ -135,7 +144,7 @@ impl Awaited {
 }
 
 /// The root cause of a failed call.
-fn reason(status: &tonic::Status) -> String {
+pub(super) fn reason(status: &tonic::Status) -> String {
     let mut cause = status.source();
     let mut text = status.message().to_owned();
     while let Some(error) = cause {
@@ -146,15 +155,15 @@ fn reason(status: &tonic::Status) -> String {
 }
 
 /// All initial members must start from the same data, or their states would differ from the beginning.
-fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Result<()> {
+pub(super) fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Result<()> {
     let comes = |origin| match origin {
         0 => "empty".to_owned(),
         origin => format!("from backup {}", HexId(origin)),
     };
     ensure!(
         theirs == ours,
-        "member {} is starting {}, but this one is starting {}: either all members of a new \
-         cluster restore the same backup, or none does",
+        "member {} is starting {}, but this one is starting {}: the members of a new \
+         cluster must restore the same backup",
         HexId(node),
         comes(theirs),
         comes(ours)
@@ -185,6 +194,13 @@ async fn ask(
                     known if known == 0 || known == me.incarnation => {}
                     _ => bail!("member {} has already been bootstrapped", HexId(me.node)),
                 }
+                // An earlier claim has committed, but its response was lost or is still on its way.
+                if answer.has_joined_restore {
+                    match join_late(node, member, links, pins, time_limit, awaited).await? {
+                        true => return Ok(()),
+                        false => continue,
+                    }
+                }
                 check_origin(node, answer.origin, pins.origin())?;
                 if let Err(status) = pins.pin(node, answer.incarnation).await {
                     bail!("{}", status.message());
@@ -198,6 +214,11 @@ async fn ask(
                     pod: member.name.clone(),
                     response: status.message().to_owned(),
                 }));
+            }
+            Ok(Err(status)) if is_latecomer_error(&status) => {
+                if join_late(node, member, links, pins, time_limit, awaited).await? {
+                    return Ok(());
+                }
             }
             Ok(Err(status)) if status.message().contains("already been bootstrapped") => {
                 bail!("member {} has already been bootstrapped", HexId(me.node));
@@ -214,6 +235,34 @@ async fn ask(
         }
         sleep(RETRY).await;
     }
+}
+
+/// Returns whether this member has joined the restore that `node` belongs to.
+async fn join_late(
+    node: NodeId,
+    member: &MemberNode,
+    links: &Links,
+    pins: &Pins,
+    time_limit: Duration,
+    awaited: &Awaited,
+) -> anyhow::Result<bool> {
+    let mut client = links.to(node, member)?.control;
+    if let Ok(Ok(theirs)) = timeout(
+        time_limit,
+        client.restore_status(peer::RestoreStatusRequest {}),
+    )
+    .await
+    {
+        if pins.origin() != 0 {
+            check_origin(node, theirs.get_ref().origin, pins.origin())?;
+        }
+        if claim_late((node, member), links, pins, time_limit).await? {
+            return Ok(true);
+        }
+    }
+    awaited.fails(node, NO_LEADER.to_owned());
+    sleep(RETRY).await;
+    Ok(false)
 }
 
 #[cfg(test)]

@@ -5,12 +5,12 @@
 //! one, only the first ever takes part and the second is rejected. The member then gets its data from the leader, as
 //! entries or as a snapshot.
 
-use anyhow::bail;
+use anyhow::{Context, bail};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_proto::peer;
 use quorate_proto::peer::claim_response::Outcome;
 use quorate_raft::{
-    Client, Consensus, LeaderHint, Links, Member, MemberNode, REMOVED, is_removal_error,
+    Client, Consensus, LeaderHint, Links, Member, MemberNode, Pins, REMOVED, is_removal_error,
 };
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -31,7 +31,12 @@ impl Joining {
     /// Asks the current leader to bind the id to this data directory.
     ///
     /// Fails if the id belongs to another data directory or was removed.
-    pub(super) async fn claim(&self, links: &Links, time_limit: Duration) -> anyhow::Result<()> {
+    pub(super) async fn claim(
+        &self,
+        links: &Links,
+        pins: &Pins,
+        time_limit: Duration,
+    ) -> anyhow::Result<()> {
         let mut time_limit = time_limit * 6;
         loop {
             for member in self.members.iter().filter(|member| member.id != self.node) {
@@ -40,7 +45,7 @@ impl Joining {
                     ..MemberNode::default()
                 };
                 let client = links.to(member.id, &node)?.control;
-                if ask_claim(client, self.node, time_limit).await? {
+                if claim_and_join(client, pins, time_limit).await? {
                     return Ok(());
                 }
             }
@@ -50,17 +55,67 @@ impl Joining {
     }
 }
 
-/// Sends one claim, and returns whether it succeeded. Only a leader can confirm it.
-async fn ask_claim(mut client: Client, me: NodeId, time_limit: Duration) -> anyhow::Result<bool> {
+/// Sends a new member's claim, and returns whether it succeeded. The member then belongs to the leader's restore, if any.
+pub(super) async fn claim_and_join(
+    client: Client,
+    pins: &Pins,
+    time_limit: Duration,
+) -> anyhow::Result<bool> {
+    let Some(answer) = ask_claim(client, pins.me().node, time_limit).await? else {
+        return Ok(false);
+    };
+    if let Some(attempt) = answer.attempt {
+        anyhow::ensure!(
+            [0, attempt.origin].contains(&pins.origin()),
+            "the cluster has restored another backup"
+        );
+        pins.join(attempt.into())
+            .await
+            .context("cannot write peers.json")?;
+    }
+    Ok(true)
+}
+
+/// Sends one claim, and returns the response if it succeeded. Only a leader can confirm it.
+async fn ask_claim(
+    mut client: Client,
+    me: NodeId,
+    time_limit: Duration,
+) -> anyhow::Result<Option<peer::ClaimResponse>> {
     let call = timeout(time_limit, client.claim(peer::ClaimRequest {})).await;
     match call {
-        Ok(Ok(answer)) => outcome(answer.into_inner().outcome(), me),
+        Ok(Ok(answer)) => Ok(outcome(answer.get_ref().outcome(), me)?.then(|| answer.into_inner())),
         Ok(Err(status)) if is_removal_error(&status) => bail!("{REMOVED}"),
         Ok(Err(status)) if status.message().contains("already been bootstrapped") => {
-            outcome(Outcome::KnownElsewhere, me)
+            outcome(Outcome::KnownElsewhere, me).map(|_| None)
         }
-        Ok(Err(_)) | Err(_) => Ok(false),
+        Ok(Err(_)) | Err(_) => Ok(None),
     }
+}
+
+/// Claims a latecomer's ID from the leader of the member `node`. That leader may have been added since the restore.
+pub(super) async fn claim_late(
+    (node, member): (NodeId, &MemberNode),
+    links: &Links,
+    pins: &Pins,
+    time_limit: Duration,
+) -> anyhow::Result<bool> {
+    let mut client = links.to(node, member)?.control;
+    let roster = timeout(time_limit, client.roster(peer::RosterRequest {})).await;
+    if let Ok(Ok(roster)) = roster
+        && let roster = roster.into_inner()
+        && let Some(leader) = roster
+            .members
+            .into_iter()
+            .find(|it| it.id == roster.leader && it.id != node)
+    {
+        let member = MemberNode {
+            peer_urls: leader.peer_urls,
+            ..MemberNode::default()
+        };
+        client = links.to(leader.id, &member)?.control;
+    }
+    Ok(claim_and_join(client, pins, time_limit * 6).await? && pins.attempt().is_some())
 }
 
 fn outcome(outcome: Outcome, me: NodeId) -> anyhow::Result<bool> {
@@ -87,7 +142,9 @@ pub(super) async fn claim_own_id(consensus: &Consensus, links: &Links) -> anyhow
             LeaderHint::Unknown => false,
             LeaderHint::Me => outcome(consensus.bind(me.node, me.incarnation).await, me.node)?,
             LeaderHint::Other(leader, member) => match links.to(leader, &member) {
-                Ok(links) => ask_claim(links.control, me.node, time_limit).await?,
+                Ok(links) => ask_claim(links.control, me.node, time_limit)
+                    .await?
+                    .is_some(),
                 Err(_) => false,
             },
         };

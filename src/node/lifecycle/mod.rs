@@ -5,6 +5,7 @@
 //! | [`run`](mod@run) | all steps, from opening the directory to the last flush |
 //! | [`start_mode`] | bootstraps a cluster, joins one, or restarts |
 //! | [`new_cluster`] [`bootstrap`] | ids of the initial members; their first start |
+//! | [`restored`] | the first start after a restore by hand |
 //! | [`join`] | the first start of a member that joins |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
 //! | [`data_dir`] | the directory's owner and lock |
@@ -42,6 +43,7 @@ mod progress;
 mod removal;
 mod repair;
 mod rescue;
+mod restored;
 mod run;
 mod scrub;
 mod start_mode;

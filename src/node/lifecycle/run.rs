@@ -161,6 +161,9 @@ fn open_directory(
         incarnation: data_dir.identity.incarnation,
     };
     let peers = Peers::open(config, env, &data_dir, me, start_mode.initial_members())?;
+    peers
+        .pins
+        .set_may_found(matches!(start_mode, StartMode::RestoredByHand(_)));
     Ok((data_dir, peers))
 }
 
@@ -447,8 +450,8 @@ impl OpenMember {
             let time_limit = self.timers.election.max(FIRST_CALL_TIMEOUT_MIN);
             self.start_mode
                 .prepare(
-                    &self.peers.links,
-                    &self.peers.pins,
+                    &self.peers,
+                    self.env.randomness.as_ref(),
                     &self.log,
                     time_limit,
                     self.config.stateful_set.is_some(),
@@ -534,7 +537,7 @@ impl OpenMember {
         if data_dir.identity.bootstrapped {
             return Ok(());
         }
-        if let StartMode::Bootstrap(new_cluster) = &self.start_mode {
+        if let Some(new_cluster) = self.start_mode.first_entry(&self.peers.pins) {
             let bootstrapped = consensus.bootstrap(new_cluster.members.clone()).await;
             bootstrapped.context("cannot bootstrap the cluster")?;
         }

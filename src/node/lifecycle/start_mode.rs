@@ -3,12 +3,15 @@
 use super::bootstrap::ask_initial_members;
 use super::join::Joining;
 use super::new_cluster::NewCluster;
+use super::peers::Peers;
 use super::progress::Progress;
+use super::restored::FirstStart;
 use anyhow::Context;
+use quorate_base::env::Randomness;
 use quorate_base::env::network::BoxFuture;
 use quorate_base::types::{ClusterId, HexId, NodeId};
+use quorate_raft::Pins;
 use quorate_raft::log::{SegmentedLog, Vote};
-use quorate_raft::{Links, Pins};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -24,6 +27,8 @@ pub enum StartMode {
         pods: Option<PodCheck>,
     },
     Bootstrap(NewCluster),
+    /// Like `Bootstrap`, but a majority of the initial members is enough.
+    RestoredByHand(NewCluster),
     Join(Joining),
 }
 
@@ -31,7 +36,9 @@ impl StartMode {
     pub(super) fn identity(&self) -> (ClusterId, NodeId) {
         match self {
             Self::Restart { cluster, node, .. } => (*cluster, *node),
-            Self::Bootstrap(new_cluster) => (new_cluster.cluster, new_cluster.node),
+            Self::Bootstrap(new_cluster) | Self::RestoredByHand(new_cluster) => {
+                (new_cluster.cluster, new_cluster.node)
+            }
             Self::Join(joining) => (joining.cluster, joining.node),
         }
     }
@@ -39,7 +46,7 @@ impl StartMode {
     pub(super) fn pod_check(&self) -> Option<&PodCheck> {
         match self {
             Self::Restart { pods, .. } => pods.as_ref(),
-            Self::Bootstrap(_) | Self::Join(_) => None,
+            Self::Bootstrap(_) | Self::RestoredByHand(_) | Self::Join(_) => None,
         }
     }
 
@@ -47,8 +54,20 @@ impl StartMode {
     pub(super) fn initial_members(&self) -> BTreeSet<NodeId> {
         match self {
             Self::Restart { .. } => BTreeSet::new(),
-            Self::Bootstrap(new_cluster) => new_cluster.members.keys().copied().collect(),
+            Self::Bootstrap(new_cluster) | Self::RestoredByHand(new_cluster) => {
+                new_cluster.members.keys().copied().collect()
+            }
             Self::Join(joining) => joining.members.iter().map(|member| member.id).collect(),
+        }
+    }
+
+    /// The cluster whose first entry this member writes itself. An empty latecomer must not, because that entry would pass
+    /// for the restored data.
+    pub(super) fn first_entry(&self, pins: &Pins) -> Option<&NewCluster> {
+        match self {
+            Self::Bootstrap(_) if pins.attempt().is_some() && pins.origin() == 0 => None,
+            Self::Bootstrap(new_cluster) | Self::RestoredByHand(new_cluster) => Some(new_cluster),
+            Self::Restart { .. } | Self::Join(_) => None,
         }
     }
 
@@ -56,8 +75,8 @@ impl StartMode {
     /// `together`, either all initial members start or none does.
     pub(super) async fn prepare(
         &self,
-        links: &Links,
-        pins: &Pins,
+        Peers { links, pins }: &Peers,
+        randomness: &dyn Randomness,
         log: &SegmentedLog,
         time_limit: Duration,
         together: bool,
@@ -67,25 +86,40 @@ impl StartMode {
         if !log.is_pristine() {
             // The previous start passed this check, then crashed after its first log write but before it marked the
             // directory as bootstrapped.
+            pins.set_may_found(false);
             return Ok(());
         }
         tracing::info!(member = %HexId(node), cluster = %HexId(cluster), "first start");
         match self {
             Self::Restart { .. } => Ok(()),
-            Self::Bootstrap(new_cluster) => {
-                let asked = ask_initial_members(
-                    &new_cluster.members,
-                    links,
-                    pins,
-                    time_limit,
-                    together,
-                    progress,
-                );
-                asked.await
+            Self::Bootstrap(new_cluster) | Self::RestoredByHand(new_cluster) => {
+                let members = &new_cluster.members;
+                if matches!(self, Self::RestoredByHand(_)) {
+                    FirstStart {
+                        members,
+                        links,
+                        pins,
+                        randomness,
+                        progress,
+                        time_limit,
+                    }
+                    .run()
+                    .await?;
+                }
+                if pins.attempt().is_none() {
+                    ask_initial_members(members, links, pins, time_limit, together, progress)
+                        .await?;
+                }
+                if self.first_entry(pins).is_none() {
+                    save_first_vote(log)
+                        .await
+                        .context("cannot initialize the Raft log")?;
+                }
+                Ok(())
             }
             Self::Join(joining) => {
                 progress.set_stage("joining: waiting for a leader to confirm this member");
-                joining.claim(links, time_limit).await?;
+                joining.claim(links, pins, time_limit).await?;
                 // Save a vote, so that this new log can be distinguished from an empty log that replaced a lost one.
                 save_first_vote(log)
                     .await

@@ -35,6 +35,7 @@ pub(super) async fn claim(consensus: &Consensus, caller: CallingPeer) -> peer::C
     let outcome = consensus.bind(caller.node, caller.incarnation).await;
     peer::ClaimResponse {
         outcome: outcome.into(),
+        attempt: consensus.links().pins().attempt().map(Into::into),
     }
 }
 

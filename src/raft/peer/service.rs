@@ -549,6 +549,7 @@ impl Peer for PeerService {
             known_incarnation: caller.known.unwrap_or(0),
             incarnation: self.shared.pins.me().incarnation,
             origin: self.shared.pins.origin(),
+            has_joined_restore: self.shared.pins.attempt().is_some(),
             level: feature_level::KNOWN,
             disk: disk_space.map_or(Disk::HasRoom, Disk::from).into(),
             last_log: last_log.map(wire::position_to_proto),
@@ -628,9 +629,22 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::ClaimRequest>,
     ) -> Result<Response<peer::ClaimResponse>, Status> {
-        let caller = self.caller(&request).await?;
+        let caller = self
+            .shared
+            .pins
+            .check_call(request.metadata(), true)
+            .await?;
+        let source = Source::of(request.metadata());
+        self.shared.locator.admit(caller.node, source).await?;
         let answer = members::claim(self.consensus()?, caller).await;
         Ok(Response::new(answer))
+    }
+
+    async fn restore_status(
+        &self,
+        _: Request<peer::RestoreStatusRequest>,
+    ) -> Result<Response<peer::RestoreStatusResponse>, Status> {
+        Ok(Response::new(self.shared.pins.restore_status()))
     }
 
     async fn roster(

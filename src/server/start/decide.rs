@@ -61,6 +61,9 @@ pub async fn decide(
         Contents::Restored(Some(new_cluster)) => {
             check_restored_for(config, &listed(start, None).await?.0, &new_cluster)?;
             warn_of_ignored_flags(config, new_cluster.cluster, new_cluster.node);
+            if needs_only_majority(start, &new_cluster)? {
+                return Ok(StartMode::RestoredByHand(new_cluster));
+            }
             new_cluster
         }
         Contents::Restored(None) => NewCluster::of(&listed(start, None).await?.0)?,
@@ -89,6 +92,18 @@ pub async fn decide(
         Contents::Nothing { incarnation } => return without_data(start, incarnation, peers).await,
     };
     Ok(StartMode::Bootstrap(new_cluster))
+}
+
+/// Only an operator can know that the missing members' cluster is gone. A pod could mistake a slow DNS for that.
+fn needs_only_majority(start: &Start<'_>, restored: &NewCluster) -> anyhow::Result<bool> {
+    let identity = data_dir::read_identity(
+        start.env.disk.as_ref(),
+        &start.config.data_dir.join("member"),
+    )?;
+    Ok(restored.members.len() > 2
+        && start.snapshot.is_none()
+        && start.config.stateful_set.is_none()
+        && identity.is_some_and(|it| it.etcd_log_end.is_none()))
 }
 
 /// Prepares a pod to [`decide`] again, after it tried to bootstrap a cluster and another pod `refused`. Fails if the pod

@@ -61,6 +61,7 @@ pub fn rescue(data_dirs: &[PathBuf], backup: &Path, env: &Env) -> anyhow::Result
 
 fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Vec<(NodeId, Survey)>> {
     let (mut members, mut clusters) = (Vec::new(), BTreeSet::new());
+    let mut attempts = BTreeSet::new();
     for data_dir in data_dirs {
         let (dir, shown) = (data_dir.join("member"), data_dir.display());
         ensure!(
@@ -86,6 +87,10 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Vec<(No
             );
         }
         clusters.extend(identity.iter().map(|it| (it.cluster, it.origin)));
+        attempts.extend(quorate_raft::RestoreAttempt::stored_in(
+            &**disk,
+            &dir.join("peers.json"),
+        ));
         let has_lost_end = identity.as_ref().is_some_and(|it| it.lost.is_some());
         let survey =
             Survey::of(&dir, disk, has_lost_end).with_context(|| format!("cannot read {shown}"))?;
@@ -95,7 +100,7 @@ fn survey(data_dirs: &[PathBuf], disk: &Arc<dyn Disk>) -> anyhow::Result<Vec<(No
     let origins = clusters.iter().filter(|it| it.1 != 0).count();
     let ids = BTreeSet::from_iter(clusters.iter().map(|it| it.0));
     ensure!(
-        ids.len() <= 1 && origins <= 1,
+        ids.len() <= 1 && origins <= 1 && attempts.len() <= 1,
         "these directories belong to different clusters"
     );
     Ok(members)

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Streams a backup of one member into a file, as etcd's client does.
-async fn save(cluster: &Cluster, number: usize, dir: &Path) -> PathBuf {
+pub async fn save(cluster: &Cluster, number: usize, dir: &Path) -> PathBuf {
     let mut stream = cluster
         .maintenance(number)
         .snapshot(SnapshotRequest {})
@@ -56,7 +56,7 @@ fn plan(backup: &Path, config: Config) -> Restore {
     }
 }
 
-fn restored(cluster: &Cluster, number: usize, backup: &Path) -> Restored {
+pub fn restored(cluster: &Cluster, number: usize, backup: &Path) -> Restored {
     restore(
         &plan(backup, cluster.config(number)),
         &Env::real(),
@@ -303,7 +303,6 @@ async fn members_with_different_data_refuse_to_bootstrap() {
     drop(cluster);
     let mut cluster = Cluster::new(3);
     restored(&cluster, 0, &backup);
-    restored(&cluster, 1, &backup);
     for number in 0..3 {
         cluster.start(number);
     }

@@ -8,6 +8,7 @@ mod etcd_directory;
 mod file_systems;
 mod lost_directory;
 mod lost_log;
+mod partial_restore;
 mod past;
 mod past_insight;
 mod past_json;

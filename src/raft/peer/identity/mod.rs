@@ -23,7 +23,12 @@
 //!   about it if the new member is the leader. It is safe because the caller can only have got that
 //!   random number from the replicated log or state, so members that know both nodes have already
 //!   accepted it. A member with a wiped directory doesn't know the number.
+//!
+//! After a restore by hand, the rules in [`attempt`] apply too.
 
+pub(crate) mod attempt;
+
+use attempt::{OTHER_ATTEMPT, RestoreAttempt, latecomer};
 use parking_lot::Mutex;
 use quorate_base::env::{Disk, Worker, mirrored_file};
 use quorate_base::types::{ClusterId, HexId, NodeId};
@@ -31,6 +36,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::{Request, Status};
@@ -47,6 +53,7 @@ const TO: &str = "quorate-to";
 const INCARNATION: &str = "quorate-incarnation";
 /// The incarnation that the caller expects the receiver to have.
 const TO_INCARNATION: &str = "quorate-to-incarnation";
+const ATTEMPT: &str = "quorate-attempt";
 const PROTOCOL: &str = "quorate-protocol";
 const PROCESS: &str = "quorate-process";
 /// The caller's new peer URLs, separated by commas.
@@ -96,7 +103,13 @@ impl tonic::service::Interceptor for IdentityHeaders {
         for (key, value) in self.headers.iter() {
             metadata.insert(*key, value.clone());
         }
-        if let Some(incarnation) = self.pins.known(self.to) {
+        let attempt = self.pins.attempt_id();
+        if let Some(attempt) = attempt {
+            metadata.insert(ATTEMPT, MetadataValue::from(attempt));
+        }
+        // The attempt's ID stands in for a latecomer's incarnation. So even an older release rejects the call.
+        let stand_in = attempt.filter(|_| self.pins.awaits(self.to));
+        if let Some(incarnation) = self.pins.known(self.to).or(stand_in) {
             metadata.insert(TO_INCARNATION, MetadataValue::from(incarnation));
         }
         let moved_to = self.pins.moved_to();
@@ -161,7 +174,10 @@ const OTHER_CLUSTER: &str = "cluster ID mismatch";
 
 /// Whether a peer responded that it belongs to a different cluster.
 pub fn is_of_another_cluster(status: &Status) -> bool {
-    status.code() == tonic::Code::FailedPrecondition && status.message().starts_with(OTHER_CLUSTER)
+    status.code() == tonic::Code::FailedPrecondition
+        && [OTHER_CLUSTER, OTHER_ATTEMPT]
+            .iter()
+            .any(|it| status.message().starts_with(it))
 }
 
 /// A caller that has passed the checks.
@@ -187,8 +203,9 @@ struct Inner {
     origin: OnceLock<u64>,
     process: OnceLock<u64>,
     moved_to: OnceLock<Vec<String>>,
-    table: Mutex<BTreeMap<NodeId, u64>>,
-    /// Held while the file is in use, so that readers of `table` never wait for the disk.
+    may_found: AtomicBool,
+    file: Mutex<PinsFile>,
+    /// Held while the file is in use, so that readers of `file` never wait for the disk.
     writing: Mutex<()>,
     disk: Arc<dyn Disk>,
     path: PathBuf,
@@ -205,20 +222,27 @@ pub trait MemberRegistry: Send + Sync {
     fn claim(&self, node: NodeId) -> Option<u64>;
 }
 
-#[derive(Serialize, Deserialize, Default)]
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct PinsFile {
     format_version: u32,
     incarnations: BTreeMap<NodeId, u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    attempt: Option<RestoreAttempt>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    supported: Option<RestoreAttempt>,
 }
 
 const PINS_FORMAT_VERSION: u32 = 1;
 
-fn write_pins(disk: &dyn Disk, path: &Path, incarnations: BTreeMap<NodeId, u64>) -> io::Result<()> {
-    let file = PinsFile {
-        format_version: PINS_FORMAT_VERSION,
-        incarnations,
-    };
-    mirrored_file::write(disk, path, &file)
+impl Default for PinsFile {
+    fn default() -> Self {
+        Self {
+            format_version: PINS_FORMAT_VERSION,
+            incarnations: BTreeMap::new(),
+            attempt: None,
+            supported: None,
+        }
+    }
 }
 
 impl Pins {
@@ -231,10 +255,10 @@ impl Pins {
         worker: Worker,
     ) -> io::Result<Self> {
         let read = mirrored_file::read::<PinsFile>(disk.as_ref(), &path);
-        let table = match read
+        let file = match read
             .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?
         {
-            None => BTreeMap::new(),
+            None => PinsFile::default(),
             Some(bytes) => {
                 let file: PinsFile = serde_json::from_slice(&bytes)
                     .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
@@ -245,10 +269,9 @@ impl Pins {
                         file.format_version
                     )));
                 }
-                file.incarnations
+                file
             }
         };
-        let table = Mutex::new(table);
         Ok(Self {
             inner: Arc::new(Inner {
                 me,
@@ -257,7 +280,8 @@ impl Pins {
                 origin: OnceLock::new(),
                 process: OnceLock::new(),
                 moved_to: OnceLock::new(),
-                table,
+                may_found: AtomicBool::new(false),
+                file: Mutex::new(file),
                 writing: Mutex::default(),
                 disk,
                 path,
@@ -324,7 +348,7 @@ impl Pins {
     }
 
     fn pinned(&self, node: NodeId) -> Option<u64> {
-        self.inner.table.lock().get(&node).copied()
+        self.inner.file.lock().incarnations.get(&node).copied()
     }
 
     /// Pins a peer's incarnation, and returns the one known before. Fails if the two differ.
@@ -368,44 +392,50 @@ impl Pins {
     /// Writes a pin durably. If another call has pinned an incarnation in the meantime, returns
     /// that one instead.
     async fn store(&self, node: NodeId, incarnation: u64) -> io::Result<Option<u64>> {
+        self.change(move |file| {
+            let known = file.incarnations.get(&node).copied();
+            file.incarnations.entry(node).or_insert(incarnation);
+            known
+        })
+        .await
+    }
+
+    /// A change takes effect only once it is durable.
+    async fn change<T: Send + 'static>(
+        &self,
+        change: impl FnOnce(&mut PinsFile) -> T + Send + 'static,
+    ) -> io::Result<T> {
         let inner = self.inner.clone();
-        self.inner
-            .worker
-            .run(move || {
-                // Hold the lock during the write. Concurrent pins must not overwrite each other's
-                // file, and only the first of a node's two incarnations may be pinned.
-                let _writing = inner.writing.lock();
-                let mut next = inner.table.lock().clone();
-                if let Some(known) = next.get(&node) {
-                    return Ok(Some(*known));
-                }
-                next.insert(node, incarnation);
-                write_pins(inner.disk.as_ref(), &inner.path, next.clone())?;
-                *inner.table.lock() = next;
-                Ok(None)
-            })
-            .await?
+        let write = move || {
+            // Concurrent changes must not overwrite each other.
+            let _writing = inner.writing.lock();
+            let mut next = inner.file.lock().clone();
+            let result = change(&mut next);
+            if next != *inner.file.lock() {
+                mirrored_file::write(inner.disk.as_ref(), &inner.path, &next)?;
+                *inner.file.lock() = next;
+            }
+            Ok(result)
+        };
+        self.inner.worker.run(write).await?
     }
 
     /// The file that holds the pins, unless there are none yet. Blocks.
     pub fn file(&self) -> Option<&Path> {
-        (!self.inner.table.lock().is_empty()).then_some(&self.inner.path)
+        (!self.inner.file.lock().incarnations.is_empty()).then_some(&self.inner.path)
     }
 
     /// Writes that file again. Blocks.
     pub fn save(&self) -> io::Result<()> {
         let _writing = self.inner.writing.lock();
-        let table = self.inner.table.lock().clone();
-        write_pins(self.inner.disk.as_ref(), &self.inner.path, table)
+        let file = self.inner.file.lock().clone();
+        mirrored_file::write(self.inner.disk.as_ref(), &self.inner.path, &file)
     }
 
     /// Writes that file again if either copy has changed. Returns whether the first one was damaged. Blocks.
     pub fn mend(&self) -> io::Result<bool> {
         let _writing = self.inner.writing.lock();
-        let file = PinsFile {
-            format_version: PINS_FORMAT_VERSION,
-            incarnations: self.inner.table.lock().clone(),
-        };
+        let file = self.inner.file.lock().clone();
         Ok(!file.incarnations.is_empty()
             && mirrored_file::mend(self.inner.disk.as_ref(), &self.inner.path, &file)?)
     }
@@ -414,6 +444,15 @@ impl Pins {
     ///
     /// A removed member gets `PERMISSION_DENIED`. Missing or mismatched headers get `FAILED_PRECONDITION`.
     pub async fn check(&self, metadata: &MetadataMap) -> Result<CallingPeer, Status> {
+        self.check_call(metadata, false).await
+    }
+
+    /// With `is_claim`, a latecomer passes too, but isn't pinned.
+    pub(super) async fn check_call(
+        &self,
+        metadata: &MetadataMap,
+        is_claim: bool,
+    ) -> Result<CallingPeer, Status> {
         let me = self.inner.me;
         let number = |key: &'static str| -> Result<u64, Status> {
             let value = metadata.get(key).and_then(|value| value.to_str().ok());
@@ -447,10 +486,12 @@ impl Pins {
         }
         let node = number(FROM)?;
         let incarnation = number(INCARNATION)?;
-        let expected = metadata.get(TO_INCARNATION).map(|_| number(TO_INCARNATION));
-        let expected = expected.transpose()?;
+        let optional = |key| metadata.get(key).map(|_| number(key)).transpose();
+        let has_joined = self.check_attempt(optional(ATTEMPT)?)?;
+        let expected = optional(TO_INCARNATION)?;
         if let Some(expected) = expected
             && expected != me.incarnation
+            && Some(expected) != self.attempt_id()
         {
             return Err(Status::failed_precondition(format!(
                 "a request for member {} with data directory {} reached data directory {}",
@@ -463,7 +504,11 @@ impl Pins {
         if registry.is_some_and(|registry| registry.is_removed(node)) {
             return Err(Status::permission_denied(REMOVED));
         }
-        let known = self.admit(node, incarnation, expected.is_some()).await?;
+        let known = match self.awaits(node) && !has_joined {
+            true if is_claim => None,
+            true => return Err(latecomer(node)),
+            false => self.admit(node, incarnation, expected.is_some()).await?,
+        };
         Ok(CallingPeer {
             node,
             incarnation,
