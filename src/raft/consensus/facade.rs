@@ -186,6 +186,7 @@ impl Consensus {
             consensus.inner.raft.server_metrics(),
             consensus.inner.links.clone(),
         ));
+        consensus.ask_about_torn_write();
         tokio::spawn(ElectionTask::run(consensus.downgrade(), randomness));
         Ok(consensus)
     }

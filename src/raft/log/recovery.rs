@@ -20,8 +20,8 @@
 //!   oldest file must be segment 1. If it has a higher number, the log isn't empty: it has lost its
 //!   vote and its entries, and recovery fails.
 //! * **The log reaches as far as it [promised](super::promises).** Corruption of the last synced group looks like a torn
-//!   write only if a power failure has also lost its seal. Then only the leader that received this member's
-//!   acknowledgement can detect the loss (`raft/peer/append/acknowledged`).
+//!   write only if a power failure has also lost its seal. Then the other members' logs decide
+//!   (`raft/consensus/election/torn_write`, `raft/peer/append/acknowledged`).
 
 use super::entry::Vote;
 use super::error::LogError;
@@ -53,6 +53,8 @@ pub(super) struct Recovered {
     pub(super) unused: Vec<PathBuf>,
     /// Whether any segment has the new suffix.
     pub(super) is_renamed: bool,
+    /// Whether there are signs of a power failure, which may hide damage to the last write.
+    pub(super) is_end_in_doubt: bool,
 }
 
 struct OpenSegment {
@@ -91,7 +93,7 @@ pub(super) fn recover(
 
     let mut replay = Replay::default();
     let mut segments = Vec::with_capacity(used);
-    let (mut end, mut last_records) = ((0, 0), Vec::new());
+    let (mut end, mut last_records, mut is_end_in_doubt) = ((0, 0), Vec::new(), false);
     for (at, file) in files[..used].iter().enumerate() {
         let bytes = read_all(file)?;
         let next = files[..used].get(at + 1);
@@ -120,6 +122,8 @@ pub(super) fn recover(
         end = (reader.offset(), reader.link);
         if next.is_none() {
             last_records.extend_from_slice(reader.read_so_far());
+            is_end_in_doubt =
+                reader.is_at_remains() || promises.end() != (file.segment.header.sequence, end.0);
         }
         segments.push((file.segment.clone(), greatest));
     }
@@ -149,6 +153,7 @@ pub(super) fn recover(
         next_sequence,
         next_incarnation: incarnation.saturating_add(1),
         unused,
+        is_end_in_doubt,
         is_renamed: files.iter().any(OpenSegment::is_renamed),
     })
 }
@@ -374,6 +379,12 @@ impl Reader<'_> {
     fn read_so_far(&self) -> &[u8] {
         let from = usize::try_from(RECORDS_AT).unwrap_or(usize::MAX);
         self.bytes.get(from..self.at).unwrap_or_default()
+    }
+
+    /// Whether a record was begun here: it links to the previous one, give or take a flipped bit.
+    fn is_at_remains(&self) -> bool {
+        let link = self.bytes.get(self.at + 4..).and_then(<[u8]>::first_chunk);
+        link.is_some_and(|it| (u32::from_le_bytes(*it) ^ self.link).count_ones() <= 1)
     }
 
     /// Returns the next record with its offset and header, or `None` at the first invalid record.

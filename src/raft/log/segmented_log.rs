@@ -160,6 +160,7 @@ impl SegmentedLog {
             syncs: writer.syncs().clone(),
             vote_file: VoteFile::new(disk.clone(), dir),
             seal_file: OnceLock::new(),
+            is_end_in_doubt: recovered.is_end_in_doubt,
         });
         if shared.pool.is_renamed() {
             // The copy is ahead if the log's last write was torn. Even without a vote to add, this brings the copy up to date.
@@ -194,6 +195,11 @@ impl SegmentedLog {
             self.repeat_vote();
         }
         Ok(())
+    }
+
+    /// Whether a durable last write may have been dropped as a torn one when the log was opened.
+    pub(crate) fn is_end_in_doubt(&self) -> bool {
+        self.shared.is_end_in_doubt
     }
 
     /// From now on, records next to the log's directory how far the log is durable. Call this before any write. Blocks.

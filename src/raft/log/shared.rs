@@ -30,6 +30,7 @@ pub(super) struct Shared {
     pub(super) pool: Arc<SegmentPool>,
     pub(super) cache_bytes: usize,
     pub(super) syncs: Arc<Syncs>,
+    pub(super) is_end_in_doubt: bool,
     pub(super) vote_file: VoteFile,
     pub(super) seal_file: OnceLock<Box<dyn DiskFile>>,
 }

@@ -273,3 +273,31 @@ fn only_member_replaces_a_damaged_table_from_its_snapshot_and_otherwise_keeps_se
     member.wait_for_log(r#""kind":"state-damaged""#);
     assert_eq!(keys(&member), KEYS);
 }
+
+#[tokio::test]
+async fn acknowledged_write_that_looks_torn_survives_if_its_other_copy_answers() {
+    let (mut members, flags) = Server::three(serve);
+    stop(&mut members[2]);
+    // Entries of earlier terms are applied by then, so the next put is the last record.
+    members[0].text(&["put", "before", ""]);
+    members[0].text(&["put", "key-last", "value"]);
+    for member in &members[..2] {
+        member.signal(Signal::KILL);
+    }
+    members[..2].iter_mut().for_each(Server::kill);
+    flip(&members[0], Part::Log, "key-last");
+    // A power failure loses these unsynced files.
+    fs::remove_file(dir(&members[0]).join("seal")).unwrap();
+    fs::write(dir(&members[0]).join("committed"), "").unwrap();
+    let mut slow = serve();
+    slow.arg("--election-timeout=3000");
+    members[1].spawn_again(slow, &flags[1].each_ref().map(String::as_str));
+    members[1].wait_for_log("waiting for a quorum");
+    // The longer timeout gives the peer time to answer on a busy machine.
+    let mut damaged = serve();
+    damaged.arg("--election-timeout=1000");
+    members[0].spawn_again(damaged, &flags[0].each_ref().map(String::as_str));
+    start(&mut members[2], &flags[2]);
+    members[2].becomes_ready();
+    assert_eq!(keys(&members[2]), 1);
+}

@@ -7,13 +7,15 @@
 //! |---|---|
 //! | when to campaign, and how to back off | [`timer`] |
 //! | whether to vote for a candidate while a leader might be alive | [`votes`] |
+//! | whom to vote for after a power failure | [`torn_write`] |
 //! | whether a leader still has a majority, and so accepts writes | [`Consensus::has_quorum`] |
 //!
-//! None of this affects safety. openraft still grants one vote per term, and only to a candidate whose log is up to
+//! With intact files, none of this affects safety. openraft still grants one vote per term, and only to a candidate whose log is up to
 //! date. Reads are confirmed by their own quorum round.
 
 pub(crate) mod state;
 mod timer;
+mod torn_write;
 mod votes;
 
 use super::disk_space::DiskSpace;
@@ -198,6 +200,10 @@ impl ElectionTask {
             return Some(next);
         }
         state.renew_while_receiving();
+        let log = consensus.log().state();
+        if consensus.is_below_floor(log.last.or(log.purged)) {
+            return Some(next);
+        }
         {
             let mut timer = state.timer.lock();
             if self.drawn_for.replace(timer.term()) != Some(timer.term()) {

@@ -4,7 +4,7 @@ use super::timer::ElectionTimer;
 use crate::type_config::Vote;
 use parking_lot::Mutex;
 use quorate_base::env::ConnectionTraffic;
-use quorate_base::types::NodeId;
+use quorate_base::types::{NodeId, Position};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
@@ -33,6 +33,8 @@ pub(crate) struct ElectionState {
     pub(super) arrivals: AtomicU64,
     /// The last index that a leader has reported as applied.
     pub(super) leader_applied: AtomicU64,
+    /// A candidate's log must reach this far. See [`super::torn_write`].
+    pub(super) log_floor: Mutex<Option<Position>>,
 }
 
 #[derive(Clone, Copy)]
@@ -62,6 +64,7 @@ impl ElectionState {
             }),
             arrivals: AtomicU64::new(0),
             leader_applied: AtomicU64::new(0),
+            log_floor: Mutex::default(),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Handles requests for votes and pre-votes.
 
 use crate::consensus::facade::Consensus;
-use crate::type_config::{TypeConfig, Vote, log_id_of, vote_of};
+use crate::type_config::{TypeConfig, Vote, log_id_of, position_of, vote_of};
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::RaftError;
@@ -23,7 +23,9 @@ impl Consensus {
         request: &VoteRequest<TypeConfig>,
     ) -> Option<VoteResponse<TypeConfig>> {
         let mut response = self.rejection();
-        if self.has_live_leader() {
+        if self.has_live_leader()
+            || self.is_below_floor(request.last_log_id.as_ref().map(position_of))
+        {
             return Some(response);
         }
         let (me, candidate) = (self.links().me().node, request.vote.leader_id.voted_for);
@@ -52,7 +54,8 @@ impl Consensus {
         mut request: VoteRequest<TypeConfig>,
         is_transfer: bool,
     ) -> Result<VoteResponse<TypeConfig>, RaftError<TypeConfig>> {
-        if !is_transfer && self.has_live_leader() {
+        let last = request.last_log_id.as_ref().map(position_of);
+        if !is_transfer && (self.has_live_leader() || self.is_below_floor(last)) {
             return Ok(self.rejection());
         }
         // This isn't necessarily a transfer. But openraft ignores its long leader lease only for a request that names
@@ -69,7 +72,7 @@ impl Consensus {
     }
 
     /// Whether this member has recently heard from a leader, or is itself a leader with a majority.
-    fn has_live_leader(&self) -> bool {
+    pub(super) fn has_live_leader(&self) -> bool {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let timer = self.election().timer.lock();

@@ -1,0 +1,80 @@
+//! A last write that looked torn may have been acknowledged, and damaged afterward. A member must not help to elect a leader
+//! without those entries. So after a power failure, it votes as if its log were as long as that of any peer that answers.
+//!
+//! Silent peers aren't waited for, because an ordinary power failure would then block a majority that etcd would start.
+
+use crate::consensus::facade::{Consensus, WeakConsensus};
+use crate::peer::links::Links;
+use crate::wire::position_from_proto;
+use futures_util::future::join_all;
+use quorate_base::types::{NodeId, Position};
+use quorate_proto::peer;
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// How long a peer with a longer log gets to win. Its disk may be full or hung.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// No log is this long.
+const UNKNOWN: Option<Position> = Some(Position {
+    term: u64::MAX,
+    index: u64::MAX,
+});
+
+impl Consensus {
+    /// Call this before the member campaigns or answers candidates.
+    pub(in crate::consensus) fn ask_about_torn_write(&self) {
+        if self.log().is_end_in_doubt() {
+            *self.election().log_floor.lock() = UNKNOWN;
+            tokio::spawn(follow_peers(self.downgrade()));
+        }
+    }
+
+    /// Whether a candidate whose log ends at `last` may lack what this member has lost.
+    pub(super) fn is_below_floor(&self, last: Option<Position>) -> bool {
+        last < *self.election().log_floor.lock()
+    }
+}
+
+async fn follow_peers(weak: WeakConsensus) -> Option<()> {
+    let (links, term) = weak.upgrade().map(|it| (it.links().clone(), it.term()))?;
+    let mut blocked_since = None;
+    loop {
+        let (limit, voters) = weak.upgrade().map(|it| {
+            (
+                it.election_timeout(),
+                Vec::from_iter(it.effective_membership().membership.voter_ids()),
+            )
+        })?;
+        let longest = longest_log(&links, &voters, limit / 2).await;
+        let consensus = weak.upgrade()?;
+        let log = consensus.log().state();
+        let own = log.last.or(log.purged);
+        blocked_since = (longest > own).then(|| blocked_since.unwrap_or_else(Instant::now));
+        // A later leader's entry settles the matter, and so does a leader that knows what it got from this member.
+        let is_settled = own.is_some_and(|it| it.term > term) || consensus.has_live_leader();
+        if is_settled || blocked_since.is_some_and(|it| it.elapsed() > PATIENCE.max(4 * limit)) {
+            *consensus.election().log_floor.lock() = None;
+            return None;
+        }
+        *consensus.election().log_floor.lock() = longest;
+        drop(consensus);
+        sleep(limit / 6).await;
+    }
+}
+
+async fn longest_log(links: &Links, voters: &[NodeId], limit: Duration) -> Option<Position> {
+    let peers = links
+        .to_all()
+        .into_iter()
+        .filter(|it| voters.contains(&it.0));
+    let ends = peers.map(|(_, mut peer)| async move {
+        let hello = timeout(limit, peer.control.hello(peer::HelloRequest {})).await;
+        let hello = hello.ok()?.ok()?.into_inner();
+        match hello.last_log {
+            // It is still replaying its log.
+            None if hello.report.is_none() && hello.process != 0 => UNKNOWN,
+            last => last.map(position_from_proto),
+        }
+    });
+    join_all(ends).await.into_iter().flatten().max()
+}
