@@ -79,7 +79,7 @@ pub use peer::prober::probe;
 pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
 pub use repair::donor::{Donor, RepairStatus};
 pub use repair::fetch::{is_state_offered, others_have_quorum};
-pub use repair::mender::{Mender, RepairOutcome};
+pub use repair::mender::{ArchiveSource, Mender, RepairOutcome};
 pub use repair::offline::{Rescued, rescue};
 pub use repair::survey::{Survey, state_damage};
 pub use snapshot::channel::PeerConnection;

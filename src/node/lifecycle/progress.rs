@@ -21,6 +21,8 @@ pub struct Progress {
     stage: watch::Sender<String>,
     /// When this process has repaired its files.
     repairs: Arc<Mutex<Vec<Instant>>>,
+    /// When the archive is worth another try, and how many have failed in a row.
+    archive_retry: Arc<Mutex<Option<(Instant, u32)>>>,
 }
 
 impl Default for Progress {
@@ -28,6 +30,7 @@ impl Default for Progress {
         Self {
             stage: watch::Sender::new("starting".to_owned()),
             repairs: Arc::default(),
+            archive_retry: Arc::default(),
         }
     }
 }
@@ -61,6 +64,20 @@ impl Progress {
         pause
             .checked_sub(repairs.last()?.elapsed())
             .filter(|it| !it.is_zero())
+    }
+
+    pub(super) fn is_archive_due(&self) -> bool {
+        self.archive_retry
+            .lock()
+            .is_none_or(|(at, _)| at <= Instant::now())
+    }
+
+    /// A member doesn't serve while it reads the archive, so the pause after a failure grows with the time that it `took`.
+    pub(super) fn note_archive(&self, has_helped: bool, took: Duration) {
+        let mut retry = self.archive_retry.lock();
+        let failures = retry.map_or(0, |it| it.1).saturating_add(1);
+        let pause = pause_before(failures.saturating_add(PROMPT_REPAIRS + 2)).max(4 * took);
+        *retry = (!has_helped).then(|| (Instant::now() + pause, failures));
     }
 
     /// Logs the stage every few seconds, until it is dropped.

@@ -12,7 +12,7 @@ use quorate_base::config::Config;
 use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Env, Listener, Worker};
 use quorate_base::memory::Budget;
-use quorate_raft::{Mender, REMOVED, RepairOutcome, Survey, others_have_quorum};
+use quorate_raft::{ArchiveSource, Mender, REMOVED, RepairOutcome, Survey, others_have_quorum};
 use std::io::ErrorKind;
 use std::time::Duration;
 use tokio::sync::{mpsc, watch};
@@ -25,6 +25,8 @@ const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(10);
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 /// The next request may meet the damage again at once.
 const CARRY_ON_PAUSE: Duration = Duration::from_secs(1);
+/// A peer's copy is faster than the archive's, and the peer may only be starting.
+const ARCHIVE_AFTER: Duration = Duration::from_secs(2);
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LAST_JOB_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -34,6 +36,7 @@ pub(super) struct Repair<'a> {
     pub(super) data_dir: DataDir,
     pub(super) peers: &'a Peers,
     pub(super) pods: Option<&'a PodCheck>,
+    pub(super) archive: Option<&'a ArchiveSource>,
     pub(super) journal: &'a Journal,
     pub(super) progress: &'a Progress,
 }
@@ -77,13 +80,23 @@ impl Repair<'_> {
         let damage = found.as_deref().unwrap_or(&cause);
         self.back_off(port, damage).await;
         let (begun, mut failure_pause, mut accepts_loss) = (Instant::now(), RETRY_PAUSE, false);
+        let mut about_archive = String::new();
         loop {
             if mender.membership().is_none() {
                 port.locator
                     .find_members(&self.config.initial_cluster)
                     .await;
             }
-            match mender.attempt(begun.elapsed() >= SILENCE_MAX).await {
+            let outcome = mender.attempt(begun.elapsed() >= SILENCE_MAX).await;
+            let have_peers_failed = match outcome {
+                Ok(RepairOutcome::NoBetterState) => true,
+                Ok(RepairOutcome::Waiting(_)) => begun.elapsed() >= ARCHIVE_AFTER || accepts_loss,
+                _ => false,
+            };
+            if have_peers_failed && self.try_archive(&mut mender, &mut about_archive).await {
+                continue;
+            }
+            match outcome {
                 Ok(RepairOutcome::Repaired(donors)) => break self.note_repaired(damage, &donors),
                 Ok(RepairOutcome::NoBetterState) => {
                     tracing::error!(
@@ -103,7 +116,7 @@ impl Repair<'_> {
                 Ok(RepairOutcome::Waiting(reason)) => {
                     accepts_loss = self.is_forced(&mender).await?;
                     if !accepts_loss {
-                        self.show(port, damage, Some(&reason));
+                        self.show(port, damage, Some(&(reason + &about_archive)));
                         sleep(RETRY_PAUSE).await;
                     }
                 }
@@ -126,6 +139,27 @@ impl Repair<'_> {
         self.data_dir
             .mark_damaged(None)
             .context("cannot record the end of the repair")
+    }
+
+    /// Returns whether the member has taken the archive's state. If that has failed, `obstacle` says why.
+    async fn try_archive(&self, mender: &mut Mender, obstacle: &mut String) -> bool {
+        let Some(archive) = self
+            .archive
+            .filter(|_| mender.lacks_only_data() && self.progress.is_archive_due())
+        else {
+            return false;
+        };
+        let begun = Instant::now();
+        let taken = Box::pin(mender.take_archived_state(archive)).await;
+        self.progress.note_archive(taken.is_ok(), begun.elapsed());
+        if let Err(error) = &taken {
+            tracing::warn!(%error, "cannot repair this member from the archive");
+            *obstacle = format!(
+                "; the archive can't help: {}",
+                self.journal.shorten(&error.to_string())
+            );
+        }
+        taken.is_ok()
     }
 
     fn note_repaired(&mut self, damage: &str, donors: &[String]) {

@@ -37,6 +37,7 @@ pub(super) struct Scrubber {
     pub(super) journal: Journal,
     pub(super) status: RepairStatus,
     pub(super) progress: Progress,
+    pub(super) has_archive: bool,
     pub(super) worker: Worker,
 }
 
@@ -80,7 +81,15 @@ impl Scrubber {
                 .is_ok_and(|free| free >= needed)
         };
         self.worker.run(fits).await.unwrap_or(false)
-            && is_state_offered(&self.links, self.consensus.log().state().purged).await
+            && (self.is_archived()
+                || is_state_offered(&self.links, self.consensus.log().state().purged).await)
+    }
+
+    fn is_archived(&self) -> bool {
+        let archived = self.consensus.store().load().archived();
+        self.has_archive
+            && self.progress.is_archive_due()
+            && archived.is_some_and(|it| it.restorable.is_some())
     }
 
     /// Whether the log reaches back to the start or to an intact snapshot. The next snapshot would share the damage, so

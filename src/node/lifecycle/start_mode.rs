@@ -10,8 +10,8 @@ use anyhow::Context;
 use quorate_base::env::Randomness;
 use quorate_base::env::network::BoxFuture;
 use quorate_base::types::{ClusterId, HexId, NodeId};
-use quorate_raft::Pins;
 use quorate_raft::log::{SegmentedLog, Vote};
+use quorate_raft::{ArchiveSource, Pins};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -25,6 +25,7 @@ pub enum StartMode {
         node: NodeId,
         /// Set for a pod that has `--force-new-cluster`.
         pods: Option<PodCheck>,
+        archive: Option<ArchiveSource>,
     },
     Bootstrap(NewCluster),
     /// Like `Bootstrap`, but a majority of the initial members is enough.
@@ -46,6 +47,13 @@ impl StartMode {
     pub(super) fn pod_check(&self) -> Option<&PodCheck> {
         match self {
             Self::Restart { pods, .. } => pods.as_ref(),
+            Self::Bootstrap(_) | Self::RestoredByHand(_) | Self::Join(_) => None,
+        }
+    }
+
+    pub(super) fn archive(&self) -> Option<&ArchiveSource> {
+        match self {
+            Self::Restart { archive, .. } => archive.as_ref(),
             Self::Bootstrap(_) | Self::RestoredByHand(_) | Self::Join(_) => None,
         }
     }

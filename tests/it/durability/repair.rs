@@ -301,3 +301,48 @@ async fn acknowledged_write_that_looks_torn_survives_if_its_other_copy_answers()
     members[2].becomes_ready();
     assert_eq!(keys(&members[2]), 1);
 }
+
+/// The only member of a cluster that has archived its keys. It is stopped, and its log no longer has them.
+fn archived_member(flags: &[&str]) -> Server {
+    let mut member = Server::started(flags);
+    fill(&member);
+    stop(&mut member);
+    flip(&member, Part::Log, "key-03");
+    member.spawn_again(serve(), flags);
+    member.becomes_ready();
+    stop(&mut member);
+    member
+}
+
+#[test]
+fn only_member_takes_its_state_from_its_own_archive_and_from_no_other() {
+    let (own, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let [own, other] = [&own, &other].map(|it| format!("--archive=file://{}", it.path().display()));
+    let mut member = archived_member(&[&own]);
+    // The same flags give the same IDs.
+    let aside = member.place.data_dir.with_extension("aside");
+    fs::rename(dir(&member), &aside).unwrap();
+    member.spawn_again(serve(), &[&other]);
+    member.becomes_ready();
+    fill(&member);
+    stop(&mut member);
+    fs::remove_dir_all(dir(&member)).unwrap();
+    fs::rename(&aside, dir(&member)).unwrap();
+    // This write is in the log, but not in the archive.
+    member.spawn_again(serve(), &[]);
+    member.becomes_ready();
+    member.text(&["put", "key-last", "value"]);
+    member.kill();
+    for part in [Part::State, Part::Snapshot] {
+        for file in part.files(&dir(&member)).unwrap() {
+            fs::remove_file(file).unwrap();
+        }
+    }
+    member.spawn_again(serve(), &[&other]);
+    member.wait_for_log("doesn't know this data directory");
+    member.kill();
+    member.spawn_again(serve(), &[&own]);
+    assert!(member.wait_for_log(REPAIRED).contains("the archive"));
+    member.becomes_ready();
+    assert_eq!(keys(&member), KEYS + 1);
+}

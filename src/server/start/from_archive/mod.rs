@@ -5,11 +5,12 @@
 //! verify that the replay produces the same state as the original members had.
 //!
 //! [`plan`] finds the base, the objects and the last entry. [`replay`] applies them. [`error`] describes why a restore
-//! failed, and [`progress`] how far it has got.
+//! failed, and [`progress`] how far it has got. [`repair`] rebuilds a state for a damaged member.
 
 mod error;
 mod plan;
 mod progress;
+pub(super) mod repair;
 mod replay;
 
 pub use error::{Gap, RestoreError, first_hole, gaps};

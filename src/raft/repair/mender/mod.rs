@@ -1,5 +1,9 @@
 //! Carries out the plan. A crash at any point is safe, provided that the next start surveys the files again.
 
+mod archive;
+
+pub use archive::ArchiveSource;
+
 use super::donor::Donor;
 use super::fetch;
 use super::holdings::Holdings;
@@ -22,7 +26,7 @@ use tonic::Code;
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum RepairOutcome {
-    /// Holds the names of the members that have sent data.
+    /// Holds where the data has come from.
     Repaired(Vec<String>),
     /// The log is whole and the state still opens, but there is no better one, or no room for it.
     NoBetterState,
@@ -39,7 +43,7 @@ pub struct Mender {
     donor: Donor,
     /// How far the new log must reach. It is fixed once known, so that a busy leader doesn't keep moving it.
     end: Fact<Position>,
-    sources: BTreeSet<NodeId>,
+    sources: BTreeSet<String>,
     /// The members whose last transfer failed. The others are tried first.
     failed: BTreeSet<NodeId>,
     can_damaged_state_open: bool,
@@ -83,7 +87,7 @@ impl Mender {
                 Step::Rebuild(route) => {
                     self.rebuild(route).await?;
                     return Ok(RepairOutcome::Repaired(
-                        self.sources.iter().map(|it| self.name(*it)).collect(),
+                        self.sources.iter().cloned().collect(),
                     ));
                 }
                 Step::TakeState(node) => match self.take_state(node).await {
@@ -327,7 +331,7 @@ impl Mender {
         result: io::Result<T>,
     ) -> io::Result<T> {
         match result {
-            Ok(_) => self.sources.insert(node),
+            Ok(_) => self.sources.insert(self.name(node)),
             Err(_) => self.failed.insert(node),
         };
         result.map_err(|error| {

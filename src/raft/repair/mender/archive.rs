@@ -1,0 +1,77 @@
+//! Takes the state from the archive. It holds only committed entries, so it is as good as a peer's.
+
+use super::Mender;
+use crate::log::Fact;
+use crate::peer::identity::SelfIdentity;
+use crate::repair::holdings::Holdings;
+use crate::repair::plan::Step;
+use crate::repair::survey::IntactState;
+use crate::wire::decode_membership;
+use futures_util::future::BoxFuture;
+use quorate_store::mvcc::AlarmKind;
+use std::io;
+use std::path::PathBuf;
+
+/// Durably builds the newest archived state of this member's cluster in an empty directory. It can leave files next to it.
+pub type ArchiveSource =
+    Box<dyn Fn(SelfIdentity, PathBuf) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
+
+impl Mender {
+    /// The archive lags, so it can't say what a member has promised.
+    pub fn lacks_only_data(&self) -> bool {
+        self.survey.log.vote != Fact::Lost && self.end != Fact::Lost
+    }
+
+    /// Changes nothing unless the archive's state lets the next attempt succeed.
+    pub async fn take_archived_state(&mut self, source: &ArchiveSource) -> io::Result<()> {
+        let (work, disk) = (
+            self.donor.snapshots.temporary(),
+            self.donor.snapshots.disk().clone(),
+        );
+        let taken = self.take_through(source, work.join("state")).await;
+        // The next start removes whatever is left.
+        self.on_disk(move || disk.remove_dir_all(&work)).await.ok();
+        taken
+    }
+
+    async fn take_through(&mut self, source: &ArchiveSource, dir: PathBuf) -> io::Result<()> {
+        let (disk, new) = (self.donor.snapshots.disk().clone(), dir.clone());
+        self.on_disk(move || disk.create_dir_all(&new)).await?;
+        source(self.links.me(), dir.clone()).await?;
+        let disk = self.donor.snapshots.disk().clone();
+        let verify = move || {
+            disk.sync_dir(&dir)?;
+            IntactState::verify(&dir)?.map_err(io::Error::other)
+        };
+        let state = self.on_disk(verify).await?;
+        if let Some(objection) = self.objection_to(&state).await {
+            return Err(io::Error::other(objection));
+        }
+        self.install_state(state.dir.clone(), Some(state)).await?;
+        self.sources.insert("the archive".to_owned());
+        Ok(())
+    }
+
+    async fn objection_to(&mut self, state: &IntactState) -> Option<&'static str> {
+        let (mut copies, _) = self.ask().await.unwrap_or_default();
+        // Its base may be a copy of the member that the alarm names.
+        if state.info.alarms.any(AlarmKind::Corrupt) {
+            return Some("it has a CORRUPT alarm");
+        }
+        // A copy of this directory that was started with `--force-new-cluster` has another history.
+        if let (Some((at, theirs)), Some((known_at, known))) =
+            (&state.info.membership, &self.survey.membership)
+            && at >= known_at
+            && decode_membership(theirs).ok().as_ref() != Some(known)
+        {
+            return Some("it has other members than this one knows of");
+        }
+        let own = Holdings {
+            state: state.info.applied,
+            ..self.survey.holdings()
+        };
+        copies.insert(self.links.me().node, own);
+        let fits = matches!(self.decide(&copies), Step::Rebuild(_));
+        (!fits).then_some("it lacks some of the missing entries")
+    }
+}

@@ -1,0 +1,104 @@
+//! Rebuilds this cluster's newest archived state for a member that no peer can repair.
+
+use super::rebuild_reporting;
+use crate::start::Start;
+use anyhow::{Context, bail, ensure};
+use quorate_base::config::{Archive, ArchiveSettings};
+use quorate_base::env::Env;
+use quorate_base::env::disk::free_bytes_min;
+use quorate_node::Progress;
+use quorate_raft::{ArchiveSource, SelfIdentity};
+use quorate_store::archive::{Bucket, Goal, Keys, descent};
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use tokio::sync::oneshot;
+
+struct Source {
+    archive: ArchiveSettings,
+    key_file: Option<PathBuf>,
+    env: Env,
+    progress: Progress,
+}
+
+pub(in crate::start) fn source(start: &Start<'_>) -> Option<ArchiveSource> {
+    let Archive::To(archive) = &start.config.archive else {
+        return None;
+    };
+    let source = Arc::new(Source {
+        archive: archive.clone(),
+        key_file: start.config.archive_key_file.clone(),
+        env: start.env.clone(),
+        progress: start.progress.clone(),
+    });
+    Some(Box::new(move |me, dir| {
+        Box::pin(source.clone().on_own_thread(me, dir))
+    }))
+}
+
+impl Source {
+    /// A rebuild blocks on the disk, and other damaged members may need this one's peer port meanwhile.
+    async fn on_own_thread(self: Arc<Self>, me: SelfIdentity, dir: PathBuf) -> io::Result<()> {
+        let ((mut sender, receiver), threads) = (oneshot::channel(), self.env.threads.clone());
+        let work = async move {
+            tokio::select! {
+                biased;
+                () = sender.closed() => {}
+                built = Box::pin(self.rebuild(me, dir)) => drop(sender.send(built)),
+            }
+        };
+        threads.runtime("restore", Box::pin(work))?;
+        receiver
+            .await
+            .map_err(io::Error::other)?
+            .map_err(|error| io::Error::other(format!("{error:#}")))
+    }
+
+    async fn rebuild(&self, me: SelfIdentity, dir: PathBuf) -> anyhow::Result<()> {
+        let bucket = Bucket::open(&self.archive.url, self.archive.uses_machine_role, &self.env)?;
+        if let Some(file) = &self.key_file {
+            bucket.set_keys(Keys::from_file(file, &self.env)?);
+        }
+        let mut timelines = bucket.timelines().await?;
+        timelines.retain(|it| {
+            it.first_base.is_some() && it.origin.as_ref().is_none_or(|it| it.cluster == me.cluster)
+        });
+        let line = match descent::current(&timelines)[..] {
+            [only] => only.line,
+            [] => bail!("it has no base of this cluster"),
+            _ => bail!("several clusters with this ID have written to it"),
+        };
+        let (_, base) = bucket
+            .newest_base(line)
+            .await?
+            .context("its base is gone")?;
+        // The download and the unpacked files exist side by side.
+        let needed = base
+            .bytes
+            .saturating_mul(2)
+            .saturating_add(free_bytes_min(0));
+        let lacking = needed
+            .saturating_sub(self.env.disk.free_bytes(&dir)?)
+            .div_ceil(1_000_000);
+        ensure!(lacking == 0, "its state doesn't fit; free up {lacking} MB");
+        let report = |progress| {
+            self.progress
+                .set_stage(&format!("repairing its files from the archive: {progress}"))
+        };
+        let (machine, _) = rebuild_reporting(
+            &bucket.patient(),
+            line,
+            Goal::Newest,
+            &dir,
+            &self.env,
+            &report,
+        )
+        .await?;
+        // A restored cluster has the same IDs, but other data directories.
+        ensure!(
+            machine.store().members().claim(me.node) == Some(me.incarnation),
+            "timeline {line} doesn't know this data directory"
+        );
+        Ok(machine.store().flush()?)
+    }
+}
