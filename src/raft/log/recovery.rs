@@ -130,11 +130,6 @@ pub(super) fn recover(
     replay.refuse_missing_front(&files)?;
     refuse_broken_promise(dir, files[..used].last(), end.0, promises)?;
 
-    let next_sequence = match files[..used].last().or(files.first()) {
-        None => 1,
-        Some(file) if used == 0 => file.segment.header.sequence,
-        Some(file) => file.segment.header.sequence.saturating_add(1),
-    };
     for file in &files {
         incarnation = incarnation.max(file.segment.header.incarnation);
     }
@@ -150,12 +145,21 @@ pub(super) fn recover(
         vote: replay.vote,
         segments,
         last_records,
-        next_sequence,
+        next_sequence: next_sequence(&files, used),
         next_incarnation: incarnation.saturating_add(1),
         unused,
         is_end_in_doubt,
         is_renamed: files.iter().any(OpenSegment::is_renamed),
     })
+}
+
+/// The first `used` files hold records.
+fn next_sequence(files: &[OpenSegment], used: usize) -> Sequence {
+    match files[..used].last().or(files.first()) {
+        None => 1,
+        Some(file) if used == 0 => file.segment.header.sequence,
+        Some(file) => file.segment.header.sequence.saturating_add(1),
+    }
 }
 
 /// Fails if the log, which ends at `offset` of the segment `last`, is known to have been longer.

@@ -75,7 +75,7 @@ impl FirstStart<'_> {
             let has_majority = all.values().filter(|it| !it.has_joined).count() > size / 2;
             match agreement::decide(me, &all, size, since.elapsed()) {
                 Step::Propose { round, founders } => {
-                    self.pins.support(self.proposal(round, founders)).await?
+                    self.pins.support(self.proposal(round, founders)).await?;
                 }
                 Step::Support(attempt) => self.pins.support(attempt).await?,
                 Step::Join(attempt) => self.pins.join(attempt).await?,

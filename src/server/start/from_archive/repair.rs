@@ -83,7 +83,7 @@ impl Source {
         ensure!(lacking == 0, "its state doesn't fit; free up {lacking} MB");
         let report = |progress| {
             self.progress
-                .set_stage(&format!("repairing its files from the archive: {progress}"))
+                .set_stage(&format!("repairing its files from the archive: {progress}"));
         };
         let (machine, _) = rebuild_reporting(
             &bucket.patient(),
