@@ -28,6 +28,8 @@ pub(crate) struct Hunt {
     workloads: &'static [Workload],
     nemeses: &'static [&'static str],
     seconds: u64,
+    /// Set if the hunt needs a simulated cluster of this size.
+    pub(crate) nodes: Option<usize>,
     /// Operations per second.
     rate: u32,
     /// Whether the hunt needs the archive. Only the simulation has a bucket and a judge for the archive.
@@ -48,6 +50,7 @@ const fn hunt(
         workloads,
         nemeses,
         seconds: 20,
+        nodes: None,
         rate: 400,
         needs_archive: false,
         is_life_story: false,
@@ -223,6 +226,15 @@ pub(crate) const HUNTS: &[Hunt] = &[
     ),
     repair_hunt("repair-forgets-vote"),
     repair_hunt("repair-ends-early"),
+    Hunt {
+        nodes: Some(5),
+        rate: 20,
+        ..hunt(
+            "repair-from-diverged",
+            &[Workload::Set],
+            &["damage-silently"],
+        )
+    },
 ];
 
 /// The command-line arguments of `canaries`.
@@ -323,7 +335,7 @@ pub async fn run(arguments: &Arguments) -> Result<bool> {
         arguments.only.is_empty() || arguments.only.iter().any(|name| name == hunt.canary)
     };
     for hunt in HUNTS.iter().filter(wanted) {
-        if hunt.needs_archive {
+        if hunt.needs_archive || hunt.nodes.is_some() {
             println!("{}: skipped, because it needs --sim", hunt.canary);
             ensure!(arguments.only.is_empty(), "pass --sim");
             continue;
@@ -534,7 +546,7 @@ mod tests {
                 ..of_quorate(1)
             };
             let has_faults = || !command::plan(&arguments).unwrap().schedule.steps.is_empty();
-            assert!(hunt.is_life_story || has_faults());
+            assert!(hunt.is_life_story || hunt.nodes.is_some() || has_faults());
         }
         assert!(seen.len() >= 12);
     }

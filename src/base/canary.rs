@@ -102,6 +102,8 @@ pub enum Canary {
     RepairForgetsVote,
     /// A repair drops the entries that the state lacks. Seen when a majority is damaged, and elects a leader without them.
     RepairEndsEarly,
+    /// A diverged member takes its new state from outside the majority. Seen when two of five members diverge.
+    RepairFromDiverged,
 }
 
 /// The number of revisions whose deletions [`Canary::CompactionLosesDelete`] loses.
@@ -181,6 +183,7 @@ mod choice {
         ("stale-after-relay", Canary::StaleAfterRelay),
         ("repair-forgets-vote", Canary::RepairForgetsVote),
         ("repair-ends-early", Canary::RepairEndsEarly),
+        ("repair-from-diverged", Canary::RepairFromDiverged),
     ];
 
     static PLANTED: OnceLock<(&str, Canary)> = OnceLock::new();

@@ -118,6 +118,11 @@ pub trait ControlledCluster: ClusterMembers + fmt::Debug {
         Box::pin(async move { bail!("n{node}: the members' disks are the machine's") })
     }
 
+    /// Changes a stopped member's state so that only a comparison with the others can tell. Returns a description.
+    fn diverge(&mut self, node: usize) -> BoxFuture<'_, Result<String>> {
+        Box::pin(async move { bail!("n{node}: only the simulation can edit a state") })
+    }
+
     /// Prepares a new member and returns its number. The caller must add it to the cluster before starting it. Active
     /// faults apply to it too.
     fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>>;

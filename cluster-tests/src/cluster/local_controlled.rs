@@ -46,6 +46,7 @@ impl ControlledCluster for Cluster {
             Fault::Damage { .. } if !self.data_dir(1).join("member/log").exists() => {
                 "only Quorate's files can be damaged"
             }
+            Fault::Diverge => "only the simulation can edit a state",
             Fault::Clock { .. } => "only the simulation can change a member's clock",
             _ if fault.needs_supervisor() && self.supervisor(1).is_err() => {
                 "this kernel doesn't let the laboratory intercept system calls"

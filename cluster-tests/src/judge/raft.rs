@@ -133,6 +133,7 @@ pub fn order(recording: &Recording) -> Finding {
         matches!(
             it.fault,
             Fault::Damage { .. }
+                | Fault::Diverge
                 | Fault::Disk {
                     trouble: DiskFault::ReadError,
                     ..

@@ -53,6 +53,7 @@ pub fn family(fault: &Fault) -> &'static str {
         | Fault::CrashLoop { .. }
         | Fault::PowerCut { .. }
         | Fault::Damage { .. }
+        | Fault::Diverge
         | Fault::RollingRestart
         | Fault::CatchUp { .. } => "crash",
         Fault::Pause { .. }
@@ -152,7 +153,7 @@ pub(super) fn label(window: &Window) -> String {
         Fault::Transfer { .. } => "transfer".to_owned(),
         Fault::SlowConsumers { .. } => "slow consumers".to_owned(),
         Fault::Disk { .. } => "bad disk".to_owned(),
-        Fault::Damage { .. } => "damage".to_owned(),
+        Fault::Damage { .. } | Fault::Diverge => "damage".to_owned(),
         Fault::Clock { .. } => "wrong clock".to_owned(),
     }
 }

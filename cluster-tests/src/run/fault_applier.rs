@@ -9,7 +9,7 @@ use crate::cluster::link_state::LinkStates;
 use crate::history::recorder::Recorder;
 use crate::history::timeline::{Life, LinkChange};
 use crate::schedule::effect::{Skew, World};
-use crate::schedule::fault::{Corruption, DiskFault, Store};
+use crate::schedule::fault::{DiskFault, Fault};
 use anyhow::{Context as _, Result};
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
@@ -111,15 +111,12 @@ impl FaultApplier {
     }
 
     /// Damages the files of a stopped member. Returns a description of the damage.
-    pub async fn damage(
-        &self,
-        node: usize,
-        what: Store,
-        how: Corruption,
-        random: &mut StdRng,
-    ) -> Result<String> {
+    pub async fn damage(&self, node: usize, fault: &Fault, random: &mut StdRng) -> Result<String> {
         let mut cluster = self.target.ours().await.context("not our cluster")?;
-        cluster.damage(node, what, how, random).await
+        match *fault {
+            Fault::Damage { what, how, .. } => cluster.damage(node, what, how, random).await,
+            _ => cluster.diverge(node).await,
+        }
     }
 
     /// Computes the transitions to apply. A member that exited on its own is marked as down, so the next call restarts

@@ -1,4 +1,4 @@
-//! Plays the operator, who disarms the NOSPACE alarm once the disks have space again.
+//! Plays the operator, who disarms the NOSPACE alarm once the disks have space again, and CORRUPT after a divergence.
 //!
 //! The current Quorate clears a NOSPACE alarm that it raised for its own disk, but released versions and etcd don't. A
 //! member that hasn't rechecked its disk may raise the alarm again, so this task keeps polling for a while.
@@ -25,8 +25,9 @@ const QUIET: Duration = Duration::from_millis(1500);
 #[derive(Debug)]
 pub struct Operator {
     members: Members,
-    /// Whether a disk was full at the last update.
-    full: bool,
+    /// Whether there was a cause for an alarm at the last update.
+    has_cause: bool,
+    kind: AlarmType,
     task: Option<JoinHandle<Result<()>>>,
 }
 
@@ -34,13 +35,14 @@ impl Operator {
     pub fn new(members: &Members) -> Self {
         Self {
             members: members.clone(),
-            full: false,
+            has_cause: false,
+            kind: AlarmType::Nospace,
             task: None,
         }
     }
 
-    /// Takes the current disk faults, and starts disarming when the disks stop being full.
-    pub fn update(&mut self, disks: &BTreeMap<usize, DiskFault>) {
+    /// Takes the current faults, and starts disarming when they end.
+    pub fn update(&mut self, disks: &BTreeMap<usize, DiskFault>, has_diverged: bool) {
         // If only a minority of the disks is nearly full, don't disarm the alarm. The cluster must clear it without
         // help.
         let low = disks
@@ -50,13 +52,21 @@ impl Operator {
             .values()
             .any(|disk_fault| *disk_fault == DiskFault::Full)
             || low.count() > self.members.all().len() / 2;
-        if full != self.full {
-            self.full = full;
+        let has_cause = full || has_diverged;
+        if has_cause {
+            self.kind = if full {
+                AlarmType::Nospace
+            } else {
+                AlarmType::Corrupt
+            };
+        }
+        if has_cause != self.has_cause {
+            self.has_cause = has_cause;
             if let Some(task) = self.task.take() {
                 task.abort();
             }
-            if !full {
-                self.task = Some(tokio::spawn(disarm(self.members.clone())));
+            if !has_cause {
+                self.task = Some(tokio::spawn(disarm(self.members.clone(), self.kind)));
             }
         }
     }
@@ -76,18 +86,19 @@ impl Operator {
 }
 
 /// Disarms the alarm until no member raises it any more.
-async fn disarm(members: Members) -> Result<()> {
+async fn disarm(members: Members, kind: AlarmType) -> Result<()> {
     let begun = Instant::now();
     let mut quiet_since = begun;
     let mut last = String::new();
     for turn in 0_usize.. {
         ensure!(
             begun.elapsed() < CLUSTER_TIMEOUT,
-            "NOSPACE is not disarmed for {CLUSTER_TIMEOUT:?}, though there is space: {last}"
+            "{} is still raised {CLUSTER_TIMEOUT:?} after its cause has gone: {last}",
+            kind.as_str_name()
         );
         let all = members.all();
         if let Some((_, url)) = all.get(turn % all.len().max(1)) {
-            match disarm_by(&mut MemberClient::open(url, DEADLINE)?).await {
+            match disarm_by(&mut MemberClient::open(url, DEADLINE)?, kind).await {
                 Ok(0) => {}
                 Ok(_) => quiet_since = Instant::now(),
                 // A failed poll doesn't show that the alarm is gone.
@@ -106,7 +117,7 @@ async fn disarm(members: Members) -> Result<()> {
 }
 
 /// Disarms all alarms through one member, like `etcdctl alarm disarm`. Returns how many there were.
-async fn disarm_by(member_client: &mut MemberClient) -> Result<usize, Status> {
+async fn disarm_by(member_client: &mut MemberClient, kind: AlarmType) -> Result<usize, Status> {
     let mut ask = async |action: AlarmAction, alarm: AlarmMember| {
         let request = AlarmRequest {
             action: action.into(),
@@ -117,7 +128,7 @@ async fn disarm_by(member_client: &mut MemberClient) -> Result<usize, Status> {
         Ok::<_, Status>(answer.into_inner().alarms)
     };
     let all = AlarmMember {
-        alarm: AlarmType::Nospace.into(),
+        alarm: kind.into(),
         ..AlarmMember::default()
     };
     let raised = ask(AlarmAction::Get, all).await?;

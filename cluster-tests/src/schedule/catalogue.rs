@@ -2,7 +2,7 @@
 
 use super::fault::{Change, Corruption, DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
 use super::half_broken;
-use super::kind::{Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
+use super::kind::{DIVERGE, Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
 use crate::cluster::link_state::{Cut, LinkState};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -15,6 +15,7 @@ const SERVES: Expectation = Expectation {
     keeps_clients: false,
 };
 const NO_MAJORITY: Expectation = may_be_unavailable("no majority is running");
+const CORRUPT: Expectation = may_be_unavailable("the CORRUPT alarm rejects writes");
 const NO_LINKS: Expectation = may_be_unavailable("no majority stays connected");
 const NO_LARGE_PACKETS: Expectation = may_be_unavailable("no link can carry a large entry");
 const NO_SPACE: Expectation = may_be_unavailable("no majority has space, so NOSPACE is right");
@@ -369,6 +370,10 @@ pub const CATALOGUE: &[Nemesis] = &[
             }
         })),
         2000..3000,
+    ),
+    lasting(
+        simulated(nemesis(DIVERGE, CORRUPT, |_| Fault::Diverge)),
+        12_000..13_000,
     ),
     simulated(nemesis("clock-jump", SERVES, |random| Fault::Clock {
         who: Who::One,

@@ -67,6 +67,9 @@ pub enum Fault {
         what: Store,
         how: Corruption,
     },
+    /// A minority is killed, and restarted with states that differ from the others' although their checksums are right. The
+    /// operator disarms the alarm when the fault ends.
+    Diverge,
     /// The members' clocks jump by `offset_ms`, and then run `rate_per_mille` thousandths too fast. Negative values
     /// mean behind and too slow.
     Clock {
@@ -177,6 +180,7 @@ impl Fault {
             | Self::CatchUp { .. }
             | Self::Members { .. }
             | Self::Damage { .. }
+            | Self::Diverge
             | Self::Disk { .. } => true,
             Self::Partition { .. }
             | Self::Flapping { .. }
@@ -410,6 +414,7 @@ impl fmt::Display for Fault {
                 write!(formatter, "{watchers} watchers do not read")
             }
             Self::Disk { who, trouble } => write!(formatter, "{who} has a disk {trouble}"),
+            Self::Diverge => formatter.write_str("the states of a minority diverge"),
             Self::Damage { who, what, how } => {
                 write!(formatter, "{who} is killed, and {how} {what}")
             }

@@ -278,7 +278,7 @@ fn interrupt_repair(from_ms: u64, steps: &mut Vec<Step>, random: &mut StdRng) ->
 }
 
 fn damages(step: &Step) -> bool {
-    matches!(step.fault, Fault::Damage { .. })
+    matches!(step.fault, Fault::Damage { .. } | Fault::Diverge)
 }
 
 fn known(name: &str) -> Result<&'static Nemesis> {

@@ -10,6 +10,9 @@ pub const KILL_FOLLOWERS: &str = "kill-followers";
 /// Damage whose repair is interrupted by further faults. The simulator adds one of them to some seeds.
 pub const REPAIRS: [&str; 2] = ["damage-any", "damage-majority"];
 
+/// The simulator gives this fault to some seeds as their only one.
+pub const DIVERGE: &str = "damage-silently";
+
 /// What must hold while a fault lasts, in addition to safety, which must always hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expectation {
@@ -62,7 +65,9 @@ impl Nemesis {
     /// Whether a seed's main random stream can draw this fault, alone or in a combination. The set of such faults must
     /// never change, because that would alter the seeds that serve as regression tests.
     pub fn is_drawn(&self) -> bool {
-        !self.is_half_broken() && self.name != KILL_FOLLOWERS && !REPAIRS.contains(&self.name)
+        !self.is_half_broken()
+            && ![KILL_FOLLOWERS, DIVERGE].contains(&self.name)
+            && !REPAIRS.contains(&self.name)
     }
 }
 

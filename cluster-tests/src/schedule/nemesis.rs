@@ -1,7 +1,7 @@
 //! Looks up nemeses by name and by cluster size.
 
 pub use super::catalogue::CATALOGUE;
-pub use super::kind::{Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
+pub use super::kind::{DIVERGE, Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
 
 /// The nemeses that suit a cluster of this size. `simulated` includes those that only a simulation supports.
 pub fn fitting(nodes: usize, simulated: bool) -> impl Iterator<Item = &'static Nemesis> {

@@ -159,10 +159,12 @@ impl Hunt {
         } else {
             HUNTS[at].sim_arguments(self.quick)
         };
-        let mut seconds = self.seconds;
+        let (mut nodes, mut seconds) = (HUNTS[at].nodes, self.seconds);
         if self.quick && !HUNTS[at].is_life_story {
-            wishes.extend(["--nodes", "3"].map(str::to_owned));
-            seconds = HUNTS[at].quick.1;
+            (nodes, seconds) = (nodes.or(Some(3)), HUNTS[at].quick.1);
+        }
+        if let Some(nodes) = nodes {
+            wishes.extend(["--nodes".to_owned(), nodes.to_string()]);
         }
         Run {
             seed,

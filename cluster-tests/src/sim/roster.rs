@@ -30,6 +30,7 @@ pub(super) enum Order {
     Disks(BTreeMap<usize, DiskFault>),
     Clocks(BTreeMap<usize, Skew>),
     Damage(usize, Part, Damage),
+    Diverge(usize),
 }
 
 /// An order and the sender for its result. The result is a description, which is empty for most orders.

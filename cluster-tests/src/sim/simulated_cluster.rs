@@ -173,6 +173,10 @@ impl ControlledCluster for SimulatedCluster {
         Box::pin(self.order(Order::Damage(node, what, how)))
     }
 
+    fn diverge(&mut self, node: usize) -> BoxFuture<'_, Result<String>> {
+        Box::pin(self.order(Order::Diverge(node)))
+    }
+
     fn prepare_member(&mut self) -> BoxFuture<'_, Result<usize>> {
         Box::pin(async move {
             let node = {

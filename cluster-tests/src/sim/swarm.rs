@@ -74,6 +74,9 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides, root: &Path) -> Result<
         drawn.retain(|name| !name.starts_with(DAMAGE));
         drawn.push(nemesis::REPAIRS[usize::from(seed % 8 == 2)].to_owned());
     }
+    if seed >= 1000 && seed % 32 == 4 {
+        drawn = vec![nemesis::DIVERGE.to_owned()];
+    }
     let nemeses = or(&wishes.nemeses, drawn);
     let rate = wishes.rate.unwrap_or(random.random_range(30..=120));
     let mut setup = setup(seed, nodes, root, &mut random);
@@ -85,6 +88,12 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides, root: &Path) -> Result<
         .any(|name| nemesis::REPAIRS.contains(&name.as_str()))
     {
         setup.flags.push("--scrub-interval=1s".to_owned());
+    }
+    if nemeses.iter().any(|name| name == nemesis::DIVERGE) {
+        setup
+            .flags
+            .retain(|it| !it.starts_with("--corrupt-check-time"));
+        setup.flags.push("--corrupt-check-time=1s".to_owned());
     }
     if workloads.contains(&Workload::Users) {
         setup.flags.push(CHEAP_PASSWORDS.to_owned());

@@ -364,6 +364,7 @@ impl World {
             Order::Stop(node) => self.member(node)?.stop(),
             Order::Disks(disks) => self.set_disks(disks),
             Order::Clocks(clocks) => self.set_clocks(clocks),
+            Order::Diverge(node) => return self.member(node)?.disk().diverge(),
             Order::Damage(node, part, damage) => {
                 let mut random = StdRng::seed_from_u64(self.random.random());
                 let member = self.member(node)?;

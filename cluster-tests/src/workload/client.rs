@@ -323,6 +323,9 @@ pub fn failure(status: &Status) -> Outcome {
         Code::ResourceExhausted if status.message().starts_with("etcdserver:") => {
             Outcome::Refused(words)
         }
+        Code::DataLoss if status.message() == "etcdserver: corrupt cluster" => {
+            Outcome::Refused(words)
+        }
         // Clients retry even writes after these errors. Record them as refusals, so that the judges verify that the
         // request had no effect.
         _ if never_sent(status) || status.message().starts_with(NOT_SERVING) => {

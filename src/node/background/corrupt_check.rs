@@ -6,8 +6,8 @@
 //!   finds rows that changed on disk and that no command has touched since.
 //!
 //! The leader raises the CORRUPT alarm for a member that differs from the majority of voters. The cluster then rejects
-//! writes, because any client could have read wrong data from that member. An operator replaces the member and then
-//! disarms the alarm.
+//! writes, because any client could have read wrong data from that member. The member replaces its state
+//! (`lifecycle/divergence`), and an operator disarms the alarm.
 
 use crate::majority::{Agreement, HASH_TIMEOUT, agreement};
 use crate::{Node, NodeError};

@@ -8,6 +8,7 @@
 //! <data-dir>/member/vote, seal      what the log has promised (raft/log/promises)
 //! <data-dir>/member/repairs.json    the record of repairs (damage)
 //! <data-dir>/member/state-000001/   RocksDB; `state.current` names the one in use
+//! <data-dir>/member/diverged/       a replaced state, until its alarm is disarmed (divergence)
 //! <data-dir>/member/snapshot/       checkpoints
 //! <data-dir>/member/times           timestamps of revisions (node/times)
 //! <data-dir>/member/committed       how far the log is known to be committed (commit_mark)

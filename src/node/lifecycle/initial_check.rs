@@ -25,29 +25,7 @@ pub(super) async fn check(
     hasher: &Worker,
 ) -> anyhow::Result<()> {
     let me = links.me().node;
-    let mine = own(store, hasher).await.context("cannot hash the state")?;
-    let others = members.iter().filter(|(id, _)| *id != me);
-    let asked = others.map(async |(id, member)| {
-        let asked = links.deep_hash_of(*id, member, mine.revision);
-        let late = |_| Err(HashUnknown::NotYet("timed out".to_owned()));
-        (*id, timeout(HASH_TIMEOUT, asked).await.unwrap_or_else(late))
-    });
-    let mut reported = BTreeMap::from([(me, mine.hash)]);
-    for (id, hash) in join_all(asked).await {
-        let peer = HexId(id);
-        match hash {
-            Ok(theirs) if theirs.compacted == mine.compacted => {
-                reported.insert(id, theirs.hash);
-            }
-            Ok(theirs) => tracing::warn!(
-                %peer,
-                ours = mine.compacted,
-                theirs = theirs.compacted,
-                "found different compact revision values from remote peer"
-            ),
-            Err(error) => tracing::warn!(%peer, %error, "cannot fetch hash from remote peer"),
-        }
-    }
+    let reported = hashes(store, members, links, hasher).await?;
     match agreement(&reported, &reported.keys().copied().collect()) {
         Agreement::Outliers(outliers) if !outliers.contains(&me) => {
             let outliers: Vec<String> = outliers
@@ -71,6 +49,40 @@ pub(super) async fn check(
         }
     }
     Ok(())
+}
+
+/// The hash of all rows at this member's revision, from each member that can give one.
+pub(super) async fn hashes(
+    store: Arc<Store>,
+    members: &[(NodeId, MemberNode)],
+    links: &Links,
+    hasher: &Worker,
+) -> anyhow::Result<BTreeMap<NodeId, u64>> {
+    let me = links.me().node;
+    let mine = own(store, hasher).await.context("cannot hash the state")?;
+    let others = members.iter().filter(|(id, _)| *id != me);
+    let asked = others.map(async |(id, member)| {
+        let asked = links.deep_hash_of(*id, member, mine.revision);
+        let late = |_| Err(HashUnknown::NotYet("timed out".to_owned()));
+        (*id, timeout(HASH_TIMEOUT, asked).await.unwrap_or_else(late))
+    });
+    let mut reported = BTreeMap::from([(me, mine.hash)]);
+    for (id, hash) in join_all(asked).await {
+        let peer = HexId(id);
+        match hash {
+            Ok(theirs) if theirs.compacted == mine.compacted => {
+                reported.insert(id, theirs.hash);
+            }
+            Ok(theirs) => tracing::warn!(
+                %peer,
+                ours = mine.compacted,
+                theirs = theirs.compacted,
+                "found different compact revision values from remote peer"
+            ),
+            Err(error) => tracing::warn!(%peer, %error, "cannot fetch hash from remote peer"),
+        }
+    }
+    Ok(reported)
 }
 
 async fn own(store: Arc<Store>, hasher: &Worker) -> anyhow::Result<DeepHash> {

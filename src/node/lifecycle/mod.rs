@@ -12,6 +12,7 @@
 //! | [`migration`] | raises the directory's format after an upgrade |
 //! | [`dir_watch`] [`rescue`] | notices lost files; saves what the member still has |
 //! | [`scrub`] [`damage`] [`repair`] | looks for damage; recognizes and records it; a start that repairs it |
+//! | [`divergence`] | confirms that this member differs from the majority |
 //! | [`state`] | opens the state and its snapshots |
 //! | [`commit_mark`] | how much of the log a member can replay without a leader |
 //! | [`file_system`] | tries the features of the file system |
@@ -28,6 +29,7 @@ mod commit_mark;
 mod damage;
 pub mod data_dir;
 mod dir_watch;
+mod divergence;
 mod end;
 mod file_system;
 mod force_new_cluster;

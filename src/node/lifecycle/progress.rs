@@ -1,6 +1,8 @@
 //! The current stage of startup, or what it is waiting for. The log, `/readyz` and systemd report it.
 
 use parking_lot::Mutex;
+use quorate_base::types::NodeId;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -21,6 +23,8 @@ pub struct Progress {
     stage: watch::Sender<String>,
     /// When this process has repaired its files.
     repairs: Arc<Mutex<Vec<Instant>>>,
+    /// The members from which the next repair replaces a diverged state. After a crash, they are compared again.
+    majority: Arc<Mutex<Option<BTreeSet<NodeId>>>>,
     /// When the archive is worth another try, and how many have failed in a row.
     archive_retry: Arc<Mutex<Option<(Instant, u32)>>>,
 }
@@ -30,6 +34,7 @@ impl Default for Progress {
         Self {
             stage: watch::Sender::new("starting".to_owned()),
             repairs: Arc::default(),
+            majority: Arc::default(),
             archive_retry: Arc::default(),
         }
     }
@@ -64,6 +69,14 @@ impl Progress {
         pause
             .checked_sub(repairs.last()?.elapsed())
             .filter(|it| !it.is_zero())
+    }
+
+    pub(super) fn set_majority(&self, majority: BTreeSet<NodeId>) {
+        *self.majority.lock() = Some(majority);
+    }
+
+    pub(super) fn take_majority(&self) -> Option<BTreeSet<NodeId>> {
+        self.majority.lock().take()
     }
 
     pub(super) fn is_archive_due(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use super::damage::{Journal, StartAgain};
 use super::data_dir::DataDir;
+use super::divergence;
 use super::force_new_cluster::{self, Others};
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
@@ -79,6 +80,8 @@ impl Repair<'_> {
         let (mut mender, found) = self.survey(port, worker).await?;
         let damage = found.as_deref().unwrap_or(&cause);
         self.back_off(port, damage).await;
+        // After a crash or a failure, the files are only put in order. The member then compares itself again.
+        let is_repair = cause != divergence::DAMAGE || self.replace_diverged(&mut mender).await;
         let (begun, mut failure_pause, mut accepts_loss) = (Instant::now(), RETRY_PAUSE, false);
         let mut about_archive = String::new();
         loop {
@@ -97,6 +100,9 @@ impl Repair<'_> {
                 continue;
             }
             match outcome {
+                Ok(RepairOutcome::Repaired(_)) if !is_repair && found.is_none() => {
+                    break self.progress.count_repair();
+                }
                 Ok(RepairOutcome::Repaired(donors)) => break self.note_repaired(damage, &donors),
                 Ok(RepairOutcome::NoBetterState) => {
                     tracing::error!(
@@ -139,6 +145,31 @@ impl Repair<'_> {
         self.data_dir
             .mark_damaged(None)
             .context("cannot record the end of the repair")
+    }
+
+    /// Returns whether it has succeeded.
+    async fn replace_diverged(&self, mender: &mut Mender) -> bool {
+        let Some(majority) = self.progress.take_majority() else {
+            return false;
+        };
+        let (begun, aside) = (
+            Instant::now(),
+            self.data_dir.member_dir.join(divergence::ASIDE),
+        );
+        while begun.elapsed() < SILENCE_MAX {
+            match mender
+                .replace_diverged_state(&majority, aside.clone())
+                .await
+            {
+                Ok(true) => return true,
+                Ok(false) => sleep(RETRY_PAUSE).await,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot replace this member's diverged state");
+                    break;
+                }
+            }
+        }
+        false
     }
 
     /// Returns whether the member has taken the archive's state. If that has failed, `obstacle` says why.

@@ -46,6 +46,7 @@ impl Scrubber {
     pub(super) async fn run(self, interval: Option<Duration>, halt: mpsc::Sender<FatalError>) {
         tokio::select! {
             damage = self.repairable_damage() => drop(halt.try_send(FatalError::Damaged(damage))),
+            damage = self.divergence() => drop(halt.try_send(FatalError::Damaged(damage))),
             _ = async { tokio::join!(self.scrub_regularly(interval), self.report_regularly()) } => {}
         }
     }
@@ -73,7 +74,7 @@ impl Scrubber {
         }
     }
 
-    async fn can_fetch_state(&self) -> bool {
+    pub(super) async fn can_fetch_state(&self) -> bool {
         let (disk, store) = (self.disk.clone(), self.consensus.store().load_full());
         let fits = move || {
             let needed = store.sizes().map_or(0, |it| it.on_disk) + 2 * free_bytes_min(0);

@@ -5,6 +5,7 @@
 
 use super::holdings::Holdings;
 use crate::log::Span;
+use quorate_base::canary::{Canary, planted};
 use quorate_base::types::{NodeId, Position};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,6 +44,23 @@ pub(super) fn decide(me: NodeId, end: Option<Position>, copies: &Copies, members
     // A follower's disk is less in demand than the leader's.
     let best = donors.max_by_key(|(_, it)| (!it.is_current_leader, it.state));
     best.map_or(Step::Wait, |(node, _)| Step::TakeState(*node))
+}
+
+/// Whose state replaces a diverged one that has `applied` this entry. `majority` are the members whose hashes agree.
+pub(super) fn donor_among(
+    majority: &BTreeSet<NodeId>,
+    applied: Option<Position>,
+    copies: &Copies,
+) -> Option<NodeId> {
+    let donors = copies
+        .iter()
+        .filter(|(node, it)| match planted(Canary::RepairFromDiverged) {
+            true => !majority.contains(node),
+            false => majority.contains(node) && it.state.is_some() && it.state >= applied,
+        });
+    donors
+        .max_by_key(|(_, it)| (!it.is_current_leader, it.state))
+        .map(|it| *it.0)
 }
 
 /// A position that covers everything which a member with a vote in `term` can have acknowledged, for when the end of its

@@ -81,13 +81,27 @@ async fn alarms(cluster: &Cluster, number: usize) -> Vec<AlarmMember> {
     answer.into_inner().alarms
 }
 
-/// Waits for the first alarm. Checks that it names member `number`, and that all members reject writes.
+/// Waits for the first alarm. Checks that it names member `number`, that the member repairs itself, and that all members
+/// still reject writes.
 async fn assert_detected(cluster: &Cluster, number: usize) {
     let raised = eventually("an alarm", async || {
-        let alarms = alarms(cluster, 0).await;
+        let others = cluster
+            .maintenance((number + 1) % 3)
+            .alarm(AlarmRequest::default())
+            .await;
+        let alarms = others.ok()?.into_inner().alarms;
         (!alarms.is_empty()).then_some(alarms)
     })
     .await;
+    eventually("a repair", async || {
+        let repairs = cluster.inspect(number).await?.repairs?;
+        (repairs.total == 1 && repairs.last_damage.contains("differs")).then_some(())
+    })
+    .await;
+    cluster.converged().await;
+    for asked in 0..3 {
+        eventually("a read", async || cluster.get(asked, "k99", false).await).await;
+    }
     let expected = AlarmMember {
         member_id: cluster.member_id(number).await,
         alarm: AlarmType::Corrupt.into(),
@@ -109,6 +123,19 @@ async fn assert_detected(cluster: &Cluster, number: usize) {
         assert!(errors[0].contains("alarm:CORRUPT"), "{errors:?}");
         assert_eq!(cluster.get(asked, "k99", false).await.unwrap(), "value");
     }
+    let aside = cluster.data_dir(number).join("member/diverged");
+    assert!(aside.exists());
+    let disarm = AlarmRequest {
+        action: AlarmAction::Deactivate.into(),
+        member_id: expected.member_id,
+        alarm: expected.alarm,
+    };
+    cluster.maintenance(0).alarm(disarm).await.unwrap();
+    cluster.put(number, "after", "1").await;
+    eventually("the old state's removal", async || {
+        (!aside.exists()).then_some(())
+    })
+    .await;
 }
 
 /// Makes the members reach the same state by different paths: restarts, leader changes and snapshots, mixed with

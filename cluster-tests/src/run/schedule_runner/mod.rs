@@ -15,7 +15,7 @@ use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::history::timeline::Window;
 use crate::observe::STATUS_TIMEOUT;
 use crate::schedule::effect::{World, effect};
-use crate::schedule::fault::{Change, Fault};
+use crate::schedule::fault::{Change, Fault, Who};
 use crate::schedule::roles::Roles;
 use crate::schedule::{LastAct, Schedule, Step};
 use crate::workload::client::ClientContext;
@@ -361,15 +361,18 @@ impl ScheduleRunner {
             }
         }
         made?;
-        self.operator.update(&world.disks);
+        let has_diverged = self.active.iter().any(|it| it.step.fault == Fault::Diverge);
+        self.operator.update(&world.disks, has_diverged);
         self.damage().await
     }
 
     /// Applies pending damage faults. Their members are down by now.
     async fn damage(&mut self) -> Result<()> {
         for active in self.active.iter_mut().filter(|active| !active.damaged) {
-            let Fault::Damage { who, what, how } = active.step.fault else {
-                continue;
+            let who = match active.step.fault {
+                Fault::Damage { who, .. } => who,
+                Fault::Diverge => Who::Rest,
+                _ => continue,
             };
             active.damaged = true;
             for node in active.roles.who(who) {
@@ -377,7 +380,7 @@ impl ScheduleRunner {
                 self.damaged.insert(node, by);
                 let words = self
                     .applier
-                    .damage(node, what, how, &mut self.random)
+                    .damage(node, &active.step.fault, &mut self.random)
                     .await?;
                 let mut notes = self.context.recorder.notes();
                 if let Some(window) = notes.windows.get_mut(active.window) {

@@ -157,6 +157,8 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
             let affected = roles.who(*who).into_iter();
             world.disks = affected.map(|node| (node, *trouble)).collect();
         }
+        Fault::Diverge if elapsed_ms > length_ms / 16 => {}
+        Fault::Diverge => down_for_damage(Who::Rest, roles, false, &mut world),
         Fault::Damage { who, .. } => {
             down_for_damage(*who, roles, elapsed_ms > length_ms / 4, &mut world);
         }

@@ -5,6 +5,8 @@ use super::{MEMBER, SimDisk};
 use quorate::env::Disk;
 pub use quorate_rig::damage::{Damage, Part};
 use quorate_rig::damage::{block, spot};
+use quorate_store::mvcc::Head;
+use quorate_store::storage::{BackgroundWork, Engine, EngineOptions, Family, keys};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use std::io;
@@ -22,6 +24,33 @@ impl SimDisk {
             }
         };
         done.ok()?
+    }
+
+    /// Changes the digest in a stopped member's state, as if a command had had another effect there.
+    pub fn diverge(&self) -> anyhow::Result<String> {
+        let name = self
+            .inner
+            .memory
+            .bytes(&Path::new(MEMBER).join("state.current"))?;
+        let dir = self.root().join(MEMBER).join(str::from_utf8(&name)?.trim());
+        let engine = Engine::open(
+            &dir,
+            &EngineOptions {
+                background: BackgroundWork::Awaited,
+                ..EngineOptions::small()
+            },
+        )?;
+        let stored = engine
+            .latest()
+            .get(Family::Meta, keys::HEAD)?
+            .map(|row| Head::decode(&row));
+        let mut head = stored.transpose()?.unwrap_or_default();
+        head.digest.changes = head.digest.changes.wrapping_add(1);
+        let mut batch = engine.batch();
+        batch.put(Family::Meta, keys::HEAD, &head.encode());
+        engine.write(batch)?;
+        engine.flush()?;
+        Ok("its digest was changed".to_owned())
     }
 
     fn damage_in_memory(

@@ -1,6 +1,7 @@
 //! Carries out the plan. A crash at any point is safe, provided that the next start surveys the files again.
 
 mod archive;
+mod diverged;
 
 pub use archive::ArchiveSource;
 

@@ -55,7 +55,7 @@ pub(super) fn corrupt(cluster: Cluster<'_>) -> Option<Finding> {
         steps: vec![
             "Save a snapshot from a member whose hash matches another member's.".to_owned(),
             format!(
-                "Replace {names}: remove the member, empty its data directory, and add it again."
+                "A member that differs from a majority repairs itself. If the hashes still differ, replace {names}: remove the member, empty its data directory, and add it again."
             ),
             "Clear the alarm.".to_owned(),
         ],

@@ -1,0 +1,42 @@
+//! Replaces a state whose checksums are right, but which differs from the majority's.
+
+use super::Mender;
+use crate::apply::state_dir::StateDir;
+use crate::repair::plan;
+use quorate_base::types::NodeId;
+use quorate_store::state_machine::StateOptions;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+
+impl Mender {
+    /// Takes the state of one of the `majority`. The old one is kept in the data directory `aside`, because the majority's
+    /// could all stem from one bad snapshot. Returns false if none of them offers a state yet.
+    pub async fn replace_diverged_state(
+        &mut self,
+        majority: &BTreeSet<NodeId>,
+        aside: PathBuf,
+    ) -> io::Result<bool> {
+        let (copies, _) = self.ask().await.unwrap_or_default();
+        let Some(donor) = plan::donor_among(majority, self.survey.applied(), &copies) else {
+            return Ok(false);
+        };
+        if let Some(state) = self.survey.state.clone() {
+            let disk = self.donor.snapshots.disk().clone();
+            let keep = move || {
+                if disk.exists(&aside)? {
+                    disk.remove_dir_all(&aside)?;
+                }
+                let member = aside.join("member");
+                let first = StateDir::new(member, disk.clone(), StateOptions::default()).first()?;
+                state.copy_to(&*disk, &first, true)?;
+                aside
+                    .ancestors()
+                    .take(2)
+                    .try_for_each(|dir| disk.sync_dir(dir))
+            };
+            self.on_disk(keep).await?;
+        }
+        self.take_state(donor).await.map(|()| true)
+    }
+}
