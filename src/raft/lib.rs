@@ -78,7 +78,7 @@ pub use peer::meters::{PeerMeter, PeerMeters};
 pub use peer::prober::probe;
 pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
 pub use repair::donor::{Donor, RepairStatus};
-pub use repair::fetch::{is_state_offered, others_have_quorum};
+pub use repair::fetch::{others_have_quorum, state_donors};
 pub use repair::mender::{ArchiveSource, Mender, RepairOutcome};
 pub use repair::offline::{Rescued, rescue};
 pub use repair::survey::{Survey, state_damage};

@@ -187,19 +187,23 @@ async fn ask(
     let me = pins.me();
     loop {
         let mut client = links.to(node, member)?.control;
-        match timeout(time_limit, client.hello(peer::HelloRequest {})).await {
+        let answer = timeout(time_limit, client.hello(peer::HelloRequest {})).await;
+        let is_late = match &answer {
+            // An earlier claim has committed, but its response was lost or is still on its way.
+            Ok(Ok(hello)) => hello.get_ref().has_joined_restore,
+            Ok(Err(status)) => !together && is_latecomer_error(status),
+            Err(_) => false,
+        };
+        match answer {
+            _ if is_late => match claim_late((node, member), links, pins, time_limit).await? {
+                true => return Ok(()),
+                false => awaited.fails(node, NO_LEADER.to_owned()),
+            },
             Ok(Ok(answer)) => {
                 let answer = answer.into_inner();
                 match answer.known_incarnation {
                     known if known == 0 || known == me.incarnation => {}
                     _ => bail!("member {} has already been bootstrapped", HexId(me.node)),
-                }
-                // An earlier claim has committed, but its response was lost or is still on its way.
-                if answer.has_joined_restore {
-                    match join_late(node, member, links, pins, time_limit, awaited).await? {
-                        true => return Ok(()),
-                        false => continue,
-                    }
                 }
                 check_origin(node, answer.origin, pins.origin())?;
                 if let Err(status) = pins.pin(node, answer.incarnation).await {
@@ -214,11 +218,6 @@ async fn ask(
                     pod: member.name.clone(),
                     response: status.message().to_owned(),
                 }));
-            }
-            Ok(Err(status)) if is_latecomer_error(&status) => {
-                if join_late(node, member, links, pins, time_limit, awaited).await? {
-                    return Ok(());
-                }
             }
             Ok(Err(status)) if status.message().contains("already been bootstrapped") => {
                 bail!("member {} has already been bootstrapped", HexId(me.node));
@@ -235,34 +234,6 @@ async fn ask(
         }
         sleep(RETRY).await;
     }
-}
-
-/// Returns whether this member has joined the restore that `node` belongs to.
-async fn join_late(
-    node: NodeId,
-    member: &MemberNode,
-    links: &Links,
-    pins: &Pins,
-    time_limit: Duration,
-    awaited: &Awaited,
-) -> anyhow::Result<bool> {
-    let mut client = links.to(node, member)?.control;
-    if let Ok(Ok(theirs)) = timeout(
-        time_limit,
-        client.restore_status(peer::RestoreStatusRequest {}),
-    )
-    .await
-    {
-        if pins.origin() != 0 {
-            check_origin(node, theirs.get_ref().origin, pins.origin())?;
-        }
-        if claim_late((node, member), links, pins, time_limit).await? {
-            return Ok(true);
-        }
-    }
-    awaited.fails(node, NO_LEADER.to_owned());
-    sleep(RETRY).await;
-    Ok(false)
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@
 //! <data-dir>/member/identity.json   cluster, member, incarnation, whether it may vote
 //! <data-dir>/member/peers.json      incarnations of the peers (raft/peer/identity)
 //! <data-dir>/member/log/            the Raft log
-//! <data-dir>/member/vote, seal      what the log has promised (raft/log/promises)
+//! <data-dir>/member/vote, seal, torn  what the log has promised (raft/log/promises)
 //! <data-dir>/member/repairs.json    the record of repairs (damage)
 //! <data-dir>/member/state-000001/   RocksDB; `state.current` names the one in use
 //! <data-dir>/member/diverged/       a replaced state, until its alarm is disarmed (divergence)

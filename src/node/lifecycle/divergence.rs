@@ -44,10 +44,13 @@ impl Scrubber {
                 }
             } else if due <= Instant::now()
                 && self.progress.repair_pause().is_none()
-                && self.can_fetch_state().await
+                && let donors = self.donors().await
+                && !donors.is_empty()
             {
                 let begun = Instant::now();
-                if let Some(majority) = self.differing_majority().await {
+                if let Some(majority) = self.differing_majority().await
+                    && !majority.is_disjoint(&donors)
+                {
                     self.progress.set_majority(majority);
                     return DAMAGE.to_owned();
                 }

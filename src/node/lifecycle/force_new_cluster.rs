@@ -235,6 +235,10 @@ impl Others<'_> {
             return Some(PeerStatus::HasLeader);
         }
         let claim = self.machine.and_then(|it| it.store().members().claim(node));
+        // A latecomer of a restore can't vote until a leader has admitted it.
+        if claim.is_none() && greeted.is_none() && self.pins.awaits(node) {
+            return None;
+        }
         let known = claim.or_else(|| self.pins.known(node));
         let incarnation = greeted.unwrap_or(seen.incarnation);
         // A new, empty directory under a lost member's ID can never vote, so it counts as absent.

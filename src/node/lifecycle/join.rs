@@ -5,12 +5,14 @@
 //! one, only the first ever takes part and the second is rejected. The member then gets its data from the leader, as
 //! entries or as a snapshot.
 
+use super::bootstrap::check_origin;
 use anyhow::{Context, bail};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_proto::peer;
 use quorate_proto::peer::claim_response::Outcome;
 use quorate_raft::{
-    Client, Consensus, LeaderHint, Links, Member, MemberNode, Pins, REMOVED, is_removal_error,
+    Client, Consensus, LeaderHint, Links, Member, MemberNode, Pins, REMOVED, RestoreAttempt,
+    is_removal_error,
 };
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -101,6 +103,25 @@ pub(super) async fn claim_late(
     time_limit: Duration,
 ) -> anyhow::Result<bool> {
     let mut client = links.to(node, member)?.control;
+    let status = timeout(
+        time_limit,
+        client.restore_status(peer::RestoreStatusRequest {}),
+    )
+    .await;
+    let status = status
+        .ok()
+        .and_then(Result::ok)
+        .map(tonic::Response::into_inner);
+    let Some(attempt) = status
+        .filter(|it| !it.is_undecided)
+        .and_then(|it| it.attempt)
+        .map(RestoreAttempt::from)
+    else {
+        return Ok(false);
+    };
+    if pins.origin() != 0 {
+        check_origin(node, attempt.origin, pins.origin())?;
+    }
     let roster = timeout(time_limit, client.roster(peer::RosterRequest {})).await;
     if let Ok(Ok(roster)) = roster
         && let roster = roster.into_inner()
@@ -115,7 +136,15 @@ pub(super) async fn claim_late(
         };
         client = links.to(leader.id, &member)?.control;
     }
-    Ok(claim_and_join(client, pins, time_limit * 6).await? && pins.attempt().is_some())
+    let is_founder = attempt.members.get(&pins.me().node) == Some(&pins.me().incarnation);
+    let is_admitted = is_founder || claim_and_join(client, pins, time_limit * 6).await?;
+    // A leader that has joined with an older release doesn't know the attempt.
+    if is_admitted && pins.attempt().is_none() {
+        pins.join(attempt)
+            .await
+            .context("cannot write peers.json")?;
+    }
+    Ok(is_admitted)
 }
 
 fn outcome(outcome: Outcome, me: NodeId) -> anyhow::Result<bool> {

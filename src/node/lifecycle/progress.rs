@@ -85,6 +85,13 @@ impl Progress {
             .is_none_or(|(at, _)| at <= Instant::now())
     }
 
+    /// A member that still serves doesn't stop for such an archive. It gets a new base every day.
+    pub(super) fn has_archive_failed_today(&self) -> bool {
+        self.archive_retry
+            .lock()
+            .is_some_and(|(at, _)| at.elapsed() < Duration::from_secs(24 * 3600))
+    }
+
     /// A member doesn't serve while it reads the archive, so the pause after a failure grows with the time that it `took`.
     pub(super) fn note_archive(&self, has_helped: bool, took: Duration) {
         let mut retry = self.archive_retry.lock();

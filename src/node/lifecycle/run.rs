@@ -18,7 +18,7 @@ use crate::membership::{PeerCalls, PodAdmission, Reconfigurer, Rules};
 use crate::replica::MemberIdentity;
 use crate::upkeep::{Ballast, Compactor, Housekeeping, LogLimits, raise_when_supported};
 use anyhow::Context;
-use quorate_base::config::{Archive, Config};
+use quorate_base::config::Config;
 use quorate_base::env::disk::is_damage;
 use quorate_base::env::{Env, Listener, Worker, allocator};
 use quorate_base::memory::{Budget, Memory};
@@ -398,7 +398,7 @@ impl OpenMember {
             journal: Journal::new(&self.env, data_dir),
             status: service.donor().status.clone(),
             progress: self.progress.clone(),
-            has_archive: matches!(self.config.archive, Archive::To(_)),
+            archive: self.start_mode.archive().cloned(),
             worker: self.env.threads.worker("scrub")?,
         })
     }

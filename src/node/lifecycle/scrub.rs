@@ -5,11 +5,15 @@ use super::data_dir::DataDir;
 use super::progress::Progress;
 use quorate_base::env::disk::free_bytes_min;
 use quorate_base::env::{Disk, Worker};
+use quorate_base::types::NodeId;
 use quorate_raft::log::SalvagedLog;
 use quorate_raft::{
-    Consensus, FatalError, Links, Pins, RepairStatus, Snapshots, is_state_offered, state_damage,
+    ArchiveSource, Consensus, FatalError, Links, Pins, RepairStatus, Snapshots, state_damage,
+    state_donors,
 };
 use quorate_store::storage::StateFile;
+use std::collections::BTreeSet;
+use std::future::pending;
 use std::io::{self, ErrorKind::InvalidData};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,6 +27,7 @@ const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// Leaves the disk idle for a moment, however short the interval is.
 const REST_MIN: Duration = Duration::from_millis(100);
 const DONOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+const ARCHIVE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Repairs leave the member's report a day after they were made.
 const REPORT_INTERVAL: Duration = Duration::from_secs(600);
 
@@ -37,7 +42,7 @@ pub(super) struct Scrubber {
     pub(super) journal: Journal,
     pub(super) status: RepairStatus,
     pub(super) progress: Progress,
-    pub(super) has_archive: bool,
+    pub(super) archive: Option<ArchiveSource>,
     pub(super) worker: Worker,
 }
 
@@ -46,6 +51,7 @@ impl Scrubber {
     pub(super) async fn run(self, interval: Option<Duration>, halt: mpsc::Sender<FatalError>) {
         tokio::select! {
             damage = self.repairable_damage() => drop(halt.try_send(FatalError::Damaged(damage))),
+            damage = self.archived_damage() => drop(halt.try_send(FatalError::Damaged(damage))),
             damage = self.divergence() => drop(halt.try_send(FatalError::Damaged(damage))),
             _ = async { tokio::join!(self.scrub_regularly(interval), self.report_regularly()) } => {}
         }
@@ -67,30 +73,43 @@ impl Scrubber {
                 continue;
             }
             let is_new = std::mem::replace(&mut examined, state.clone()) != state;
-            if self.can_fetch_state().await || (is_new && log.is_empty() && self.can_replay().await)
+            if !self.donors().await.is_empty()
+                || (is_new && log.is_empty() && self.can_replay().await)
             {
                 return state;
             }
         }
     }
 
-    pub(super) async fn can_fetch_state(&self) -> bool {
+    /// The members that offer a state, if there is room for it.
+    pub(super) async fn donors(&self) -> BTreeSet<NodeId> {
         let (disk, store) = (self.disk.clone(), self.consensus.store().load_full());
         let fits = move || {
             let needed = store.sizes().map_or(0, |it| it.on_disk) + 2 * free_bytes_min(0);
             disk.free_bytes(store.dir())
                 .is_ok_and(|free| free >= needed)
         };
-        self.worker.run(fits).await.unwrap_or(false)
-            && (self.is_archived()
-                || is_state_offered(&self.links, self.consensus.log().state().purged).await)
+        match self.worker.run(fits).await {
+            Ok(true) => state_donors(&self.links, self.consensus.log().state().purged).await,
+            _ => BTreeSet::new(),
+        }
     }
 
-    fn is_archived(&self) -> bool {
-        let archived = self.consensus.store().load().archived();
-        self.has_archive
-            && self.progress.is_archive_due()
-            && archived.is_some_and(|it| it.restorable.is_some())
+    /// Returns the damage once the state needs the archive, and that seems able to help.
+    async fn archived_damage(&self) -> String {
+        let Some(archive) = &self.archive else {
+            return pending().await;
+        };
+        loop {
+            sleep(ARCHIVE_CHECK_INTERVAL + self.progress.repair_pause().unwrap_or_default()).await;
+            let damage = self.status.lock().state_damage.clone();
+            if !damage.is_empty()
+                && !self.progress.has_archive_failed_today()
+                && archive(self.links.me(), None).await.is_ok()
+            {
+                return damage;
+            }
+        }
     }
 
     /// Whether the log reaches back to the start or to an intact snapshot. The next snapshot would share the damage, so

@@ -1,14 +1,15 @@
-//! Two files next to the log's directory, which say what the log has promised even if its end is destroyed.
+//! Files next to the log's directory, which say what the log has promised even if its end is destroyed.
 //!
 //! * `vote` repeats the vote and the number of the newest segment. It is durable before either is relied on, so it is
 //!   never behind. Older releases wouldn't update it, so it exists only once they are locked out.
 //! * `seal` says how far the log is durable. It is written after each group and never synced, so it is never ahead, and
 //!   is behind only after a power failure. A bad record before that point is damage, and not a torn write.
+//! * `torn` has the term of the last power failure. Opening the log removes the signs of it, and a second restart can follow.
 
 use super::entry::Vote;
 use super::segment::Sequence;
 use parking_lot::Mutex;
-use quorate_base::env::disk::read_unless_damaged;
+use quorate_base::env::disk::{read_unless_damaged, write_file_durably};
 use quorate_base::env::{Disk, DiskFile};
 use quorate_base::types::Position;
 use std::io;
@@ -16,6 +17,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 const VOTE: &str = "vote";
+const TORN: &str = "torn";
 const SEAL: &str = "seal";
 /// The vote file has the same record in two blocks.
 const SECOND_SLOT_AT: usize = 4096;
@@ -176,6 +178,17 @@ impl VoteFile {
     fn sync_dir(&self) -> io::Result<()> {
         self.disk.sync_dir(self.path.parent().unwrap_or(&self.path))
     }
+}
+
+/// Records that entries up to this term may have been dropped.
+pub(super) fn note_torn(disk: &dyn Disk, log_dir: &Path, term: u64) {
+    if let Err(error) = write_file_durably(disk, &log_dir.with_file_name(TORN), &encode(&[term])) {
+        tracing::warn!(%error, "cannot record that the last write may be torn");
+    }
+}
+
+pub(super) fn torn_term(disk: &dyn Disk, log_dir: &Path) -> Option<u64> {
+    decode(&read(disk, &log_dir.with_file_name(TORN)).ok()?).map(|[term]| term)
 }
 
 fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {

@@ -26,7 +26,7 @@
 use super::entry::Vote;
 use super::error::LogError;
 use super::index::{Index, Place};
-use super::promises::Promises;
+use super::promises::{Promises, note_torn, torn_term};
 use super::record::{ALIGNMENT, HEADER_BYTES, Header, Record, SegmentStart, header_at};
 use super::segment::{
     FORMAT_VERSION, ParsedHeader, RECORDS_AT, SUFFIX, Segment, SegmentHeader, Sequence,
@@ -54,7 +54,20 @@ pub(super) struct Recovered {
     /// Whether any segment has the new suffix.
     pub(super) is_renamed: bool,
     /// Whether there are signs of a power failure, which may hide damage to the last write.
-    pub(super) is_end_in_doubt: bool,
+    is_end_in_doubt: bool,
+}
+
+impl Recovered {
+    /// Whether the end is in doubt, now or since an earlier start. An entry of a later term settles that.
+    pub(super) fn keep_doubt(&self, disk: &dyn Disk, dir: &Path, promises: &Promises) -> bool {
+        // Without a seal, this is the first start after an upgrade or a repair.
+        if self.is_end_in_doubt && promises.seal.segment > 0 {
+            let vote = self.vote.into_iter().chain(promises.copy.map(|it| it.vote));
+            note_torn(disk, dir, vote.map(|it| it.term).max().unwrap_or(0));
+        }
+        let last = self.start.last.map_or(0, |it| it.term);
+        self.is_end_in_doubt || torn_term(disk, dir).is_some_and(|term| last <= term)
+    }
 }
 
 struct OpenSegment {

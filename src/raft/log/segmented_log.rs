@@ -126,6 +126,7 @@ impl SegmentedLog {
         let promises =
             Promises::read(&**disk, dir).map_err(LogError::io("read the vote next to", dir))?;
         let mut recovered = recovery::recover(&**disk, dir, &promises)?;
+        let is_end_in_doubt = recovered.keep_doubt(&**disk, dir, &promises);
         let pool = Arc::new(SegmentPool::new(disk.clone(), dir, options.segment_bytes));
         let spares =
             recovery::remove_unused(&**disk, dir, &recovered.unused, pool.segment_bytes())?;
@@ -160,7 +161,7 @@ impl SegmentedLog {
             syncs: writer.syncs().clone(),
             vote_file: VoteFile::new(disk.clone(), dir),
             seal_file: OnceLock::new(),
-            is_end_in_doubt: recovered.is_end_in_doubt,
+            is_end_in_doubt,
         });
         if shared.pool.is_renamed() {
             // The copy is ahead if the log's last write was torn. Even without a vote to add, this brings the copy up to date.

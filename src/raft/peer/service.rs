@@ -544,7 +544,9 @@ impl Peer for PeerService {
             consensus.membership_doubts().notify_one();
         }
         let disk_space = consensus.map(Consensus::disk_space);
-        let last_log = consensus.and_then(|consensus| consensus.log().state().last);
+        let last_log = consensus
+            .map(|it| it.log().state())
+            .and_then(|log| log.last.or(log.purged));
         Ok(Response::new(peer::HelloResponse {
             known_incarnation: caller.known.unwrap_or(0),
             incarnation: self.shared.pins.me().incarnation,

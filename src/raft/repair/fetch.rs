@@ -11,6 +11,7 @@ use quorate_base::env::disk::free_bytes_min;
 use quorate_base::env::{Disk, DiskFile};
 use quorate_base::types::{NodeId, Position};
 use quorate_proto::peer;
+use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -40,15 +41,21 @@ pub(super) async fn holdings(
     join_all(calls).await
 }
 
-/// Whether another member offers a state that has applied `position`.
-pub async fn is_state_offered(links: &Links, position: Option<Position>) -> bool {
-    let answers = holdings(links, 0)
+/// The other members that offer a state which has applied `position`.
+pub async fn state_donors(links: &Links, position: Option<Position>) -> BTreeSet<NodeId> {
+    let offers = holdings(links, 0)
         .await
         .into_iter()
-        .filter_map(|(_, answer)| answer.ok());
-    answers
-        .filter_map(|it| Holdings::from_proto(&it).state)
-        .any(|it| Some(it) >= position)
+        .filter_map(|(node, answer)| {
+            let state = Holdings::from_proto(&answer.ok()?).state?;
+            (Some(state) >= position).then_some(node)
+        });
+    offers.collect()
+}
+
+pub(crate) async fn newest_holding(mut of: Client) -> Option<Position> {
+    let answer = of.holdings(peer::HoldingsRequest { term: 0 }).await.ok()?;
+    Holdings::from_proto(answer.get_ref()).ends().max()
 }
 
 pub async fn others_have_quorum(links: &Links) -> bool {

@@ -99,3 +99,18 @@ async fn member_of_an_earlier_attempt_is_refused_and_keeps_its_data() {
         assert!(cluster.get(number, lacks, true).await.is_none());
     }
 }
+
+#[tokio::test]
+async fn waiting_latecomer_does_not_keep_the_last_founder_from_being_forced() {
+    let dir = tempfile::tempdir().unwrap();
+    let (mut cluster, backup) = two_of_three(dir.path()).await;
+    cluster.stop(1);
+    cluster.stop(0);
+    start_restored(&mut cluster, 2, &backup);
+    let forced = quorate::config::Config {
+        force_new_cluster: true,
+        ..cluster.config(0)
+    };
+    cluster.start_with(0, forced);
+    cluster.put(0, "alone", "1").await;
+}

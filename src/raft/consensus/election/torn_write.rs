@@ -5,6 +5,7 @@
 
 use crate::consensus::facade::{Consensus, WeakConsensus};
 use crate::peer::links::Links;
+use crate::repair::fetch::newest_holding;
 use crate::wire::position_from_proto;
 use futures_util::future::join_all;
 use quorate_base::types::{NodeId, Position};
@@ -37,7 +38,7 @@ impl Consensus {
 
 async fn follow_peers(weak: WeakConsensus) -> Option<()> {
     let (links, term) = weak.upgrade().map(|it| (it.links().clone(), it.term()))?;
-    let mut blocked_since = None;
+    let (mut blocked_since, mut seen) = (None, (None, Instant::now()));
     loop {
         let (limit, voters) = weak.upgrade().map(|it| {
             (
@@ -45,7 +46,15 @@ async fn follow_peers(weak: WeakConsensus) -> Option<()> {
                 Vec::from_iter(it.effective_membership().membership.voter_ids()),
             )
         })?;
-        let longest = longest_log(&links, &voters, limit / 2).await;
+        let answer = longest_log(&links, &voters, limit).await;
+        if seen.0 == UNKNOWN && answer != UNKNOWN {
+            (blocked_since, seen.0) = (None, None);
+        }
+        // One missed answer doesn't mean that the peer is gone.
+        if answer >= seen.0 || seen.1.elapsed() > 2 * limit {
+            seen = (answer, Instant::now());
+        }
+        let longest = seen.0;
         let consensus = weak.upgrade()?;
         let log = consensus.log().state();
         let own = log.last.or(log.purged);
@@ -69,7 +78,10 @@ async fn longest_log(links: &Links, voters: &[NodeId], limit: Duration) -> Optio
         .filter(|it| voters.contains(&it.0));
     let ends = peers.map(|(_, mut peer)| async move {
         let hello = timeout(limit, peer.control.hello(peer::HelloRequest {})).await;
-        let hello = hello.ok()?.ok()?.into_inner();
+        let Ok(hello) = hello.ok()?.map(tonic::Response::into_inner) else {
+            // A peer under repair answers only this call.
+            return timeout(limit, newest_holding(peer.control)).await.ok()?;
+        };
         match hello.last_log {
             // It is still replaying its log.
             None if hello.report.is_none() && hello.process != 0 => UNKNOWN,

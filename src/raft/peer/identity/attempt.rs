@@ -86,7 +86,7 @@ impl Pins {
     }
 
     /// Whether `node` is an initial member whose directory isn't known yet.
-    pub(super) fn awaits(&self, node: NodeId) -> bool {
+    pub fn awaits(&self, node: NodeId) -> bool {
         let is_late = |it: &RestoreAttempt| it.members.get(&node) == Some(&0);
         let is_late = self.inner.file.lock().attempt.as_ref().is_some_and(is_late);
         is_late && self.known(node).is_none()
@@ -105,6 +105,11 @@ impl Pins {
     /// Durably joins an attempt. Earlier pins are dropped, because they may be of directories that were restored again.
     pub async fn join(&self, attempt: RestoreAttempt) -> io::Result<()> {
         self.change(|file| {
+            if let Some(joined) = &file.attempt {
+                return (*joined == attempt)
+                    .then_some(())
+                    .ok_or_else(|| io::Error::other(OTHER_ATTEMPT));
+            }
             *file = PinsFile {
                 incarnations: attempt
                     .members
@@ -115,8 +120,9 @@ impl Pins {
                 attempt: Some(attempt),
                 ..PinsFile::default()
             };
+            Ok(())
         })
-        .await
+        .await?
     }
 
     pub fn restore_status(&self) -> peer::RestoreStatusResponse {

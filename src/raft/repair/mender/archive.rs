@@ -11,10 +11,16 @@ use futures_util::future::BoxFuture;
 use quorate_store::mvcc::AlarmKind;
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::sleep;
+
+const PEER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Durably builds the newest archived state of this member's cluster in an empty directory. It can leave files next to it.
+/// Without a directory, it only checks that there is a base, and room for it.
 pub type ArchiveSource =
-    Box<dyn Fn(SelfIdentity, PathBuf) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
+    Arc<dyn Fn(SelfIdentity, Option<PathBuf>) -> BoxFuture<'static, io::Result<()>> + Send + Sync>;
 
 impl Mender {
     /// The archive lags, so it can't say what a member has promised.
@@ -22,7 +28,7 @@ impl Mender {
         self.survey.log.vote != Fact::Lost && self.end != Fact::Lost
     }
 
-    /// Changes nothing unless the archive's state lets the next attempt succeed.
+    /// Changes nothing unless the archive's state lets the next attempt succeed. Returns early if a peer does.
     pub async fn take_archived_state(&mut self, source: &ArchiveSource) -> io::Result<()> {
         let (work, disk) = (
             self.donor.snapshots.temporary(),
@@ -37,7 +43,12 @@ impl Mender {
     async fn take_through(&mut self, source: &ArchiveSource, dir: PathBuf) -> io::Result<()> {
         let (disk, new) = (self.donor.snapshots.disk().clone(), dir.clone());
         self.on_disk(move || disk.create_dir_all(&new)).await?;
-        source(self.links.me(), dir.clone()).await?;
+        let rebuild = source(self.links.me(), Some(dir.clone()));
+        tokio::select! {
+            biased;
+            rebuilt = rebuild => rebuilt?,
+            () = self.until_peers_can_help() => return Ok(()),
+        }
         let disk = self.donor.snapshots.disk().clone();
         let verify = move || {
             disk.sync_dir(&dir)?;
@@ -50,6 +61,17 @@ impl Mender {
         self.install_state(state.dir.clone(), Some(state)).await?;
         self.sources.insert("the archive".to_owned());
         Ok(())
+    }
+
+    async fn until_peers_can_help(&mut self) {
+        loop {
+            sleep(PEER_CHECK_INTERVAL).await;
+            let (mut copies, _) = self.ask().await.unwrap_or_default();
+            copies.insert(self.links.me().node, self.survey.holdings());
+            if self.decide(&copies) != Step::Wait {
+                return;
+            }
+        }
     }
 
     async fn objection_to(&mut self, state: &IntactState) -> Option<&'static str> {
@@ -65,6 +87,13 @@ impl Mender {
             && decode_membership(theirs).ok().as_ref() != Some(known)
         {
             return Some("it has other members than this one knows of");
+        }
+        // Only other voters can have committed entries that this member never had.
+        let has_other_voters = self
+            .membership()
+            .is_some_and(|it| it.voter_ids().any(|it| it != self.links.me().node));
+        if !has_other_voters && matches!(self.end, Fact::Known(end) if end < state.info.applied) {
+            return Some("it has entries that this member never had");
         }
         let own = Holdings {
             state: state.info.applied,

@@ -17,6 +17,7 @@ use tokio::sync::oneshot;
 struct Source {
     archive: ArchiveSettings,
     key_file: Option<PathBuf>,
+    data_dir: PathBuf,
     env: Env,
     progress: Progress,
 }
@@ -28,17 +29,22 @@ pub(in crate::start) fn source(start: &Start<'_>) -> Option<ArchiveSource> {
     let source = Arc::new(Source {
         archive: archive.clone(),
         key_file: start.config.archive_key_file.clone(),
+        data_dir: start.config.data_dir.clone(),
         env: start.env.clone(),
         progress: start.progress.clone(),
     });
-    Some(Box::new(move |me, dir| {
+    Some(Arc::new(move |me, dir| {
         Box::pin(source.clone().on_own_thread(me, dir))
     }))
 }
 
 impl Source {
     /// A rebuild blocks on the disk, and other damaged members may need this one's peer port meanwhile.
-    async fn on_own_thread(self: Arc<Self>, me: SelfIdentity, dir: PathBuf) -> io::Result<()> {
+    async fn on_own_thread(
+        self: Arc<Self>,
+        me: SelfIdentity,
+        dir: Option<PathBuf>,
+    ) -> io::Result<()> {
         let ((mut sender, receiver), threads) = (oneshot::channel(), self.env.threads.clone());
         let work = async move {
             tokio::select! {
@@ -54,7 +60,7 @@ impl Source {
             .map_err(|error| io::Error::other(format!("{error:#}")))
     }
 
-    async fn rebuild(&self, me: SelfIdentity, dir: PathBuf) -> anyhow::Result<()> {
+    async fn rebuild(&self, me: SelfIdentity, dir: Option<PathBuf>) -> anyhow::Result<()> {
         let bucket = Bucket::open(&self.archive.url, self.archive.uses_machine_role, &self.env)?;
         if let Some(file) = &self.key_file {
             bucket.set_keys(Keys::from_file(file, &self.env)?);
@@ -78,9 +84,10 @@ impl Source {
             .saturating_mul(2)
             .saturating_add(free_bytes_min(0));
         let lacking = needed
-            .saturating_sub(self.env.disk.free_bytes(&dir)?)
+            .saturating_sub(self.env.disk.free_bytes(&self.data_dir)?)
             .div_ceil(1_000_000);
         ensure!(lacking == 0, "its state doesn't fit; free up {lacking} MB");
+        let Some(dir) = dir else { return Ok(()) };
         let report = |progress| {
             self.progress
                 .set_stage(&format!("repairing its files from the archive: {progress}"));
