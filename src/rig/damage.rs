@@ -54,9 +54,19 @@ impl Part {
     pub fn files(self, member_dir: &Path) -> io::Result<Vec<PathBuf>> {
         let (mut found, mut dirs) = (Vec::new(), vec![member_dir.to_owned()]);
         while let Some(dir) = dirs.pop() {
-            for entry in fs::read_dir(dir)? {
+            // A running member's temporary files can vanish at any moment.
+            let entries = match fs::read_dir(&dir) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound && dir != member_dir => {
+                    continue;
+                }
+                entries => entries?,
+            };
+            for entry in entries {
                 let path = entry?.path();
-                let metadata = fs::symlink_metadata(&path)?;
+                let metadata = match fs::symlink_metadata(&path) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    metadata => metadata?,
+                };
                 if metadata.is_dir() {
                     dirs.push(path);
                 } else if metadata.len() > 0

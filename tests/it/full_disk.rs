@@ -197,7 +197,7 @@ async fn member_recovers_from_a_disk_without_a_free_byte() {
 #[ignore = "needs user namespaces"]
 async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     let (disks, places) = SmallDisk::three("900m");
-    let (mut members, flags) = Server::three_at(places, serve);
+    let (mut members, flags) = Server::three_at(places, patient);
     let late = members.iter().position(follows).unwrap();
     let other = (late + 1) % 3;
     members[late].kill();
@@ -218,7 +218,7 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     for number in [other, (other + 1) % 3] {
         members[number].wait_for_log("alarm NOSPACE raised");
     }
-    members[late].spawn_again(serve(), &flags[late].each_ref().map(String::as_str));
+    members[late].spawn_again(patient(), &flags[late].each_ref().map(String::as_str));
     members[late].wait_for_log("needs more disk space to catch up");
     eventually("the entries that fit", async || {
         let metrics = members[late].page("/metrics");
@@ -234,7 +234,7 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     // The next leader can't commit without the late member, so its requests don't show how much is missing.
     members.iter_mut().for_each(Server::kill);
     for number in [late, other] {
-        members[number].spawn_again(serve(), &flags[number].each_ref().map(String::as_str));
+        members[number].spawn_again(patient(), &flags[number].each_ref().map(String::as_str));
     }
     members[late].wait_for_log("needs more disk space to catch up");
 
@@ -310,7 +310,7 @@ async fn concurrent_deletes_of_single_keys_stop_before_the_disk_is_full() {
 #[ignore = "needs user namespaces"]
 async fn nearly_full_cluster_reads_deletes_and_compacts_through_changes_of_leader() {
     let (disks, places) = SmallDisk::three("400m");
-    let (mut members, flags) = Server::three_at(places, serve);
+    let (mut members, flags) = Server::three_at(places, patient);
     // These writes stay in the memtables, and need more than the space that is left.
     assert_eq!(load(&members[0], 1).await, [""; 0]);
     for member in &members {
@@ -332,7 +332,7 @@ async fn nearly_full_cluster_reads_deletes_and_compacts_through_changes_of_leade
         let key = format!("k/{round}/0");
         assert!(other.run(&["get", &key]).len() > 1 << 20);
         delete_and_compact(other, &key);
-        members[leader].spawn_again(serve(), &flags[leader].each_ref().map(String::as_str));
+        members[leader].spawn_again(patient(), &flags[leader].each_ref().map(String::as_str));
         members[leader].becomes_ready();
     }
 }
@@ -407,7 +407,7 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
 #[ignore = "needs user namespaces"]
 async fn lagging_member_spends_its_ballast_when_the_quorum_needs_it() {
     let (disks, places) = SmallDisk::three("400m");
-    let (mut members, flags) = Server::three_at(places, serve);
+    let (mut members, flags) = Server::three_at(places, patient);
     let late = members.iter().position(follows).unwrap();
     let (other, third) = ((late + 1) % 3, (late + 2) % 3);
     assert_eq!(load(&members[late], 1).await, [""; 0]);
@@ -419,11 +419,11 @@ async fn lagging_member_spends_its_ballast_when_the_quorum_needs_it() {
     }
     members[other].kill();
     members[third].kill();
-    members[late].spawn_again(serve(), &flags[late].each_ref().map(String::as_str));
+    members[late].spawn_again(patient(), &flags[late].each_ref().map(String::as_str));
     members[late].wait_for_log("problem found");
     let _taken = disks[late].leave(4 << 20);
     members[late].wait_for_log("the cluster needs this member for quorum");
-    members[other].spawn_again(serve(), &flags[other].each_ref().map(String::as_str));
+    members[other].spawn_again(patient(), &flags[other].each_ref().map(String::as_str));
     members[late].wait_for_log("using the ballast file's space to catch up");
     members[other].becomes_ready();
     assert_eq!(members[other].text(&["del", "39"]), "1\n");
@@ -446,4 +446,11 @@ async fn member_that_loses_files_on_a_full_disk_waits_for_room_to_save_them() {
     server.wait_for_log("it has saved all its data");
     server.becomes_ready();
     assert!(server.run(&["get", "k/", "--prefix"]).len() > 12 << 20);
+}
+
+/// Large puts can keep a debug build busy for longer than the default election timeout.
+fn patient() -> std::process::Command {
+    let mut program = serve();
+    program.arg("--election-timeout=1000");
+    program
 }

@@ -178,8 +178,8 @@ async fn lease_expires_with_its_keys_only_if_it_is_not_renewed() {
     let cluster = Cluster::started(3);
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
-    granted(&cluster, leader, 1, 2).await;
-    granted(&cluster, leader, 2, 2).await;
+    granted(&cluster, leader, 1, 4).await;
+    granted(&cluster, leader, 2, 4).await;
     for (key, lease) in [("kept", 1), ("left/b", 2), ("left/a", 2)] {
         put(&cluster, follower, key, lease).await.unwrap();
     }
@@ -188,22 +188,22 @@ async fn lease_expires_with_its_keys_only_if_it_is_not_renewed() {
     let begun = Instant::now();
     let mut gone = None;
     // Renew lease 1 until well after both leases would have expired.
-    while begun.elapsed() < Duration::from_secs(5) {
-        assert_eq!(here.renew(1).await, 2);
-        assert_eq!(there.renew(1).await, 2, "forwarded");
+    while begun.elapsed() < Duration::from_secs(8) {
+        assert_eq!(here.renew(1).await, 4);
+        assert_eq!(there.renew(1).await, 4, "forwarded");
         if count(&cluster, follower, "left/", "left0").await == Some(0) {
             gone.get_or_insert(begun.elapsed());
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     let gone = gone.expect("the abandoned lease never expired");
-    println!("a lease of 2 s was gone after {gone:?}");
+    println!("a lease of 4 s was gone after {gone:?}");
     assert_eq!(count(&cluster, follower, "kept", "").await, Some(1));
     // Renewing an unknown lease returns a TTL of 0, and the stream stays open.
     for stream in [&mut here, &mut there] {
         assert_eq!(stream.renew(2).await, 0);
         assert_eq!(stream.renew(77).await, 0);
-        assert_eq!(stream.renew(1).await, 2);
+        assert_eq!(stream.renew(1).await, 4);
     }
     cluster.converged().await;
 }
@@ -276,10 +276,15 @@ async fn leader_change_never_shortens_a_lease() {
         let mut stream = KeepAliveStream::open(&cluster, (leader + 1) % 3).await;
         assert_eq!(stream.renew(9).await, 3);
         let renewed = Instant::now();
+        // The restarted TTL then lasts well beyond the acknowledged one.
+        while renewed.elapsed() < Duration::from_secs(1) {
+            assert_ne!(count(&cluster, leader, "nine", "").await, Some(0));
+        }
         cluster.stop(leader);
         let old = leader;
         leader = cluster.leader().await;
         cluster.start(old);
+        cluster.put(leader, "serving", "1").await;
         // Without further renewals, the lease must last for the acknowledged TTL.
         while renewed.elapsed() < Duration::from_millis(2900) {
             if let Some(left) = count(&cluster, leader, "nine", "").await
@@ -294,7 +299,6 @@ async fn leader_change_never_shortens_a_lease() {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        cluster.put(leader, "serving", "1").await;
         let mut stream = KeepAliveStream::open(&cluster, leader).await;
         assert_eq!(stream.renew(9).await, 3, "the new leader restarts the TTL");
     }

@@ -515,7 +515,7 @@ async fn small_disk_is_not_considered_full() {
 
 #[tokio::test]
 async fn move_leader_transfers_leadership_to_the_target() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::started_with_slow_elections(3);
     cluster.put(0, "a", "1").await;
     let leader = cluster.leader().await;
     let (to, other) = ((leader + 1) % 3, (leader + 2) % 3);

@@ -140,7 +140,7 @@ async fn wiped_member_cannot_rejoin() {
 
 #[tokio::test]
 async fn stopping_leader_transfers_leadership_before_it_exits() {
-    let mut cluster = Cluster::started(3);
+    let mut cluster = Cluster::started_with_slow_elections(3);
     cluster.put(0, "a", "1").await;
     let leader = cluster.leader().await;
     let term = cluster.inspect(leader).await.unwrap().term;

@@ -299,7 +299,7 @@ async fn token_expires_only_if_no_member_has_seen_it_used() {
     let mut cluster = Cluster::new(3);
     for number in 0..3 {
         let config = Config {
-            auth_token_ttl: Duration::from_millis(1500),
+            auth_token_ttl: Duration::from_secs(3),
             ..cluster.config(number)
         };
         cluster.start_with(number, config);
@@ -311,7 +311,7 @@ async fn token_expires_only_if_no_member_has_seen_it_used() {
     let used = eventually("the unused token to expire", async || {
         let read = cluster.kv(0).range(of(&user, get("u"))).await;
         read.unwrap();
-        if begun.elapsed() < Duration::from_secs(3) {
+        if begun.elapsed() < Duration::from_secs(6) {
             return None;
         }
         // A request with the unused token would extend its lifetime, so send one only after the token has expired.

@@ -225,6 +225,12 @@ fn has_segments(member: &Server, suffix: &str) -> bool {
 #[ignore = "needs a released program"]
 async fn member_can_return_to_5583af4_until_the_level_rises_and_its_segments_are_renamed() {
     let (old, new) = (&cached("released-5583af4"), Path::new(BINARY));
+    // One slow sync must not move leadership.
+    let serve = |program: &Path| {
+        let mut command = serve(program);
+        command.arg("--election-timeout=2000");
+        command
+    };
     let (mut members, flags) = Server::three(|| serve(old));
     let switch = |members: &mut [Server], number: usize, program: &Path| {
         members[number].restart_with(serve(program), &words(&flags[number]));

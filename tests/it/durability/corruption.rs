@@ -244,6 +244,7 @@ async fn initial_corrupt_check_stops_a_corrupt_member_from_starting() {
     // Without the check, the corrupt member starts. It must not keep a healthy member from starting.
     cluster.start(2);
     cluster.put(2, "after", "1").await;
+    cluster.put(0, "caught up", "1").await;
     cluster.stop(1);
     let config = with_initial_check(&cluster, 1);
     cluster.start_with(1, config);

@@ -81,6 +81,10 @@ async fn member_of_an_earlier_attempt_is_refused_and_keeps_its_data() {
     let (mut cluster, backup) = two_of_three(dir.path()).await;
     cluster.converged().await;
     erase(&mut cluster, 1);
+    eventually("no leader", async || {
+        (cluster.inspect(0).await?.leader == 0).then_some(())
+    })
+    .await;
     start_restored(&mut cluster, 1, &backup);
     waits_because(&cluster, 1, "already been bootstrapped").await;
     start_restored(&mut cluster, 2, &backup);

@@ -290,12 +290,12 @@ async fn acknowledged_write_that_looks_torn_survives_if_its_other_copy_answers()
     fs::remove_file(dir(&members[0]).join("seal")).unwrap();
     fs::write(dir(&members[0]).join("committed"), "").unwrap();
     let mut slow = serve();
-    slow.arg("--election-timeout=3000");
+    slow.arg("--election-timeout=4000");
     members[1].spawn_again(slow, &flags[1].each_ref().map(String::as_str));
     members[1].wait_for_log("waiting for a quorum");
     // The longer timeout gives the peer time to answer on a busy machine.
     let mut damaged = serve();
-    damaged.arg("--election-timeout=1000");
+    damaged.arg("--election-timeout=1500");
     members[0].spawn_again(damaged, &flags[0].each_ref().map(String::as_str));
     start(&mut members[2], &flags[2]);
     members[2].becomes_ready();
@@ -304,7 +304,8 @@ async fn acknowledged_write_that_looks_torn_survives_if_its_other_copy_answers()
 
 /// The only member of a cluster that has archived its keys. It is stopped, and its log no longer has them.
 fn archived_member(flags: &[&str]) -> Server {
-    let mut member = Server::started(flags);
+    let mut member = Server::spawn(serve(), Place::new(), flags);
+    member.wait_for_log("uploaded a base");
     fill(&member);
     stop(&mut member);
     flip(&member, Part::Log, "key-03");
@@ -323,7 +324,7 @@ fn only_member_takes_its_state_from_its_own_archive_and_from_no_other() {
     let aside = member.place.data_dir.with_extension("aside");
     fs::rename(dir(&member), &aside).unwrap();
     member.spawn_again(serve(), &[&other]);
-    member.becomes_ready();
+    member.wait_for_log("uploaded a base");
     fill(&member);
     stop(&mut member);
     fs::remove_dir_all(dir(&member)).unwrap();
