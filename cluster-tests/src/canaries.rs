@@ -261,7 +261,8 @@ pub struct Arguments {
     /// Choose workloads and faults randomly from the seed, instead of using each canary's own.
     #[arg(long, requires = "sim")]
     pub swarm: bool,
-    /// Use three members and the shortest runs that are known to catch each bug, so that a debug build is fast enough.
+    /// Use three members and the shortest runs that are known to catch each bug, and only every fourth control run,
+    /// so that a debug build is fast enough.
     #[arg(long, requires = "sim", conflicts_with_all = ["swarm", "seed", "time"])]
     pub quick: bool,
 }

@@ -73,7 +73,7 @@ part_bench-faults() { needs_go "the benchmark"; (cd cluster-tests/clients/go && 
 part ui-lints ci alone "type-checks and lints the web page"
 part_ui-lints() { needs_node; setup_ui_packages; ui_checks; }
 
-part bugs ci alone "checks that the simulation catches every planted bug, and passes the same runs without it"
+part bugs ci alone "checks that the simulation catches every planted bug, and passes some of the same runs without it"
 part_bugs() { "$LAB" canaries --sim --quick; }
 
 # rolling_upgrade LAB COMMIT

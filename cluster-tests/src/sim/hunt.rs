@@ -173,7 +173,7 @@ impl Hunt {
         }
     }
 
-    /// Repeats the runs that caught a bug, without the bug. Returns how many of them fail.
+    /// Repeats the runs that caught a bug, without the bug; with `quick`, every fourth. Returns how many of them fail.
     async fn control(&self, simulator: &Simulator, rows: &[Row]) -> Result<usize> {
         let mut waiting: Vec<Run> = rows
             .iter()
@@ -181,6 +181,9 @@ impl Hunt {
             .collect();
         waiting.sort();
         waiting.dedup();
+        if self.quick {
+            waiting = waiting.into_iter().step_by(4).collect();
+        }
         let all = waiting.len();
         let mut running = JoinSet::new();
         let mut failures = 0;
