@@ -15,23 +15,21 @@
 //! lists contain the first pod, so only one of them can form a cluster. A pod that gives up returns [`ClusterExists`],
 //! and then asks to join instead.
 
+use super::first_calls::{check_origin, longer, reason};
 use super::join::claim_late;
 use super::progress::Progress;
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use quorate_raft::{Links, MemberNode, Pins, REMOVED, is_latecomer_error, is_removal_error};
 use std::collections::BTreeMap;
-use std::error::Error;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 /// Pause between two attempts to reach a member that does not answer.
 const RETRY: Duration = Duration::from_millis(50);
-/// The upper bound for a timeout that doubles after each attempt.
-const TIME_LIMIT_MAX: Duration = Duration::from_secs(10);
 
 pub(super) const NO_LEADER: &str =
     "its restore began without this member, and has no leader that could admit it";
@@ -43,12 +41,6 @@ pub(super) const NO_LEADER: &str =
 pub struct ClusterExists {
     pod: String,
     response: String,
-}
-
-/// The timeout for retrying a call that timed out. It doubles because no round trip has been measured yet, so the peer
-/// may just be far away.
-pub(super) fn longer(time_limit: Duration) -> Duration {
-    (time_limit * 2).min(TIME_LIMIT_MAX).max(time_limit)
 }
 
 /// Asks until a majority of the initial members has responded, or all of them if `together` is set.
@@ -141,34 +133,6 @@ impl Awaited {
             each.join(", ")
         )
     }
-}
-
-/// The root cause of a failed call.
-pub(super) fn reason(status: &tonic::Status) -> String {
-    let mut cause = status.source();
-    let mut text = status.message().to_owned();
-    while let Some(error) = cause {
-        text = error.to_string();
-        cause = error.source();
-    }
-    text
-}
-
-/// All initial members must start from the same data, or their states would differ from the beginning.
-pub(super) fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Result<()> {
-    let comes = |origin| match origin {
-        0 => "empty".to_owned(),
-        origin => format!("from backup {}", HexId(origin)),
-    };
-    ensure!(
-        theirs == ours,
-        "member {} is starting {}, but this one is starting {}: the members of a new \
-         cluster must restore the same backup",
-        HexId(node),
-        comes(theirs),
-        comes(ours)
-    );
-    Ok(())
 }
 
 /// Whether the peer responded, but doesn't accept this member's identity.

@@ -5,7 +5,7 @@
 //! one, only the first ever takes part and the second is rejected. The member then gets its data from the leader, as
 //! entries or as a snapshot.
 
-use super::bootstrap::check_origin;
+use super::first_calls::{check_origin, longer};
 use anyhow::{Context, bail};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_proto::peer;
@@ -51,7 +51,7 @@ impl Joining {
                     return Ok(());
                 }
             }
-            time_limit = super::bootstrap::longer(time_limit);
+            time_limit = longer(time_limit);
             sleep(RETRY).await;
         }
     }

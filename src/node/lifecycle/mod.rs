@@ -7,6 +7,7 @@
 //! | [`new_cluster`] [`bootstrap`] | ids of the initial members; their first start |
 //! | [`restored`] | the first start after a restore by hand |
 //! | [`join`] | the first start of a member that joins |
+//! | [`first_calls`] | what those three share |
 //! | [`progress`] | the stage of startup, and what it is waiting for |
 //! | [`data_dir`] | the directory's owner and lock |
 //! | [`migration`] | raises the directory's format after an upgrade |
@@ -32,6 +33,7 @@ mod dir_watch;
 mod divergence;
 mod end;
 mod file_system;
+mod first_calls;
 mod force_new_cluster;
 mod initial_check;
 mod join;

@@ -4,7 +4,8 @@
 
 mod agreement;
 
-use super::bootstrap::{NO_LEADER, check_origin, longer, reason};
+use super::bootstrap::NO_LEADER;
+use super::first_calls::{check_origin, longer, reason};
 use super::join::claim_late;
 use super::progress::Progress;
 use agreement::{Standing, Standings, Step};

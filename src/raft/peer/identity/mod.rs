@@ -27,6 +27,7 @@
 //! After a restore by hand, the rules in [`attempt`] apply too.
 
 pub(crate) mod attempt;
+mod joining;
 
 use attempt::{OTHER_ATTEMPT, RestoreAttempt, latecomer};
 use parking_lot::Mutex;
