@@ -229,6 +229,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     Hunt {
         nodes: Some(5),
         rate: 20,
+        quick: (1, 15),
         ..hunt(
             "repair-from-diverged",
             &[Workload::Set],

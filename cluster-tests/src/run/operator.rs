@@ -99,6 +99,8 @@ async fn disarm(members: Members, kind: AlarmType) -> Result<()> {
         let all = members.all();
         if let Some((_, url)) = all.get(turn % all.len().max(1)) {
             match disarm_by(&mut MemberClient::open(url, DEADLINE)?, kind).await {
+                // A repaired member gives no cause for a second alarm.
+                Ok(_) if kind == AlarmType::Corrupt => break,
                 Ok(0) => {}
                 Ok(_) => quiet_since = Instant::now(),
                 // A failed poll doesn't show that the alarm is gone.

@@ -94,6 +94,8 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides, root: &Path) -> Result<
             .flags
             .retain(|it| !it.starts_with("--corrupt-check-time"));
         setup.flags.push("--corrupt-check-time=1s".to_owned());
+        // Catching up through a snapshot would undo the fault.
+        setup.snapshot_count = 500;
     }
     if workloads.contains(&Workload::Users) {
         setup.flags.push(CHEAP_PASSWORDS.to_owned());
