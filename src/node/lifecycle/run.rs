@@ -418,6 +418,9 @@ impl OpenMember {
             .peers
             .listen(&self.config, env, listeners, &state.snapshots, halt)?;
         journal.publish(&port.service.donor().status);
+        if let Some(end) = self.log.state().last.or(self.log.state().purged) {
+            port.service.set_stored_end(end);
+        }
         Ok((state, port))
     }
 

@@ -28,7 +28,7 @@ use futures_util::stream::BoxStream;
 use hyper::body::Incoming;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use quorate_base::env::{ConnectionTraffic, Stream, Worker};
-use quorate_base::types::{ClusterId, NodeId};
+use quorate_base::types::{ClusterId, NodeId, Position};
 use quorate_proto::peer;
 use quorate_proto::peer::hello_response::Disk;
 use quorate_proto::peer::peer_server::{Peer, PeerServer};
@@ -69,6 +69,8 @@ struct Shared {
     locator: Locator,
     consensus: OnceLock<Consensus>,
     membership_handler: OnceLock<Arc<dyn MembershipHandler>>,
+    /// Where the log ended when it was opened.
+    stored_end: OnceLock<Position>,
     receiver: SnapshotReceiver,
     donor: Donor,
     meters: PeerMeters,
@@ -101,6 +103,7 @@ impl PeerService {
             locator,
             consensus: OnceLock::new(),
             membership_handler: OnceLock::new(),
+            stored_end: OnceLock::new(),
             receiver: SnapshotReceiver::new(snapshots),
             meters,
             forwards: Semaphore::new(forward::FORWARDS_MAX),
@@ -119,6 +122,11 @@ impl PeerService {
         // This and the setters below are called once. A second call would have no effect.
         self.shared.membership_handler.set(membership).ok();
         self.shared.consensus.set(consensus).ok();
+    }
+
+    /// Lets members with a torn last write see this log's end while it is still being replayed.
+    pub fn set_stored_end(&self, end: Position) {
+        self.shared.stored_end.set(end).ok();
     }
 
     /// Enables forwarded batches. They are rejected immediately if the queue is full.
@@ -546,7 +554,8 @@ impl Peer for PeerService {
         let disk_space = consensus.map(Consensus::disk_space);
         let last_log = consensus
             .map(|it| it.log().state())
-            .and_then(|log| log.last.or(log.purged));
+            .and_then(|log| log.last.or(log.purged))
+            .or(self.shared.stored_end.get().copied());
         Ok(Response::new(peer::HelloResponse {
             known_incarnation: caller.known.unwrap_or(0),
             incarnation: self.shared.pins.me().incarnation,

@@ -158,6 +158,21 @@ fn is_still_starting(recording: &Recording, window: &Window) -> bool {
     })
 }
 
+/// In the first election after a power cut, members wait up to five seconds for the longest log that answers. That member
+/// can't win if its disk fails.
+fn torn_write_wait(recording: &Recording, window: &Window) -> u64 {
+    let has_led = |since: u64| {
+        recording
+            .samples
+            .iter()
+            .any(|it| it.role == "leader" && (since..window.began).contains(&it.at))
+    };
+    let follows_cut = happened(recording).any(|it| {
+        matches!(it.fault, Fault::PowerCut { .. }) && it.began < window.began && !has_led(it.ended)
+    });
+    5_000_000 * u64::from(follows_cut && matches!(window.fault, Fault::Disk { .. }))
+}
+
 pub fn during(recording: &Recording) -> Finding {
     const JUDGE: &str = "liveness-during";
     const PROMISE: &str = "The cluster accepts writes as long as a majority can communicate.";
@@ -172,7 +187,9 @@ pub fn during(recording: &Recording) -> Finding {
         else {
             continue;
         };
-        let bound = bound + START * u64::from(is_still_starting(recording, window));
+        let bound = bound
+            + START * u64::from(is_still_starting(recording, window))
+            + torn_write_wait(recording, window);
         let silence = longest_silence(&writes, window.began, until);
         judged += 1;
         if worst.is_none_or(|(longest, _)| silence > longest) {
@@ -318,6 +335,7 @@ pub fn deposed(recording: &Recording) -> Finding {
         else {
             continue;
         };
+        let bound = bound + torn_write_wait(recording, window);
         if !hangs || window.ended - window.began < bound {
             continue;
         }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// How long a peer with a longer log gets to win. Its disk may be full or hung.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// No log is this long.
+/// The floor until the peers have been asked. No log is this long.
 const UNKNOWN: Option<Position> = Some(Position {
     term: u64::MAX,
     index: u64::MAX,
@@ -47,9 +47,6 @@ async fn follow_peers(weak: WeakConsensus) -> Option<()> {
             )
         })?;
         let answer = longest_log(&links, &voters, limit).await;
-        if seen.0 == UNKNOWN && answer != UNKNOWN {
-            (blocked_since, seen.0) = (None, None);
-        }
         // One missed answer doesn't mean that the peer is gone.
         if answer >= seen.0 || seen.1.elapsed() > 2 * limit {
             seen = (answer, Instant::now());
@@ -82,11 +79,7 @@ async fn longest_log(links: &Links, voters: &[NodeId], limit: Duration) -> Optio
             // A peer under repair answers only this call.
             return timeout(limit, newest_holding(peer.control)).await.ok()?;
         };
-        match hello.last_log {
-            // It is still replaying its log.
-            None if hello.report.is_none() && hello.process != 0 => UNKNOWN,
-            last => last.map(position_from_proto),
-        }
+        hello.last_log.map(position_from_proto)
     });
     join_all(ends).await.into_iter().flatten().max()
 }
