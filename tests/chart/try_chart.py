@@ -86,6 +86,7 @@ async def with_users(stage: Stage) -> None:
         await stage.act("scaled to five", stage.cluster.apply(stage.chart(password, "replicaCount=5")))
         await stage.act("scaled to three", stage.cluster.apply(stage.chart(password, "replicaCount=3")))
         await stage.act("a pod has lost its volume", stage.cluster.lose_volume(1))
+        await stage.act("a pod has lost its log", stage.cluster.lose_log(0))
         await stage.act("rolled", stage.cluster.apply(stage.chart(password, "replicaCount=3", "logLevel=debug")))
 
 
@@ -101,6 +102,7 @@ async def with_certificates(stage: Stage) -> None:
     await stage.act("founded by three pods", stage.cluster.apply(objects))
     async with stage.counting():
         await stage.act("a pod has lost its volume", stage.cluster.lose_volume(2))
+        await stage.act("a pod has lost its log", stage.cluster.lose_log(0))
 
 
 async def released(stage: Stage) -> None:

@@ -209,3 +209,12 @@ fn decode<const N: usize>(bytes: &[u8]) -> Option<[u64; N]> {
         .map(u64::from_le_bytes);
     bytes.starts_with(&encode(&words)).then_some(words)
 }
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn stored_term_of_a_power_failure_is_readable() {
+        let sample = include_bytes!("../../../tests/data/level-10/torn");
+        assert_eq!(super::decode(sample), Some([1]));
+    }
+}

@@ -62,6 +62,16 @@ class Cluster:
         self._start(pod)
         await self.ready()
 
+    async def lose_log(self, pod: int) -> None:
+        """Its node crashes, and the Raft log is gone afterward. It must repair itself."""
+        await self.pods.pop(pod).vanish()
+        (log,) = self._claim(pod).glob("**/member/log")
+        shutil.rmtree(log)
+        self._start(pod)
+        await self.ready()
+        if not log.with_name("repairs.json").exists():
+            raise Fault(f"pod {pod} is ready without a repair")
+
     async def ready(self, *pods: int) -> None:
         """These, or all."""
 

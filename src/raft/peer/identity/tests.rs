@@ -171,3 +171,22 @@ async fn only_the_first_of_two_concurrent_incarnations_is_accepted() {
     let reason = wiped.await.unwrap_err();
     assert!(reason.message().contains("already been bootstrapped"));
 }
+
+#[tokio::test]
+async fn stored_attempt_keeps_out_other_attempts_and_latecomers_without_a_claim() {
+    let dir = tempfile::tempdir().unwrap();
+    let sample = include_bytes!("../../../../tests/data/level-10/peers.json");
+    std::fs::write(dir.path().join("peers.json"), sample).unwrap();
+    let pins = pins(dir.path(), Worker::inline());
+    let (attempt, late) = (6_325_465_279_061_684_517_u64, 3_990_370_604_368_066_554);
+    let mut call = headers(peer(late, 33), 1);
+    call.insert(TO_INCARNATION, ME.incarnation.into());
+    assert!(refusal(&pins, &call).await.contains("restored without"));
+    pins.check_call(&call, true).await.unwrap();
+    call.insert(ATTEMPT, (attempt + 1).into());
+    assert!(refusal(&pins, &call).await.contains("restore mismatch"));
+    assert_eq!(pins.known(late), None);
+    call.insert(ATTEMPT, attempt.into());
+    pins.check(&call).await.unwrap();
+    assert_eq!(pins.known(late), Some(33));
+}
