@@ -70,7 +70,7 @@ pub use inspection::{Inspector, Observation, PendingInspections, Reporter};
 pub use leases::{LeaseOverview, LeaseSummary, Leases, TimeToLive};
 pub use lifecycle::{
     ClusterExists, InitialCluster, Joining, NewCluster, NewClusterFlags, PodCheck, Progress,
-    Running, StartAgain, StartMode, data_dir, disk_advice, run,
+    Running, StartAgain, StartMode, Startup, data_dir, disk_advice, run,
 };
 pub use membership::{
     Member, Membership, MoveFailure, Reconfiguration, ReconfigureError, Reconfigurer, Refused,

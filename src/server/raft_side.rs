@@ -3,7 +3,7 @@
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Listener};
-use quorate_node::{self as node, Progress, Running, StartMode};
+use quorate_node::{self as node, Progress, Running, Startup};
 use tokio::sync::{oneshot, watch};
 
 /// With this few processors, consensus shares the API's thread. That saves two thread wake-ups per put, which gains
@@ -20,7 +20,7 @@ impl RaftSide {
     pub(super) fn start(
         config: &Config,
         env: &Env,
-        start_mode: StartMode,
+        startup: Startup,
         peers: Vec<Box<dyn Listener>>,
         progress: Progress,
     ) -> anyhow::Result<Self> {
@@ -31,7 +31,7 @@ impl RaftSide {
         let life = Box::pin(node::run(
             config.clone(),
             env.clone(),
-            start_mode,
+            startup,
             peers,
             progress,
             running,

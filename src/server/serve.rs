@@ -5,10 +5,11 @@ use super::front::Front;
 use super::ports::{PeerPorts, Ports};
 use super::raft_side::RaftSide;
 use super::report::Vitals;
+use crate::start::from_archive::repair;
 use crate::start::{Start, decide, prepare_to_join};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
-use quorate_node::{self as node, ClusterExists, Running, StartAgain};
+use quorate_node::{self as node, ClusterExists, Running, StartAgain, Startup};
 use quorate_store::archive::{Bucket, Keys};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -125,7 +126,10 @@ async fn start_consensus(
         let mut raft = RaftSide::start(
             start.config,
             start.peer_env,
-            start_mode,
+            Startup {
+                mode: start_mode,
+                archive: repair::source(&start),
+            },
             listeners,
             progress,
         )?;

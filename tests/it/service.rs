@@ -105,7 +105,10 @@ async fn liveness_check_fails_while_the_disk_hangs() {
     let life = node::run(
         config.clone(),
         env.clone(),
-        StartMode::Bootstrap(NewCluster::of(&InitialCluster::of(&config)).unwrap()),
+        node::Startup {
+            mode: StartMode::Bootstrap(NewCluster::of(&InitialCluster::of(&config)).unwrap()),
+            archive: None,
+        },
         Vec::new(),
         progress,
         running,

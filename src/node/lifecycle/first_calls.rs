@@ -34,7 +34,7 @@ pub(super) fn check_origin(node: NodeId, theirs: u64, ours: u64) -> anyhow::Resu
     ensure!(
         theirs == ours,
         "member {} is starting {}, but this one is starting {}: the members of a new \
-         cluster must restore the same backup",
+         cluster must restore the same backup; once a majority serves it, the others can start empty",
         HexId(node),
         comes(theirs),
         comes(ours)

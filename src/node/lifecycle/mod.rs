@@ -59,4 +59,4 @@ pub use join::Joining;
 pub use new_cluster::{InitialCluster, NewCluster, NewClusterFlags};
 pub use progress::Progress;
 pub use run::{Running, run};
-pub use start_mode::{PodCheck, StartMode};
+pub use start_mode::{PodCheck, StartMode, Startup};

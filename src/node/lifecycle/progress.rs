@@ -25,6 +25,8 @@ pub struct Progress {
     repairs: Arc<Mutex<Vec<Instant>>>,
     /// The members from which the next repair replaces a diverged state. After a crash, they are compared again.
     majority: Arc<Mutex<Option<BTreeSet<NodeId>>>>,
+    /// The last repair has found no intact state.
+    lacks_copy: Arc<Mutex<bool>>,
     /// When the archive is worth another try, and how many have failed in a row.
     archive_retry: Arc<Mutex<Option<(Instant, u32)>>>,
 }
@@ -34,6 +36,7 @@ impl Default for Progress {
         Self {
             stage: watch::Sender::new("starting".to_owned()),
             repairs: Arc::default(),
+            lacks_copy: Arc::default(),
             majority: Arc::default(),
             archive_retry: Arc::default(),
         }
@@ -69,6 +72,14 @@ impl Progress {
         pause
             .checked_sub(repairs.last()?.elapsed())
             .filter(|it| !it.is_zero())
+    }
+
+    pub(super) fn set_lacks_copy(&self, lacks_copy: bool) {
+        *self.lacks_copy.lock() = lacks_copy;
+    }
+
+    pub(super) fn lacks_copy(&self) -> bool {
+        *self.lacks_copy.lock()
     }
 
     pub(super) fn set_majority(&self, majority: BTreeSet<NodeId>) {

@@ -24,10 +24,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const FAILURE_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// After this long, a member whose state still opens stops waiting for silent members. The scrubber notices their return.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// The next request may meet the damage again at once.
+/// The next write may meet the damage again at once.
 const CARRY_ON_PAUSE: Duration = Duration::from_secs(1);
 /// A peer's copy is faster than the archive's, and the peer may only be starting.
 const ARCHIVE_AFTER: Duration = Duration::from_secs(2);
+/// An attempt that takes this long is copying data, so the last obstacle is gone.
+const COPYING_AFTER: Duration = Duration::from_secs(6);
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const LAST_JOB_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -90,7 +92,7 @@ impl Repair<'_> {
                     .find_members(&self.config.initial_cluster)
                     .await;
             }
-            let outcome = mender.attempt(begun.elapsed() >= SILENCE_MAX).await;
+            let outcome = self.attempt(&mut mender, begun, port, damage).await;
             let have_peers_failed = match outcome {
                 Ok(RepairOutcome::NoBetterState) => true,
                 Ok(RepairOutcome::Waiting(_)) => begun.elapsed() >= ARCHIVE_AFTER || accepts_loss,
@@ -110,6 +112,7 @@ impl Repair<'_> {
                         "this member cannot get an intact state, so it serves what it can still read"
                     );
                     self.journal.set_unrepaired(damage);
+                    self.progress.set_lacks_copy(true);
                     break sleep(CARRY_ON_PAUSE).await;
                 }
                 Ok(RepairOutcome::Removed) => {
@@ -145,6 +148,21 @@ impl Repair<'_> {
         self.data_dir
             .mark_damaged(None)
             .context("cannot record the end of the repair")
+    }
+
+    async fn attempt(
+        &self,
+        mender: &mut Mender,
+        begun: Instant,
+        port: &Listening,
+        damage: &str,
+    ) -> std::io::Result<RepairOutcome> {
+        let mut attempt = std::pin::pin!(mender.attempt(begun.elapsed() >= SILENCE_MAX));
+        if let Ok(outcome) = timeout(COPYING_AFTER, &mut attempt).await {
+            return outcome;
+        }
+        self.show(port, damage, None);
+        attempt.await
     }
 
     /// Returns whether it has succeeded.
@@ -200,6 +218,7 @@ impl Repair<'_> {
         };
         self.progress.count_repair();
         self.journal.set_unrepaired("");
+        self.progress.set_lacks_copy(false);
         self.journal.record_repair(damage, &source);
         self.data_dir.identity.lost = None;
     }

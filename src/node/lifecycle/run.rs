@@ -9,7 +9,7 @@ use super::peers::{Listening, Peers};
 use super::progress::Progress;
 use super::repair::Repair;
 use super::scrub::Scrubber;
-use super::start_mode::StartMode;
+use super::start_mode::{StartMode, Startup};
 use super::state::{State, state_dir};
 use super::{
     commit_mark, file_system, force_new_cluster, initial_check, lost_quorum, migration, rescue,
@@ -78,14 +78,14 @@ pub struct Running {
 pub async fn run(
     config: Config,
     env: Env,
-    start_mode: StartMode,
+    startup: Startup,
     listeners: Vec<Box<dyn Listener>>,
     progress: Progress,
     running: oneshot::Sender<Running>,
     stop: watch::Receiver<bool>,
 ) -> anyhow::Result<()> {
     progress.set_stage("opening the data directory");
-    let (mut data_dir, peers) = open_directory(&config, &env, &start_mode)?;
+    let (mut data_dir, peers) = open_directory(&config, &env, &startup.mode)?;
     let journal = Journal::new(&env, &data_dir);
     journal.mend_small_files(&data_dir, &peers.pins);
     if data_dir.identity.damage.is_some() {
@@ -94,22 +94,14 @@ pub async fn run(
             env: &env,
             data_dir,
             peers: &peers,
-            pods: start_mode.pod_check(),
-            archive: start_mode.archive(),
+            pods: startup.mode.pod_check(),
+            archive: startup.archive.as_ref(),
             journal: &journal,
             progress: &progress,
         };
         return Box::pin(repair.run(listeners, stop)).await;
     }
-    let member = OpenMember::open(
-        config,
-        env,
-        start_mode,
-        &mut data_dir,
-        peers,
-        progress,
-        stop,
-    );
+    let member = OpenMember::open(config, env, startup, &mut data_dir, peers, progress, stop);
     let member = member.map_err(|error| request_repair(error, &mut data_dir, &journal))?;
     let (log, closer) = (member.log.clone(), member.closer.clone());
     let (in_use, over) = (watch::Sender::default(), watch::Sender::new(false));
@@ -201,7 +193,7 @@ async fn unless_stopped<T>(
 struct OpenMember {
     config: Config,
     env: Env,
-    start_mode: StartMode,
+    startup: Startup,
     me: SelfIdentity,
     peers: Peers,
     timers: Timers,
@@ -217,7 +209,7 @@ impl OpenMember {
     fn open(
         config: Config,
         env: Env,
-        start_mode: StartMode,
+        startup: Startup,
         data_dir: &mut DataDir,
         peers: Peers,
         progress: Progress,
@@ -258,7 +250,7 @@ impl OpenMember {
         Ok(Self {
             config,
             env,
-            start_mode,
+            startup,
             me,
             peers,
             timers,
@@ -315,8 +307,14 @@ impl OpenMember {
         let reconfigurer = self.reconfigurer(&consensus, &peers);
         let scrubber = self.scrubber(data_dir, &consensus, &snapshots, &peers)?;
         tasks.spawn(scrubber.run(self.config.scrub_interval, halt.clone()));
-        let compactor =
-            self.start_tasks(&mut tasks, &consensus, &reconfigurer, &snapshots, halt)?;
+        let compactor = self.start_tasks(
+            &mut tasks,
+            &consensus,
+            &reconfigurer,
+            &snapshots,
+            &peers,
+            halt,
+        )?;
         tasks.spawn(probe(consensus.clone(), self.peers.links.clone(), locator));
         let watch = self.watch_directory(data_dir, &consensus);
         let member = Running {
@@ -398,7 +396,7 @@ impl OpenMember {
             journal: Journal::new(&self.env, data_dir),
             status: service.donor().status.clone(),
             progress: self.progress.clone(),
-            archive: self.start_mode.archive().cloned(),
+            archive: self.startup.archive.clone(),
             worker: self.env.threads.worker("scrub")?,
         })
     }
@@ -443,7 +441,7 @@ impl OpenMember {
             machine: Some(&state.machine),
             links: &self.peers.links,
             pins: &self.peers.pins,
-            pods: self.start_mode.pod_check(),
+            pods: self.startup.mode.pod_check(),
         };
         let must_force =
             force_new_cluster::is_due(&self.config, data_dir, &others, &self.progress).await?;
@@ -453,7 +451,8 @@ impl OpenMember {
         }
         if !data_dir.identity.bootstrapped {
             let time_limit = self.timers.election.max(FIRST_CALL_TIMEOUT_MIN);
-            self.start_mode
+            self.startup
+                .mode
                 .prepare(
                     &self.peers,
                     self.env.randomness.as_ref(),
@@ -542,7 +541,7 @@ impl OpenMember {
         if data_dir.identity.bootstrapped {
             return Ok(());
         }
-        if let Some(new_cluster) = self.start_mode.first_entry(&self.peers.pins) {
+        if let Some(new_cluster) = self.startup.mode.first_entry(&self.peers.pins) {
             let bootstrapped = consensus.bootstrap(new_cluster.members.clone()).await;
             bootstrapped.context("cannot bootstrap the cluster")?;
         }
@@ -573,6 +572,7 @@ impl OpenMember {
         consensus: &Consensus,
         reconfigurer: &Reconfigurer,
         snapshots: &Snapshots,
+        peers: &PeerService,
         halt: mpsc::Sender<FatalError>,
     ) -> anyhow::Result<Compactor> {
         tasks.spawn(reconfigurer.clone().promote_when_ready());
@@ -585,6 +585,9 @@ impl OpenMember {
             snapshot_entries,
             log_limits,
             halt,
+            self.progress
+                .lacks_copy()
+                .then(|| peers.donor().status.clone()),
         );
         tasks.spawn(housekeeping.run());
         let (links, is_pod) = (self.peers.links.clone(), self.config.stateful_set.is_some());

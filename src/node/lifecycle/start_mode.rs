@@ -19,13 +19,18 @@ use tokio::sync::oneshot;
 /// Looks at the other pods of a StatefulSet, and returns why this one must not force a new cluster yet.
 pub type PodCheck = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
+/// What only the server can work out for a start.
+pub struct Startup {
+    pub mode: StartMode,
+    pub archive: Option<ArchiveSource>,
+}
+
 pub enum StartMode {
     Restart {
         cluster: ClusterId,
         node: NodeId,
         /// Set for a pod that has `--force-new-cluster`.
         pods: Option<PodCheck>,
-        archive: Option<ArchiveSource>,
     },
     Bootstrap(NewCluster),
     /// Like `Bootstrap`, but a majority of the initial members is enough.
@@ -47,13 +52,6 @@ impl StartMode {
     pub(super) fn pod_check(&self) -> Option<&PodCheck> {
         match self {
             Self::Restart { pods, .. } => pods.as_ref(),
-            Self::Bootstrap(_) | Self::RestoredByHand(_) | Self::Join(_) => None,
-        }
-    }
-
-    pub(super) fn archive(&self) -> Option<&ArchiveSource> {
-        match self {
-            Self::Restart { archive, .. } => archive.as_ref(),
             Self::Bootstrap(_) | Self::RestoredByHand(_) | Self::Join(_) => None,
         }
     }

@@ -3,7 +3,7 @@
 
 use super::log_purge::{LogLimits, LogPurge};
 use super::stalled_leader::StalledLeader;
-use quorate_raft::{Consensus, FatalError, Snapshots, Status};
+use quorate_raft::{Consensus, FatalError, RepairStatus, Snapshots, Status};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
@@ -28,6 +28,8 @@ pub(crate) struct Housekeeping {
     stalled_leader: StalledLeader,
     catch_up: CatchUp,
     halt: mpsc::Sender<FatalError>,
+    /// Set if a repair has just found no copy. Bad checksums are then only reported here, and the scrubber waits for one.
+    unrepaired: Option<RepairStatus>,
 }
 
 /// The log's position when the last snapshot was requested.
@@ -44,6 +46,7 @@ impl Housekeeping {
         snapshot_entries: u64,
         log_limits: LogLimits,
         halt: mpsc::Sender<FatalError>,
+        unrepaired: Option<RepairStatus>,
     ) -> Self {
         let status = consensus.status();
         let index = status.snapshot.map_or(0, |at| at.index);
@@ -62,6 +65,7 @@ impl Housekeeping {
             stalled_leader: StalledLeader::new(TICK),
             catch_up: CatchUp::default(),
             halt,
+            unrepaired,
         }
     }
 
@@ -112,9 +116,20 @@ impl Housekeeping {
     fn watch_store(&self) {
         let store = self.consensus.store().load();
         let damage = store.damage().map(str::to_owned);
+        // A bad checksum only fails the reads that meet it, unlike rows that contradict each other.
+        let is_contained = damage.as_ref().is_none_or(|it| it.contains("Corruption: "));
         if let Some(damage) = damage.or_else(|| self.snapshots.transfers().damage()) {
-            // The channel has one slot. If it is full, the process is already stopping.
-            self.halt.try_send(FatalError::Damaged(damage)).ok();
+            match self
+                .unrepaired
+                .as_ref()
+                .filter(|_| is_contained)
+                .map(RepairStatus::lock)
+            {
+                Some(mut report) if report.state_damage.is_empty() => report.state_damage = damage,
+                Some(_) => {}
+                // The channel has one slot. If it is full, the process is already stopping.
+                None => drop(self.halt.try_send(FatalError::Damaged(damage))),
+            }
         }
         let sizes = store.sizes();
         // Treat the store as slow if its properties cannot be read.

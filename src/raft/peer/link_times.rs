@@ -31,6 +31,14 @@ impl LinkTimes {
         }
     }
 
+    /// Tolerates half a minute of silence.
+    pub(super) fn patient(self) -> Self {
+        Self {
+            election: self.election.max(2 * STRETCH_MAX),
+            ..self
+        }
+    }
+
     /// The election timeout, extended for a peer with this round trip.
     pub(crate) fn election_timeout(&self, round_trip: Duration) -> Duration {
         // Planted bug: timeouts are fixed.

@@ -299,14 +299,23 @@ impl Links {
         {
             return Ok(links.clone());
         }
-        let links = self.connect(node, addresses.clone());
+        let links = self.connect(node, addresses.clone(), self.inner.times);
         open.insert(node, (addresses, links.clone()));
         Ok(links)
     }
 
-    fn connect(&self, node: NodeId, addresses: Vec<String>) -> PeerLinks {
+    /// A connection of its own, which outlasts the stalls of a congested link.
+    pub(crate) fn patient_client(&self, node: NodeId) -> Option<Client> {
+        let addresses = self.inner.addresses.addresses(&self.dialled_urls(node)?);
+        (!addresses.is_empty()).then(|| {
+            self.connect(node, addresses, self.inner.times.patient())
+                .entries
+        })
+    }
+
+    fn connect(&self, node: NodeId, addresses: Vec<String>, times: LinkTimes) -> PeerLinks {
         let inner = &self.inner;
-        let (times, meter) = (inner.times, inner.meters.of(node));
+        let meter = inner.meters.of(node);
         let network = inner.network.clone();
         let dialler = Dialler::new(network, addresses, times.connect_timeout, &meter.traffic);
         let health: [Arc<LinkHealth>; 3] = Default::default();

@@ -23,7 +23,7 @@
 
 use super::auto_restore::{self, Outcome};
 use super::staging::Staging;
-use super::{Start, discovery, from_archive, from_etcd, join, restore, stateful_set};
+use super::{Start, discovery, from_etcd, join, restore, stateful_set};
 use anyhow::{Context, bail, ensure};
 use quorate_base::config::{ClusterState, Config};
 use quorate_base::env::Listener;
@@ -55,7 +55,6 @@ pub async fn decide(
                 cluster,
                 node,
                 pods,
-                archive: from_archive::repair::source(start),
             });
         }
         Contents::Restored(Some(new_cluster)) if auto_restore::has_run(start) => new_cluster,

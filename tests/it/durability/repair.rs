@@ -347,3 +347,29 @@ fn only_member_takes_its_state_from_its_own_archive_and_from_no_other() {
     member.becomes_ready();
     assert_eq!(keys(&member), KEYS + 1);
 }
+
+#[test]
+fn member_without_a_copy_stops_for_a_damaged_block_only_once() {
+    let bucket = tempfile::tempdir().unwrap();
+    let mut member = Server::started(&[]);
+    fill(&member);
+    stop(&mut member);
+    flip(&member, Part::Log, "key-03");
+    member.spawn_again(serve(), &[]);
+    member.becomes_ready();
+    stop(&mut member);
+    flip(&member, Part::State, "value");
+    // Each attempt to upload a first base meets the damage.
+    member.spawn_again(
+        serve(),
+        &[&format!("--archive=file://{}", bucket.path().display())],
+    );
+    member.wait_for_log("serves what it can still read");
+    member.wait_for_log(r#""kind":"state-damaged""#);
+    member.fails(&["get", "--prefix", "key-"]);
+    member.text(&["member", "list"]);
+    member.signal(Signal::TERM);
+    let log = member.remaining_log();
+    let stops = log.iter().filter(|it| it.contains("files need a repair"));
+    assert_eq!(stops.count(), 0, "{log:#?}");
+}

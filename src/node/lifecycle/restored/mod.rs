@@ -132,7 +132,13 @@ impl FirstStart<'_> {
             if let Peer::Refuses(why) | Peer::Absent(why) = peer {
                 refusals += usize::from(matches!(peer, Peer::Refuses(_)));
                 if size - refusals <= size / 2 {
-                    bail!("{why}");
+                    let advice = match why.contains("already been bootstrapped") {
+                        true => {
+                            "; most members still run with other data, so restore them too, or replace this member"
+                        }
+                        false => "",
+                    };
+                    bail!("{why}{advice}");
                 }
                 let member = &self.members[node];
                 missing.push(format!(

@@ -92,8 +92,7 @@ impl Pins {
             )),
             (Some(own), Some(theirs)) if own != theirs => {
                 Err(Status::failed_precondition(format!(
-                    "{OTHER_ATTEMPT}: got attempt {}, but this member belongs to {}; move the data directory of the \
-                 abandoned attempt aside, and start its member empty",
+                    "{OTHER_ATTEMPT}: got attempt {}, but this member belongs to {}",
                     HexId(theirs),
                     HexId(own)
                 )))

@@ -176,7 +176,12 @@ async fn only_the_first_of_two_concurrent_incarnations_is_accepted() {
 async fn stored_attempt_keeps_out_other_attempts_and_latecomers_without_a_claim() {
     let dir = tempfile::tempdir().unwrap();
     let sample = include_bytes!("../../../../tests/data/level-10/peers.json");
-    std::fs::write(dir.path().join("peers.json"), sample).unwrap();
+    quorate_base::env::disk::write_file_durably(
+        &*Env::real().disk,
+        &dir.path().join("peers.json"),
+        sample,
+    )
+    .unwrap();
     let pins = pins(dir.path(), Worker::inline());
     let (attempt, late) = (6_325_465_279_061_684_517_u64, 3_990_370_604_368_066_554);
     let mut call = headers(peer(late, 33), 1);

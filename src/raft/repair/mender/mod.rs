@@ -47,6 +47,8 @@ pub struct Mender {
     sources: BTreeSet<String>,
     /// The members whose last transfer failed. The others are tried first.
     failed: BTreeSet<NodeId>,
+    /// A transfer has failed, perhaps because the link is slow.
+    needs_patience: bool,
     can_damaged_state_open: bool,
 }
 
@@ -69,6 +71,7 @@ impl Mender {
             donor,
             sources: BTreeSet::new(),
             failed: BTreeSet::new(),
+            needs_patience: false,
             can_damaged_state_open: true,
         }
     }
@@ -232,7 +235,15 @@ impl Mender {
     }
 
     async fn take_state(&mut self, node: NodeId) -> io::Result<()> {
-        let fetched = fetch::state(self.client(node)?, &self.donor.snapshots).await;
+        let patient = self
+            .needs_patience
+            .then(|| self.links.patient_client(node))
+            .flatten();
+        let fetched = fetch::state(
+            patient.map_or_else(|| self.client(node), Ok)?,
+            &self.donor.snapshots,
+        )
+        .await;
         let state = self.note_transfer(node, "the state", fetched)?;
         self.install_state(state.dir.clone(), Some(state)).await
     }
@@ -331,6 +342,7 @@ impl Mender {
         what: &str,
         result: io::Result<T>,
     ) -> io::Result<T> {
+        self.needs_patience |= result.is_err();
         match result {
             Ok(_) => self.sources.insert(self.name(node)),
             Err(_) => self.failed.insert(node),

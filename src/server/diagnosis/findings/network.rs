@@ -44,6 +44,15 @@ fn blame<'a>(
     (blamed, sentence)
 }
 
+fn is_between_histories((from, to): &Link<'_>) -> bool {
+    let signs = [
+        "restore mismatch",
+        "reached data directory",
+        "was restored without",
+    ];
+    failure(from, to).is_some_and(|it| signs.iter().any(|sign| it.error.contains(sign)))
+}
+
 pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
     let broken = links(cluster, |from, to| cluster.cannot_call(from, to));
     if dropout(cluster).is_some() {
@@ -74,10 +83,11 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
         severity: finding.severity.max(Severity::Degraded),
         headline,
         evidence: Vec::from_iter(broken.iter().take(4).map(describe)).join(" "),
-        next: format!(
-            "Check the firewalls, routes and certificates for {}.",
-            cluster.peer_urls(&called)
-        ),
+        next: match broken.iter().any(is_between_histories) {
+            true => "These members have different histories, as after a restore. Keep the side that has a leader. Stop the \
+                     others, move their data directories aside, and start them empty.".to_owned(),
+            false => format!("Check the firewalls, routes and certificates for {}.", cluster.peer_urls(&called)),
+        },
         ..finding
     })
 }

@@ -10,7 +10,7 @@
 mod error;
 mod plan;
 mod progress;
-pub(super) mod repair;
+pub(crate) mod repair;
 mod replay;
 
 pub use error::{Gap, RestoreError, first_hole, gaps};

@@ -22,7 +22,7 @@ struct Source {
     progress: Progress,
 }
 
-pub(in crate::start) fn source(start: &Start<'_>) -> Option<ArchiveSource> {
+pub(crate) fn source(start: &Start<'_>) -> Option<ArchiveSource> {
     let Archive::To(archive) = &start.config.archive else {
         return None;
     };
