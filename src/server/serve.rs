@@ -6,7 +6,7 @@ use super::ports::{PeerPorts, Ports};
 use super::raft_side::RaftSide;
 use super::report::Vitals;
 use crate::start::from_archive::repair;
-use crate::start::{Start, decide, prepare_to_join};
+use crate::start::{Start, decide, prepare_to_join, stateful_set};
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
 use quorate_node::{self as node, ClusterExists, Running, StartAgain, Startup};
@@ -129,6 +129,7 @@ async fn start_consensus(
             Startup {
                 mode: start_mode,
                 archive: repair::source(&start),
+                likely_peers: stateful_set::likely_peers(start.config),
             },
             listeners,
             progress,

@@ -108,6 +108,7 @@ async fn liveness_check_fails_while_the_disk_hangs() {
         node::Startup {
             mode: StartMode::Bootstrap(NewCluster::of(&InitialCluster::of(&config)).unwrap()),
             archive: None,
+            likely_peers: Vec::new(),
         },
         Vec::new(),
         progress,

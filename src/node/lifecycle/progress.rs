@@ -27,6 +27,7 @@ pub struct Progress {
     majority: Arc<Mutex<Option<BTreeSet<NodeId>>>>,
     /// The last repair has found no intact state.
     lacks_copy: Arc<Mutex<bool>>,
+    failed_download: Arc<Mutex<Option<Instant>>>,
     /// When the archive is worth another try, and how many have failed in a row.
     archive_retry: Arc<Mutex<Option<(Instant, u32)>>>,
 }
@@ -36,6 +37,7 @@ impl Default for Progress {
         Self {
             stage: watch::Sender::new("starting".to_owned()),
             repairs: Arc::default(),
+            failed_download: Arc::default(),
             lacks_copy: Arc::default(),
             majority: Arc::default(),
             archive_retry: Arc::default(),
@@ -96,11 +98,15 @@ impl Progress {
             .is_none_or(|(at, _)| at <= Instant::now())
     }
 
-    /// A member that still serves doesn't stop for such an archive. It gets a new base every day.
-    pub(super) fn has_archive_failed_today(&self) -> bool {
-        self.archive_retry
-            .lock()
-            .is_some_and(|(at, _)| at.elapsed() < Duration::from_secs(24 * 3600))
+    pub(super) fn note_download(&self, has_helped: bool) {
+        *self.failed_download.lock() = (!has_helped).then(Instant::now);
+    }
+
+    /// After a useless download, a serving member waits for the next day's base before it stops again.
+    pub(super) fn is_archive_worth_a_stop(&self) -> bool {
+        let failed = *self.failed_download.lock();
+        self.is_archive_due()
+            && failed.is_none_or(|at| at.elapsed() > Duration::from_secs(24 * 3600))
     }
 
     /// A member doesn't serve while it reads the archive, so the pause after a failure grows with the time that it `took`.

@@ -40,6 +40,7 @@ pub(super) struct Repair<'a> {
     pub(super) peers: &'a Peers,
     pub(super) pods: Option<&'a PodCheck>,
     pub(super) archive: Option<&'a ArchiveSource>,
+    pub(super) likely_peers: &'a [String],
     pub(super) journal: &'a Journal,
     pub(super) progress: &'a Progress,
 }
@@ -88,9 +89,7 @@ impl Repair<'_> {
         let mut about_archive = String::new();
         loop {
             if mender.membership().is_none() {
-                port.locator
-                    .find_members(&self.config.initial_cluster)
-                    .await;
+                port.locator.find_members(self.likely_peers).await;
             }
             let outcome = self.attempt(&mut mender, begun, port, damage).await;
             let have_peers_failed = match outcome {
@@ -165,7 +164,7 @@ impl Repair<'_> {
         attempt.await
     }
 
-    /// Returns whether it has succeeded.
+    /// Returns whether the state was replaced.
     async fn replace_diverged(&self, mender: &mut Mender) -> bool {
         let Some(majority) = self.progress.take_majority() else {
             return false;
@@ -174,16 +173,21 @@ impl Repair<'_> {
             Instant::now(),
             self.data_dir.member_dir.join(divergence::ASIDE),
         );
-        while begun.elapsed() < SILENCE_MAX {
+        let mut has_failed = false;
+        loop {
             match mender
                 .replace_diverged_state(&majority, aside.clone())
                 .await
             {
                 Ok(true) => return true,
-                Ok(false) => sleep(RETRY_PAUSE).await,
+                Ok(false) if begun.elapsed() < SILENCE_MAX => sleep(RETRY_PAUSE).await,
+                Ok(false) => break,
                 Err(error) => {
                     tracing::warn!(%error, "cannot replace this member's diverged state");
-                    break;
+                    // The second transfer tolerates a slow link.
+                    if std::mem::replace(&mut has_failed, true) {
+                        break;
+                    }
                 }
             }
         }
@@ -199,7 +203,11 @@ impl Repair<'_> {
             return false;
         };
         let begun = Instant::now();
-        let taken = Box::pin(mender.take_archived_state(archive)).await;
+        let mut taken = archive(self.peers.links.me(), None).await;
+        if taken.is_ok() {
+            taken = Box::pin(mender.take_archived_state(archive)).await;
+            self.progress.note_download(taken.is_ok());
+        }
         self.progress.note_archive(taken.is_ok(), begun.elapsed());
         if let Err(error) = &taken {
             tracing::warn!(%error, "cannot repair this member from the archive");

@@ -48,6 +48,7 @@ const FIRST_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(11);
 /// How long a stopping member looks for lost files, so that a hung disk doesn't hold it up.
 const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const STALL_BEFORE_REPAIR_MAX: Duration = Duration::from_secs(300);
 const DISK_HANGS: &str = "timed out while closing: the disk is not responding";
 const STATE_IN_USE: &str =
     "timed out closing the state: it is still in use, or the disk is not responding";
@@ -96,6 +97,7 @@ pub async fn run(
             peers: &peers,
             pods: startup.mode.pod_check(),
             archive: startup.archive.as_ref(),
+            likely_peers: &startup.likely_peers,
             journal: &journal,
             progress: &progress,
         };
@@ -111,6 +113,16 @@ pub async fn run(
     // However the member ended, release the directory only after the log's threads have stopped writing and the state
     // is closed. The state closes when its last user drops it: a reader, a hash, a copy or a compaction.
     over.send_replace(true);
+    if outcome
+        .as_ref()
+        .is_err_and(|it| damage::behind(it).is_some())
+    {
+        // A failing disk often stalls too. Exiting wouldn't end the stall, and nothing may restart this process.
+        let log = log.clone();
+        timeout(STALL_BEFORE_REPAIR_MAX, closer.run(move || log.close()))
+            .await
+            .ok();
+    }
     let close_log = timeout(CLOSE_TIMEOUT, closer.run(move || log.close()));
     let released = timeout(CLOSE_TIMEOUT, in_use.closed());
     let (closed, released) = tokio::join!(close_log, released);

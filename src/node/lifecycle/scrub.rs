@@ -104,7 +104,7 @@ impl Scrubber {
             sleep(ARCHIVE_CHECK_INTERVAL + self.progress.repair_pause().unwrap_or_default()).await;
             let damage = self.status.lock().state_damage.clone();
             if !damage.is_empty()
-                && !self.progress.has_archive_failed_today()
+                && self.progress.is_archive_worth_a_stop()
                 && archive(self.links.me(), None).await.is_ok()
             {
                 return damage;

@@ -19,10 +19,12 @@ use tokio::sync::oneshot;
 /// Looks at the other pods of a StatefulSet, and returns why this one must not force a new cluster yet.
 pub type PodCheck = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
-/// What only the server can work out for a start.
+/// The parts of a start that the server prepares.
 pub struct Startup {
     pub mode: StartMode,
     pub archive: Option<ArchiveSource>,
+    /// Peer URLs to ask if no file has the membership any more.
+    pub likely_peers: Vec<String>,
 }
 
 pub enum StartMode {

@@ -137,9 +137,8 @@ impl Locator {
     }
 
     /// Asks the members at these URLs for the membership, because no file of this member has one any more.
-    pub async fn find_members(&self, listed: &[(String, Urls)]) {
-        let urls = Vec::from_iter(listed.iter().flat_map(|it| it.1.clone()));
-        for mut client in self.links.anonymous_clients(&urls) {
+    pub async fn find_members(&self, urls: &[String]) {
+        for mut client in self.links.anonymous_clients(urls) {
             if let Ok(Ok(roster)) =
                 timeout(self.move_timeout(), client.roster(peer::RosterRequest {})).await
                 && roster.get_ref().cluster_id == self.links.me().cluster

@@ -124,7 +124,14 @@ async fn assert_detected(cluster: &Cluster, number: usize) {
         assert_eq!(cluster.get(asked, "k99", false).await.unwrap(), "value");
     }
     let aside = cluster.data_dir(number).join("member/diverged");
-    assert!(aside.exists());
+    let backup = cluster.data_dir(number).with_extension("db");
+    let mut rescue = crate::harness::process::command(Path::new(crate::harness::process::BINARY));
+    let output = rescue
+        .args(["snapshot", "rescue"])
+        .args([&backup, &aside])
+        .output()
+        .unwrap();
+    assert_eq!(output.status.code(), Some(6), "{output:?}");
     let disarm = AlarmRequest {
         action: AlarmAction::Deactivate.into(),
         member_id: expected.member_id,

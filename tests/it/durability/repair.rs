@@ -55,6 +55,14 @@ fn flip(member: &Server, part: Part, text: &str) {
     assert_ne!(flipped.count(), 0, "no {text} in {part}");
 }
 
+/// Causes a repair that leaves a snapshot, and a log that starts after it.
+fn empty_log(member: &mut Server, flags: &[&str]) {
+    stop(member);
+    flip(member, Part::Log, "key-03");
+    member.spawn_again(serve(), flags);
+    member.becomes_ready();
+}
+
 /// Three killed members, each of which has all keys in its log, and none in its state's files.
 async fn killed_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
     let (mut members, flags) = Server::three(serve);
@@ -256,11 +264,7 @@ fn only_member_with_a_lost_entry_names_the_rescue_and_can_be_forced() {
 fn only_member_replaces_a_damaged_table_from_its_snapshot_and_otherwise_keeps_serving() {
     let mut member = Server::started(&[]);
     fill(&member);
-    stop(&mut member);
-    // This repair leaves a snapshot, and a log that starts after it.
-    flip(&member, Part::Log, "key-03");
-    member.spawn_again(serve(), &[]);
-    member.becomes_ready();
+    empty_log(&mut member, &[]);
     member.text(&["put", "later", "unusual"]);
     member.restart_with(serve(), &["--scrub-interval=200ms"]);
     member.becomes_ready();
@@ -307,10 +311,7 @@ fn archived_member(flags: &[&str]) -> Server {
     let mut member = Server::spawn(serve(), Place::new(), flags);
     member.wait_for_log("uploaded a base");
     fill(&member);
-    stop(&mut member);
-    flip(&member, Part::Log, "key-03");
-    member.spawn_again(serve(), flags);
-    member.becomes_ready();
+    empty_log(&mut member, flags);
     stop(&mut member);
     member
 }
@@ -353,10 +354,7 @@ fn member_without_a_copy_stops_for_a_damaged_block_only_once() {
     let bucket = tempfile::tempdir().unwrap();
     let mut member = Server::started(&[]);
     fill(&member);
-    stop(&mut member);
-    flip(&member, Part::Log, "key-03");
-    member.spawn_again(serve(), &[]);
-    member.becomes_ready();
+    empty_log(&mut member, &[]);
     stop(&mut member);
     flip(&member, Part::State, "value");
     // Each attempt to upload a first base meets the damage.

@@ -45,8 +45,8 @@ pub(super) struct FirstStart<'a> {
 }
 
 impl FirstStart<'_> {
-    /// Returns once this member has joined an attempt, or has to wait for every member after all. Fails if so many members
-    /// refuse it that no majority is left.
+    /// Returns when this member joins an attempt, or learns that this restore needs every member. Fails if at least half
+    /// of the members reject it.
     pub(super) async fn run(&self) -> anyhow::Result<()> {
         let peers = Mutex::new(Peers::new());
         let others = self.members.keys().filter(|it| **it != self.pins.me().node);

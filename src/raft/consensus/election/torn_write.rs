@@ -57,7 +57,8 @@ async fn follow_peers(weak: WeakConsensus) -> Option<()> {
         let own = log.last.or(log.purged);
         blocked_since = (longest > own).then(|| blocked_since.unwrap_or_else(Instant::now));
         // A later leader's entry settles the matter, and so does a leader that knows what it got from this member.
-        let is_settled = own.is_some_and(|it| it.term > term) || consensus.has_live_leader();
+        let is_settled = own.is_some_and(|it| it.term > term)
+            || (consensus.term() == term && consensus.has_live_leader());
         if is_settled || blocked_since.is_some_and(|it| it.elapsed() > PATIENCE.max(4 * limit)) {
             *consensus.election().log_floor.lock() = None;
             return None;

@@ -25,5 +25,6 @@ mod size;
 
 pub(super) use arrival::{arrive, wait_for_cluster, wait_for_same_cluster};
 pub use departure::{follow, leave_if_unwanted};
+pub(crate) use pods::likely_peers;
 pub use recovery::advise_on_size;
 pub(super) use recovery::check_before_forcing;

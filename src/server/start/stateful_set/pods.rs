@@ -61,6 +61,22 @@ impl Pods {
     }
 }
 
+/// The peer URLs in `--initial-cluster`, and those of the first pods, because the chart lists no members.
+pub(crate) fn likely_peers(config: &Config) -> Vec<String> {
+    const FIRST_PODS: u32 = 5;
+    let pods = config
+        .stateful_set
+        .iter()
+        .filter_map(|set| Pods::of(set, config).ok());
+    let pods = pods.flat_map(|pods| (0..FIRST_PODS).flat_map(move |pod| pods.peer_urls(pod)));
+    config
+        .initial_cluster
+        .iter()
+        .flat_map(|it| it.1.clone())
+        .chain(pods)
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
