@@ -354,9 +354,10 @@ fn member_without_a_copy_stops_for_a_damaged_block_only_once() {
     let bucket = tempfile::tempdir().unwrap();
     let mut member = Server::started(&[]);
     fill(&member);
+    member.text(&["put", "key-x", "unusual"]);
     empty_log(&mut member, &[]);
     stop(&mut member);
-    flip(&member, Part::State, "value");
+    flip(&member, Part::State, "unusual");
     // Each attempt to upload a first base meets the damage.
     member.spawn_again(
         serve(),
