@@ -8,12 +8,52 @@ use quorate_store::mvcc::{ReadView, RequestError, Store};
 use quorate_store::state_machine::{Command, footprint};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// Even without room, deletes can copy this much after each compaction, so that the operator can make a start. The
 /// ballast covers it.
 const OVERDRAFT_BYTES: u64 = 2 << 20;
 /// Copies leave room for another log segment.
 const MARGIN_BYTES: u64 = 16 << 20;
+const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A delete's copies don't fit.
+pub(super) struct Shortage {
+    room: u64,
+    /// RocksDB is rewriting files, so there may soon be more room.
+    is_compacting: bool,
+}
+
+/// Repeats `attempt` if a rewrite is in its way. That is common, because deleting in parts starts one after each part.
+///
+/// The space returns only some time after the rewrite, when the snapshot is replaced. The wait ends halfway to the
+/// `deadline`, so that the client gets advice instead of a timeout.
+pub(super) async fn wait_for_room<T, F>(
+    deadline: Instant,
+    attempt: impl Fn() -> F,
+) -> Result<T, NodeError>
+where
+    F: Future<Output = Result<Result<T, Shortage>, NodeError>>,
+{
+    let start = Instant::now();
+    let mut until = start;
+    loop {
+        let shortage = match attempt().await? {
+            Ok(claim) => return Ok(claim),
+            Err(shortage) => shortage,
+        };
+        if shortage.is_compacting {
+            until = start + (deadline - start) / 2;
+        }
+        if Instant::now() + RETRY_INTERVAL > until {
+            return Err(NodeError::DeleteNeedsSpace {
+                room_mib: shortage.room >> 20,
+            });
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
 
 pub(crate) struct DeleteSpace {
     disk: Arc<dyn Disk>,
@@ -54,7 +94,7 @@ impl DeleteSpace {
         store: &Store,
         view: &ReadView<'_>,
         command: &Command,
-    ) -> Result<Result<SpaceClaim, NodeError>, RequestError> {
+    ) -> Result<Result<SpaceClaim, Shortage>, RequestError> {
         let mut overdrawn = self.overdrawn.lock();
         if overdrawn.0 != view.compacted() {
             *overdrawn = (view.compacted(), 0);
@@ -71,8 +111,9 @@ impl DeleteSpace {
         let allowed = room.max(OVERDRAFT_BYTES - overdrawn.1);
         let bytes = footprint::copied_bytes(store, view, command, allowed)?;
         if bytes > allowed {
-            return Ok(Err(NodeError::DeleteNeedsSpace {
-                room_mib: allowed >> 20,
+            return Ok(Err(Shortage {
+                room: allowed,
+                is_compacting: needs.is_compacting,
             }));
         }
         if bytes > room {
@@ -87,5 +128,37 @@ impl DeleteSpace {
             tracing::warn!(%error, "cannot pause RocksDB's compactions");
         }
         Ok(Ok(SpaceClaim { space: self, bytes }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn delete_waits_for_room_only_behind_a_rewrite() {
+        // In seconds: when the rewrite ends, when there is room, and when the delete is accepted or refused.
+        for (rewrite_ends, has_room, expected) in [
+            (0, 0, Ok(0)),
+            (0, 1, Err(0)),
+            (1, 2, Ok(2)),
+            (1, 60, Err(4)),
+            (60, 60, Err(4)),
+        ] {
+            let start = Instant::now();
+            let now = || start.elapsed().as_secs();
+            let attempt = || async {
+                Ok((now() >= has_room).then_some(()).ok_or(Shortage {
+                    room: 3 << 20,
+                    is_compacting: now() < rewrite_ends,
+                }))
+            };
+            let outcome = match wait_for_room(start + Duration::from_secs(8), attempt).await {
+                Ok(()) => Ok(now()),
+                Err(NodeError::DeleteNeedsSpace { room_mib: 3 }) => Err(now()),
+                Err(error) => panic!("{error}"),
+            };
+            assert_eq!(outcome, expected, "{rewrite_ends} {has_room}");
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::SpaceClaim;
 use super::api::Reads;
+use super::delete_space::{Shortage, wait_for_room};
 use super::turn::ReadLimits;
 use crate::NodeError;
 use quorate_raft::DiskSpace;
@@ -31,10 +32,22 @@ impl Reads {
         command: &Command,
         limits: ReadLimits<'_>,
     ) -> Result<Option<SpaceClaim>, NodeError> {
-        let budget = self.replica.memory.budget;
-        let space = self.is_disk_low().then(|| self.delete_space.clone());
         // The size depends on the last compaction, which may have gone through another member.
         self.barrier(limits.deadline).await?;
+        wait_for_room(limits.deadline, || {
+            self.measure_write(caller, command, limits)
+        })
+        .await
+    }
+
+    async fn measure_write(
+        &self,
+        caller: &Caller,
+        command: &Command,
+        limits: ReadLimits<'_>,
+    ) -> Result<Result<Option<SpaceClaim>, Shortage>, NodeError> {
+        let budget = self.replica.memory.budget;
+        let space = self.is_disk_low().then(|| self.delete_space.clone());
         let (store, caller, command) = (self.replica.store(), caller.clone(), command.clone());
         let measure = move || {
             let view = store.view()?;
@@ -48,14 +61,14 @@ impl Reads {
                 }));
             }
             match space {
-                Some(space) => Ok(space.claim(&store, &view, &command)?.map(Some)),
-                None => Ok(Ok(None)),
+                Some(space) => Ok(Ok(space.claim(&store, &view, &command)?.map(Some))),
+                None => Ok(Ok(Ok(None))),
             }
         };
         match self.on_readers(measure, limits.wait()).await {
             Ok(checked) => checked,
             // The state machine repeats these checks, in etcd's order.
-            Err(NodeError::Refused(_)) => Ok(None),
+            Err(NodeError::Refused(_)) => Ok(Ok(None)),
             Err(error) => Err(error),
         }
     }
