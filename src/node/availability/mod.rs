@@ -1,11 +1,15 @@
-//! No client waits for a member that cannot serve it (invariant 13).
+//! No client that can try another member waits for one that cannot serve (invariant 13).
 //!
 //! This module decides which requests a member can serve, and rejects the others. The client ports and the relay to the
-//! leader follow its decision. [`symptoms`] measures lag and leader contact, and [`monitor`] switches between the
-//! availability states.
+//! leader follow its decision. [`monitor`] observes the member, and the pure rules in [`symptoms`] and [`health`] turn
+//! that into a [`verdict`].
 
+mod health;
 mod monitor;
 mod symptoms;
+mod verdict;
+
+pub use verdict::Availability;
 
 use super::NodeError;
 use super::barrier::Barrier;
@@ -13,10 +17,11 @@ use super::replica::Replica;
 use quorate_base::canary::{Canary, planted};
 use quorate_raft::{DiskSpace, Links, Stopwatch};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use verdict::Availability::{CutOff, Relaying, Serving, Starting, Stranded};
+use verdict::{Verdict, WriteFault};
 
 /// Delays each rejection, so that a task that retries in a loop doesn't spin. The API adds a further delay that suits
 /// each client.
@@ -27,29 +32,6 @@ const LEADERLESS_PERIODS_MAX: u32 = 3;
 /// machine or two may just be restarting. So we wait as long as etcd would before reporting a missing leader, even
 /// though our elections are faster.
 const LEADERLESS_PERIOD_MIN: Duration = Duration::from_secs(1);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Availability {
-    /// Has not caught up with a quorum since the process started. Serves nothing.
-    Starting,
-    /// Like `Starting`, but the member has found no leader. Operators can still read its data.
-    Stranded,
-    Serving,
-    /// The member lags, has a full disk, or is still catching up after either. It relays client requests to the leader.
-    Relaying,
-    /// The member lost its leader or can't connect to it, and has not caught up since. It serves only requests that
-    /// need no quorum.
-    CutOff,
-}
-
-use Availability::{CutOff, Relaying, Serving, Starting, Stranded};
-
-impl Availability {
-    /// Whether the member has been part of a quorum since the process started.
-    pub fn has_started(self) -> bool {
-        !matches!(self, Starting | Stranded)
-    }
-}
 
 /// The connections over which this member's clients reach the leader.
 pub(super) struct LeaderLinks {
@@ -68,21 +50,8 @@ struct Relayed {
 pub struct AvailabilityWatch {
     pub(super) replica: Arc<Replica>,
     pub(super) barrier: Barrier,
-    state: watch::Sender<Availability>,
+    verdict: watch::Sender<Verdict>,
     relayed: watch::Sender<Relayed>,
-    /// Whether the member has been `Relaying` or on standby since it was last `Serving`.
-    has_relayed: AtomicBool,
-    /// Whether the member last started relaying because it lagged, rather than because its disk was full.
-    has_lagged: AtomicBool,
-    /// Why this member's streams get no more events while those of other members still do.
-    stuck: watch::Sender<Option<NodeError>>,
-    /// Whether the member receives a leader's heartbeats, but can't connect to that leader.
-    is_disconnected: AtomicBool,
-    /// Whether the member lags because the link from the leader delivers no entries. Relayed calls would get lost on
-    /// the same link.
-    is_starved: AtomicBool,
-    /// Whether an entry in this member's log has been uncommitted for longer than the request timeout.
-    is_commit_overdue: AtomicBool,
     to_leader: LeaderLinks,
     recovered: watch::Receiver<bool>,
 }
@@ -102,14 +71,8 @@ impl AvailabilityWatch {
         let availability = Self {
             replica,
             barrier,
-            state: watch::Sender::new(Starting),
+            verdict: watch::Sender::default(),
             relayed: watch::Sender::default(),
-            has_relayed: AtomicBool::new(false),
-            has_lagged: AtomicBool::new(false),
-            stuck: watch::Sender::new(None),
-            is_disconnected: AtomicBool::new(false),
-            is_starved: AtomicBool::new(false),
-            is_commit_overdue: AtomicBool::new(false),
             to_leader,
             recovered,
         };
@@ -122,10 +85,27 @@ impl AvailabilityWatch {
 
     fn has_leader(&self) -> bool {
         let consensus = &self.replica.consensus;
-        // The entries may have arrived since the last check.
-        let is_starved = self.is_starved.load(Ordering::Relaxed)
-            && *consensus.applied().borrow() < consensus.leader_applied();
-        self.replica.has_leader() && !self.is_disconnected.load(Ordering::Relaxed) && !is_starved
+        let fault = self.verdict.borrow().fault;
+        let is_usable = match fault {
+            Some(WriteFault::Disconnected) => false,
+            // The entries may have arrived since the last check.
+            Some(WriteFault::Starved) => {
+                *consensus.applied().borrow() >= consensus.leader_applied()
+            }
+            Some(WriteFault::CommitOverdue) | None => true,
+        };
+        is_usable && self.replica.has_leader()
+    }
+
+    fn verdict(&self) -> Verdict {
+        let published = *self.verdict.borrow();
+        published.with_standby(self.replica.is_on_standby())
+    }
+
+    async fn wait_for(&self, wanted: impl Fn(&Verdict) -> bool) -> Verdict {
+        let mut verdicts = self.verdict.subscribe();
+        let reached = verdicts.wait_for(wanted).await;
+        *reached.expect("the sender is a field of self")
     }
 
     fn refusal(&self, state: Availability) -> NodeError {
@@ -136,19 +116,12 @@ impl AvailabilityWatch {
     }
 
     pub fn now(&self) -> Availability {
-        match *self.state.borrow() {
-            // The log stops accepting entries before `follow` notices.
-            Serving if self.replica.is_on_standby() => Relaying,
-            state => state,
-        }
+        self.verdict().state
     }
 
     /// Why this member relays, if it does.
     pub fn relay_cause(&self) -> NodeError {
-        match self.has_lagged.load(Ordering::Relaxed) && !self.replica.is_on_standby() {
-            true => NodeError::Behind,
-            false => NodeError::DiskFull,
-        }
+        self.verdict().relay_cause()
     }
 
     /// Fails if the local state may be older than responses relayed from the leader. Call this before reading the state
@@ -165,51 +138,37 @@ impl AvailabilityWatch {
 
     /// Whether this member hears the leader, but receives no entries.
     pub fn is_starved(&self) -> bool {
-        self.is_starved.load(Ordering::Relaxed)
+        self.verdict().is_starved()
     }
 
     /// Why writes through this member get no response although it has a leader. Reads can still succeed in that case.
     pub fn write_fault(&self) -> Option<&'static str> {
-        if self.is_disconnected.load(Ordering::Relaxed) {
-            return Some("this member cannot connect to the leader's peer port");
-        }
-        if self.is_starved.load(Ordering::Relaxed) {
-            return Some("this member hears the leader, but receives no entries");
-        }
-        let is_overdue = self.is_commit_overdue.load(Ordering::Relaxed);
-        is_overdue.then_some("writes are not committing; check the members' disks and links")
+        self.verdict().fault.map(WriteFault::text)
     }
 
     /// Returns once a stream would get no more events from this member, but would get them from another member or
     /// through the leader. For a client that doesn't resume its stream, this returns only if the disk is full. In the
     /// other cases the events may still arrive, and late events are better than an error.
     pub async fn stops_following(&self, is_resumed: bool) -> NodeError {
-        let mut stuck = self.stuck.subscribe();
         let ends = |cause: NodeError| is_resumed || cause == NodeError::DiskFull;
-        let cause = stuck.wait_for(|cause| cause.is_some_and(ends)).await;
-        cause
-            .ok()
-            .and_then(|cause| *cause)
-            .unwrap_or(NodeError::Stopped)
+        let verdict = self.wait_for(|it| it.stuck.is_some_and(ends)).await;
+        verdict.stuck.unwrap_or(NodeError::Stopped)
     }
 
     /// Returns once this member has stopped serving because it can't keep up with its leader.
     pub(super) async fn falls_behind(&self) {
-        let is_starved = || self.is_starved.load(Ordering::Relaxed);
-        self.becomes(|state| state == Relaying || (state == CutOff && is_starved()))
+        self.wait_for(|it| it.state == Relaying || (it.state == CutOff && it.is_starved()))
             .await;
     }
 
     /// Waits for a state that is `wanted`.
     pub async fn becomes(&self, wanted: impl Fn(Availability) -> bool) -> Availability {
-        let mut states = self.state.subscribe();
-        let reached = states.wait_for(|state| wanted(*state)).await;
-        *reached.expect("the sender is a field of self")
+        self.wait_for(|it| wanted(it.state)).await.state
     }
 
     /// Returns at once if the member serves, and otherwise when its state changes.
     pub async fn changes(&self) {
-        let before = *self.state.borrow();
+        let before = self.verdict.borrow().state;
         if self.now() != Serving {
             self.becomes(|state| state != before).await;
         }
@@ -219,15 +178,12 @@ impl AvailabilityWatch {
     /// miss log entries. While there is a leader to ask, the member doesn't even trust its own record of whether
     /// authentication is enabled.
     pub fn is_frozen(&self) -> bool {
-        let was_on_standby = match self.now() {
+        let verdict = self.verdict();
+        let was_on_standby = match verdict.state {
             Serving => return false,
             // Planted bug, here and below: a member that lags trusts its own state.
             Relaying => return !planted(Canary::StaleAfterRelay),
-            CutOff => {
-                self.has_relayed.load(Ordering::Relaxed)
-                    || self.is_starved.load(Ordering::Relaxed)
-                    || self.replica.is_on_standby()
-            }
+            CutOff => verdict.has_relayed || verdict.is_starved(),
             // If the disk is full now, it probably was before the restart too, so the member may have missed entries.
             Starting | Stranded => self.replica.consensus.disk_space() != DiskSpace::Enough,
         };

@@ -1,148 +1,101 @@
 //! The tasks that keep a member's availability up to date. They run until they are dropped.
 
-use super::Availability::{self, CutOff, Relaying, Serving, Starting, Stranded};
-use super::AvailabilityWatch;
-use super::Relayed;
-use super::symptoms::Symptoms;
-use crate::NodeError;
+use super::Availability::{CutOff, Relaying, Serving, Starting, Stranded};
+use super::health::{DiskState, ElectionTimes, Health, Leader, Observation};
+use super::symptoms::Progress;
+use super::verdict::{Verdict, WriteFault};
+use super::{AvailabilityWatch, Relayed};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::config::request_timeout;
-use quorate_raft::{DiskSpace, Lane, LeaderHint, Links};
+use quorate_base::types::Position;
+use quorate_raft::{DiskSpace, Lane, LeaderHint, Links, Stopwatch};
+use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
-/// Calls are rejected after this many election timeouts without a leader, in addition to the two that it takes to
-/// detect the loss. That is long enough for calls to wait out an ordinary election.
-const ELECTIONS_MAX: u32 = 2;
-/// A member that lags by more than this relays its calls to the leader. With less lag, calls are merely slow, as on
-/// etcd. The limit is low enough that calls which are already waiting can still be relayed before they time out.
-const LAG_MAX: Duration = Duration::from_secs(2);
-/// At this lag the member also closes its streams, which clients then reopen through the leader.
-const STREAM_LAG_MAX: Duration = Duration::from_secs(4);
-/// A relaying member serves again only after this many consecutive fast reads, `QUICK_READ_INTERVAL` apart, so that its
-/// state doesn't flap.
-const QUICK_READS: u32 = 6;
-const QUICK_READ_INTERVAL: Duration = Duration::from_millis(500);
+const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// The longest time between two checks of the member's health.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 
 impl AvailabilityWatch {
     pub(crate) async fn follow(self: Arc<Self>) {
         let interval = (self.replica.consensus.timers().election / 3).min(CHECK_INTERVAL_MAX);
-        let mut symptoms = Symptoms::new(interval);
+        let (mut health, mut stopwatch) = (Health::default(), Stopwatch::start(interval));
         loop {
-            let now = *self.state.borrow();
-            let next = tokio::select! {
-                next = self.setback(now, &mut symptoms, interval) => next,
-                () = self.recovers(now), if now != Serving => Serving,
-            };
-            if next == Relaying {
-                let has_lagged = !self.replica.is_on_standby();
-                self.has_lagged.store(has_lagged, Ordering::Relaxed);
-            }
-            if next == Serving {
-                self.stuck.send_replace(None);
-                symptoms = Symptoms::new(interval);
-            }
-            if now.has_started() {
-                let reason = match next {
-                    Starting | Stranded | Serving => None,
-                    Relaying => Some(self.relay_cause().to_string()),
-                    CutOff => Some(self.write_fault().unwrap_or("no leader").to_owned()),
-                };
-                tracing::info!(from = ?now, to = ?next, reason, "availability changed");
-            }
-            if next != CutOff {
-                self.has_relayed.store(next == Relaying, Ordering::Relaxed);
-            }
-            self.state.send_replace(next);
-        }
-    }
-
-    /// Waits until a change of leader contact, disk space or lag requires a different availability state, and returns
-    /// that state.
-    async fn setback(
-        &self,
-        now: Availability,
-        symptoms: &mut Symptoms,
-        interval: Duration,
-    ) -> Availability {
-        let (consensus, me) = (&self.replica.consensus, self.replica.identity.member_id);
-        loop {
-            let status = self.replica.raft_status();
-            // A new member has no data to read, and considers itself a learner.
-            let is_new = now == Starting && status.membership.get_node(&me).is_none();
-            let hears_leader = status.leader.is_some();
-            let has_leader = is_new || (hears_leader && self.can_call_leader());
-            symptoms.update(consensus, &status, has_leader);
-            let is_lost = symptoms.leaderless >= consensus.election_duration() * ELECTIONS_MAX;
-            self.publish(now, symptoms, is_lost && hears_leader);
-            // Standby ends when the other members are gone, but the entries that it skipped are still missing then.
-            // So it must leave a trace even while there is no leader.
-            let is_on_standby = self.replica.is_on_standby();
-            self.has_relayed.fetch_or(is_on_standby, Ordering::Relaxed);
-            let next = match now {
-                Serving if is_on_standby => Relaying,
-                _ if is_lost && now.has_started() => CutOff,
-                _ if is_lost => Stranded,
-                _ if is_new || !has_leader => now,
-                _ if is_on_standby => Relaying,
-                Serving | Relaying if self.is_starved.load(Ordering::Relaxed) => CutOff,
-                Serving if symptoms.lag.waited > self.lag_max() => Relaying,
-                // A call can wait for the lag twice. With a slow disk of its own, a member needn't suspect a silent leader.
-                Serving
-                    if symptoms.lag.waited > LAG_MAX
-                        && consensus.log().write_delay() > LAG_MAX / 4 =>
-                {
-                    Relaying
+            // Each state gets a new probe.
+            let (state, mut probe) = (health.verdict().state, pin!(self.probe(None)));
+            while health.verdict().state == state {
+                health.step(stopwatch.lap(), &self.observe(&health));
+                self.publish(health.verdict());
+                if health.verdict().state != state {
+                    break;
                 }
-                Stranded => Starting,
-                _ => now,
-            };
-            if next != now {
-                return next;
+                tokio::select! {
+                    () = sleep(interval) => {}
+                    took = &mut probe, if state != Serving => {
+                        health.probed(took, &self.observe(&health));
+                        self.publish(health.verdict());
+                        probe.set(self.probe(Some(PROBE_INTERVAL)));
+                    }
+                }
             }
-            sleep(interval).await;
         }
     }
 
-    fn publish(&self, now: Availability, symptoms: &Symptoms, is_disconnected: bool) {
-        let request_timeout = request_timeout(self.replica.consensus.timers().election);
-        let is_overdue = symptoms.commit.waited > request_timeout;
-        self.is_commit_overdue.store(is_overdue, Ordering::Relaxed);
-        self.is_disconnected
-            .store(is_disconnected, Ordering::Relaxed);
-        let is_starved = symptoms.lag.waited > self.lag_max()
-            && symptoms.starved > (LAG_MAX / 2).max(self.election())
-            && self.replica.consensus.disk_space() == DiskSpace::Enough
-            && (now != Relaying || self.relay_cause() == NodeError::Behind);
-        self.is_starved.store(is_starved, Ordering::Relaxed);
-        let is_left_out = || {
-            // Only trust recent reports that other members have a leader. An older one could predate a cluster-wide
-            // loss of the leader.
-            let within = symptoms
-                .leaderless
-                .saturating_sub(self.election() * ELECTIONS_MAX);
-            !is_disconnected
-                && !within.is_zero()
-                && self.replica.consensus.others_have_leader(within)
-        };
-        let stuck = match (now, self.relay_cause()) {
-            (Relaying, NodeError::Behind) if symptoms.lag.waited <= STREAM_LAG_MAX => None,
-            (Relaying, cause) => Some(cause),
-            (CutOff, _) if is_starved || is_left_out() => Some(NodeError::NoQuorum),
-            _ => None,
-        };
-        self.stuck
-            .send_if_modified(|before| std::mem::replace(before, stuck) != stuck);
+    fn observe(&self, health: &Health) -> Observation {
+        let (consensus, me) = (&self.replica.consensus, self.replica.identity.member_id);
+        let status = self.replica.raft_status();
+        let index = |at: Option<Position>| at.map_or(0, |at| at.index);
+        let report_age = health.report_age_max(self.election());
+        Observation {
+            leader: match status.leader {
+                None => Leader::Unknown,
+                Some(leader) if leader == me => Leader::Me,
+                Some(_) if self.can_call_leader() => Leader::Connected,
+                Some(_) => Leader::OnlyHeard,
+            },
+            others_have_leader: !report_age.is_zero() && consensus.others_have_leader(report_age),
+            is_in_membership: status.membership.get_node(&me).is_some(),
+            disk: DiskState {
+                is_low: consensus.disk_space() != DiskSpace::Enough,
+                is_on_standby: self.replica.is_on_standby(),
+                write_delay: consensus.log().write_delay(),
+            },
+            progress: Progress {
+                last: status.last_log_index.unwrap_or(0),
+                committed: index(status.committed),
+                cluster_committed: index(status.cluster_committed),
+                applied: index(status.applied),
+                leader_applied: consensus.leader_applied(),
+                arrivals: consensus.arrivals(),
+                is_writing: consensus.log().oldest_pending().is_some(),
+            },
+            election: ElectionTimes {
+                configured: consensus.timers().election,
+                timeout: self.election(),
+                duration: consensus.election_duration(),
+            },
+        }
     }
 
-    /// The lag at which this member starts relaying. It is at least three election timeouts, because a follower keeps
-    /// reporting a silent leader for two, and that time must not be mistaken for lag.
-    fn lag_max(&self) -> Duration {
-        LAG_MAX.max(self.replica.consensus.timers().election * 3)
+    fn publish(&self, verdict: Verdict) {
+        let (from, to) = (self.verdict.borrow().state, verdict.state);
+        if from != to && from.has_started() {
+            let reason = match to {
+                Starting | Stranded | Serving => None,
+                Relaying => Some(verdict.relay_cause().to_string()),
+                CutOff => Some(
+                    verdict
+                        .fault
+                        .map_or("no leader", WriteFault::text)
+                        .to_owned(),
+                ),
+            };
+            tracing::info!(?from, ?to, reason, "availability changed");
+        }
+        self.verdict
+            .send_if_modified(|before| std::mem::replace(before, verdict) != verdict);
     }
 
     fn can_call_leader(&self) -> bool {
@@ -158,21 +111,14 @@ impl AvailabilityWatch {
             && works(&self.to_leader.rounds, Lane::Control)
     }
 
-    /// Returns once a member in this state can serve again.
-    async fn recovers(&self, now: Availability) {
-        self.caught_up().await;
-        let mut quick_reads = 0;
-        while now == Relaying
-            && self.relay_cause() == NodeError::Behind
-            && quick_reads < QUICK_READS
-            && !self.replica.is_leader()
-        {
-            sleep(QUICK_READ_INTERVAL).await;
-            let begun = Instant::now();
-            self.caught_up().await;
-            let is_quick = begun.elapsed() < LAG_MAX / 2 + self.election();
-            quick_reads = if is_quick { quick_reads + 1 } else { 0 };
+    /// Returns how long it took to catch up.
+    async fn probe(&self, delay: Option<Duration>) -> Duration {
+        if let Some(delay) = delay {
+            sleep(delay).await;
         }
+        let begun = Instant::now();
+        self.caught_up().await;
+        begun.elapsed()
     }
 
     /// Returns once a linearizable read has succeeded, which proves that the member can serve.

@@ -1,15 +1,25 @@
-//! Measures how long this member has been leaderless, lagging or unable to commit. Time during which its process was
-//! paused doesn't count.
+//! Measures how long this member has been leaderless, lagging or unable to commit.
 
-use quorate_base::types::Position;
-use quorate_raft::{Consensus, Status, Stopwatch};
 use std::time::Duration;
 
 /// Time in which bytes arrive makes up for this many times as much silence.
 const ARRIVAL_WEIGHT: u32 = 3;
 
+/// How far this member's log has come. Missing indexes are 0.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Progress {
+    pub(super) last: u64,
+    pub(super) committed: u64,
+    pub(super) cluster_committed: u64,
+    pub(super) applied: u64,
+    pub(super) leader_applied: u64,
+    /// Rises whenever bytes of entries arrive.
+    pub(super) arrivals: u64,
+    pub(super) is_writing: bool,
+}
+
+#[derive(Default)]
 pub(super) struct Symptoms {
-    stopwatch: Stopwatch,
     /// The time without a leader that this member can call.
     pub(super) leaderless: Duration,
     /// How long this member has waited to apply an entry that the leader has already applied.
@@ -23,39 +33,23 @@ pub(super) struct Symptoms {
 }
 
 impl Symptoms {
-    /// The caller must call `update` once per `interval`.
-    pub(super) fn new(interval: Duration) -> Self {
-        Self {
-            stopwatch: Stopwatch::start(interval),
-            leaderless: Duration::ZERO,
-            lag: Wait::default(),
-            commit: Wait::default(),
-            starved: Duration::ZERO,
-            intake: (0, 0),
-        }
-    }
-
-    pub(super) fn update(&mut self, consensus: &Consensus, status: &Status, has_leader: bool) {
-        let passed = self.stopwatch.lap();
+    pub(super) fn update(&mut self, passed: Duration, log: &Progress, has_leader: bool) {
         if !has_leader {
             self.leaderless += passed;
             (self.lag, self.commit, self.starved) = Default::default();
             return;
         }
         self.leaderless = Duration::ZERO;
-        let index = |at: Option<Position>| at.map_or(0, |at| at.index);
-        let committed = index(status.cluster_committed).max(index(status.committed));
-        let last = status.last_log_index.unwrap_or(0);
-        let (applied, leader_applied) = (index(status.applied), consensus.leader_applied());
+        let committed = log.cluster_committed.max(log.committed);
+        let (last, applied, leader_applied) = (log.last, log.applied, log.leader_applied);
         self.lag.update(applied, leader_applied, passed);
         self.commit.update(committed, last, passed);
-        let intake = (last, consensus.arrivals());
+        let intake = (last, log.arrivals);
         let before = std::mem::replace(&mut self.intake, intake);
         // Not the end of its log, because a deposed leader keeps its uncommitted entries until new ones replace them.
-        let applicable = index(status.committed).min(last);
-        let is_waiting = before.0 == last
-            && (applicable..leader_applied).contains(&applied)
-            && consensus.log().oldest_pending().is_none();
+        let applicable = log.committed.min(last);
+        let is_waiting =
+            before.0 == last && (applicable..leader_applied).contains(&applied) && !log.is_writing;
         self.starved = match (is_waiting, before == intake) {
             (true, true) => self.starved + passed,
             // A link that drops large packets still delivers a few bytes each time the leader reconnects. So arrivals

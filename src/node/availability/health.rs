@@ -1,0 +1,302 @@
+//! The rules that turn observations into a [`Verdict`]. They read no clock and do no I/O.
+
+use super::symptoms::{Progress, Symptoms};
+use super::verdict::Availability::{self, CutOff, Relaying, Serving, Starting, Stranded};
+use super::verdict::{Verdict, WriteFault};
+use crate::NodeError;
+use quorate_base::config::request_timeout;
+use std::time::Duration;
+
+/// A member is cut off after this many election timeouts without a leader, in addition to the two that it takes to
+/// detect the loss. That is long enough for calls to wait out an ordinary election.
+const ELECTIONS_MAX: u32 = 2;
+/// A member that lags by more than this relays its calls to the leader. With less lag, calls are merely slow, as on
+/// etcd. The limit is low enough that calls which are already waiting can still be relayed before they time out.
+const LAG_MAX: Duration = Duration::from_secs(2);
+/// At this lag the member also closes its streams, which clients then reopen through the leader.
+const STREAM_LAG_MAX: Duration = Duration::from_secs(4);
+/// After its first successful probe, a member that lagged needs this many quick ones in a row, so that its state doesn't
+/// flap.
+const QUICK_PROBES: u32 = 6;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Leader {
+    Unknown,
+    /// Its heartbeats arrive, but this member's own connections to it fail.
+    OnlyHeard,
+    Connected,
+    Me,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Observation {
+    pub(super) leader: Leader,
+    /// Whether a peer has reported a leader within [`Health::report_age_max`].
+    pub(super) others_have_leader: bool,
+    pub(super) is_in_membership: bool,
+    pub(super) disk: DiskState,
+    pub(super) progress: Progress,
+    pub(super) election: ElectionTimes,
+}
+
+#[derive(Clone, Copy, Default)]
+pub(super) struct DiskState {
+    pub(super) is_low: bool,
+    pub(super) is_on_standby: bool,
+    pub(super) write_delay: Duration,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct ElectionTimes {
+    pub(super) configured: Duration,
+    /// The timeout, as slow links have stretched it.
+    pub(super) timeout: Duration,
+    /// How long an election can take with the current links and disks.
+    pub(super) duration: Duration,
+}
+
+#[derive(Default)]
+pub(super) struct Health {
+    verdict: Verdict,
+    symptoms: Symptoms,
+    /// `None` until a probe succeeds in the current state.
+    quick_probes: Option<u32>,
+}
+
+impl Health {
+    pub(super) fn verdict(&self) -> Verdict {
+        self.verdict
+    }
+
+    /// An older report that a peer has a leader could predate a cluster-wide loss of the leader.
+    pub(super) fn report_age_max(&self, election_timeout: Duration) -> Duration {
+        let leaderless = self.symptoms.leaderless;
+        leaderless.saturating_sub(election_timeout * ELECTIONS_MAX)
+    }
+
+    /// `elapsed` is the time since the previous step, without pauses of the process. Only a [probe](Self::probed) can
+    /// lead to `Serving`.
+    pub(super) fn step(&mut self, elapsed: Duration, seen: &Observation) {
+        let (now, is_on_standby) = (self.verdict.state, seen.disk.is_on_standby);
+        // A new member has no data to read, and considers itself a learner.
+        let is_new = now == Starting && !seen.is_in_membership;
+        let has_leader = is_new || matches!(seen.leader, Leader::Connected | Leader::Me);
+        self.symptoms.update(elapsed, &seen.progress, has_leader);
+        let is_lost = self.symptoms.leaderless >= seen.election.duration * ELECTIONS_MAX;
+        self.verdict.fault = self.fault(seen, is_lost);
+        self.verdict.stuck = self.stuck(seen);
+        // Standby ends when the other members are gone, but the entries that it skipped are still missing then. So it
+        // must leave a trace even while there is no leader.
+        self.verdict.has_relayed |= is_on_standby;
+        let lag = self.symptoms.lag.waited;
+        let next = match now {
+            Serving if is_on_standby => Relaying,
+            _ if is_lost && now.has_started() => CutOff,
+            _ if is_lost => Stranded,
+            _ if is_new || !has_leader => now,
+            _ if is_on_standby => Relaying,
+            Serving | Relaying if self.verdict.is_starved() => CutOff,
+            Serving if lag > lag_max(seen) => Relaying,
+            // A call can wait for the lag twice. With a slow disk of its own, a member needn't suspect a silent leader.
+            Serving if lag > LAG_MAX && seen.disk.write_delay > LAG_MAX / 4 => Relaying,
+            Stranded => Starting,
+            _ => now,
+        };
+        if next != now {
+            self.enter(next, seen);
+        }
+    }
+
+    /// A linearizable read has succeeded. It must have begun in the current state, or it could end a newer outage.
+    pub(super) fn probed(&mut self, took: Duration, seen: &Observation) {
+        let quick_probes = match self.quick_probes {
+            Some(count) if took < LAG_MAX / 2 + seen.election.timeout => count + 1,
+            _ => 0,
+        };
+        self.quick_probes = Some(quick_probes);
+        let could_flap = self.relay_cause(seen) == Some(NodeError::Behind);
+        if !could_flap || quick_probes >= QUICK_PROBES || seen.leader == Leader::Me {
+            self.enter(Serving, seen);
+        }
+    }
+
+    fn enter(&mut self, next: Availability, seen: &Observation) {
+        match next {
+            Relaying => self.verdict.has_lagged = !seen.disk.is_on_standby,
+            Serving => (self.verdict.stuck, self.verdict.fault, self.symptoms) = Default::default(),
+            Starting | Stranded | CutOff => {}
+        }
+        if next != CutOff {
+            self.verdict.has_relayed = next == Relaying;
+        }
+        (self.verdict.state, self.quick_probes) = (next, None);
+    }
+
+    fn relay_cause(&self, seen: &Observation) -> Option<NodeError> {
+        let current = self.verdict.with_standby(seen.disk.is_on_standby);
+        (self.verdict.state == Relaying).then(|| current.relay_cause())
+    }
+
+    fn fault(&self, seen: &Observation, is_lost: bool) -> Option<WriteFault> {
+        let is_starved = self.symptoms.lag.waited > lag_max(seen)
+            && self.symptoms.starved > (LAG_MAX / 2).max(seen.election.timeout)
+            && !seen.disk.is_low
+            && self.relay_cause(seen) != Some(NodeError::DiskFull);
+        if is_lost && seen.leader == Leader::OnlyHeard {
+            Some(WriteFault::Disconnected)
+        } else if is_starved {
+            Some(WriteFault::Starved)
+        } else {
+            let is_overdue =
+                self.symptoms.commit.waited > request_timeout(seen.election.configured);
+            is_overdue.then_some(WriteFault::CommitOverdue)
+        }
+    }
+
+    fn stuck(&self, seen: &Observation) -> Option<NodeError> {
+        if self.verdict.state == CutOff {
+            // Entries still reach a member that merely can't call the leader.
+            let is_left_out = seen.others_have_leader
+                && !self.report_age_max(seen.election.timeout).is_zero()
+                && self.verdict.fault != Some(WriteFault::Disconnected);
+            return (is_left_out || self.verdict.is_starved()).then_some(NodeError::NoQuorum);
+        }
+        let is_far_behind = self.symptoms.lag.waited > STREAM_LAG_MAX;
+        let cause = self.relay_cause(seen);
+        cause.filter(|cause| *cause != NodeError::Behind || is_far_behind)
+    }
+}
+
+/// The lag at which a member starts relaying. It is at least three election timeouts, because a follower keeps
+/// reporting a silent leader for two, and that time must not be mistaken for lag.
+fn lag_max(seen: &Observation) -> Duration {
+    LAG_MAX.max(seen.election.configured * 3)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use NodeError::{Behind, DiskFull, NoQuorum};
+    use WriteFault::{CommitOverdue, Disconnected, Starved};
+
+    const TICK: Duration = Duration::from_millis(100);
+
+    fn observe(conditions: &str) -> Observation {
+        let has = |word| conditions.split('+').any(|it| it == word);
+        let election = TICK * if has("long-timeout") { 10 } else { 3 };
+        Observation {
+            leader: match () {
+                () if has("alone") || has("left-out") => Leader::Unknown,
+                () if has("one-way") => Leader::OnlyHeard,
+                () if has("leads") => Leader::Me,
+                () => Leader::Connected,
+            },
+            others_have_leader: !has("alone"),
+            is_in_membership: !has("new"),
+            disk: DiskState {
+                is_low: has("full"),
+                is_on_standby: has("full"),
+                write_delay: TICK * if has("slow-disk") { 10 } else { 0 },
+            },
+            progress: Progress {
+                last: has("uncommitted").into(),
+                leader_applied: (has("lags") || has("starves")).into(),
+                is_writing: has("lags"),
+                ..Progress::default()
+            },
+            election: ElectionTimes {
+                configured: election,
+                timeout: election,
+                duration: election,
+            },
+        }
+    }
+
+    /// Plays steps such as `lags+slow-disk*30`, which is 30 ticks under those two conditions.
+    fn after(story: &str) -> Verdict {
+        let mut health = Health::default();
+        for step in story.split_whitespace() {
+            let (conditions, times) = step.split_once('*').unwrap_or((step, "1"));
+            for _ in 0..times.parse().unwrap() {
+                match conditions.split('+').next().unwrap() {
+                    "probe" => health.probed(TICK, &observe(conditions)),
+                    "slow-probe" => health.probed(LAG_MAX, &observe(conditions)),
+                    _ => health.step(TICK, &observe(conditions)),
+                }
+            }
+        }
+        health.verdict()
+    }
+
+    #[test]
+    fn every_transition_happens_at_its_threshold() {
+        for (story, state) in [
+            ("well*99", Starting),
+            ("alone*5", Starting),
+            ("alone*6", Stranded),
+            ("alone+new*99", Starting),
+            ("alone*6 well", Starting),
+            ("alone*6 probe", Serving),
+            ("alone*6 full", Relaying),
+            ("full", Relaying),
+            ("probe alone*5 well alone*5", Serving),
+            ("probe alone*6 well*99", CutOff),
+            ("probe alone*6 probe", Serving),
+            ("probe alone*6 full", Relaying),
+            ("probe alone+full", Relaying),
+            ("probe full alone*6", CutOff),
+            ("probe full well probe", Serving),
+            ("probe lags*21", Serving),
+            ("probe lags*22", Relaying),
+            ("probe lags+long-timeout*31", Serving),
+            ("probe lags+long-timeout+slow-disk*22", Relaying),
+            ("probe lags*22 probe*6", Relaying),
+            ("probe lags*22 probe*7", Serving),
+            ("probe lags*22 probe*6 slow-probe probe*5", Relaying),
+            ("probe lags*22 probe+leads", Serving),
+            ("probe lags*22 starves*11", CutOff),
+            ("probe starves*22", CutOff),
+            ("probe starves+full*99", Relaying),
+        ] {
+            assert_eq!(after(story).state, state, "{story}");
+        }
+    }
+
+    #[test]
+    fn streams_count_as_stuck_only_if_another_member_has_their_events() {
+        for (story, fault, stuck) in [
+            ("alone*99", None, None),
+            ("left-out*99", None, Some(NoQuorum)),
+            ("one-way*99", Some(Disconnected), None),
+            ("starves*99", Some(Starved), Some(NoQuorum)),
+            ("uncommitted*99", Some(CommitOverdue), None),
+            ("lags*41", None, None),
+            ("lags*42", None, Some(Behind)),
+            ("full*2", None, Some(DiskFull)),
+        ] {
+            let verdict = after(&format!("probe {story}"));
+            assert_eq!((verdict.fault, verdict.stuck), (fault, stuck), "{story}");
+        }
+    }
+
+    #[test]
+    fn cut_off_member_remembers_that_it_missed_entries() {
+        assert!(!after("probe alone*9").has_relayed);
+        assert!(after("probe lags*22 alone*9").has_relayed);
+        assert!(after("probe alone*9 alone+full alone").has_relayed);
+    }
+
+    #[test]
+    fn member_serves_again_after_any_two_faults() {
+        let faults = "alone left-out one-way starves uncommitted lags full".split(' ');
+        for first in faults.clone() {
+            for second in faults.clone() {
+                let it = after(&format!(
+                    "probe {first}*99 {second}*99 well probe*7 well*99"
+                ));
+                let outcome = (it.state, it.fault, it.stuck, it.has_relayed);
+                assert_eq!(outcome, (Serving, None, None, false), "{first} {second}");
+            }
+        }
+    }
+}

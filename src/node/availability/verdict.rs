@@ -1,0 +1,83 @@
+//! What a member currently thinks of its own health. Requests, `/readyz` and `doctor` all read this one value.
+
+use crate::NodeError;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Availability {
+    /// Has not caught up with a quorum since the process started. Serves nothing.
+    #[default]
+    Starting,
+    /// Like `Starting`, but the member has found no leader. Operators can still read its data.
+    Stranded,
+    Serving,
+    /// The member lags, has a full disk, or is still catching up after either. It relays client requests to the leader.
+    Relaying,
+    /// The member lost its leader or can't connect to it, and has not caught up since. It serves only requests that
+    /// need no quorum.
+    CutOff,
+}
+
+use Availability::{Relaying, Serving, Starting, Stranded};
+
+impl Availability {
+    /// Whether the member has been part of a quorum since the process started.
+    pub fn has_started(self) -> bool {
+        !matches!(self, Starting | Stranded)
+    }
+}
+
+/// Why writes through a member get no response although it hears a leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum WriteFault {
+    Disconnected,
+    /// The link from the leader delivers no entries. Relayed calls would get lost on the same link.
+    Starved,
+    /// An entry in this member's log has been uncommitted for longer than the request timeout.
+    CommitOverdue,
+}
+
+impl WriteFault {
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::Disconnected => "this member cannot connect to the leader's peer port",
+            Self::Starved => "this member hears the leader, but receives no entries",
+            Self::CommitOverdue => "writes are not committing; check the members' disks and links",
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Verdict {
+    pub(super) state: Availability,
+    pub(super) fault: Option<WriteFault>,
+    /// Why this member's streams get no more events while those of other members still do.
+    pub(super) stuck: Option<NodeError>,
+    /// Whether the member has been `Relaying` or on standby since it was last `Serving`.
+    pub(super) has_relayed: bool,
+    /// Whether the member last started relaying because it lagged, rather than because its disk was full.
+    pub(super) has_lagged: bool,
+}
+
+impl Verdict {
+    /// Standby must take effect at once, because the log stops accepting entries before the next check.
+    pub(super) fn with_standby(mut self, is_on_standby: bool) -> Self {
+        if is_on_standby {
+            (self.has_relayed, self.has_lagged) = (true, false);
+            if self.state == Serving {
+                self.state = Relaying;
+            }
+        }
+        self
+    }
+
+    pub(super) fn is_starved(self) -> bool {
+        self.fault == Some(WriteFault::Starved)
+    }
+
+    pub(super) fn relay_cause(self) -> NodeError {
+        match self.has_lagged {
+            true => NodeError::Behind,
+            false => NodeError::DiskFull,
+        }
+    }
+}
