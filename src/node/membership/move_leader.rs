@@ -5,7 +5,14 @@ use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use quorate_raft::{LeaderHint, MemberNode};
 use std::time::Duration;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
+
+/// openraft's transfer can fail silently, so it is repeated. But it also ends the heartbeats for the rest of the term,
+/// and each repeat postpones the election that must follow a failure.
+const ASKS_PER_TERM: u32 = 2;
+/// The target may lag by this much, or by one election if that takes longer. etcd waits as long.
+const LAG_MAX: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Why leadership did not move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -22,8 +29,8 @@ pub enum MoveFailure {
 impl Membership {
     /// Transfers leadership to a voter and waits until it leads. Does nothing if `to` is this member.
     ///
-    /// A voter that does not respond is not asked to take over, because the cluster would have no leader until the next
-    /// election.
+    /// A voter is asked only once it responds and keeps up, because the cluster would otherwise have no leader until the
+    /// next election.
     pub async fn move_leader(&self, to: NodeId, deadline: Instant) -> Result<(), MoveFailure> {
         let consensus = &self.replica.consensus;
         let me = self.replica.identity.member_id;
@@ -40,15 +47,26 @@ impl Membership {
         let time_limit = consensus.election_duration();
         let mut leaders = consensus.leader_watch();
         let mut asked: Option<Instant> = None;
+        let (mut term, mut asks) = (status.term, 0);
         loop {
+            let current = consensus.status().term;
+            if current != term {
+                (term, asks) = (current, 0);
+            }
             match leaders.hint() {
                 LeaderHint::Other(leader, _) if leader == to => return Ok(()),
                 // Another member was elected meanwhile.
                 LeaderHint::Other(..) => return Err(MoveFailure::TookTooLong),
-                // openraft's transfer can fail silently, so repeat the request.
-                LeaderHint::Me if asked.is_none_or(|at| at.elapsed() >= time_limit) => {
+                LeaderHint::Me
+                    if asks < ASKS_PER_TERM
+                        && asked.is_none_or(|at| at.elapsed() >= time_limit) =>
+                {
                     asked = Some(Instant::now());
-                    if self.answers(to, &member, time_limit).await {
+                    let lag_max = time_limit.max(LAG_MAX).min(deadline - Instant::now());
+                    if timeout(lag_max, self.catches_up(to)).await.is_ok()
+                        && self.answers(to, &member, time_limit).await
+                    {
+                        (asked, asks) = (Some(Instant::now()), asks + 1);
                         tracing::info!(to = %HexId(to), name = consensus.name_of(to), "moving leadership");
                         if let Err(error) = consensus.transfer_leadership(to).await {
                             tracing::warn!(%error, "cannot move leadership");
@@ -63,6 +81,16 @@ impl Membership {
                 return Err(MoveFailure::TookTooLong);
             }
             leaders.changed(time_limit.min(left)).await;
+        }
+    }
+
+    /// Returns once `node` has saved all that is in the log now.
+    async fn catches_up(&self, node: NodeId) {
+        let consensus = &self.replica.consensus;
+        let last = consensus.status().last_log_index;
+        let matched = || Some((*consensus.status().matched.get(&node)?)?.index);
+        while matched() < last {
+            sleep(POLL_INTERVAL).await;
         }
     }
 
