@@ -7,7 +7,8 @@
 //!
 //! Retries carry no marker. We treat a call as a retry if it closely follows a refusal, with the same request and the
 //! same deadline. A busy loop can look like that too, so refusals become immediate again as soon as any refused call is
-//! not retried here.
+//! not retried here. But a call can also stay away because other members are holding it. Once that has happened, calls that
+//! have a deadline and have come back often are held, whatever happens to the others.
 
 use super::service::EtcdService;
 use crate::api::messages::status::Library;
@@ -24,6 +25,46 @@ pub(super) const FIXED_DELAY: Duration = Duration::from_millis(50);
 const RETRY_GAP: Duration = Duration::from_millis(200);
 /// The number of refusals that one connection remembers.
 const REFUSALS_MAX: usize = 16_384;
+
+/// How much the estimates of one call's deadline can differ.
+const JITTER_MAX: Duration = Duration::from_millis(25);
+/// A call that comes back this often within `RETURN_WINDOW` finds no member that serves.
+const RETURNS_MAX: u32 = 4;
+const RETURN_WINDOW: Duration = Duration::from_secs(2);
+/// Long enough for two members to hold a call in turn.
+const EVIDENCE_LIFETIME: Duration = Duration::from_secs(15);
+
+/// How often each call has come back, however long it was away.
+#[derive(Default)]
+struct Returns {
+    /// The first arrival and the number of returns, by request and deadline.
+    calls: BTreeMap<(u64, Instant), (Instant, u32)>,
+    pruned: Option<Instant>,
+}
+
+impl Returns {
+    /// Returns the call's age, if it keeps coming back.
+    fn count(&mut self, request: u64, deadline: Instant, now: Instant) -> Option<Duration> {
+        if self.pruned.is_none_or(|at| now - at > RETURN_WINDOW) {
+            self.pruned = Some(now);
+            self.calls.retain(|(_, deadline), (since, returns)| {
+                *deadline > now && (*returns >= RETURNS_MAX || now - *since <= RETURN_WINDOW)
+            });
+        }
+        let near = (request, deadline.checked_sub(JITTER_MAX)?)
+            ..(request, deadline.checked_add(JITTER_MAX)?);
+        let Some((_, (since, returns))) = self.calls.range_mut(near).next() else {
+            if self.calls.len() < REFUSALS_MAX {
+                self.calls.insert((request, deadline), (now, 0));
+            }
+            return None;
+        };
+        let age = now - *since;
+        // Any sooner, it could be a new call with the same timeout.
+        *returns += u32::from((JITTER_MAX * 2..RETURN_WINDOW).contains(&age));
+        (*returns >= RETURNS_MAX).then_some(age)
+    }
+}
 
 /// One arrival of a call. Sorting groups the attempts of the same request together, ordered by deadline.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,6 +86,9 @@ pub(super) struct RefusedCalls {
     due: VecDeque<(Instant, Attempt)>,
     /// The last time that a refused call was not retried here, which suggests that another member served it.
     served_elsewhere: Option<Instant>,
+    /// The last time that a call came back after it had counted as served elsewhere.
+    held_elsewhere: Option<Instant>,
+    returns: Returns,
 }
 
 impl RefusedCalls {
@@ -66,7 +110,8 @@ impl RefusedCalls {
             arrived: now,
             since: now,
         };
-        if let Some((difference, earlier)) = self.closest(attempt) {
+        let closest = self.closest(attempt);
+        if let Some((difference, earlier)) = closest {
             // A retry's estimated deadline differs from the earlier one only by network jitter. A new call's deadline
             // differs by the whole interval between the two arrivals.
             let interval = now - earlier.arrived;
@@ -81,7 +126,18 @@ impl RefusedCalls {
             }
         }
         let since = self.served_elsewhere.unwrap_or(attempt.since);
-        (attempt, now - since.max(attempt.since))
+        let age = attempt
+            .deadline
+            .and_then(|it| self.returns.count(request, it, now));
+        if age.is_some() && closest.is_none_or(|(difference, _)| difference > JITTER_MAX) {
+            self.held_elsewhere = Some(now);
+        }
+        // Without that evidence, it could be a loop under one deadline.
+        let age = age.filter(|_| {
+            self.held_elsewhere
+                .is_some_and(|at| now - at < EVIDENCE_LIFETIME)
+        });
+        (attempt, age.unwrap_or(now - since.max(attempt.since)))
     }
 
     /// The expected call with the same request and the closest deadline, and the difference between the deadlines.
@@ -194,6 +250,42 @@ mod tests {
         }
     }
 
+    /// As in the Go client, the calls share one round robin, and back off after every second attempt.
+    #[test]
+    fn concurrent_calls_outlast_two_minutes_without_a_quorum() {
+        for count in [2, 5, 10, 20, 200] {
+            let mut members = [(); 3].map(|()| RefusedCalls::default());
+            let (start, mut turn) = (Instant::now(), 0);
+            // Each event has its time, the call, its attempts so far, and the member that is holding it.
+            let first = |call: u32| (start + BACKOFF * call, call, 0, None::<(usize, Attempt)>);
+            let mut events: std::collections::BTreeSet<_> = (0..count).map(first).collect();
+            while let Some((now, call, attempts, held)) = events.pop_first() {
+                if attempts == 100 {
+                    assert!(
+                        (now - start).as_secs() >= 120,
+                        "{count} calls: {:?}",
+                        now - start
+                    );
+                } else if let Some((member, attempt)) = held {
+                    members[member].refuse(attempt, now);
+                    let pause = BACKOFF * (attempts % 2)
+                        + Duration::from_micros(300 + turn as u64 * 7919 % 2000);
+                    events.insert((now + pause, call, attempts + 1, None));
+                } else {
+                    turn += 1;
+                    let left = Some(start + HOUR - now);
+                    let (attempt, age) = members[turn % 3].arrive(call.into(), left, now);
+                    events.insert((
+                        now + age.min(LIMIT),
+                        call,
+                        attempts,
+                        Some((turn % 3, attempt)),
+                    ));
+                }
+            }
+        }
+    }
+
     #[test]
     fn calls_that_are_not_retries_are_refused_without_delay() {
         let start = Instant::now();
@@ -212,12 +304,14 @@ mod tests {
 
     #[test]
     fn a_busy_loop_is_not_delayed_while_other_calls_are_served_elsewhere() {
-        let (mut calls, mut now) = (RefusedCalls::default(), Instant::now());
-        for number in 1..1000 {
-            refuse(&mut calls, number, None, now);
-            let delay = refuse(&mut calls, 0, None, now);
-            assert!(delay <= RETRY_GAP, "held for {delay:?}");
-            now += delay + BACKOFF;
+        for deadline in [None, Some(Instant::now() + HOUR)] {
+            let (mut calls, mut now) = (RefusedCalls::default(), Instant::now());
+            for number in 1..1000 {
+                refuse(&mut calls, number, None, now);
+                let delay = refuse(&mut calls, 0, deadline.map(|it| it - now), now);
+                assert!(delay <= RETRY_GAP, "held for {delay:?}");
+                now += delay + BACKOFF;
+            }
         }
     }
 
