@@ -172,6 +172,21 @@ impl Cluster {
         Ok(())
     }
 
+    /// Restarts all members with one more flag than they were founded with.
+    pub async fn restart_with(&mut self, flag: &str) -> Result<()> {
+        if let Some((_, error)) = self.terminate_all(CLUSTER_TIMEOUT).await.pop() {
+            return Err(error);
+        }
+        let all: Vec<usize> = self.nodes().collect();
+        for &node in &all {
+            let mut arguments = arguments(&self.spec, node, &all, "existing");
+            arguments.push(flag.to_owned());
+            self.member(node)?.set_arguments(arguments);
+            self.member(node)?.start()?;
+        }
+        self.wait_serving(&all, CLUSTER_TIMEOUT).await
+    }
+
     /// Forgets a member that was removed from the cluster, and kills it if it runs.
     pub fn retire(&mut self, node: usize) -> Result<()> {
         self.member(node)?.kill();

@@ -9,11 +9,25 @@ use anyhow::{Context as _, Result, ensure};
 use quorate_rig::damage::Part;
 use std::time::Instant;
 
+const TURNS: usize = 7;
+
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
-    let usual = put_p99(setup, "--scrub-interval=0s").await?.0;
-    // All three members then scrub without a break, on one disk.
-    let (scrubbing, mut servers) = put_p99(setup, "--scrub-interval=1s").await?;
+    let mut servers = setup
+        .start(3, &["--quota-backend-bytes=17179869184"])
+        .await?;
+    servers.fill(KEYS, 0).await?;
+    servers.wait_until_idle().await?;
+    // A p99 varies a lot, so the settings take turns. With the second, all members scrub without a break, on one disk.
+    let mut p99s = [Vec::new(), Vec::new()];
+    for _ in 0..TURNS {
+        p99s[0].push(put_p99(setup, &mut servers, "--scrub-interval=0s").await?);
+        p99s[1].push(put_p99(setup, &mut servers, "--scrub-interval=1s").await?);
+    }
+    let [usual, scrubbing] = p99s.map(|mut all| {
+        all.sort_by(f64::total_cmp);
+        all[TURNS / 2]
+    });
     figures.add("no scrubbing, p99", Unit::Millis, usual);
     figures.add("scrubbing, p99 ratio", Unit::Ratio, scrubbing / usual);
 
@@ -39,16 +53,12 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     Ok(figures)
 }
 
-async fn put_p99(setup: &Setup, flag: &str) -> Result<(f64, Running)> {
-    let mut servers = setup
-        .start(3, &["--quota-backend-bytes=17179869184", flag])
-        .await?;
-    servers.fill(KEYS, 0).await?;
-    servers.wait_until_idle().await?;
+async fn put_p99(setup: &Setup, servers: &mut Running, flag: &str) -> Result<f64> {
+    let (all, cluster) = (servers.nodes(), servers.cluster()?);
+    cluster.restart_with(flag).await?;
+    servers.leader = cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?;
     let connections = servers.connections(&servers.followers(), CALLERS).await?;
     puts(&connections, Setup::WARM_UP).await?;
-    let p99 = puts(&connections, 3 * setup.duration)
-        .await?
-        .quantile_ms(0.99);
-    Ok((p99, servers))
+    let p99 = puts(&connections, setup.duration).await?.quantile_ms(0.99);
+    Ok(p99)
 }
