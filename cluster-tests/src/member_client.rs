@@ -48,6 +48,8 @@ impl MemberClient {
     /// Creates a client that connects on first use and reconnects automatically.
     pub fn open(url: &str, deadline: Duration) -> Result<Self> {
         let endpoint = Endpoint::from_shared(url.to_owned())
+            // Workloads move on after a rejection.
+            .and_then(|it| it.user_agent(quorate::client::USER_AGENT))
             .context("endpoint")?
             .connect_timeout(deadline.min(Duration::from_secs(1)))
             .timeout(deadline)

@@ -14,6 +14,8 @@ use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
+/// Tells members that this client retries a rejected call, so they needn't hold it.
+pub const USER_AGENT: &str = "quorate-client";
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(6);
 
@@ -49,6 +51,7 @@ impl Connection {
         };
         let uri = format!("http://{authority}");
         let endpoint = Endpoint::from_shared(uri)
+            .and_then(|it| it.user_agent(USER_AGENT))
             .map_err(|error| error.to_string())?
             .connect_timeout(self.dial_timeout)
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)

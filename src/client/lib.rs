@@ -31,6 +31,8 @@ mod watch;
 pub use quorate_base::{env, tls, types};
 pub use quorate_proto as proto;
 
+#[doc(hidden)]
+pub use connection::USER_AGENT;
 pub use credentials::Credentials;
 pub use endpoint::{address, with_scheme};
 pub use error::ClientError;

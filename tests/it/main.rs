@@ -22,6 +22,7 @@ mod doctor;
 mod durability;
 mod full_disk;
 mod half_broken;
+mod holding;
 mod http;
 mod kubectl_aftermath;
 mod kubectl_habits;

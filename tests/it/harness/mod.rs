@@ -213,8 +213,12 @@ impl Cluster {
 
     /// Starts a cluster whose members tolerate a short loss of the quorum, however busy the machine is.
     pub fn started_with_slow_elections(size: usize) -> Self {
+        Self::started_with_election_timeout(size, Duration::from_secs(8))
+    }
+
+    pub fn started_with_election_timeout(size: usize, timeout: Duration) -> Self {
         let mut cluster = Self::new(size);
-        cluster.election_timeout = Duration::from_secs(8);
+        cluster.election_timeout = timeout;
         for number in 0..size {
             cluster.start(number);
         }
@@ -324,7 +328,17 @@ impl Cluster {
         eventually("a connection", connect).await
     }
 
+    /// Members reject this channel's calls instead of holding them.
     fn channel(&self, address: String) -> Channel {
+        self.channel_as(address, quorate::client::USER_AGENT)
+    }
+
+    /// A channel of a library that never retries.
+    pub fn plain_channel(&self, number: usize) -> Channel {
+        self.channel_as(client_address(number), "grpc-python/1.76.0")
+    }
+
+    fn channel_as(&self, address: String, user_agent: &str) -> Channel {
         let network: Arc<dyn Network> = Arc::new(self.network.clone());
         let (network, address) = match &self.tls {
             None => (network, address),
@@ -334,7 +348,10 @@ impl Cluster {
             let (network, address) = (network.clone(), address.clone());
             async move { network.connect(&address).await.map(TokioIo::new) }
         });
-        Endpoint::from_static("http://memory").connect_with_connector_lazy(connector)
+        Endpoint::from_static("http://memory")
+            .user_agent(user_agent)
+            .unwrap()
+            .connect_with_connector_lazy(connector)
     }
 
     /// Quorate's own client, for one member.

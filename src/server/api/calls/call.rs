@@ -32,6 +32,8 @@ pub(in crate::api) struct Call {
     pub(in crate::api) caller: Caller,
     /// Set only for streams.
     pub(super) credentials: Option<Arc<Credentials>>,
+    /// Set only for a stream that its client wouldn't open again.
+    pub(super) headers_for_holding: Option<Arc<HeaderMap>>,
     /// The pending audit log entry of a call that can keep running long after its caller was authorized.
     pub(super) record: AuditEntry,
     /// Whether the client wants a snapshot in Quorate's format instead of etcd's.

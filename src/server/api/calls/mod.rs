@@ -10,6 +10,7 @@
 //! | [`unary`] | calls with one request and one response |
 //! | [`streamed`] | streaming and blocking calls, which run in their own tasks |
 //! | [`relay`] | calls that the leader answers, because this member's disk is full |
+//! | [`hold`] | keeps calls waiting if their clients wouldn't retry them |
 //! | [`refusal`] | paces the retries of calls that this member cannot serve |
 //! | [`audit_entry`] | a call's line in the audit log |
 //! | [`request_log`] | logs slow calls |
@@ -18,6 +19,7 @@
 
 mod audit_entry;
 mod call;
+mod hold;
 mod refusal;
 mod relay;
 pub(super) mod request_log;

@@ -33,6 +33,10 @@ impl ResponseMemory {
         }
     }
 
+    pub(super) fn release(&self) {
+        self.reservation.lock().take();
+    }
+
     pub(super) fn reply<M: Message + 'static>(
         &self,
         mut message: M,

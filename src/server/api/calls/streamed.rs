@@ -2,6 +2,7 @@
 
 use super::audit_entry::AuditEntry;
 use super::call::Call;
+use super::hold::gives_up;
 use super::refusal::FIXED_DELAY;
 use super::relay;
 use super::request_log::RequestInfo;
@@ -52,15 +53,21 @@ impl EtcdService {
                 let Some(message) = messages.next_bytes().await? else {
                     return Err(Status::internal("protocol error: no request message"));
                 };
-                let mut authorized = match rpc.rule {
-                    Rule::Anybody => Ok(()),
-                    rule => call.authorize_stream(rule).await,
-                };
                 let is_queued = rpc.rule == Rule::PassedOn;
-                if is_queued && authorized.is_ok() {
-                    let serves = call.node().availability.can_serve().await;
-                    authorized = serves.map_err(|error| status::failed(error, call.deadline));
-                }
+                let authorized = loop {
+                    let mut authorized = match rpc.rule {
+                        Rule::Anybody => Ok(()),
+                        rule => call.authorize_stream(rule).await,
+                    };
+                    if is_queued && authorized.is_ok() {
+                        let serves = call.node().availability.can_serve().await;
+                        authorized = serves.map_err(|error| status::failed(error, call.deadline));
+                    }
+                    match authorized {
+                        Err(status) if call.hold_stream(&status, call.deadline).await => {}
+                        authorized => break authorized,
+                    }
+                };
                 // Once a caller is waiting in a lock's queue, its call must not be retried automatically. The caller
                 // has to decide whether to queue again.
                 let can_repeat = !is_queued || authorized.is_err();
@@ -136,6 +143,8 @@ impl EtcdService {
             info: Arc::new(RequestInfo::new(path, begun, &Bytes::new())),
             caller: Caller::Nobody,
             credentials: Some(Arc::new(shown)),
+            headers_for_holding: (!metadata.require_leader && gives_up(&head.headers))
+                .then(|| Arc::new(head.headers.clone())),
             record: AuditEntry::default(),
             wants_own_format: head.headers.contains_key(OWN_FORMAT),
             service: self,

@@ -2,6 +2,7 @@
 
 use super::audit_entry::AuditEntry;
 use super::call::Call;
+use super::hold::gives_up;
 use super::relay;
 use super::request_log::{self, RequestInfo};
 use super::response_memory::FromGateway;
@@ -40,65 +41,30 @@ impl EtcdService {
         Answer: Message + 'static,
         Handling: Future<Output = Result<Answer, Status>>,
     {
-        let (metered, rule) = (self.inner.meters.begin(rpc.path), rpc.rule);
+        let metered = self.inner.meters.begin(rpc.path);
         let is_from_gateway = request.extensions().get::<FromGateway>().is_some();
         let (Parts { headers, .. }, body) = request.into_parts();
         let answer = async {
             let (mut received, bytes, _upload) =
                 self.receive(&headers, body, rpc, is_from_gateway).await?;
             metered.received(bytes.len());
-            // A separate scope, so that the future doesn't reserve space for the local response while it relays.
-            let (failure, record) = {
-                let checks_caller =
-                    rule != Rule::Anybody && received.node().replica.is_auth_enabled();
-                let authorized = match checks_caller {
-                    true => Box::pin(received.authorize(rule, &headers)).await,
-                    false => Ok(()),
-                };
-                let mut record = received.begin_audit_entry(&bytes);
-                let is_frozen = received.service.is_frozen();
-                let authorized = match is_frozen {
-                    true => {
-                        Box::pin(
-                            received
-                                .service
-                                .check_while_frozen(authorized, rpc, &headers),
-                        )
-                        .await
+            loop {
+                // A separate scope, so that the future doesn't reserve space for the local response while it relays.
+                let (failure, record) = {
+                    let (answer, record) = received.attempt(&headers, &bytes, decode, call).await;
+                    match answer {
+                        Ok(answer) => {
+                            record.decide(None);
+                            return Ok(received.reply(answer));
+                        }
+                        Err(status) => (status, record),
                     }
-                    false => authorized,
                 };
-                let answer = match authorized.and_then(|()| decode(bytes.clone())) {
-                    Ok(asked) => call(received.clone(), asked).await,
-                    Err(status) => Err(status),
-                };
-                let answer = match answer {
-                    // The caller wasn't identified, because this member didn't know yet that auth is enabled. The
-                    // request had no effect, so it is safe to run again.
-                    Err(status)
-                        if !checks_caller && !is_frozen && status::lacks_credentials(&status) =>
-                    {
-                        Box::pin(async {
-                            record.withdraw();
-                            let authorized = received.authorize(rule, &headers).await;
-                            record = received.begin_audit_entry(&bytes);
-                            let asked = authorized.and_then(|()| decode(bytes.clone()))?;
-                            call(received.clone(), asked).await
-                        })
-                        .await
-                    }
-                    answer => answer,
-                };
-                request_log::answered(&received, &answer);
-                match answer {
-                    Ok(answer) => {
-                        record.decide(None);
-                        return Ok(received.reply(answer));
-                    }
-                    Err(status) => (status, record),
+                let handled = received.handle_failure(failure, record, &headers, &bytes);
+                if let Some(response) = Box::pin(handled).await? {
+                    return Ok::<_, Status>(response);
                 }
-            };
-            Box::pin(received.relay_or_refuse(failure, record, &headers, &bytes)).await
+            }
         };
         match answer.await {
             Ok(response) => {
@@ -162,6 +128,7 @@ impl EtcdService {
                 info: Arc::new(info),
                 caller: Caller::Nobody,
                 credentials: None,
+                headers_for_holding: None,
                 record: AuditEntry::default(),
                 wants_own_format: false,
             },
@@ -172,29 +139,88 @@ impl EtcdService {
 }
 
 impl Call {
+    /// Authorizes the call, and runs it on this member.
+    async fn attempt<Req, Answer, Handling>(
+        &mut self,
+        headers: &HeaderMap,
+        bytes: &Bytes,
+        decode: fn(Bytes) -> Result<Req, Status>,
+        call: fn(Self, Req) -> Handling,
+    ) -> (Result<Answer, Status>, AuditEntry)
+    where
+        Answer: Message + 'static,
+        Handling: Future<Output = Result<Answer, Status>>,
+    {
+        let (rpc, rule) = (self.rpc, self.rpc.rule);
+        let checks_caller = rule != Rule::Anybody && self.node().replica.is_auth_enabled();
+        let authorized = match checks_caller {
+            true => Box::pin(self.authorize(rule, headers)).await,
+            false => Ok(()),
+        };
+        let mut record = self.begin_audit_entry(bytes);
+        let is_frozen = self.service.is_frozen();
+        let authorized = match is_frozen {
+            true => Box::pin(self.service.check_while_frozen(authorized, rpc, headers)).await,
+            false => authorized,
+        };
+        let answer = match authorized.and_then(|()| decode(bytes.clone())) {
+            Ok(asked) => call(self.clone(), asked).await,
+            Err(status) => Err(status),
+        };
+        let answer = match answer {
+            // The caller wasn't identified, because this member didn't know yet that auth is enabled. The
+            // request had no effect, so it is safe to run again.
+            Err(status) if !checks_caller && !is_frozen && status::lacks_credentials(&status) => {
+                Box::pin(async {
+                    record.withdraw();
+                    let authorized = self.authorize(rule, headers).await;
+                    record = self.begin_audit_entry(bytes);
+                    let asked = authorized.and_then(|()| decode(bytes.clone()))?;
+                    call(self.clone(), asked).await
+                })
+                .await
+            }
+            answer => answer,
+        };
+        // A held call makes many attempts.
+        if !(answer.as_ref().is_err_and(status::is_unserved) && gives_up(headers)) {
+            request_log::answered(self, &answer);
+        }
+        (answer, record)
+    }
+
     fn reply(&self, answer: impl Message + 'static) -> Response<ReplyBody> {
         let (memory, client) = (&self.node().replica.memory, &self.service.inner.remote);
         self.info.memory.reply(answer, memory, client.as_ref())
     }
 
-    /// Handles a call that failed on this member: relays it to the leader if possible, or else returns the error.
-    async fn relay_or_refuse(
+    /// Handles a call that failed on this member: relays it, holds it, or returns the error. Returns `None` if it was
+    /// held, and must run again.
+    async fn handle_failure(
         &self,
         mut failure: Status,
         record: AuditEntry,
         headers: &HeaderMap,
         message: &Bytes,
-    ) -> Result<Response<ReplyBody>, Status> {
+    ) -> Result<Option<Response<ReplyBody>>, Status> {
         let (service, path) = (&self.service, self.rpc.path);
-        if relay::is_due(&failure, path, headers) {
-            let answer = service.relay_unary(path, headers, message).await;
-            record.decide_relayed(answer.as_ref().err());
-            match answer {
-                Ok(answer) => return Ok(self.reply(answer)),
+        let is_relayed = relay::is_due(&failure, path, headers);
+        if is_relayed {
+            match service.relay_unary(path, headers, message).await {
+                Ok(answer) => {
+                    record.decide_relayed(None);
+                    return Ok(Some(self.reply(answer)));
+                }
                 Err(status) => failure = status,
             }
-        } else {
-            record.decide(Some(&failure));
+        }
+        if self.hold(&failure, headers, self.deadline).await {
+            record.withdraw();
+            return Ok(None);
+        }
+        match is_relayed {
+            true => record.decide_relayed(Some(&failure)),
+            false => record.decide(Some(&failure)),
         }
         if status::is_unserved(&failure) {
             let asked = Metadata::read(headers)

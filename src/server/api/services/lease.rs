@@ -1,6 +1,7 @@
 //! `etcdserverpb.Lease`.
 
 use crate::api::calls::Call;
+use crate::api::grpc::deadline::Deadline;
 use crate::api::grpc::stream::{Messages, Replies};
 use crate::api::messages::{audited, header, status, validate};
 use crate::api::services::kv;
@@ -162,7 +163,24 @@ impl Waiting {
 }
 
 async fn renew(mut call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    let deadline = call.next_deadline();
+    let (deadline, request) = (call.next_deadline(), LeaseKeepAliveRequest { id });
+    loop {
+        let renewed = match renew_here(&mut call, id, deadline).await {
+            Err(failure) => Box::pin(call.relay_message(failure, &request, deadline)).await,
+            renewed => renewed,
+        };
+        match renewed {
+            Err(failure) if call.hold_stream(&failure, deadline).await => {}
+            renewed => return renewed,
+        }
+    }
+}
+
+async fn renew_here(
+    call: &mut Call,
+    id: i64,
+    deadline: Deadline,
+) -> Result<LeaseKeepAliveResponse, Status> {
     // Streams are long-lived, so the client's permissions may have changed.
     call.caller = call.identified(deadline).await?;
     let leases = &call.node().leases;

@@ -23,9 +23,14 @@ use quorate_store::auth::{AuthStore, Refusal};
 use quorate_store::state_machine::{Caller, verdict};
 use quorate_store::watch::{Ask, Events, Interest, Notice, WatchId};
 use std::collections::BTreeMap;
-use tokio::time::{Instant, MissedTickBehavior, interval_at};
+use std::time::Duration;
+use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tonic::Status;
 
+/// How often a postponed request is tried again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// After half a minute, the client is better off with a new stream, which the leader would serve.
+const RETRIES_MAX: u32 = 120;
 /// The ID in a response to a failed create request, or in a progress notification for all watchers.
 const NO_ID: WatchId = -1;
 
@@ -44,6 +49,9 @@ struct Watcher {
 }
 
 struct Session {
+    /// A request that this member can't serve yet, and when to try again. Later requests wait behind it, but events don't.
+    postponed: Option<(WatchRequest, Instant)>,
+    retries: u32,
     call: Call,
     replies: Replies,
     stream: WatchStream,
@@ -92,18 +100,21 @@ pub(in crate::api) async fn watch(
         call,
         replies,
         watchers: BTreeMap::new(),
+        postponed: None,
+        retries: 0,
     };
     // A client that closes its sending side still receives events.
     let mut is_reading = true;
     loop {
         let result = tokio::select! {
-            message = messages.next::<WatchRequest>(), if is_reading => match message? {
-                Some(message) => session.take(message).await,
+            message = messages.next::<WatchRequest>(), if is_reading && session.postponed.is_none() => match message? {
+                Some(message) => session.take_or_postpone(message).await,
                 None => {
                     is_reading = false;
                     Ok(())
                 }
             },
+            message = when_due(&mut session.postponed) => session.take_or_postpone(message).await,
             notice = session.stream.next() => {
                 // If this member stops, clients reopen the stream on another one.
                 let notice = notice.map_err(|error| status::failed(error, session.call.deadline))?;
@@ -135,7 +146,32 @@ pub(in crate::api) async fn watch(
     }
 }
 
+/// Never returns if nothing is postponed.
+async fn when_due(postponed: &mut Option<(WatchRequest, Instant)>) -> WatchRequest {
+    if let Some((_, due)) = postponed {
+        sleep_until(*due).await;
+    }
+    match postponed.take() {
+        Some((message, _)) => message,
+        None => std::future::pending().await,
+    }
+}
+
 impl Session {
+    async fn take_or_postpone(&mut self, message: WatchRequest) -> Result<(), End> {
+        match self.take(message.clone()).await {
+            Err(End::Unserved(_)) if self.call.must_stay_open() && self.retries < RETRIES_MAX => {
+                self.retries += 1;
+                self.postponed = Some((message, Instant::now() + RETRY_INTERVAL));
+                Ok(())
+            }
+            taken => {
+                self.retries = 0;
+                taken
+            }
+        }
+    }
+
     async fn take(&mut self, message: WatchRequest) -> Result<(), End> {
         match message.request_union {
             Some(RequestUnion::CreateRequest(request)) => {
@@ -389,7 +425,10 @@ async fn admit(call: &Call, range: &KeyRange) -> Result<Caller, Status> {
             judged.map_err(|error| status::failed(error, deadline))
         }
     };
-    call.audit(&|| audited::key_range(range), admitted.as_ref().err());
+    // A postponed request gets its entry when it is decided.
+    if !(call.must_stay_open() && admitted.as_ref().is_err_and(status::is_unserved)) {
+        call.audit(&|| audited::key_range(range), admitted.as_ref().err());
+    }
     admitted.map(|()| call.caller)
 }
 

@@ -7,6 +7,7 @@ use http::{Method, Request, StatusCode, Uri, Version};
 use http_body_util::Full;
 use prost::Message;
 use quorate_base::memory::Reservation;
+use quorate_base::types::HAS_ALTERNATIVES;
 use std::sync::Arc;
 use tonic::codec::Codec;
 use tonic::{Code, Status, Streaming};
@@ -55,7 +56,10 @@ pub(in crate::http) async fn ask<A: Message + Default + 'static>(
     question: &impl Message,
 ) -> Result<(A, Streaming<A>), Status> {
     let question = Box::pin(Full::new(framed(question)?));
-    let (first, rest, _) = call(service, path, metadata(asked)?, question).await?;
+    let mut metadata = metadata(asked)?;
+    // The page would rather say what is wrong than wait.
+    metadata.insert(HAS_ALTERNATIVES, HeaderValue::from_static("true"));
+    let (first, rest, _) = call(service, path, metadata, question).await?;
     Ok((first.ok_or_else(no_response)?, rest))
 }
 

@@ -55,6 +55,8 @@ async function request(path, options = {}) {
   const token = feed.token;
   /** @type {Record<string, string>} */
   const headers = { ...options.headers, ...(token && { Authorization: token }) };
+  // Without this, a member that has no quorum holds the call instead of saying so.
+  headers["Grpc-Metadata-Quorate-Has-Alternatives"] = "true";
   const limit = options.within ? AbortSignal.timeout(options.within) : options.signal;
   const signal = AbortSignal.any(limit ? [limit, connections.signal] : [connections.signal]);
   const response = await fetch(path, { ...options, signal, headers, credentials, cache: "no-store" });

@@ -1,0 +1,137 @@
+//! Holds a call that this member cannot serve, if a rejection would be final for its client.
+//!
+//! Only calls that had no effect are held, so running them again is as safe as a client's retry.
+
+use super::call::Call;
+use super::refusal::FIXED_DELAY;
+use super::relay;
+use crate::api::grpc::deadline::Deadline;
+use crate::api::messages::status::{self, Library};
+use http::HeaderMap;
+use http::header::USER_AGENT;
+use prost::Message;
+use quorate_base::memory::{Pool, SMALL_BYTES};
+use quorate_base::types::HAS_ALTERNATIVES;
+use quorate_node::Availability;
+use quorate_raft::RELAYED_FOR;
+use std::time::Duration;
+use tokio::time::{sleep, timeout_at};
+use tonic::Status;
+
+/// A hold ends this long before the deadline. The rejection says that the call was not executed, and a timeout doesn't.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(150);
+/// An estimate of a call's task, headers and stream.
+const CALL_BYTES: usize = 8 << 10;
+
+/// Whether a client's library passes a rejection on to the application, instead of trying again.
+pub(super) fn gives_up(headers: &HeaderMap) -> bool {
+    let agent = headers.get(USER_AGENT).and_then(|it| it.to_str().ok());
+    Library::of(headers) == Library::Other
+        && !agent.is_some_and(|it| it.contains(quorate_client::USER_AGENT))
+        && !headers.contains_key(HAS_ALTERNATIVES)
+        // The member that has the client decides.
+        && !headers.contains_key(RELAYED_FOR)
+}
+
+impl Call {
+    /// Waits until a call that ended with `failure` is worth another attempt. Returns false if it must fail.
+    pub(super) async fn hold(
+        &self,
+        failure: &Status,
+        headers: &HeaderMap,
+        deadline: Deadline,
+    ) -> bool {
+        let node = self.node();
+        // A starting member holds off whole connections, so that libraries use other members.
+        if !status::is_unserved(failure)
+            || !gives_up(headers)
+            || !node.availability.now().has_started()
+        {
+            return false;
+        }
+        // The next attempt reserves its own.
+        self.info.memory.release();
+        // A larger message has been counted since it arrived.
+        let bytes = CALL_BYTES + self.message_bytes().min(SMALL_BYTES);
+        let mut memory = node.replica.memory.reserve_if_limited(Pool::Requests);
+        if memory.as_mut().is_some_and(|it| !it.try_resize(bytes)) {
+            return false;
+        }
+        let until = deadline.at.checked_sub(DEADLINE_MARGIN);
+        tokio::select! {
+            waited = timeout_at(until.unwrap_or(deadline.at), self.may_be_served()) => waited.is_ok(),
+            () = node.streams_end() => false,
+        }
+    }
+
+    async fn may_be_served(&self) {
+        sleep(FIXED_DELAY).await;
+        let availability = &self.node().availability;
+        availability.becomes(|it| it != Availability::CutOff).await;
+    }
+
+    /// Whether this is a stream that its client wouldn't open again.
+    pub(in crate::api) fn must_stay_open(&self) -> bool {
+        self.headers_for_holding.is_some()
+    }
+
+    /// Like [`Self::hold`], for a stream or one of its messages.
+    pub(in crate::api) async fn hold_stream(&self, failure: &Status, deadline: Deadline) -> bool {
+        match &self.headers_for_holding {
+            Some(headers) => Box::pin(self.hold(failure, headers, deadline)).await,
+            None => false,
+        }
+    }
+
+    /// Asks the leader to answer one message of a stream that must stay open, if `failure` allows that. The message must
+    /// be safe to repeat.
+    pub(in crate::api) async fn relay_message<Answer: Message + Default>(
+        &self,
+        failure: Status,
+        message: &impl Message,
+        deadline: Deadline,
+    ) -> Result<Answer, Status> {
+        let (path, headers) = (self.rpc.path, self.headers_for_holding.as_deref());
+        let Some(headers) = headers.filter(|it| relay::is_due(&failure, path, it)) else {
+            return Err(failure);
+        };
+        let message = message.encode_to_vec().into();
+        let relayed = timeout_at(
+            deadline.at,
+            self.service.relay_unary(path, headers, &message),
+        );
+        match relayed.await.map_err(|_| status::connection_lost())? {
+            Ok(answer) => Answer::decode(answer.0).map_err(|_| status::connection_lost()),
+            // Losing the leader needn't end the stream.
+            Err(status) if status.code() == tonic::Code::Unavailable => Err(failure),
+            Err(status) => Err(status),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_clients_that_would_give_up_are_held() {
+        for (name, value, is_held) in [
+            ("user-agent", "grpc-python/1.76.0 grpc-c/51.0.0", true),
+            ("user-agent", "tonic/0.14.2", true),
+            (
+                "token",
+                "a call through the gateway has no user agent",
+                true,
+            ),
+            ("user-agent", "grpc-go/1.75.0", false),
+            ("user-agent", "grpc-java-netty/1.70.0", false),
+            ("user-agent", "quorate-client tonic/0.14.2", false),
+            (HAS_ALTERNATIVES, "true", false),
+            (RELAYED_FOR, "", false),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(name, value.parse().unwrap());
+            assert_eq!(gives_up(&headers), is_held, "{name}: {value}");
+        }
+    }
+}
