@@ -15,11 +15,13 @@ use quorate_base::types::HAS_ALTERNATIVES;
 use quorate_node::Availability;
 use quorate_raft::RELAYED_FOR;
 use std::time::Duration;
-use tokio::time::{sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 
 /// A hold ends this long before the deadline. The rejection says that the call was not executed, and a timeout doesn't.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(150);
+/// Ours is shorter by default, because it follows the election timeout.
+const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// An estimate of a call's task, headers and stream.
 const CALL_BYTES: usize = 8 << 10;
 
@@ -35,12 +37,7 @@ pub(super) fn gives_up(headers: &HeaderMap) -> bool {
 
 impl Call {
     /// Waits until a call that ended with `failure` is worth another attempt. Returns false if it must fail.
-    pub(super) async fn hold(
-        &self,
-        failure: &Status,
-        headers: &HeaderMap,
-        deadline: Deadline,
-    ) -> bool {
+    pub(super) async fn hold(&self, failure: &Status, headers: &HeaderMap, since: Instant) -> bool {
         let node = self.node();
         // A starting member holds off whole connections, so that libraries use other members.
         if !status::is_unserved(failure)
@@ -57,9 +54,12 @@ impl Call {
         if memory.as_mut().is_some_and(|it| !it.try_resize(bytes)) {
             return false;
         }
-        let until = deadline.at.checked_sub(DEADLINE_MARGIN);
+        let mut until = since + self.limits().request_timeout.max(ETCD_REQUEST_TIMEOUT);
+        if let Some(deadline) = self.info.client_deadline {
+            until = until.min(deadline.checked_sub(DEADLINE_MARGIN).unwrap_or(since));
+        }
         tokio::select! {
-            waited = timeout_at(until.unwrap_or(deadline.at), self.may_be_served()) => waited.is_ok(),
+            waited = timeout_at(until, self.may_be_served()) => waited.is_ok(),
             () = node.streams_end() => false,
         }
     }
@@ -76,10 +76,27 @@ impl Call {
     }
 
     /// Like [`Self::hold`], for a stream or one of its messages.
-    pub(in crate::api) async fn hold_stream(&self, failure: &Status, deadline: Deadline) -> bool {
+    pub(in crate::api) async fn hold_stream(&self, failure: &Status, since: Instant) -> bool {
         match &self.headers_for_holding {
-            Some(headers) => Box::pin(self.hold(failure, headers, deadline)).await,
+            Some(headers) => Box::pin(self.hold(failure, headers, since)).await,
             None => false,
+        }
+    }
+
+    /// Runs one step of a blocking call, and holds it if necessary.
+    pub(in crate::api) async fn holding<T, F>(&self, step: impl Fn() -> F) -> Result<T, Status>
+    where
+        F: Future<Output = Result<T, Status>>,
+    {
+        let since = Instant::now();
+        loop {
+            let failure = match step().await {
+                Ok(done) => return Ok(done),
+                Err(failure) => failure,
+            };
+            if !self.hold_stream(&failure, since).await {
+                return Err(failure);
+            }
         }
     }
 

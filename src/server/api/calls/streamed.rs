@@ -64,7 +64,7 @@ impl EtcdService {
                         authorized = serves.map_err(|error| status::failed(error, call.deadline));
                     }
                     match authorized {
-                        Err(status) if call.hold_stream(&status, call.deadline).await => {}
+                        Err(status) if call.hold_stream(&status, call.info.begun).await => {}
                         authorized => break authorized,
                     }
                 };

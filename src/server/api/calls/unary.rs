@@ -64,6 +64,7 @@ impl EtcdService {
                 if let Some(response) = Box::pin(handled).await? {
                     return Ok::<_, Status>(response);
                 }
+                received.deadline = received.renewed_deadline();
             }
         };
         match answer.await {
@@ -214,7 +215,7 @@ impl Call {
                 Err(status) => failure = status,
             }
         }
-        if self.hold(&failure, headers, self.deadline).await {
+        if self.hold(&failure, headers, self.info.begun).await {
             record.withdraw();
             return Ok(None);
         }

@@ -14,6 +14,7 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_store::state_machine::Outcome;
 use std::collections::{HashMap, VecDeque};
+use tokio::time::Instant;
 use tonic::Status;
 
 /// The maximum number of renewals in flight for one stream.
@@ -163,14 +164,15 @@ impl Waiting {
 }
 
 async fn renew(mut call: Call, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    let (deadline, request) = (call.next_deadline(), LeaseKeepAliveRequest { id });
+    let (since, request) = (Instant::now(), LeaseKeepAliveRequest { id });
     loop {
+        let deadline = call.next_deadline();
         let renewed = match renew_here(&mut call, id, deadline).await {
             Err(failure) => Box::pin(call.relay_message(failure, &request, deadline)).await,
             renewed => renewed,
         };
         match renewed {
-            Err(failure) if call.hold_stream(&failure, deadline).await => {}
+            Err(failure) if call.hold_stream(&failure, since).await => {}
             renewed => return renewed,
         }
     }

@@ -44,6 +44,10 @@ pub(in crate::api) fn passed_on(status: &Status) -> Status {
 /// Renews the client's lease, or grants a new one if `lease` is 0. A lease that doesn't exist is detected later, by the
 /// first put.
 pub(in crate::api) async fn session(call: &Call, lease: LeaseId) -> Result<LeaseId, Status> {
+    call.holding(|| renew_or_grant(call, lease)).await
+}
+
+async fn renew_or_grant(call: &Call, lease: LeaseId) -> Result<LeaseId, Status> {
     let deadline = call.next_deadline();
     let node = call.node();
     let failed = |error| passed_on(&status::failed(error, deadline));
@@ -94,6 +98,10 @@ pub(in crate::api) async fn read(
     call: &Call,
     query: RangeQuery,
 ) -> Result<(Revision, Option<KeyValue>), Status> {
+    call.holding(|| read_once(call, query.clone())).await
+}
+
+async fn read_once(call: &Call, query: RangeQuery) -> Result<(Revision, Option<KeyValue>), Status> {
     let deadline = call.next_deadline();
     let read = call
         .node()
@@ -109,7 +117,15 @@ pub(in crate::api) async fn execute(
     call: &Call,
     command: Command,
 ) -> Result<(Revision, Outcome), Status> {
-    propose(call.node(), &call.caller, command, call.next_deadline()).await
+    call.holding(|| {
+        propose(
+            call.node(),
+            &call.caller,
+            command.clone(),
+            call.next_deadline(),
+        )
+    })
+    .await
 }
 
 async fn propose(
@@ -210,6 +226,16 @@ pub(in crate::api) struct QueuedKey {
 
 impl QueuedKey {
     pub(in crate::api) async fn put(
+        call: &Call,
+        name: Bytes,
+        lease: LeaseId,
+        value: Bytes,
+    ) -> Result<Self, Status> {
+        call.holding(|| Self::put_once(call, name.clone(), lease, value.clone()))
+            .await
+    }
+
+    async fn put_once(
         call: &Call,
         name: Bytes,
         lease: LeaseId,
