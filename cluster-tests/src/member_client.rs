@@ -49,7 +49,7 @@ impl MemberClient {
     pub fn open(url: &str, deadline: Duration) -> Result<Self> {
         let endpoint = Endpoint::from_shared(url.to_owned())
             // Workloads move on after a rejection.
-            .and_then(|it| it.user_agent(quorate::client::USER_AGENT))
+            .and_then(|it| it.user_agent("quorate-client"))
             .context("endpoint")?
             .connect_timeout(deadline.min(Duration::from_secs(1)))
             .timeout(deadline)
