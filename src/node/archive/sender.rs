@@ -6,7 +6,7 @@ use super::base::{self, Upload};
 use super::requests::Requests;
 use super::takeover::{self, Continuation};
 use super::{entries, origin};
-use crate::Backup;
+use crate::{Backup, NodeError};
 use anyhow::{Context, ensure};
 use quorate_base::canary::{Canary, planted};
 use quorate_store::archive::{ArchiveLine, Keys, Point, names, retention};
@@ -194,6 +194,12 @@ impl Sender {
     /// Records the applied position with the current time, and returns the index of the last entry to upload.
     async fn applied(&mut self) -> anyhow::Result<u64> {
         let mut applied = self.archiver.node.archive.take_note();
+        // A leader whose disk hung applies its successor's entries in a rush. Its timestamps for them are too late.
+        let last = self.archiver.node.replica.store().applied();
+        ensure!(
+            last.is_none_or(|last| last.term <= self.term),
+            NodeError::Behind
+        );
         if planted(Canary::ArchiveUncommitted) {
             applied = self
                 .archiver
