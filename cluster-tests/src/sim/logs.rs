@@ -36,6 +36,11 @@ pub(super) fn run_is_at(recorded_us: u64) {
     RUN_BEGAN_US.store(NOW_US.load(Relaxed).saturating_sub(recorded_us), Relaxed);
 }
 
+/// The simulated time at which the recording began.
+pub(super) fn run_began_us() -> u64 {
+    RUN_BEGAN_US.load(Relaxed)
+}
+
 /// Attributes log lines to one member until this guard is dropped.
 pub(super) struct Turn;
 

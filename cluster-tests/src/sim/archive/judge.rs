@@ -7,6 +7,8 @@ use crate::history::recording::Recording;
 use crate::history::timeline::Sample;
 use crate::judge::case::Case;
 use crate::judge::finding::{Finding, Violation};
+use crate::sim::env::EPOCH_S;
+use crate::sim::logs;
 use crate::sim::world::World;
 use crate::workload::Workload;
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
@@ -60,7 +62,7 @@ pub(in crate::sim) fn judge(
         bucket: &bucket,
         restorer: &restorer,
         lines: Vec::new(),
-        started_ms: ending.unix_ms - recording.about.duration / 1000,
+        started_ms: EPOCH_S * 1000 + logs::run_began_us() / 1000,
         has_true_clocks: world.had_true_clocks(),
         moments: 0,
         pairs: 0,

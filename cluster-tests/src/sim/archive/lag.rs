@@ -21,8 +21,6 @@ const SILENT_INTERVALS: u64 = 12;
 /// The archive's state at the end of the run, while the members are still running.
 #[derive(Debug)]
 pub(in crate::sim) struct Ending {
-    /// When the recording ended.
-    pub(super) unix_ms: u64,
     /// The hash and length of the trace when the recording ended. Later events are excluded, because the metrics that
     /// are read then include real memory sizes, which vary between runs.
     pub(in crate::sim) trace: (u64, u64),
@@ -35,7 +33,6 @@ impl Ending {
         network: &HostNetwork,
         nodes: &[usize],
     ) -> Self {
-        let unix_ms = bucket.unix_ms();
         let trace = (bucket.trace.hash(), bucket.trace.events());
         bucket.heal_after(0);
         let caught_up = async {
@@ -47,7 +44,6 @@ impl Ending {
             Ok(())
         };
         Self {
-            unix_ms,
             trace,
             caught_up: caught_up.await,
         }
