@@ -187,6 +187,16 @@ pub(crate) const HUNTS: &[Hunt] = &[
             &["flapping", "flapping-leader", "kill-leader"],
         )
     },
+    hunt(
+        "proposed-again-early",
+        &[Workload::Register, Workload::Set],
+        &["kill-leader", "isolate-leader"],
+    ),
+    hunt(
+        "stale-batch-applied",
+        &[Workload::Register, Workload::Set],
+        &["flapping-leader"],
+    ),
     // A lagging follower checks commands against outdated permissions before it forwards them.
     Hunt {
         quick: (3, 5),

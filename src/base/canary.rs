@@ -66,6 +66,12 @@ pub enum Canary {
     /// A batch with an unknown outcome is proposed again, although duplicates can't be detected (Raft thesis 6.3
     /// without sessions). Seen when the leader is killed or cut off, as a write that is applied twice.
     UnknownProposalRetried,
+    /// A write is proposed again as soon as a later term has a leader, before any entry of that term is applied. Seen
+    /// when the new leader commits the old one's last entries, as a write that is applied twice.
+    ProposedAgainEarly,
+    /// A batch takes effect in a later term than its stamp allows. Seen when it is delayed until the same member leads
+    /// again, as a write that is applied twice.
+    StaleBatchApplied,
     /// Permissions are checked by the member that accepts a command, but not again when it is applied. Seen when a
     /// member that has not applied a revocation yet accepts commands from the user who lost that permission.
     AuthNotCheckedOnApply,
@@ -170,6 +176,8 @@ mod choice {
         ("apply-order-swapped", Canary::ApplyOrderSwapped),
         ("non-deterministic-apply", Canary::NonDeterministicApply),
         ("unknown-proposal-retried", Canary::UnknownProposalRetried),
+        ("proposed-again-early", Canary::ProposedAgainEarly),
+        ("stale-batch-applied", Canary::StaleBatchApplied),
         ("rights-at-door-only", Canary::AuthNotCheckedOnApply),
         ("token-outlives-user", Canary::TokenOutlivesUser),
         ("snapshot-without-rights", Canary::SnapshotWithoutAuth),

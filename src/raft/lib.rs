@@ -44,6 +44,7 @@ mod type_config;
 mod wire;
 
 pub use apply::applier::{Applier, SharedStore, Workers, state_entries};
+pub use apply::proposals::{Fate, Receipt};
 pub use apply::state_dir::StateDir;
 pub use consensus::disk_space::DiskSpace;
 pub use consensus::facade::{AppliedBatch, Consensus, Parts, ProposeFailure, Proposed, Timers};

@@ -2,8 +2,8 @@
 
 use crate::NodeError;
 use bytes::Bytes;
-use quorate_raft::{AppliedBatch, ForwardCall, Forwarded, ProposeFailure};
-use quorate_store::state_machine::codec::retain_commands;
+use quorate_raft::{AppliedBatch, ForwardCall, ProposeFailure};
+use quorate_store::state_machine::codec::{Stamp, retain_commands};
 use quorate_store::state_machine::{BatchBuilder, Caller, Command, Reply};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -12,11 +12,15 @@ use tokio::time::Instant;
 const COMMANDS_MAX: usize = 1024;
 const BYTES_MAX: usize = 1 << 20;
 
-/// Invariant: once the batch is closed, `bytes` holds exactly the commands of `waiters`, in the same order.
+/// Invariant: once the batch is closed, `own` holds exactly the commands of `waiters`, in the same order.
 pub(super) struct Batch {
     builder: BatchBuilder,
-    pub(super) bytes: Bytes,
+    own: Bytes,
     waiters: Vec<Waiter>,
+    /// What other members have forwarded to this one as their leader.
+    forwarded: Vec<ForwardCall>,
+    /// The number and size of the forwarded commands, while the batch fills.
+    forwarded_size: (usize, usize),
     /// When the batch was created. Commands whose deadline had passed by then are not admitted.
     begun: Instant,
     /// The latest deadline of any waiter.
@@ -31,41 +35,51 @@ pub(super) enum IfCutOff {
     Wait,
 }
 
+/// The caller of one of this member's commands.
 struct Waiter {
     deadline: Instant,
-    reply: ReplyTo,
-}
-
-enum ReplyTo {
-    /// One command from this member.
-    Local(oneshot::Sender<Result<Reply, NodeError>>, IfCutOff),
-    /// The given number of commands, which another member forwarded to this one as its leader.
-    Remote(usize, oneshot::Sender<Forwarded>),
+    reply: oneshot::Sender<Result<Reply, NodeError>>,
+    if_cut_off: IfCutOff,
+    outlives_leader: bool,
 }
 
 impl Waiter {
-    fn commands(&self) -> usize {
-        match self.reply {
-            ReplyTo::Local(..) => 1,
-            ReplyTo::Remote(commands, _) => commands,
-        }
-    }
-
-    /// Whether a caller still waits for the reply.
     fn waits(&self, now: Instant) -> bool {
-        let has_left = match &self.reply {
-            ReplyTo::Local(reply, _) => reply.is_closed(),
-            ReplyTo::Remote(_, answer) => answer.is_closed(),
-        };
-        self.deadline > now && !has_left
+        self.deadline > now && !self.reply.is_closed()
     }
 
     /// Sends the error, unless the caller has left.
     fn fail(self, error: NodeError) {
-        match self.reply {
-            ReplyTo::Local(reply, _) => drop(reply.send(Err(error))),
-            ReplyTo::Remote(_, answer) => drop(answer.send(Err(ProposeFailure::Unknown))),
-        }
+        self.reply.send(Err(error)).ok();
+    }
+}
+
+fn member_waits(call: &ForwardCall, now: Instant) -> bool {
+    call.deadline > now && !call.answer.is_closed()
+}
+
+/// Whether a command may be proposed again in a later term. A leader's own decisions are for its successor to make.
+fn outlives_leader(command: &Command) -> bool {
+    match command {
+        Command::Put(_)
+        | Command::DeleteRange(_)
+        | Command::Txn(_)
+        | Command::Compact { .. }
+        | Command::LeaseGrant { .. }
+        | Command::Downgrade { .. }
+        | Command::Fill(_)
+        | Command::ChangeAuth(_)
+        | Command::IssueToken { .. } => true,
+        Command::LeaseRevoke { fence, .. } => fence.is_none(),
+        Command::Alarm(_)
+        | Command::DropHistory { .. }
+        | Command::SetUndoRetention { .. }
+        | Command::LeaseCheckpoint { .. }
+        | Command::Archived { .. }
+        | Command::RaiseLevel { .. }
+        | Command::AgeTokens { .. }
+        | Command::PublishMember(_)
+        | Command::ClaimMember { .. } => false,
     }
 }
 
@@ -73,20 +87,27 @@ impl Batch {
     pub(super) fn new(now: Instant) -> Self {
         Self {
             builder: BatchBuilder::new(),
-            bytes: Bytes::new(),
+            own: Bytes::new(),
             waiters: Vec::new(),
+            forwarded: Vec::new(),
+            forwarded_size: (0, 0),
             begun: now,
             deadline: now,
         }
     }
 
+    fn has_room(&self, commands: usize, bytes: usize) -> bool {
+        self.builder.len() + self.forwarded_size.0 + commands <= COMMANDS_MAX
+            && self.builder.bytes() + self.forwarded_size.1 + bytes <= BYTES_MAX
+    }
+
     pub(super) fn is_full(&self) -> bool {
-        self.builder.len() >= COMMANDS_MAX || self.builder.bytes() >= BYTES_MAX
+        !self.has_room(1, 1)
     }
 
     /// The number of commands.
     pub(super) fn commands(&self) -> usize {
-        self.waiters.iter().map(Waiter::commands).sum()
+        self.waiters.len() + self.forwarded.iter().map(|it| it.commands).sum::<usize>()
     }
 
     /// Adds a command. If its deadline has passed or its client has left, it is dropped here, before it costs the
@@ -99,108 +120,118 @@ impl Batch {
         reply: oneshot::Sender<Result<Reply, NodeError>>,
         if_cut_off: IfCutOff,
     ) {
-        let reply = ReplyTo::Local(reply, if_cut_off);
-        if self.admit(Waiter { deadline, reply }) {
-            self.builder.push_for(caller, command);
+        let waiter = Waiter {
+            deadline,
+            reply,
+            if_cut_off,
+            outlives_leader: outlives_leader(command),
+        };
+        if !waiter.waits(self.begun) {
+            // Send an explicit timeout, in case the caller polls the channel before its own timer.
+            return waiter.fail(NodeError::Timeout);
         }
+        self.deadline = self.deadline.max(deadline);
+        self.waiters.push(waiter);
+        self.builder.push_for(caller, command);
     }
 
     /// Adds all commands of another member's batch.
     ///
     /// Returns the call if it doesn't fit. An empty batch accepts a call of any size.
     pub(super) fn splice(&mut self, call: ForwardCall) -> Result<(), ForwardCall> {
-        let fits = self.builder.len() + call.commands <= COMMANDS_MAX
-            && self.builder.bytes() + call.batch.len() <= BYTES_MAX;
-        if !fits && !self.builder.is_empty() {
+        if self.is_awaited() && !self.has_room(call.commands, call.batch.len()) {
             return Err(call);
         }
-        let waiter = Waiter {
-            deadline: call.deadline,
-            reply: ReplyTo::Remote(call.commands, call.answer),
-        };
-        if self.admit(waiter) {
-            self.builder.splice(&call.batch, call.commands);
+        if member_waits(&call, self.begun) {
+            self.deadline = self.deadline.max(call.deadline);
+            self.forwarded_size.0 += call.commands;
+            self.forwarded_size.1 += call.batch.len();
+            self.forwarded.push(call);
         }
         Ok(())
     }
 
-    fn admit(&mut self, waiter: Waiter) -> bool {
-        let waits = waiter.waits(self.begun);
-        if waits {
-            self.deadline = self.deadline.max(waiter.deadline);
-            self.waiters.push(waiter);
-        } else {
-            // Send an explicit timeout, in case the caller polls the channel before its own timer.
-            waiter.fail(NodeError::Timeout);
-        }
-        waits
+    /// Returns whether the batch holds any commands. Nothing may be added afterward.
+    pub(super) fn close(&mut self) -> bool {
+        self.own = std::mem::take(&mut self.builder).finish();
+        self.is_awaited()
     }
 
-    /// Finishes encoding the batch, and returns whether it holds any commands. Nothing may be added afterward.
-    pub(super) fn close(&mut self) -> bool {
-        debug_assert_eq!(
-            self.builder.len(),
-            self.commands(),
-            "each command must have a waiter"
-        );
-        self.bytes = self.builder.finish();
-        !self.waiters.is_empty()
+    /// This member's commands and their stamp, followed by those of other members.
+    pub(super) fn encode(&mut self, stamp: Option<Stamp>) -> Bytes {
+        let mut builder = BatchBuilder::with_capacity(self.own.len() + self.forwarded_size.1);
+        builder.splice(&self.own, self.waiters.len());
+        if let Some(stamp) = stamp {
+            builder.stamp(stamp);
+        }
+        for call in &self.forwarded {
+            builder.splice(&call.batch, call.commands);
+        }
+        let encoded = builder.finish();
+        // This frees the first copy.
+        self.own = encoded.slice(..self.own.len());
+        encoded
     }
 
     /// Whether any caller is still waiting for this batch.
     pub(super) fn is_awaited(&self) -> bool {
-        !self.waiters.is_empty()
+        !self.waiters.is_empty() || !self.forwarded.is_empty()
     }
 
-    /// Removes the commands whose callers have left or timed out. The batch must not be in any log yet.
+    /// Whether this member has a command here that it would propose again.
+    pub(super) fn outlives_leader(&self) -> bool {
+        self.waiters.iter().any(|it| it.outlives_leader)
+    }
+
+    /// Removes the commands whose callers have left or timed out. No earlier attempt may still take effect.
     pub(super) fn remove_abandoned(&mut self, now: Instant) {
-        for late in self.remove_waiters(|waiter| !waiter.waits(now)) {
-            late.fail(NodeError::Timeout);
+        self.forwarded.retain(|call| member_waits(call, now));
+        self.fail_waiters(NodeError::Timeout, |waiter| !waiter.waits(now));
+    }
+
+    /// Removes the commands that other members forwarded. Only those members can propose them again.
+    pub(super) fn fail_other_members(&mut self, failure: ProposeFailure) {
+        for call in self.forwarded.drain(..) {
+            // The other member may have given up.
+            call.answer.send(Err(failure)).ok();
         }
     }
 
-    /// Removes the commands that other members forwarded, because this member is not the leader. Those members resend
-    /// them to the new leader. The batch must not be in any log yet.
-    pub(super) fn refuse_other_members(&mut self) {
-        let refused = self.remove_waiters(|waiter| matches!(waiter.reply, ReplyTo::Remote(..)));
-        for waiter in refused {
-            if let ReplyTo::Remote(_, answer) = waiter.reply {
-                // The other member may have given up.
-                answer.send(Err(ProposeFailure::NotLeader)).ok();
+    /// Rejects the commands that clients can send to another member. No earlier attempt may still take effect.
+    pub(super) fn reject_clients(&mut self) {
+        self.fail_waiters(NodeError::NoQuorum, |it| it.if_cut_off == IfCutOff::Reject);
+    }
+
+    /// Prepares a batch that was lost with its leader for the next one.
+    pub(super) fn renew(&mut self) {
+        self.fail_waiters(NodeError::TimeoutLeaderFail, |it| !it.outlives_leader);
+        for waiter in &mut self.waiters {
+            waiter.if_cut_off = IfCutOff::Wait;
+        }
+    }
+
+    fn fail_waiters(&mut self, error: NodeError, fails: impl Fn(&Waiter) -> bool) {
+        if !self.waiters.iter().any(&fails) {
+            return;
+        }
+        let mut stays = Vec::with_capacity(self.waiters.len());
+        for waiter in std::mem::take(&mut self.waiters) {
+            let fails = fails(&waiter);
+            stays.push(!fails);
+            match fails {
+                true => waiter.fail(error),
+                false => self.waiters.push(waiter),
             }
         }
+        self.own = retain_commands(&self.own, |at| stays[at]);
     }
 
-    /// Rejects the commands that clients can send to another member. The batch must not be in any log.
-    pub(super) fn reject_clients(&mut self) {
-        let is_client =
-            |waiter: &Waiter| matches!(waiter.reply, ReplyTo::Local(_, IfCutOff::Reject));
-        for waiter in self.remove_waiters(is_client) {
-            waiter.fail(NodeError::NoQuorum);
-        }
-    }
-
-    fn remove_waiters(&mut self, goes: impl Fn(&Waiter) -> bool) -> Vec<Waiter> {
-        if !self.waiters.iter().any(&goes) {
-            return Vec::new();
-        }
-        let mut stays = Vec::with_capacity(self.commands());
-        let (mut gone, mut left) = (Vec::new(), Vec::new());
-        for waiter in std::mem::take(&mut self.waiters) {
-            let goes = goes(&waiter);
-            stays.extend(std::iter::repeat_n(!goes, waiter.commands()));
-            if goes { &mut gone } else { &mut left }.push(waiter);
-        }
-        self.waiters = left;
-        self.bytes = retain_commands(&self.bytes, |at| stays[at]);
-        gone
-    }
-
-    /// Sends each caller its replies, or the error.
-    pub(super) fn answer(self, outcome: Result<AppliedBatch, NodeError>) {
+    /// Sends the replies, or the error, to each caller that is still there.
+    pub(super) fn answer(mut self, outcome: Result<AppliedBatch, NodeError>) {
         let AppliedBatch { at, replies } = match outcome {
             Ok(done) => done,
             Err(error) => {
+                self.fail_other_members(ProposeFailure::Unknown);
                 for waiter in self.waiters {
                     waiter.fail(error);
                 }
@@ -213,20 +244,12 @@ impl Batch {
             "each command must have one reply"
         );
         let mut replies = replies.into_iter();
-        for waiter in self.waiters {
-            // The caller may have left.
-            match waiter.reply {
-                ReplyTo::Local(reply, _) => {
-                    let its = replies
-                        .next()
-                        .expect("the number of replies was checked above");
-                    reply.send(Ok(its)).ok();
-                }
-                ReplyTo::Remote(commands, answer) => {
-                    let replies = replies.by_ref().take(commands).collect();
-                    answer.send(Ok(AppliedBatch { at, replies })).ok();
-                }
-            }
+        for (waiter, reply) in self.waiters.into_iter().zip(&mut replies) {
+            waiter.reply.send(Ok(reply)).ok();
+        }
+        for call in self.forwarded {
+            let replies = replies.by_ref().take(call.commands).collect();
+            call.answer.send(Ok(AppliedBatch { at, replies })).ok();
         }
     }
 }
@@ -235,6 +258,7 @@ impl Batch {
 mod tests {
     use super::*;
     use quorate_base::types::Position;
+    use quorate_raft::Forwarded;
     use quorate_store::state_machine::codec::{Wanted, decode_batch};
     use quorate_store::state_machine::{COMMAND_FORMAT_VERSION, Outcome};
     use std::time::Duration;
@@ -281,9 +305,10 @@ mod tests {
     }
 
     /// The revisions of the batch's `Compact` commands.
-    fn commands(batch: &Batch) -> Vec<i64> {
-        assert_eq!(batch.bytes[0], COMMAND_FORMAT_VERSION);
-        let commands = decode_batch(batch.bytes.clone()).unwrap();
+    fn commands(batch: &mut Batch) -> Vec<i64> {
+        let bytes = batch.encode(None);
+        assert_eq!(bytes[0], COMMAND_FORMAT_VERSION);
+        let commands = decode_batch(bytes).unwrap();
         assert_eq!(commands.len(), batch.commands());
         let revision = |wanted: &Wanted| match &wanted.command {
             Command::Compact { revision } => *revision,
@@ -309,14 +334,14 @@ mod tests {
         let there = splice(&mut batch, &[4, 5]);
         let _last = push(&mut batch, 6, 5);
         assert!(batch.close());
-        assert_eq!(commands(&batch), [1, 2, 3, 4, 5, 6]);
+        assert_eq!(commands(&mut batch), [1, 2, 3, 6, 4, 5]);
         drop((gone, there));
         batch.remove_abandoned(now + Duration::from_secs(1));
-        assert_eq!(commands(&batch), [1, 6]);
+        assert_eq!(commands(&mut batch), [1, 6]);
         assert_eq!(late.try_recv().unwrap(), Err(NodeError::Timeout));
         batch.remove_abandoned(now + Duration::from_secs(6));
         assert!(!batch.is_awaited());
-        assert!(commands(&batch).is_empty());
+        assert!(commands(&mut batch).is_empty());
     }
 
     #[test]
@@ -334,9 +359,9 @@ mod tests {
         let mut here = push(&mut batch, 12, 5);
         let mut three = splice(&mut batch, &[13, 14, 15]);
         assert!(batch.close());
-        assert_eq!(commands(&batch), [10, 11, 12, 13, 14, 15]);
+        assert_eq!(commands(&mut batch), [12, 10, 11, 13, 14, 15]);
         let at = Position { term: 3, index: 9 };
-        let replies = (10..16).map(reply).collect();
+        let replies = commands(&mut batch).into_iter().map(reply).collect();
         batch.answer(Ok(AppliedBatch { at, replies }));
         let of = |revisions: std::ops::Range<i64>| AppliedBatch {
             at,
@@ -353,8 +378,8 @@ mod tests {
         let mut there = splice(&mut batch, &[1, 2]);
         let mut here = push(&mut batch, 3, 5);
         assert!(batch.close());
-        batch.refuse_other_members();
-        assert_eq!(commands(&batch), [3]);
+        batch.fail_other_members(ProposeFailure::NotLeader);
+        assert_eq!(commands(&mut batch), [3]);
         let refused = there.try_recv().unwrap();
         assert_eq!(refused, Err(ProposeFailure::NotLeader));
         assert!(
@@ -380,9 +405,36 @@ mod tests {
         );
         assert!(batch.close());
         batch.reject_clients();
-        assert_eq!(commands(&batch), [2]);
+        assert_eq!(commands(&mut batch), [2]);
         assert_eq!(client.try_recv().unwrap(), Err(NodeError::NoQuorum));
         assert!(internal.try_recv().is_err());
+    }
+
+    #[test]
+    fn renewed_batch_drops_the_leaders_decisions_and_rejects_no_client() {
+        let mut batch = Batch::new(Instant::now());
+        let _client = push(&mut batch, 1, 5);
+        let (reply, mut leader) = oneshot::channel();
+        let command = Command::RaiseLevel { level: 1 };
+        batch.push(
+            &Caller::Nobody,
+            &command,
+            batch.deadline,
+            reply,
+            IfCutOff::Wait,
+        );
+        assert!(batch.close());
+        batch.renew();
+        batch.reject_clients();
+        assert_eq!(
+            leader.try_recv().unwrap(),
+            Err(NodeError::TimeoutLeaderFail)
+        );
+        let left = decode_batch(batch.encode(None)).unwrap();
+        assert_eq!(
+            Vec::from_iter(left.into_iter().map(|it| it.command)),
+            [compact(1)]
+        );
     }
 
     #[test]

@@ -48,16 +48,12 @@ impl Batcher {
                 None => self.intake.next().await,
                 held => held,
             };
-            let Some(mut batch) = next else {
+            let Some(batch) = next else {
                 break;
             };
             // The wait for a batch can be long, so the leader may have changed.
             self.in_flight.follow(self.leaders.hint());
-            let router = self.router.clone();
-            self.in_flight.begin(async move {
-                let outcome = router.propose(&mut batch).await;
-                batch.answer(outcome);
-            });
+            self.in_flight.begin(self.router.clone().propose(batch));
         }
         // Finish the batches in flight, which can hold commands from other members.
         while !self.in_flight.is_idle() {

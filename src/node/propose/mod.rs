@@ -12,8 +12,9 @@
 //! one is answered ([`in_flight`]), so that it has reached the leader when the next entry is formed. Commands are
 //! therefore ordered only if the client waits for each reply before it sends the next.
 //!
-//! A command with an unknown outcome is never retried, because it could be applied twice. A batch is resent only if it
-//! cannot be in any log: it was never sent, or the receiver rejected it before proposing it.
+//! A batch is sent again only if the last attempt can never take effect: it was never sent, the receiver rejected it, or
+//! its [receipt](quorate_raft::Receipt) shows that it was lost with its leader. Only the member that has the callers
+//! does that.
 //!
 //! | file | contents |
 //! |---|---|

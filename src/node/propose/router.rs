@@ -1,17 +1,19 @@
-//! Delivers a batch to the leader at most once, either locally or over the peer port.
+//! Delivers a batch to the leader, either locally or over the peer port, so that it takes effect at most once.
 
 use super::batch::Batch;
 use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
 use crate::rounds::next_leader;
+use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_raft::{
-    AppliedBatch, Client, Consensus, Lane, LeaderHint, Links, MemberNode, ProposeFailure,
-    position_from_proto,
+    AppliedBatch, Client, Consensus, Fate, Lane, LeaderHint, Links, MemberNode, ProposeFailure,
+    Receipt, position_from_proto,
 };
 use quorate_store::state_machine::codec::decode_replies;
+use std::future::pending;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -32,146 +34,212 @@ impl Router {
         }
     }
 
-    /// Proposes the batch through the leader. After an error for which [`NodeError::is_unknown_outcome`] is true, the
-    /// batch may still take effect.
-    pub(super) async fn propose(&self, batch: &mut Batch) -> Result<AppliedBatch, NodeError> {
+    /// Proposes the batch, and answers its callers. Returns once the next batch can take its place in flight.
+    pub(super) async fn propose(self, batch: Batch) {
+        if let Some(doubt) = self.deliver(batch).await {
+            tokio::spawn(Box::pin(self.settle(doubt)));
+        }
+    }
+
+    /// Learns from this member's own log what the leader didn't say, and proposes a lost batch again.
+    async fn settle(self, doubt: (Batch, Receipt)) {
+        let mut doubt = Some(doubt);
+        while let Some((mut batch, receipt)) = doubt {
+            let term = receipt.stamp().term;
+            let fate = tokio::select! {
+                biased;
+                fate = timeout_at(batch.deadline, receipt.fate()) => fate.unwrap_or(Fate::Unknown),
+                _ = self.consensus.stopped() => return batch.answer(Err(NodeError::Stopped)),
+                () = self.hears_of_term_after(term), if planted(Canary::ProposedAgainEarly) => Fate::Lost,
+            };
+            match fate {
+                Fate::Applied(at, replies) => {
+                    return batch.answer(Ok(AppliedBatch { at, replies }));
+                }
+                Fate::Unknown => return batch.answer(Err(NodeError::TimeoutLeaderFail)),
+                Fate::Lost => batch.renew(),
+            }
+            doubt = self.deliver(batch).await;
+        }
+    }
+
+    async fn hears_of_term_after(&self, term: u64) {
         let mut leaders = self.consensus.leader_watch();
-        loop {
+        while leaders.hint_and_term().1 <= term
+            && next_leader(&self.consensus, &mut leaders).await.is_ok()
+        {}
+    }
+
+    /// Tries until a leader may have taken the batch. Answers it, or returns it if only its receipt can tell the outcome.
+    async fn deliver(&self, mut batch: Batch) -> Option<(Batch, Receipt)> {
+        let mut leaders = self.consensus.leader_watch();
+        let outcome = loop {
             // Check on every attempt, so that no command is sent after its deadline, however long an election takes.
             // The leader knows only the latest deadline of a forwarded batch.
             batch.remove_abandoned(Instant::now());
-            let hint = leaders.hint();
+            let (hint, term) = leaders.hint_and_term();
             if hint != LeaderHint::Me {
-                batch.refuse_other_members();
+                batch.fail_other_members(ProposeFailure::NotLeader);
             }
             if self.is_cut_off() {
                 batch.reject_clients();
             }
             if !batch.is_awaited() {
-                return Err(NodeError::Timeout);
+                return None;
             }
+            let mut receipt = batch
+                .outlives_leader()
+                .then(|| self.consensus.receipt(term))
+                .flatten();
+            let stamp = receipt.as_ref().map(Receipt::stamp);
             let attempt = match hint {
                 LeaderHint::Unknown => Attempt::NotTaken,
-                LeaderHint::Me => self.propose_here(batch).await,
+                LeaderHint::Me => self.propose_here(batch.encode(stamp), batch.deadline).await,
                 // Boxed, because the call's future is 7 KB. Inline, it would be copied ten times with the batch's task,
                 // even when nothing is forwarded.
                 LeaderHint::Other(leader, member) => {
-                    Box::pin(self.forward(leader, &member, batch)).await
+                    Box::pin(self.forward(leader, &member, &mut batch, &mut receipt)).await
                 }
             };
             match attempt {
-                Attempt::Done(outcome) => return outcome,
-                Attempt::NotTaken => next_leader(&self.consensus, &mut leaders).await?,
+                // The leader's term had changed, so the stamp made the commands void.
+                Attempt::Applied(done) if stamp.is_some() && done.at.term != term => {
+                    batch.fail_other_members(ProposeFailure::Unknown);
+                    batch.renew();
+                }
+                Attempt::Applied(done) => break Ok(done),
+                Attempt::Failed(error) => break Err(error),
+                Attempt::Unknown if !planted(Canary::UnknownProposalRetried) => {
+                    batch.fail_other_members(ProposeFailure::Unknown);
+                    match receipt {
+                        Some(receipt) => return Some((batch, receipt)),
+                        None => break Err(NodeError::TimeoutLeaderFail),
+                    }
+                }
+                Attempt::NotTaken | Attempt::Unknown => {}
             }
-        }
+            if let Err(error) = next_leader(&self.consensus, &mut leaders).await {
+                break Err(error);
+            }
+        };
+        batch.answer(outcome);
+        None
     }
 
     pub(super) fn is_cut_off(&self) -> bool {
         self.availability.now() == Availability::CutOff
     }
 
-    async fn propose_here(&self, batch: &Batch) -> Attempt {
+    async fn propose_here(&self, batch: Bytes, deadline: Instant) -> Attempt {
         let (done, outcome) = oneshot::channel();
         self.consensus
-            .propose(batch.bytes.clone(), move |proposed| {
+            .propose(batch, move |proposed| {
                 // The batch may have been given up at its deadline.
                 done.send(proposed).ok();
             })
             .await;
-        match timeout_at(batch.deadline, outcome).await {
-            Ok(Ok(Ok(done))) => Attempt::Done(Ok(done)),
+        match timeout_at(deadline, outcome).await {
+            Ok(Ok(Ok(done))) => Attempt::Applied(done),
             Ok(Ok(Err(ProposeFailure::NotLeader))) => Attempt::NotTaken,
-            // Planted bug, here and below: retry a batch whose outcome is unknown.
-            Ok(Ok(Err(ProposeFailure::Unknown))) if planted(Canary::UnknownProposalRetried) => {
-                Attempt::NotTaken
-            }
-            Ok(Ok(Err(ProposeFailure::Unknown))) => {
-                Attempt::Done(Err(NodeError::TimeoutLeaderFail))
-            }
-            Ok(Err(_)) => Attempt::Done(Err(NodeError::Stopped)),
-            Err(_) => Attempt::Done(Err(NodeError::Timeout)),
+            Ok(Ok(Err(ProposeFailure::Unknown))) => Attempt::Unknown,
+            Ok(Err(_)) => Attempt::Failed(NodeError::Stopped),
+            Err(_) => Attempt::Failed(NodeError::Timeout),
         }
     }
 
-    async fn forward(&self, leader: NodeId, member: &MemberNode, batch: &Batch) -> Attempt {
+    async fn forward(
+        &self,
+        leader: NodeId,
+        member: &MemberNode,
+        batch: &mut Batch,
+        receipt: &mut Option<Receipt>,
+    ) -> Attempt {
         let Ok(links) = self.links.to(leader, member) else {
             return Attempt::NotTaken;
         };
         if links.is_silent(Lane::Entries) {
             return Attempt::NotTaken;
         }
-        match timeout_at(batch.deadline, send(links.entries, batch)).await {
-            Ok(Sent::Applied(done)) => {
-                // Wait until the entry is applied here, so that the client can read its own write from this member even
-                // with a serializable read. etcd also replies only after applying. If the deadline passes first, still
-                // report success, because the write is committed.
-                let here = self.consensus.applied_here(leader, done.at);
-                let is_applied = tokio::select! {
-                    biased;
-                    is_applied = timeout_at(batch.deadline, here) => is_applied.unwrap_or(false),
-                    () = self.availability.falls_behind() => false,
-                };
-                if !is_applied {
-                    // The entry may never arrive, so from now on serializable reads need a barrier too.
-                    self.availability.note_relayed();
-                }
-                Attempt::Done(Ok(done))
+        let encoded = batch.encode(receipt.as_ref().map(Receipt::stamp));
+        let term_ends = async {
+            match &*receipt {
+                Some(receipt) => receipt.term_ends().await,
+                None => pending().await,
             }
-            Ok(Sent::Failed(error)) => Attempt::Done(Err(error)),
-            Ok(Sent::NotTaken) => Attempt::NotTaken,
-            Err(_) => Attempt::Done(Err(NodeError::TimeoutConnectionLost)),
+        };
+        let attempt = tokio::select! {
+            biased;
+            sent = timeout_at(batch.deadline, send(links.entries, encoded, batch)) => {
+                sent.unwrap_or(Attempt::Failed(NodeError::TimeoutConnectionLost))
+            }
+            () = term_ends => Attempt::Unknown,
+        };
+        if let Attempt::Applied(done) = &attempt {
+            // This member needn't compute the replies again.
+            *receipt = None;
+            // Wait until the entry is applied here, so that the client can read its own write from this member even
+            // with a serializable read. etcd also replies only after applying. If the deadline passes first, still
+            // report success, because the write is committed.
+            let here = self.consensus.applied_here(leader, done.at);
+            let is_applied = tokio::select! {
+                biased;
+                is_applied = timeout_at(batch.deadline, here) => is_applied.unwrap_or(false),
+                () = self.availability.falls_behind() => false,
+            };
+            if !is_applied {
+                // The entry may never arrive, so from now on serializable reads need a barrier too.
+                self.availability.note_relayed();
+            }
         }
+        attempt
     }
 }
 
 enum Attempt {
-    Done(Result<AppliedBatch, NodeError>),
+    Applied(AppliedBatch),
     /// The batch cannot be in any log, so it is safe to retry.
     NotTaken,
-}
-
-/// The outcome of sending a batch to the leader.
-enum Sent {
-    Applied(AppliedBatch),
+    /// The batch may be in a log.
+    Unknown,
     Failed(NodeError),
-    NotTaken,
 }
 
 /// Sends a batch to the leader, once.
-async fn send(mut client: Client, batch: &Batch) -> Sent {
+async fn send(mut client: Client, encoded: Bytes, batch: &Batch) -> Attempt {
     use peer::forward_response::Answer;
     use peer::refused::Reason;
     let left = batch.deadline.saturating_duration_since(Instant::now());
     let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
     let request = peer::ForwardRequest {
-        batch: batch.bytes.clone(),
+        batch: encoded,
         timeout_ms,
     };
     let answer = match client.forward(request).await {
         Ok(answer) => answer.into_inner(),
-        Err(status) if quorate_raft::was_never_sent(&status) => return Sent::NotTaken,
+        Err(status) if quorate_raft::was_never_sent(&status) => return Attempt::NotTaken,
         // The peer rejected the call before reading the batch: it is starting, or does not accept this member's
         // identity.
-        Err(status) if status.code() == tonic::Code::FailedPrecondition => return Sent::NotTaken,
-        Err(_) if planted(Canary::UnknownProposalRetried) => return Sent::NotTaken,
+        Err(status) if status.code() == tonic::Code::FailedPrecondition => {
+            return Attempt::NotTaken;
+        }
         Err(status) => {
             tracing::debug!(%status, "outcome of forwarded batch is unknown");
-            return Sent::Failed(NodeError::TimeoutLeaderFail);
+            return Attempt::Unknown;
         }
     };
     match (answer.answer, answer.at) {
         (Some(Answer::Replies(replies)), Some(at)) => match decode_replies(replies) {
             Ok(replies) if replies.len() == batch.commands() => {
                 let at = position_from_proto(at);
-                Sent::Applied(AppliedBatch { at, replies })
+                Attempt::Applied(AppliedBatch { at, replies })
             }
-            _ => Sent::Failed(NodeError::TimeoutLeaderFail),
+            _ => Attempt::Unknown,
         },
         (Some(Answer::Refused(refused)), _) => match refused.reason() {
-            Reason::NotLeader => Sent::NotTaken,
-            Reason::TooManyRequests => Sent::Failed(NodeError::TooManyRequests),
+            Reason::NotLeader => Attempt::NotTaken,
+            Reason::TooManyRequests => Attempt::Failed(NodeError::TooManyRequests),
         },
-        _ => Sent::Failed(NodeError::TimeoutLeaderFail),
+        _ => Attempt::Unknown,
     }
 }
 
@@ -234,9 +302,14 @@ mod tests {
 
     #[tokio::test]
     async fn batch_can_be_retried_if_the_leader_cannot_be_dialed() {
-        let (batch, _waits) = batch();
-        let sent = send(client(&MemoryNetwork::default()), &batch).await;
-        assert!(matches!(sent, Sent::NotTaken));
+        let (mut batch, _waits) = batch();
+        let sent = send(
+            client(&MemoryNetwork::default()),
+            batch.encode(None),
+            &batch,
+        )
+        .await;
+        assert!(matches!(sent, Attempt::NotTaken));
     }
 
     #[tokio::test]
@@ -256,9 +329,9 @@ mod tests {
                 }
             }
         });
-        let (batch, _waits) = batch();
-        let sent = send(client(&network), &batch).await;
-        assert!(matches!(sent, Sent::Failed(NodeError::TimeoutLeaderFail)));
+        let (mut batch, _waits) = batch();
+        let sent = send(client(&network), batch.encode(None), &batch).await;
+        assert!(matches!(sent, Attempt::Unknown));
         assert_eq!(
             connections.load(Ordering::Relaxed),
             1,

@@ -7,6 +7,7 @@
 
 use super::backlog::Backlog;
 use super::key_counter::KeyCounter;
+use super::proposals::{Fate, Proposals};
 use super::slow_apply;
 use super::state_dir::StateDir;
 use crate::log::{LogEntry, SegmentedLog};
@@ -69,6 +70,7 @@ pub struct Applier {
     workers: Workers,
     hub: Arc<Hub>,
     applied: watch::Sender<u64>,
+    proposals: Arc<Proposals>,
     installs: Arc<AtomicU64>,
     store_is_slow: Arc<AtomicBool>,
     slow_applies: Arc<Counter>,
@@ -96,6 +98,7 @@ impl Applier {
             workers,
             hub,
             applied,
+            proposals: Arc::default(),
             installs: Arc::default(),
             store_is_slow: Arc::default(),
             slow_applies: Arc::default(),
@@ -110,6 +113,10 @@ impl Applier {
 
     pub(crate) fn snapshots(&self) -> Snapshots {
         self.snapshots.clone()
+    }
+
+    pub(crate) fn proposals(&self) -> Arc<Proposals> {
+        self.proposals.clone()
     }
 
     pub fn store(&self) -> SharedStore {
@@ -146,14 +153,14 @@ impl Applier {
         entries: Vec<StateEntry>,
         responders: Vec<Option<ApplyResponder<TypeConfig>>>,
     ) -> io::Result<()> {
-        let Some(last) = entries.last().map(|entry| entry.position.index) else {
+        let Some(last) = entries.last().map(|entry| entry.position) else {
             return Ok(());
         };
         let light = is_light(&entries);
         let entries = Arc::new(entries);
         let step = entries.clone();
         let (machine, applied) = (self.machine.clone(), self.applied.clone());
-        let hub = self.hub.clone();
+        let (hub, proposals) = (self.hub.clone(), self.proposals.clone());
         let tended = self.machine.clone();
         let maintain = move || {
             let mut machine = tended.lock();
@@ -161,16 +168,30 @@ impl Applier {
         };
         let job = move || -> io::Result<bool> {
             let mut machine = machine.lock();
-            let awaited = |at: usize| responders.get(at).is_some_and(Option::is_some);
+            let own = Vec::from_iter(step.iter().map(|entry| proposals.awaited_in(entry)));
+            let awaited = |at: usize, command: usize| {
+                responders[at].is_some() || own[at].iter().any(|(_, part)| part.contains(&command))
+            };
             let replies = machine.apply_for(&step, awaited, |events| hub.publish(events));
             let replies = replies.map_err(io::Error::other)?;
             // Respond from this thread, so that the API wakes up without waiting for Raft's thread.
-            for (responder, replies) in responders.into_iter().zip(replies) {
+            for (at, (responder, mut replies)) in responders.into_iter().zip(replies).enumerate() {
+                for (stamp, part) in own[at].iter().rev() {
+                    // A responder gets all replies, so nobody asks the receipt.
+                    let fate = match responder {
+                        Some(_) => Fate::Unknown,
+                        None => {
+                            Fate::Applied(step[at].position, replies.drain(part.clone()).collect())
+                        }
+                    };
+                    proposals.report(*stamp, fate);
+                }
                 if let Some(responder) = responder {
                     responder.send(replies);
                 }
             }
-            applied.send_replace(last);
+            applied.send_replace(last.index);
+            proposals.applied_in(last.term);
             Ok(machine.needs_maintenance())
         };
         let begun = Instant::now();
@@ -364,6 +385,8 @@ impl RaftStateMachine<TypeConfig> for Applier {
             state_dir.remove_old(|dir| snapshots.remove_state(dir));
         });
         let applied = expected.map_or(0, |last| last.index);
+        self.proposals
+            .skipped_to(expected.map_or(0, |last| last.term));
         self.installs.fetch_add(1, Ordering::Relaxed);
         self.applied.send_replace(applied);
         tracing::info!(index = applied, "applied snapshot");

@@ -13,6 +13,7 @@ use super::quorum_round::AskingOrder;
 use super::status::{Role, Status};
 use crate::apply::applier::{Applier, SharedStore};
 use crate::apply::key_counter::KeyCounter;
+use crate::apply::proposals::{Proposals, Receipt};
 use crate::log::SegmentedLog;
 use crate::peer::identity::Pins;
 use crate::peer::links::Links;
@@ -30,6 +31,7 @@ use openraft::{Raft, ServerState};
 use quorate_base::env::Randomness;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{NodeId, Position};
+use quorate_store::mvcc::feature_level;
 use quorate_store::state_machine::Reply;
 use std::collections::BTreeMap;
 use std::io;
@@ -102,6 +104,7 @@ pub(super) struct Inner {
     pub(super) log: SegmentedLog,
     store: SharedStore,
     applied: watch::Receiver<u64>,
+    proposals: Arc<Proposals>,
     installs: Arc<AtomicU64>,
     store_is_slow: Arc<AtomicBool>,
     key_counter: KeyCounter,
@@ -134,7 +137,7 @@ impl Consensus {
             .map_err(io::Error::other)?;
         let (store, applied, installs) = (applier.store(), applier.applied(), applier.installs());
         let (store_is_slow, key_counter) = (applier.store_is_slow(), applier.key_counter());
-        let slow_applies = applier.slow_applies();
+        let (slow_applies, proposals) = (applier.slow_applies(), applier.proposals());
         let stream_resets = StreamResets::default();
         let stored_term = log.state().vote.map_or(0, |vote| vote.term);
         let election = Arc::new(ElectionState::new(stored_term, timers.election));
@@ -161,6 +164,7 @@ impl Consensus {
             log,
             store,
             applied,
+            proposals,
             installs,
             store_is_slow,
             key_counter,
@@ -290,6 +294,13 @@ impl Consensus {
             // `done` was dropped with the message, so its receiver sees a closed channel.
             tracing::debug!(%error, "consensus has stopped");
         }
+    }
+
+    /// Issues a stamp for a batch that is about to go to the leader of `term`, unless a member can't read stamps.
+    pub fn receipt(&self, term: u64) -> Option<Receipt> {
+        let process = self.links().pins().process();
+        (self.store().load().level() >= feature_level::STAMPS)
+            .then(|| self.inner.proposals.begin(process, term))
     }
 
     /// Waits until this member has applied the entry `at`, which its `leader` has reported as committed. Instead of

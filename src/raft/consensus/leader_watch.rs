@@ -35,9 +35,15 @@ impl LeaderWatch {
 
     /// The current leader. [`Self::changed`] reports changes after this call.
     pub fn hint(&mut self) -> LeaderHint {
+        self.hint_and_term().0
+    }
+
+    /// Like [`Self::hint`], but also returns the leader's term.
+    pub fn hint_and_term(&mut self) -> (LeaderHint, u64) {
         let metrics = self.metrics.borrow_and_update();
         let newer = self.election.leader_after(metrics.vote.leader_id.term);
-        match newer.map(|(leader, _)| leader).or(metrics.current_leader) {
+        let term = newer.map_or(metrics.vote.leader_id.term, |(_, term)| term);
+        let hint = match newer.map(|(leader, _)| leader).or(metrics.current_leader) {
             Some(leader) if leader == metrics.id => LeaderHint::Me,
             Some(leader) => {
                 let membership = metrics.membership_config.membership();
@@ -47,7 +53,8 @@ impl LeaderWatch {
                 }
             }
             None => LeaderHint::Unknown,
-        }
+        };
+        (hint, term)
     }
 
     /// Waits until leadership has changed since the last [`Self::hint`], or until the timeout expires.

@@ -198,7 +198,7 @@ impl Links {
         open.retain(|node, _| members.contains_key(node));
     }
 
-    pub(super) fn pins(&self) -> &Pins {
+    pub(crate) fn pins(&self) -> &Pins {
         &self.inner.pins
     }
 

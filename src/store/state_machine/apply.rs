@@ -1,6 +1,6 @@
 //! Applies committed entries to the state, in order, on one thread.
 
-use super::codec::{Wanted, decode_batch};
+use super::codec::{Wanted, decode_stamped};
 use super::command::{Command, DeleteRange, FILLED, Fill, Operation, Put};
 use super::outcome::{Outcome, Refusal, Reply};
 use super::{Error, admission, txn, verdict};
@@ -72,14 +72,14 @@ impl StateMachine {
     /// Applies the entries that follow the last applied one. Returns one list of replies per entry, which is empty if
     /// the entry has no commands. The changes are visible to readers when this returns.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Vec<Reply>>, Error> {
-        let replies = self.apply_for(entries, |_| true, |_| {})?;
+        let replies = self.apply_for(entries, |_, _| true, |_| {})?;
         self.maintain()?;
         Ok(replies)
     }
 
     /// Like [`Self::apply`], but skips building replies, because a replay has no clients.
     pub fn apply_unanswered(&mut self, entries: &[Entry]) -> Result<(), Error> {
-        self.apply_for(entries, |_| false, |_| {})?;
+        self.apply_for(entries, |_, _| false, |_| {})?;
         self.maintain()
     }
 
@@ -92,7 +92,7 @@ impl StateMachine {
             // Only applying a command shows whether it creates a revision, so do a trial run. Dropping the transaction
             // undoes it.
             let mut trial = self.writer.begin();
-            let replies = apply_entry(&mut trial, entry, commands.clone(), false)?;
+            let replies = apply_entry(&mut trial, entry, commands.clone(), |_| false)?;
             let Some(beyond) = replies.iter().position(|reply| reply.revision > revision) else {
                 trial.commit()?;
                 continue;
@@ -100,7 +100,7 @@ impl StateMachine {
             drop(trial);
             commands.truncate(beyond);
             let mut txn = self.writer.begin();
-            apply_entry(&mut txn, entry, commands, false)?;
+            apply_entry(&mut txn, entry, commands, |_| false)?;
             txn.commit()?;
             return Ok(true);
         }
@@ -117,16 +117,16 @@ impl StateMachine {
         Ok(self.writer.maintain()?)
     }
 
-    /// Like [`Self::apply`], but skips the reads of entries that no client is waiting for, as etcd does. That applies
-    /// to every entry on a follower and in a replay. `awaited` is called with an index into `entries`. Rejections are
-    /// decided before any such read, so skipping it doesn't affect the state.
+    /// Like [`Self::apply`], but skips the reads of commands that no client is waiting for, as etcd does. `awaited` is
+    /// called with an index into `entries`, and one into that entry's commands. Rejections are decided before any such
+    /// read, so skipping it doesn't affect the state.
     ///
     /// `publish` receives each batch's events once the batch is written and readable. It gets whole revisions, in
     /// order.
     pub fn apply_for(
         &mut self,
         entries: &[Entry],
-        awaited: impl Fn(usize) -> bool,
+        awaited: impl Fn(usize, usize) -> bool,
         mut publish: impl FnMut(Vec<PendingEvent>),
     ) -> Result<Vec<Vec<Reply>>, Error> {
         let batches = entries.iter().map(commands);
@@ -134,6 +134,7 @@ impl StateMachine {
         self.writer.prefetch(
             batches
                 .iter()
+                .flatten()
                 .flatten()
                 .flat_map(|wanted| keys_ended(&wanted.command)),
         )?;
@@ -145,7 +146,9 @@ impl StateMachine {
                 publish(txn.commit()?);
                 txn = self.writer.begin();
             }
-            replies.push(apply_entry(&mut txn, entry, commands, awaited(at))?);
+            replies.push(apply_entry(&mut txn, entry, commands, |command| {
+                awaited(at, command)
+            })?);
         }
         if !entries.is_empty() {
             publish(txn.commit()?);
@@ -154,13 +157,21 @@ impl StateMachine {
     }
 }
 
-/// Decodes an entry's commands.
-fn commands(entry: &Entry) -> Result<Vec<Wanted>, Error> {
+/// Decodes an entry's commands. Those that are stamped for another term become `None`.
+fn commands(entry: &Entry) -> Result<Vec<Option<Wanted>>, Error> {
     let EntryBody::Commands(bytes) = &entry.body else {
         return Ok(Vec::new());
     };
     let position = entry.position;
-    decode_batch(bytes.clone()).map_err(|source| Error::Entry { position, source })
+    let (commands, stamps) =
+        decode_stamped(bytes).map_err(|source| Error::Entry { position, source })?;
+    let mut commands = Vec::from_iter(commands.into_iter().map(Some));
+    for (stamp, covered) in stamps {
+        if stamp.term != position.term && !planted(Canary::StaleBatchApplied) {
+            commands[covered].fill(None);
+        }
+    }
+    Ok(commands)
 }
 
 /// The keys that a command is likely to overwrite or delete. Range deletes are left out, because they read all their
@@ -187,8 +198,8 @@ fn only_key(delete: &DeleteRange) -> Option<&Bytes> {
 fn apply_entry(
     txn: &mut WriteTxn<'_>,
     entry: &Entry,
-    mut commands: Vec<Wanted>,
-    awaited: bool,
+    mut commands: Vec<Option<Wanted>>,
+    awaited: impl Fn(usize) -> bool,
 ) -> Result<Vec<Reply>, Error> {
     let position = entry.position;
     txn.begin_entry(position)?;
@@ -199,19 +210,22 @@ fn apply_entry(
         }
     }
     // Planted bug: reorder commands, but only where no client would see the wrong reply.
-    if planted(Canary::ApplyOrderSwapped) && !awaited && commands.len() > 1 {
+    if planted(Canary::ApplyOrderSwapped) && !awaited(0) && !awaited(1) && commands.len() > 1 {
         commands.swap(0, 1);
     }
-    let apply = |wanted| apply_command(txn, wanted, awaited).map_err(Error::from);
-    commands.into_iter().map(apply).collect()
+    let apply = |(at, wanted)| apply_command(txn, wanted, awaited(at)).map_err(Error::from);
+    commands.into_iter().enumerate().map(apply).collect()
 }
 
 fn apply_command(
     txn: &mut WriteTxn<'_>,
-    wanted: Wanted,
+    wanted: Option<Wanted>,
     awaited: bool,
 ) -> Result<Reply, mvcc::Error> {
-    let done = carry_out(txn, wanted, awaited);
+    let done = match wanted {
+        Some(wanted) => carry_out(txn, wanted, awaited),
+        None => Err(Refusal::Fenced.into()),
+    };
     let reply = Reply::new(txn.revision(), done)?;
     txn.finish_command();
     Ok(reply)

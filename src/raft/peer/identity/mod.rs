@@ -318,7 +318,7 @@ impl Pins {
         self.inner.process.set(process).ok();
     }
 
-    pub(super) fn process(&self) -> u64 {
+    pub(crate) fn process(&self) -> u64 {
         self.inner.process.get().copied().unwrap_or(0)
     }
 

@@ -85,7 +85,7 @@ pub(super) fn replay(
             position: entry.position,
             body: Body::Commands(batch.finish()),
         };
-        let replies = machine.apply_for(&[entry], |_| false, |_| {})?;
+        let replies = machine.apply_for(&[entry], |_, _| false, |_| {})?;
         if !replies.iter().flatten().all(is_as_in_etcd) {
             bail!("{} changes too much at once; {ADVICE}", shown());
         }

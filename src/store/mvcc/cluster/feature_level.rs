@@ -65,5 +65,8 @@ pub const DROP_HISTORY: FeatureLevel = 10;
 /// Log segments end in `.seg`, because cleanup jobs delete `*.log`. Older releases would ignore them.
 pub const SEGMENT_SUFFIX: FeatureLevel = 10;
 
+/// Members stamp their batches, so that they can learn a write's outcome after its leader has died.
+pub const STAMPS: FeatureLevel = 11;
+
 /// The highest level that this build supports.
-pub const KNOWN: FeatureLevel = DROP_HISTORY;
+pub const KNOWN: FeatureLevel = STAMPS;

@@ -2,7 +2,8 @@
 
 use super::CodecError;
 use super::auth::{Wanted, put_caller, read_caller};
-use super::command::{needs_level, put_command, read_command};
+use super::command::{PUT, STAMP, needs_level, put_command, read_command};
+use super::stamp::{Stamp, Stamped, put_stamp, read_stamp};
 use super::words::Reader;
 use crate::state_machine::command::{Caller, Command};
 use bytes::{BufMut, Bytes, BytesMut};
@@ -16,6 +17,7 @@ pub const LEVELED_FORMAT_VERSION: u8 = 2;
 
 /// The size of each command's length prefix.
 const LENGTH_BYTES: usize = 4;
+const STAMP_BYTES_MAX: usize = 48;
 
 /// Collects commands for one log entry.
 #[derive(Debug, Default)]
@@ -27,6 +29,14 @@ pub struct BatchBuilder {
 impl BatchBuilder {
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Has room for commands of this size, and for their stamp.
+    pub fn with_capacity(bytes: usize) -> Self {
+        Self {
+            encoded: BytesMut::with_capacity(bytes + STAMP_BYTES_MAX),
+            commands: 0,
+        }
     }
 
     /// The number of commands.
@@ -54,8 +64,20 @@ impl BatchBuilder {
         if needs_level(command) || *caller != Caller::Nobody {
             self.encoded[0] = LEVELED_FORMAT_VERSION;
         }
-        push_record(&mut self.encoded, caller, command);
+        push_record(&mut self.encoded, |out| {
+            put_command(out, command);
+            put_caller(out, caller);
+        });
         self.commands += 1;
+    }
+
+    /// Stamps all commands so far, none of which may have a stamp yet.
+    pub fn stamp(&mut self, stamp: Stamp) {
+        self.start();
+        self.encoded[0] = LEVELED_FORMAT_VERSION;
+        push_record(&mut self.encoded, |out| {
+            put_stamp(out, stamp, self.commands)
+        });
     }
 
     /// Appends an encoded batch with the given number of commands. It must have passed [`decode_batch`].
@@ -84,11 +106,10 @@ impl BatchBuilder {
     }
 }
 
-fn push_record(out: &mut BytesMut, caller: &Caller, command: &Command) {
+fn push_record(out: &mut BytesMut, put_body: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
     out.put_u32_le(0);
-    put_command(out, command);
-    put_caller(out, caller);
+    put_body(out);
     // The API limits the size of requests, so a command is far smaller than 4 GiB. If one were larger, every decoder
     // would reject it instead of misreading it.
     let length = u32::try_from(out.len() - start - LENGTH_BYTES).unwrap_or(u32::MAX);
@@ -110,11 +131,12 @@ pub(super) fn check_version(bytes: &[u8]) -> Result<&[u8], CodecError> {
     }
 }
 
-/// Calls `record` for each record in a batch.
+/// Calls `record` for each command in a batch, and returns the stamps.
 fn each_record<'a>(
     batch: &'a [u8],
     mut record: impl FnMut(&'a [u8]) -> Result<(), CodecError>,
-) -> Result<(), CodecError> {
+) -> Result<Vec<Stamped>, CodecError> {
+    let (mut stamps, mut unstamped) = (Vec::new(), 0..0);
     let mut rest = check_version(batch)?;
     while !rest.is_empty() {
         let (length, behind) = rest
@@ -125,10 +147,21 @@ fn each_record<'a>(
         let (body, behind) = behind
             .split_at_checked(length)
             .ok_or(CodecError::Malformed)?;
-        record(body)?;
+        if let [STAMP, fields @ ..] = body {
+            stamps.push(read_stamp(fields, unstamped.clone())?);
+            unstamped.start = unstamped.end;
+        } else {
+            record(body)?;
+            unstamped.end += 1;
+        }
         rest = behind;
     }
-    Ok(())
+    Ok(stamps)
+}
+
+/// The stamps of a batch. A malformed batch has none, and is left for [`decode_batch`] to report.
+pub fn stamps(batch: &[u8]) -> Vec<Stamped> {
+    each_record(batch, |_| Ok(())).unwrap_or_default()
 }
 
 /// Decodes all commands, or none. Keys and values are slices of `bytes`.
@@ -137,19 +170,24 @@ fn each_record<'a>(
     reason = "the commands share these bytes from here on"
 )]
 pub fn decode_batch(bytes: Bytes) -> Result<Vec<Wanted>, CodecError> {
+    Ok(decode_stamped(&bytes)?.0)
+}
+
+/// Like [`decode_batch`], but also returns the stamps.
+pub fn decode_stamped(bytes: &Bytes) -> Result<(Vec<Wanted>, Vec<Stamped>), CodecError> {
     let mut commands = Vec::new();
-    each_record(&bytes, |body| {
-        let mut reader = Reader::new(&bytes, body);
+    let stamps = each_record(bytes, |body| {
+        let mut reader = Reader::new(bytes, body);
         let command = read_command(&mut reader)?;
         let caller = read_caller(&mut reader)?;
         commands.push(Wanted { caller, command });
         reader.end()
     })?;
-    Ok(commands)
+    Ok((commands, stamps))
 }
 
-/// Returns a batch with only the commands whose index `keep` accepts. A malformed batch is returned unchanged, for
-/// [`decode_batch`] to report.
+/// Returns a batch with only the commands whose index `keep` accepts, and no stamps. A malformed batch is returned
+/// unchanged, for [`decode_batch`] to report.
 pub fn retain_commands(batch: &Bytes, keep: impl Fn(usize) -> bool) -> Bytes {
     let mut kept = BytesMut::with_capacity(batch.len());
     kept.extend_from_slice(batch.get(..1).unwrap_or_default());
@@ -175,7 +213,7 @@ pub fn retain_commands(batch: &Bytes, keep: impl Fn(usize) -> bool) -> Bytes {
 pub fn is_puts_only(batch: &[u8]) -> bool {
     let mut puts = true;
     let looked = each_record(batch, |body| {
-        puts &= body.first() == Some(&super::command::PUT);
+        puts &= body.first() == Some(&PUT);
         Ok(())
     });
     looked.is_ok() && puts

@@ -35,6 +35,8 @@ const FILL: u8 = 17;
 const SET_UNDO_RETENTION: u8 = 18;
 const ARCHIVED: u8 = 19;
 const DROP_HISTORY: u8 = 20;
+/// Not a command, but a [stamp](super::stamp) for the commands before it.
+pub(super) const STAMP: u8 = 21;
 
 /// Whether a command was added after the first release, which therefore can't read it.
 pub(super) fn needs_level(command: &Command) -> bool {

@@ -16,6 +16,7 @@
 //! * [`batch`]: format versions, records and the builder.
 //! * [`command`]: a single command.
 //! * [`auth`]: callers, and changes to users and roles.
+//! * [`stamp`]: the identity and term of a member's commands.
 //! * [`reply`]: the results of commands.
 //! * [`words`]: the fields that all of these are built from.
 
@@ -23,6 +24,7 @@ mod auth;
 mod batch;
 mod command;
 mod reply;
+mod stamp;
 mod words;
 
 #[cfg(test)]
@@ -30,10 +32,11 @@ mod tests;
 
 pub use auth::Wanted;
 pub use batch::{
-    BatchBuilder, COMMAND_FORMAT_VERSION, LEVELED_FORMAT_VERSION, decode_batch, is_known,
-    is_puts_only, retain_commands,
+    BatchBuilder, COMMAND_FORMAT_VERSION, LEVELED_FORMAT_VERSION, decode_batch, decode_stamped,
+    is_known, is_puts_only, retain_commands, stamps,
 };
 pub use reply::{decode_replies, encode_replies, encode_replies_within};
+pub use stamp::{Stamp, Stamped};
 
 /// Maximum nesting depth of transactions, not counting the outermost. The API enforces this same constant, because a
 /// log entry that can't be decoded stops every member permanently. The value exceeds any usual limit on operations (the

@@ -349,7 +349,7 @@ fn skipping_reads_that_no_client_waits_for_does_not_affect_the_state() {
         for command in &commands {
             let body = EntryBody::Commands(encode(std::slice::from_ref(command)));
             let entry = next(&machine, body);
-            replies.extend(machine.apply_for(&[entry], |_| awaited, |_| {}).unwrap());
+            replies.extend(machine.apply_for(&[entry], |_, _| awaited, |_| {}).unwrap());
         }
         (machine.store().state_hash().unwrap(), replies.concat())
     };
@@ -497,7 +497,7 @@ fn compaction_ends_its_batch() {
     let mut batches = Vec::new();
     let applied = machine.apply_for(
         &entries.collect::<Vec<_>>(),
-        |_| false,
+        |_, _| false,
         |events| batches.push(events.len()),
     );
     assert_eq!(applied.unwrap().len(), 4);

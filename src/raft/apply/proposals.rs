@@ -1,0 +1,156 @@
+//! Tells a member what became of the batches that it stamped, even if their leader never answers.
+//!
+//! A stamped batch is valid in one term only, and terms never decrease along the log. So once this member has applied an
+//! entry of a later term, it has either applied the batch too, or nobody ever will. Only a snapshot hides which.
+
+use parking_lot::Mutex;
+use quorate_base::types::Position;
+use quorate_store::state_machine::codec::{Stamp, Stamped, stamps};
+use quorate_store::state_machine::{Entry, EntryBody, Reply};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use tokio::sync::{oneshot, watch};
+
+#[derive(Debug, PartialEq)]
+pub enum Fate {
+    Applied(Position, Vec<Reply>),
+    /// The batch has had no effect, and never will.
+    Lost,
+    Unknown,
+}
+
+#[derive(Default)]
+pub(crate) struct Proposals {
+    sequence: AtomicU64,
+    waiting: Mutex<BTreeMap<Stamp, oneshot::Sender<Fate>>>,
+    /// The term of the last applied entry. It rises only after earlier entries have been reported.
+    term: watch::Sender<u64>,
+}
+
+/// Follows one attempt to propose a batch, until it is dropped.
+pub struct Receipt {
+    stamp: Stamp,
+    proposals: Arc<Proposals>,
+    reported: oneshot::Receiver<Fate>,
+}
+
+impl Proposals {
+    pub(crate) fn begin(self: &Arc<Self>, process: u64, term: u64) -> Receipt {
+        let sequence = self.sequence.fetch_add(1, Ordering::Relaxed);
+        let stamp = Stamp {
+            process,
+            sequence,
+            term,
+        };
+        let (report, reported) = oneshot::channel();
+        self.waiting.lock().insert(stamp, report);
+        Receipt {
+            stamp,
+            proposals: self.clone(),
+            reported,
+        }
+    }
+
+    /// The parts of an entry that have a [`Receipt`], and take effect.
+    pub(super) fn awaited_in(&self, entry: &Entry) -> Vec<Stamped> {
+        let waiting = self.waiting.lock();
+        let mut parts = match &entry.body {
+            EntryBody::Commands(batch) if !waiting.is_empty() => stamps(batch),
+            _ => Vec::new(),
+        };
+        parts.retain(|(stamp, _)| stamp.term == entry.position.term && waiting.contains_key(stamp));
+        parts
+    }
+
+    pub(super) fn report(&self, stamp: Stamp, fate: Fate) {
+        if let Some(receipt) = self.waiting.lock().remove(&stamp) {
+            receipt.send(fate).ok();
+        }
+    }
+
+    pub(super) fn applied_in(&self, term: u64) {
+        self.term
+            .send_if_modified(|last| std::mem::replace(last, term) != term);
+    }
+
+    /// A snapshot that ends in `term` has replaced the state.
+    pub(super) fn skipped_to(&self, term: u64) {
+        self.waiting.lock().retain(|stamp, _| stamp.term > term);
+        self.applied_in(term);
+    }
+
+    async fn passes(&self, term: u64) {
+        self.term
+            .subscribe()
+            .wait_for(|last| *last > term)
+            .await
+            .ok();
+    }
+}
+
+impl Receipt {
+    pub fn stamp(&self) -> Stamp {
+        self.stamp
+    }
+
+    /// Returns once this member has applied an entry of a later term. The fate is decided by then.
+    pub async fn term_ends(&self) {
+        self.proposals.passes(self.stamp.term).await;
+    }
+
+    pub async fn fate(mut self) -> Fate {
+        tokio::select! {
+            biased;
+            reported = &mut self.reported => return reported.unwrap_or(Fate::Unknown),
+            () = self.proposals.passes(self.stamp.term) => {}
+        }
+        // Another thread can report the batch and the term between the two checks above.
+        match self.reported.try_recv() {
+            Ok(fate) => fate,
+            Err(oneshot::error::TryRecvError::Empty) => Fate::Lost,
+            Err(oneshot::error::TryRecvError::Closed) => Fate::Unknown,
+        }
+    }
+}
+
+impl Drop for Receipt {
+    fn drop(&mut self) {
+        self.proposals.waiting.lock().remove(&self.stamp);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures_util::FutureExt;
+
+    fn fate_after(events: impl FnOnce(&Proposals, Stamp)) -> Option<Fate> {
+        let proposals = Arc::new(Proposals::default());
+        let receipt = proposals.begin(7, 3);
+        events(&proposals, receipt.stamp());
+        let fate = receipt.fate().now_or_never();
+        assert!(proposals.waiting.lock().is_empty());
+        fate
+    }
+
+    #[test]
+    fn batch_is_lost_only_once_a_later_term_is_applied_without_it() {
+        assert_eq!(fate_after(|it, _| it.applied_in(3)), None);
+        assert_eq!(fate_after(|it, _| it.applied_in(4)), Some(Fate::Lost));
+        let applied = || Fate::Applied(Position { term: 3, index: 9 }, Vec::new());
+        let fate = fate_after(|it, stamp| {
+            it.report(stamp, applied());
+            it.applied_in(4);
+        });
+        assert_eq!(fate, Some(applied()));
+    }
+
+    #[test]
+    fn snapshot_that_could_hold_the_batch_leaves_its_fate_unknown() {
+        assert_eq!(fate_after(|it, _| it.skipped_to(2)), None);
+        for term in [3, 4] {
+            assert_eq!(fate_after(|it, _| it.skipped_to(term)), Some(Fate::Unknown));
+        }
+    }
+}
