@@ -77,6 +77,7 @@ pub use peer::locator::Locator;
 pub use peer::members::MembershipHandler;
 pub use peer::meters::{PeerMeter, PeerMeters};
 pub use peer::prober::probe;
+pub use peer::reversal::{Reversal, Reversed};
 pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
 pub use repair::donor::{Donor, RepairStatus};
 pub use repair::fetch::{others_have_quorum, state_donors};

@@ -3,7 +3,7 @@
 use crate::diagnosis::Certificates;
 use anyhow::Context;
 use quorate_base::config::{Config, TlsSettings};
-use quorate_base::env::network::{BoxFuture, without_security};
+use quorate_base::env::network::{BoxFuture, Handshake, without_security};
 use quorate_base::env::{Env, Listener, Stream};
 use quorate_base::tls::{self, Callers, ClientTls, ClientTlsSettings, SecureListener, ServerTls};
 use std::collections::BTreeSet;
@@ -38,6 +38,7 @@ struct SharedListener {
     listener: Arc<Mutex<Box<dyn Listener>>>,
     local_address: String,
     connections_max: usize,
+    handshake: Option<Handshake>,
 }
 
 impl PeerPorts {
@@ -45,6 +46,7 @@ impl PeerPorts {
         let share = |listener: Box<dyn Listener>| SharedListener {
             local_address: listener.local_address(),
             connections_max: listener.connections_max(),
+            handshake: listener.handshake(),
             listener: Arc::new(Mutex::new(listener)),
         };
         Self(listeners.into_iter().map(share).collect())
@@ -63,6 +65,10 @@ impl Listener for SharedListener {
             let mut listener = self.listener.lock().await;
             listener.accept().await
         })
+    }
+
+    fn handshake(&self) -> Option<Handshake> {
+        self.handshake.clone()
     }
 
     fn local_address(&self) -> String {

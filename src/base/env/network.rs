@@ -47,7 +47,23 @@ pub trait Network: Send + Sync + 'static {
     ) -> BoxFuture<'a, io::Result<Option<Box<dyn Listener>>>> {
         Box::pin(async { Ok(None) })
     }
+    /// Runs the client's TLS handshake on a connection that the other end opened. Fails unless that end proves to be
+    /// the host in `address`.
+    fn verify<'a>(
+        &'a self,
+        _stream: Stream,
+        _address: &'a str,
+    ) -> BoxFuture<'a, io::Result<Stream>> {
+        Box::pin(async { Err(io::ErrorKind::Unsupported.into()) })
+    }
+    /// Whether [`Self::verify`] can succeed.
+    fn can_verify(&self) -> bool {
+        false
+    }
 }
+
+/// What a TLS listener does with each new connection. Returns `None` if it rejects the connection.
+pub type Handshake = Arc<dyn Fn(Stream) -> BoxFuture<'static, Option<Stream>> + Send + Sync>;
 
 pub trait Listener: Send {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>>;
@@ -56,6 +72,10 @@ pub trait Listener: Send {
     /// How many connections may be open at once.
     fn connections_max(&self) -> usize {
         usize::MAX
+    }
+    /// `None` without TLS.
+    fn handshake(&self) -> Option<Handshake> {
+        None
     }
 }
 

@@ -85,6 +85,7 @@ impl ClientTlsSettings {
 pub struct ClientTls {
     config: Arc<Live<ClientConfig>>,
     server_name: Option<String>,
+    verifies: bool,
     /// Runs the CPU-heavy parts of handshakes.
     worker: Worker,
 }
@@ -102,11 +103,13 @@ impl ClientTls {
 
     fn offering(alpn: &'static [u8], settings: ClientTlsSettings, worker: Worker) -> Self {
         let (paths, server_name) = (settings.paths(), settings.server_name.clone());
+        let verifies = !settings.skips_verification;
         let what = "the certificates for outgoing connections";
         let config = Live::new(what, paths, move |files| settings.make(files, alpn));
         Self {
             config: Arc::new(config),
             server_name,
+            verifies,
             worker,
         }
     }
@@ -185,6 +188,17 @@ impl Network for SecureNetwork {
 
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         self.network.listen(address)
+    }
+
+    fn verify<'a>(&'a self, stream: Stream, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
+        match self.can_verify() {
+            true => Box::pin(self.tls.secure(stream, address)),
+            false => self.network.verify(stream, address),
+        }
+    }
+
+    fn can_verify(&self) -> bool {
+        self.tls.verifies
     }
 }
 

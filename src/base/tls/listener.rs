@@ -4,9 +4,10 @@
 //! each other.
 
 use super::server::ServerTls;
-use crate::env::network::BoxFuture;
+use crate::env::network::{BoxFuture, Handshake};
 use crate::env::{Listener, Stream};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::AsyncReadExt;
 use tokio::task::JoinSet;
@@ -71,6 +72,13 @@ impl Listener for SecureListener {
                 }
             }
         })
+    }
+
+    fn handshake(&self) -> Option<Handshake> {
+        let (tls, takes_plain) = (self.tls.clone(), self.takes_plain);
+        Some(Arc::new(move |stream| {
+            Box::pin(begin(stream, tls.clone(), takes_plain))
+        }))
     }
 
     fn local_address(&self) -> String {

@@ -9,15 +9,19 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use quorate_base::config::version_json;
+use quorate_base::env::network::Handshake;
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
 use quorate_base::types::HexId;
-use quorate_raft::{GREETING_TIMEOUT, LinkTimes, PeerConnection, PeerService, RELAYED_FOR};
+use quorate_raft::{
+    GREETING_TIMEOUT, LinkTimes, PeerConnection, PeerService, RELAYED_FOR, Reversed,
+};
 use serde::Serialize;
 use std::future::{poll_fn, ready};
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::body::Body;
@@ -55,6 +59,30 @@ pub(super) async fn serve(mut listener: Box<dyn Listener>, service: PeerService)
     }
 }
 
+/// Serves the connections that this member opens for peers, under the rules of its listeners, which have `handshakes`.
+pub(super) async fn serve_reversed(
+    mut opened: mpsc::Receiver<Reversed>,
+    handshakes: Vec<Option<Handshake>>,
+    service: PeerService,
+) {
+    let mut connections = JoinSet::new();
+    while let Some(Reversed { stream, is_secure }) = opened.recv().await {
+        while connections.try_join_next().is_some() {}
+        let suitable = handshakes.iter().find(|it| it.is_some() == is_secure);
+        let handshake = suitable.or(handshakes.first()).cloned().flatten();
+        let service = service.clone();
+        connections.spawn(async move {
+            let stream = match handshake {
+                Some(handshake) => handshake(stream).await,
+                None => Some(stream),
+            };
+            if let Some(stream) = stream {
+                serve_connection(stream.counted(Arc::default()), service).await;
+            }
+        });
+    }
+}
+
 async fn serve_connection(stream: Stream, service: PeerService) {
     let peer = stream.peer().to_owned();
     let stream = match timeout(GREETING_TIMEOUT, PeerConnection::identify(stream)).await {
@@ -62,6 +90,9 @@ async fn serve_connection(stream: Stream, service: PeerService) {
         Ok(Ok(PeerConnection::Http1(stream))) => return serve_http1(stream, service).await,
         Ok(Ok(PeerConnection::SnapshotFiles(ticket, stream))) => {
             return service.receive_files(ticket, stream);
+        }
+        Ok(Ok(PeerConnection::Reversed(ticket, stream))) => {
+            return service.receive_reversed(ticket, stream);
         }
         Ok(Err(_)) | Err(_) => {
             tracing::debug!(peer, "peer connected but sent nothing");

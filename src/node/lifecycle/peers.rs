@@ -71,6 +71,13 @@ impl Peers {
         );
         let mut tasks = JoinSet::new();
         tasks.spawn(locating);
+        let handshakes = listeners.iter().map(|it| it.handshake()).collect();
+        let reversed = self.links.reversal().to_serve();
+        tasks.spawn(peer_port::serve_reversed(
+            reversed,
+            handshakes,
+            service.clone(),
+        ));
         for listener in listeners {
             tasks.spawn(peer_port::serve(listener, service.clone()));
         }

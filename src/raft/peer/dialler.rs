@@ -4,14 +4,16 @@
 //! can make every attempt take longer than that. So one attempt continues after its caller has given up, and a later
 //! caller gets its connection. Each caller also makes an attempt of its own, which is the faster one after a partition.
 
+use futures_util::future::{FusedFuture, FutureExt};
 use quorate_base::env::{ConnectionTraffic, Network, Stream, Traffic};
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind::TimedOut};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 /// The timeout for a connection attempt that continues after its caller has given up. It covers two name servers that
 /// each take their full five seconds.
@@ -19,16 +21,26 @@ const SLOW_CONNECT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The peer closes a connection that is still unused after this long.
 pub const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// A reversed connection is ordered after this fraction of the connect timeout.
+const HEAD_START_SHARE: u32 = 4;
+
 /// An attempt's result, and when it ended.
 type Attempt = (io::Result<Stream>, Instant);
 
 /// The unfinished attempts for one connection, by address index. Dropping this cancels them.
 #[derive(Default)]
-pub(super) struct Attempts(BTreeMap<usize, JoinSet<Attempt>>);
+pub(super) struct Attempts {
+    direct: ByAddress,
+    reversed: ByAddress,
+}
+
+type ByAddress = BTreeMap<usize, JoinSet<Attempt>>;
 
 #[derive(Clone)]
 pub(crate) struct Dialler {
     network: Arc<dyn Network>,
+    /// Asks the peer to [open the connection](super::reversal).
+    reversed: Option<Arc<dyn Network>>,
     /// Every `host:port` at which the peer might respond.
     addresses: Arc<[String]>,
     /// The address to try first: the one after the address that last accepted a connection. Dialing again means that
@@ -48,10 +60,27 @@ impl Dialler {
     ) -> Self {
         Self {
             network,
+            reversed: None,
             addresses: addresses.into(),
             next: Arc::default(),
             connect_timeout,
             traffic: traffic.clone(),
+        }
+    }
+
+    pub(super) fn or_reversed(self, network: Arc<dyn Network>) -> Self {
+        Self {
+            reversed: Some(network),
+            ..self
+        }
+    }
+
+    /// For connections that the peer has ordered. The peer port counts their traffic.
+    pub(super) fn for_orders(&self) -> Self {
+        Self {
+            reversed: None,
+            traffic: Arc::default(),
+            ..self.clone()
         }
     }
 
@@ -71,14 +100,49 @@ impl Dialler {
 
     /// Waits for at most the connect timeout per address, and leaves unfinished attempts for the next call.
     pub(super) async fn dial_briefly(&self, attempts: &mut Attempts) -> io::Result<Stream> {
+        let dialled = Box::pin(self.dial_either_way(attempts)).await;
+        dialled.inspect(|_| *attempts = Attempts::default())
+    }
+
+    /// A direct dial gets a head start, and its error is the one that counts.
+    async fn dial_either_way(&self, attempts: &mut Attempts) -> io::Result<Stream> {
+        let mut direct = pin!(self.dial_over(&self.network, &mut attempts.direct));
+        let Some(network) = &self.reversed else {
+            return direct.await;
+        };
+        let until = Instant::now() + self.connect_timeout;
+        let mut reversed = pin!(self.dial_over(network, &mut attempts.reversed).fuse());
+        let dialled = match timeout(self.connect_timeout / HEAD_START_SHARE, &mut direct).await {
+            Ok(dialled) => dialled,
+            Err(_) => tokio::select! {
+                biased;
+                dialled = direct => dialled,
+                Ok(stream) = &mut reversed => Ok(stream),
+            },
+        };
+        match dialled {
+            Err(_)
+                if !reversed.is_terminated()
+                    && let Ok(Ok(stream)) = timeout_at(until, &mut reversed).await =>
+            {
+                Ok(stream)
+            }
+            dialled => dialled,
+        }
+    }
+
+    async fn dial_over(
+        &self,
+        network: &Arc<dyn Network>,
+        attempts: &mut ByAddress,
+    ) -> io::Result<Stream> {
         let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
         let addresses = self.addresses.iter().enumerate();
         let next = self.next.load(Ordering::Relaxed);
         for (at, address) in addresses.cycle().skip(next).take(self.addresses.len()) {
-            let connected = self.connect(address, attempts.0.entry(at).or_default());
+            let connected = self.connect(network, address, attempts.entry(at).or_default());
             match timeout(self.connect_timeout, connected).await {
                 Ok(Ok(stream)) => {
-                    attempts.0.clear();
                     self.next.store(at + 1, Ordering::Relaxed);
                     let traffic = ConnectionTraffic::of(self.traffic.clone());
                     return Ok(stream.counted(Arc::new(traffic)));
@@ -90,7 +154,12 @@ impl Dialler {
         Err(failure)
     }
 
-    async fn connect(&self, address: &str, attempts: &mut JoinSet<Attempt>) -> io::Result<Stream> {
+    async fn connect(
+        &self,
+        network: &Arc<dyn Network>,
+        address: &str,
+        attempts: &mut JoinSet<Attempt>,
+    ) -> io::Result<Stream> {
         while let Some(attempt) = attempts.try_join_next() {
             if let Ok((Ok(stream), ended)) = attempt
                 && ended.elapsed() < GREETING_TIMEOUT / 2
@@ -102,7 +171,7 @@ impl Dialler {
             true => SLOW_CONNECT_TIMEOUT.max(self.connect_timeout),
             false => self.connect_timeout,
         };
-        let (network, address) = (self.network.clone(), address.to_owned());
+        let (network, address) = (network.clone(), address.to_owned());
         attempts.spawn(async move {
             let result = timeout(limit, network.connect(&address)).await;
             let result = result.unwrap_or_else(|_| Err(TimedOut.into()));

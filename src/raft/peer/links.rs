@@ -11,6 +11,7 @@ use super::link_health::{LinkHealth, LinkState};
 use super::link_times::LinkTimes;
 use super::liveness::PeerLiveness;
 use super::meters::PeerMeters;
+use super::reversal::Reversal;
 use super::watchdog::Watchdog;
 use crate::consensus::log_store::READ_BYTES_MAX;
 use crate::type_config::{MemberNode, Membership};
@@ -136,6 +137,7 @@ struct Inner {
     times: LinkTimes,
     meters: PeerMeters,
     liveness: PeerLiveness,
+    reversal: Reversal,
     /// Whether `liveness` is notified when a peer closes one of these connections. One such connection per peer is
     /// enough.
     are_watched: bool,
@@ -162,6 +164,7 @@ impl Links {
                 times,
                 meters: PeerMeters::default(),
                 liveness: PeerLiveness::new(times.keep_alive_interval),
+                reversal: Reversal::default(),
                 are_watched: true,
                 members: Arc::default(),
                 moved: Arc::default(),
@@ -178,6 +181,15 @@ impl Links {
     /// Which peers are responding.
     pub fn liveness(&self) -> &PeerLiveness {
         &self.inner.liveness
+    }
+
+    pub fn reversal(&self) -> &Reversal {
+        &self.inner.reversal
+    }
+
+    /// Whether this is the one connection to each peer that stands for the whole process.
+    pub(super) fn is_main(&self, lane: Lane) -> bool {
+        self.inner.are_watched && lane == Lane::Control
     }
 
     pub fn me(&self) -> SelfIdentity {
@@ -257,6 +269,23 @@ impl Links {
         addresses.into_iter().map(client).collect()
     }
 
+    fn reversed_network(&self, node: NodeId) -> Arc<dyn Network> {
+        self.reversal().network(node, self.inner.network.clone())
+    }
+
+    /// An [`anonymous_client`] for the process that offers reversed connections as this member.
+    pub(super) fn reversed_client(&self, node: NodeId) -> Option<PeerClient<Channel>> {
+        let addresses = self.inner.addresses.addresses(&self.dialled_urls(node)?);
+        let mut times = self.inner.times;
+        // The caller has a timeout of its own.
+        times.connect_timeout = LinkTimes::PING_TIMEOUT;
+        Some(anonymous_client(
+            self.reversed_network(node),
+            addresses,
+            times,
+        ))
+    }
+
     /// Links to the same peers with separate connections, for calls from another runtime. A connection runs on the
     /// runtime that opened it.
     pub fn separate(&self) -> Self {
@@ -269,6 +298,7 @@ impl Links {
                 times: inner.times,
                 meters: inner.meters.clone(),
                 liveness: inner.liveness.clone(),
+                reversal: inner.reversal.clone(),
                 are_watched: false,
                 members: inner.members.clone(),
                 moved: inner.moved.clone(),
@@ -317,11 +347,12 @@ impl Links {
         let inner = &self.inner;
         let meter = inner.meters.of(node);
         let network = inner.network.clone();
-        let dialler = Dialler::new(network, addresses, times.connect_timeout, &meter.traffic);
+        let dialler = Dialler::new(network, addresses, times.connect_timeout, &meter.traffic)
+            .or_reversed(self.reversed_network(node));
         let health: [Arc<LinkHealth>; 3] = Default::default();
         let channel = |lane: Lane, windows| {
             let (meter, health) = (meter.clone(), health[lane as usize].clone());
-            let is_watched = inner.are_watched && lane == Lane::Control;
+            let is_watched = self.is_main(lane);
             let carries_clients_writes = !inner.are_watched && lane != Lane::Control;
             let peer = is_watched.then(|| (inner.liveness.clone(), node));
             let endpoint = endpoint(windows)

@@ -10,6 +10,9 @@
 //! | another process with that directory | is a duplicate: it is rejected, and stops |
 //! | nothing, or another member or cluster | is admitted; if it has moved, we dial its new address from now on |
 //!
+//! A process that we call over [reversed connections](super::reversal) may have acknowledged entries. So it stays the
+//! member for as long as it responds, whatever is at the member's address.
+//!
 //! A member has moved if it starts with advertised URLs that differ from its registered ones, and the registered ones
 //! don't lead to it. It then sends its new URLs with every call. The members that it calls might have moved too, so it
 //! looks for them in `--initial-cluster`, at each other's addresses, and where its peers have found them.
@@ -19,6 +22,7 @@
 
 use super::identity::{Source, duplicate};
 use super::links::Links;
+use super::reversal::Reversal;
 use crate::type_config::{MemberNode, Membership};
 use futures_util::StreamExt;
 use futures_util::future::{BoxFuture, join_all};
@@ -94,7 +98,12 @@ impl Locator {
             // Checks run here because they can outlast the deadline of the call that needs them.
             let checks = ReceiverStream::new(waiting)
                 .for_each_concurrent(CHECKS_MAX, |check| this.clone().run_check(check));
-            tokio::join!(checks, this.search(&listed), this.watch_for_returns());
+            tokio::join!(
+                checks,
+                this.search(&listed),
+                this.watch_for_returns(),
+                this.watch_ports()
+            );
         };
         (locator, Box::pin(task))
     }
@@ -161,6 +170,10 @@ impl Locator {
                 }
             }
         }
+    }
+
+    pub(super) fn reversal(&self) -> &Reversal {
+        self.links.reversal()
     }
 
     pub(super) fn is_member(&self, node: NodeId) -> bool {
@@ -247,6 +260,13 @@ impl Locator {
         let Some(registered) = self.links.registered_urls(node) else {
             return Ok(());
         };
+        let incumbent = self.reversal().connected_to(node);
+        if incumbent == Some(source.process) {
+            self.admit_only(node, source.process);
+            return Ok(());
+        } else if incumbent.is_some() {
+            self.check_inbound(node, source.process).await?;
+        }
         let has_moved = !source.moved_to.is_empty();
         let limit = match has_moved {
             true => self.move_timeout(),
@@ -280,21 +300,61 @@ impl Locator {
             // Our existing connection still works, so the old address was only slow.
             return Err(undecided());
         }
+        if incumbent.is_none() {
+            self.check_inbound(node, source.process).await?;
+        }
         match self.find(node, [announced.clone()], limit).await {
             Some(found) if found.process != source.process => return Err(reject(node, &found)),
             Some(found) => self.adopt_location(node, found),
             None => {}
         }
-        let mut peers = self.peers.lock();
-        let peer = peers.entry(node).or_default();
-        (peer.process, peer.moved_to) = (Some(source.process), announced);
+        self.peers.lock().entry(node).or_default().moved_to = announced;
+        self.admit_only(node, source.process);
         Ok(())
+    }
+
+    /// Fails if another process than `caller` is connected to us as this member, and still responds.
+    async fn check_inbound(&self, node: NodeId, caller: u64) -> Result<(), Status> {
+        if let Some(process) = self.reversal().offered_by(node).filter(|it| *it != caller)
+            && let Some(mut client) = self.links.reversed_client(node)
+            && let call = client.inspect(peer::InspectRequest::default())
+            && let Ok(Ok(response)) = timeout(self.move_timeout(), call).await
+            && response.get_ref().process == process
+        {
+            let urls = self.links.dialled_urls(node).unwrap_or_default();
+            return Err(reject(node, &Responder { urls, process }));
+        }
+        Ok(())
+    }
+
+    fn admit_only(&self, node: NodeId, process: u64) {
+        self.reversal().admit_only(node, process);
+        self.peers.lock().entry(node).or_default().process = Some(process);
+    }
+
+    /// Reversed connections hide a closed port, so keep trying it. Operators need to know before a second one closes.
+    async fn watch_ports(&self) {
+        loop {
+            sleep(SEARCH_INTERVAL).await;
+            join_all(self.others().into_iter().map(|node| self.check_port(node))).await;
+        }
+    }
+
+    async fn check_port(&self, node: NodeId) {
+        let is_reversed = || self.reversal().connected_to(node).is_some();
+        let urls = self.links.dialled_urls(node);
+        let is_closed = is_reversed()
+            && self.find(node, urls, self.move_timeout()).await.is_none()
+            && is_reversed();
+        if self.links.meters().of(node).note_port(is_closed) {
+            tracing::warn!(peer = %HexId(node), "cannot reach a member's peer port; using connections that it opens");
+        }
     }
 
     /// Dials a member where it was found, and admits only that process.
     fn adopt_location(&self, node: NodeId, found: Responder) {
         let Responder { urls, process } = found;
-        self.peers.lock().entry(node).or_default().process = Some(process);
+        self.admit_only(node, process);
         let before = self.links.moved_urls(node);
         self.links.dial_at(node, urls);
         let (peer, now) = (HexId(node), self.links.moved_urls(node));
@@ -315,9 +375,9 @@ impl Locator {
             sleep(SEARCH_INTERVAL).await;
             let (others, liveness) = (self.others(), self.links.liveness());
             self.peers.lock().retain(|node, _| others.contains(node));
-            let (present, silent): (Vec<_>, Vec<_>) = others
-                .into_iter()
-                .partition(|node| liveness.is_responding(*node));
+            let (present, silent): (Vec<_>, Vec<_>) = others.into_iter().partition(|node| {
+                liveness.is_responding(*node) && self.reversal().connected_to(*node).is_none()
+            });
             if silent.is_empty() {
                 continue;
             }
@@ -368,8 +428,13 @@ impl Locator {
             .find(node, [current], self.move_timeout())
             .await
             .is_none()
-            && !self.links.liveness().is_responding(node)
-            && !self.is_connected_at_new_address(node);
+            && match self.reversal().connected_to(node) {
+                Some(process) => process == found.process,
+                None => {
+                    !self.links.liveness().is_responding(node)
+                        && !self.is_connected_at_new_address(node)
+                }
+            };
         is_gone.then(|| self.adopt_location(node, found))
     }
 

@@ -132,6 +132,11 @@ impl PeerMeter {
         self.probes.lock().record(outcome, received, Instant::now());
     }
 
+    /// Records whether only reversed connections reach the peer. Returns true if that has just begun.
+    pub(super) fn note_port(&self, is_closed: bool) -> bool {
+        self.probes.lock().note_port(is_closed, Instant::now())
+    }
+
     /// What is wrong with the link to `peer`, if anything.
     pub fn link_condition(&self, peer: NodeId, heartbeat: Duration) -> Option<LinkCondition> {
         let mut condition = self.probes.lock().condition(heartbeat, Instant::now());

@@ -15,6 +15,7 @@
 //! | inspection by tests and operators | `cluster-tests`, `node` | [`inspect`] |
 //!
 //! [`address_book`] knows where to dial, [`dialler`] dials, and [`locator`] finds members that have moved.
+//! [`reversal`] gets connections from peers that can't be dialed.
 //! [`pulse`] keeps the connections open, [`watchdog`] ends dead ones, and [`link_health`] says which work.
 //! [`meters`], [`liveness`], [`prober`], [`probe_history`] and [`round_trip`] measure, and [`link_times`] derives the timeouts.
 
@@ -38,6 +39,7 @@ pub(super) mod network_factory;
 mod probe_history;
 pub(super) mod prober;
 mod pulse;
+pub(super) mod reversal;
 mod round_trip;
 pub(super) mod service;
 mod watchdog;

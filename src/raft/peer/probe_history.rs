@@ -23,6 +23,7 @@ pub(super) struct ProbeHistory {
     failure: Option<(Instant, String)>,
     /// The bytes from the peer up to the last probe, and whether any arrived since the one before.
     received: (u64, bool),
+    port_closed: Option<Instant>,
 }
 
 impl ProbeHistory {
@@ -46,12 +47,19 @@ impl ProbeHistory {
         }
     }
 
+    pub(super) fn note_port(&mut self, is_closed: bool, now: Instant) -> bool {
+        let before = self.port_closed;
+        self.port_closed = is_closed.then(|| before.unwrap_or(now));
+        is_closed && before.is_none()
+    }
+
     /// The default value means that the link is healthy.
     pub(super) fn condition(&self, heartbeat: Duration, now: Instant) -> LinkCondition {
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         let (since, error) = self.failure.clone().unzip();
         LinkCondition {
             peer: 0,
+            reversed_ms: self.port_closed.map(|since| millis(now - since)),
             failing_ms: since.map(|since| millis(now - since)),
             error: error.unwrap_or_default(),
             is_heard: since.is_some() && self.received.1,

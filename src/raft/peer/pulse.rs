@@ -5,20 +5,26 @@
 //!
 //! The receiver sends a message on that call whenever more bytes have reached it. The sender of a large entry receives
 //! nothing else until the entry has arrived, so its [watchdog](super::watchdog) would otherwise mistake a slow link for
-//! a dead one.
+//! a dead one. One of these calls also carries the peer's orders for [reversed connections](super::reversal).
 
+use super::dialler::Dialler;
 use super::links::{Lane, Links, PeerLinks};
 use super::meters::PeerMeter;
-use futures_util::stream::{self, BoxStream};
-use quorate_base::env::ConnectionTraffic;
+use super::reversal::{GREETING, ORDERS_MAX, Reversal, Reversed};
+use futures_util::stream::{self, BoxStream, StreamExt};
+use quorate_base::env::{ConnectionTraffic, Stream};
 use quorate_base::types::NodeId;
 use quorate_proto::peer::{PulseRequest, PulseResponse};
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::io::AsyncWriteExt;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 const PULSE_INTERVAL: Duration = Duration::from_millis(250);
@@ -32,20 +38,29 @@ const REJECTED_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval between checks for new members and addresses.
 const MEMBERS_INTERVAL: Duration = Duration::from_millis(500);
 
+type Pulses = BoxStream<'static, Result<PulseResponse, Status>>;
+
 /// The receiver's side of the call: sends a message whenever more bytes have arrived on the connection.
-pub(super) fn pulses(
-    connection: Arc<ConnectionTraffic>,
-) -> BoxStream<'static, Result<PulseResponse, Status>> {
+pub(super) fn pulses(connection: Arc<ConnectionTraffic>) -> Pulses {
     let start = (connection.bytes_received(), connection);
     Box::pin(stream::unfold(start, |(reported, connection)| async move {
         loop {
             sleep(PULSE_INTERVAL).await;
             let received = connection.bytes_received();
             if received - reported >= PULSE_BYTES_MIN {
-                return Some((Ok(PulseResponse {}), (received, connection)));
+                return Some((Ok(PulseResponse::default()), (received, connection)));
             }
         }
     }))
+}
+
+/// The call ends with the orders, so that its caller makes a new offer.
+pub(super) fn with_orders(pulses: Pulses, orders: mpsc::Receiver<PulseResponse>) -> Pulses {
+    let end = stream::iter([Err(Status::aborted("the offer was replaced"))]);
+    Box::pin(stream::select(
+        pulses,
+        ReceiverStream::new(orders).map(Ok).chain(end),
+    ))
 }
 
 impl Links {
@@ -58,7 +73,10 @@ impl Links {
             for (node, links) in peers {
                 kept.entry(node).or_insert_with(|| {
                     let meter = self.meters().of(node);
-                    let keep = |lane: &Lane| keep_open(links.clone(), *lane, meter.clone());
+                    let keep = |lane: &Lane| {
+                        let reversal = self.is_main(*lane).then(|| self.reversal().clone());
+                        keep_open(links.clone(), *lane, meter.clone(), reversal)
+                    };
                     let tasks = lanes.iter().map(keep).collect();
                     (links, tasks)
                 });
@@ -68,15 +86,30 @@ impl Links {
     }
 }
 
-async fn keep_open(links: PeerLinks, lane: Lane, meter: Arc<PeerMeter>) {
+async fn keep_open(
+    links: PeerLinks,
+    lane: Lane,
+    meter: Arc<PeerMeter>,
+    reversal: Option<Reversal>,
+) {
+    let offers_reversal = reversal.is_some();
     meter.include(links.health(lane));
     let mut client = links.client(lane);
     loop {
         let (begun, received) = (Instant::now(), meter.traffic.received());
-        match client.pulse(PulseRequest {}).await {
+        match client.pulse(PulseRequest { offers_reversal }).await {
             Ok(pulses) => {
                 let mut pulses = pulses.into_inner();
-                while let Ok(Some(_)) = pulses.message().await {}
+                let mut orders = JoinSet::new();
+                while let Ok(Some(order)) = pulses.message().await {
+                    while orders.try_join_next().is_some() {}
+                    if let Some(reversal) = &reversal
+                        && order.ticket != 0
+                        && orders.len() < ORDERS_MAX
+                    {
+                        orders.spawn(fill(order, links.dialler.for_orders(), reversal.clone()));
+                    }
+                }
             }
             // Only a transport error has a source, so this status is a rejection by the peer.
             Err(status) if status.source().is_none() => {
@@ -92,4 +125,19 @@ async fn keep_open(links: PeerLinks, lane: Lane, meter: Arc<PeerMeter>) {
             sleep(REDIAL_INTERVAL).await;
         }
     }
+}
+
+async fn fill(order: PulseResponse, dialler: Dialler, reversal: Reversal) -> io::Result<()> {
+    let mut stream = dialler.dial().await?;
+    stream
+        .write_all(&[GREETING, order.ticket.to_le_bytes()].concat())
+        .await?;
+    stream.flush().await?;
+    // Not an address, because the peer's certificate needn't name that of a proxy in front of it.
+    let peer = format!("{} (reversed)", stream.peer());
+    reversal.serve(Reversed {
+        stream: Stream::new(stream, peer),
+        is_secure: order.is_secure,
+    });
+    Ok(())
 }

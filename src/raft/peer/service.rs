@@ -178,6 +178,11 @@ impl PeerService {
         self.shared.receiver.connected(ticket, stream);
     }
 
+    /// Passes on a connection that a peer has opened for this member to use.
+    pub fn receive_reversed(&self, ticket: u64, stream: Stream) {
+        self.shared.locator.reversal().arrived(ticket, stream);
+    }
+
     /// The cluster's ID and members as this member knows them, or `None` until consensus runs.
     pub fn cluster(&self) -> Option<(ClusterId, Vec<Member>)> {
         let members = self.shared.consensus.get()?.members();
@@ -371,9 +376,14 @@ impl Peer for PeerService {
         &self,
         request: Request<peer::PulseRequest>,
     ) -> Result<Response<Self::PulseStream>, Status> {
-        self.caller(&request).await?;
-        let connection = connection_of(&request).cloned().unwrap_or_default();
-        Ok(Response::new(pulse::pulses(connection)))
+        let caller = self.caller(&request).await?;
+        let mut pulses = pulse::pulses(connection_of(&request).cloned().unwrap_or_default());
+        if request.get_ref().offers_reversal {
+            let process = Source::of(request.metadata()).process;
+            let orders = self.shared.locator.reversal().offered(caller.node, process);
+            pulses = pulse::with_orders(pulses, orders);
+        }
+        Ok(Response::new(pulses))
     }
 
     async fn vote(

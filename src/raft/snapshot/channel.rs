@@ -7,6 +7,7 @@
 
 use super::dir::SnapshotFile;
 use crate::peer::dialler::Dialler;
+use crate::peer::reversal;
 use quorate_base::env::Stream;
 use std::ops::Range;
 use std::{io, iter};
@@ -23,6 +24,8 @@ pub enum PeerConnection {
     Http1(Stream),
     /// The files of the offer with this ticket.
     SnapshotFiles(u64, Stream),
+    /// A connection that this member has ordered with this ticket.
+    Reversed(u64, Stream),
 }
 
 impl PeerConnection {
@@ -32,6 +35,9 @@ impl PeerConnection {
         stream.read_exact(&mut first).await?;
         if first == *b"PRI * HT" {
             return Ok(Self::Calls(stream.unread(first.to_vec())));
+        }
+        if first == reversal::GREETING {
+            return Ok(Self::Reversed(stream.read_u64_le().await?, stream));
         }
         if first != GREETING {
             return Ok(Self::Http1(stream.unread(first.to_vec())));

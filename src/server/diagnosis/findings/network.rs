@@ -11,6 +11,8 @@ use std::collections::BTreeSet;
 const HINT_SPIKES: u64 = 2;
 /// Heavy packet loss breaks connections, but they come back within this time.
 const DROPOUT_MS_MAX: u64 = 20_000;
+/// A port counts as closed once several dials in a row have failed.
+const CLOSED_MS_MIN: u64 = 4000;
 
 /// A caller and the member that it calls.
 type Link<'a> = (&'a MemberState, &'a MemberState);
@@ -58,7 +60,9 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
     if dropout(cluster).is_some() {
         return None;
     }
-    broken.first()?;
+    if broken.is_empty() {
+        return closed_port(cluster);
+    }
     let (blamed, mut headline) = blame(cluster, &broken, "broken");
     let called = cluster.having(|it| broken.iter().any(|(_, to)| to.id == it.id));
     if called.len() == 1 && blamed.len() == 1 {
@@ -89,6 +93,31 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
             false => format!("Check the firewalls, routes and certificates for {}.", cluster.peer_urls(&called)),
         },
         ..finding
+    })
+}
+
+/// Ports that members can't dial, although reversed connections keep their calls working.
+fn closed_port(cluster: Cluster<'_>) -> Option<Finding> {
+    let reversed = links(cluster, |from, to| {
+        // Over a slow link, dials time out although the port is open.
+        link(from, to).is_some_and(|it| it.reversed_ms >= Some(CLOSED_MS_MIN) && it.slow_ms == 0)
+    });
+    let (from, to) = reversed.first()?;
+    let (from, to) = (cluster.name(from.id), cluster.name(to.id));
+    let called = cluster.having(|it| reversed.iter().any(|(_, to)| to.id == it.id));
+    Some(Finding {
+        headline: format!(
+            "Some members can't reach the peer port of {}.",
+            cluster.names(&called)
+        ),
+        evidence: format!(
+            "{from} uses connections that {to} opens. If that direction closes too, they lose contact."
+        ),
+        next: format!(
+            "Check the firewalls, routes and names for {}.",
+            cluster.peer_urls(&called)
+        ),
+        ..cluster.finding(Kind::BrokenLink, Severity::Degraded, &called)
     })
 }
 

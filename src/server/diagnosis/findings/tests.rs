@@ -342,6 +342,7 @@ fn any_reports_give_findings_with_a_headline_and_a_next_step() {
                 slow_ms: any(),
                 spikes: any(),
                 is_heard: any() == 0,
+                reversed_ms: any().checked_sub(1),
                 error: String::new(),
             };
             let certificate = ExpiringCertificate {
