@@ -8,13 +8,13 @@ use tokio::time::Instant;
 /// The longest wait for a successor, however long an election may take.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 
-/// If this member leads, asks the most up-to-date voter to take over, and waits at most two election timeouts. The
-/// request is repeated, because openraft's transfer can fail silently.
+/// If this member leads, asks the most up-to-date voter to take over once it has caught up, and waits at most two
+/// election timeouts. The request is repeated, because openraft's transfer can fail silently.
 pub(crate) async fn hand_over(consensus: &Consensus) {
     let time_limit = (consensus.election_duration() * 2).min(WAIT_MAX);
     let until = Instant::now() + time_limit;
     let mut leaders = consensus.leader_watch();
-    let mut asked = false;
+    let (mut asked, committed) = (false, consensus.status().committed);
     while Instant::now() < until {
         let status = consensus.status();
         if status.role != Role::Leader || matches!(leaders.hint(), LeaderHint::Other(..)) {
@@ -28,6 +28,11 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
         let Some(to) = successor(&status, consensus.peer_liveness(), |_| true) else {
             return;
         };
+        // The transfer ends this leader's heartbeats, and a member that lags can't win the election.
+        if !asked && status.matched.get(&to).copied().flatten() < committed {
+            leaders.changed(time_limit / 50).await;
+            continue;
+        }
         if !std::mem::replace(&mut asked, true) {
             tracing::info!(to = %HexId(to), name = consensus.name_of(to), "handing over leadership");
         }
