@@ -5,6 +5,7 @@ use super::verdict::Availability::{self, CutOff, Relaying, Serving, Starting, St
 use super::verdict::{Verdict, WriteFault};
 use crate::NodeError;
 use quorate_base::config::request_timeout;
+use quorate_base::types::NodeId;
 use std::time::Duration;
 
 /// A member is cut off after this many election timeouts without a leader, in addition to the two that it takes to
@@ -33,6 +34,8 @@ pub(super) struct Observation {
     pub(super) leader: Leader,
     /// Whether a peer has reported a leader within [`Health::report_age_max`].
     pub(super) others_have_leader: bool,
+    /// Such a peer that votes, and to which all connections work.
+    pub(super) detour: Option<NodeId>,
     pub(super) is_in_membership: bool,
     pub(super) disk: DiskState,
     pub(super) progress: Progress,
@@ -105,6 +108,7 @@ impl Health {
         if next != now {
             self.enter(next, seen);
         }
+        self.verdict.detour = seen.detour.filter(|_| next == CutOff && is_lost);
     }
 
     /// A linearizable read has succeeded. It must have begun in the current state, or it could end a newer outage.
@@ -129,7 +133,7 @@ impl Health {
         if next != CutOff {
             self.verdict.has_relayed = next == Relaying;
         }
-        (self.verdict.state, self.quick_probes) = (next, None);
+        (self.verdict.state, self.verdict.detour, self.quick_probes) = (next, None, None);
     }
 
     fn relay_cause(&self, seen: &Observation) -> Option<NodeError> {
@@ -192,6 +196,7 @@ mod tests {
                 () => Leader::Connected,
             },
             others_have_leader: !has("alone"),
+            detour: has("bridged").then_some(2),
             is_in_membership: !has("new"),
             disk: DiskState {
                 is_low: has("full"),
@@ -259,6 +264,20 @@ mod tests {
             ("probe starves+full*99", Relaying),
         ] {
             assert_eq!(after(story).state, state, "{story}");
+        }
+    }
+
+    #[test]
+    fn calls_take_a_detour_only_while_the_leader_is_out_of_reach() {
+        for (story, detour) in [
+            ("probe left-out+bridged*5", None),
+            ("probe left-out+bridged*6", Some(2)),
+            ("probe left-out+bridged*6 left-out", None),
+            ("probe left-out+bridged*6 probe", None),
+            ("probe starves+bridged*99", None),
+            ("left-out+bridged*99", None),
+        ] {
+            assert_eq!(after(story).detour, detour, "{story}");
         }
     }
 

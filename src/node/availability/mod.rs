@@ -15,6 +15,7 @@ use super::NodeError;
 use super::barrier::Barrier;
 use super::replica::Replica;
 use quorate_base::canary::{Canary, planted};
+use quorate_base::types::NodeId;
 use quorate_raft::{DiskSpace, Links, Stopwatch};
 use std::sync::Arc;
 use std::time::Duration;
@@ -119,6 +120,17 @@ impl AvailabilityWatch {
         self.verdict().state
     }
 
+    /// The peer that takes this member's calls while the leader is out of reach.
+    pub fn detour(&self) -> Option<NodeId> {
+        self.verdict.borrow().detour
+    }
+
+    /// Returns once a call has a chance, here or through another member.
+    pub async fn finds_a_way(&self) {
+        self.wait_for(|it| it.state != CutOff || it.detour.is_some())
+            .await;
+    }
+
     /// Why this member relays, if it does.
     pub fn relay_cause(&self) -> NodeError {
         self.verdict().relay_cause()
@@ -183,7 +195,12 @@ impl AvailabilityWatch {
             Serving => return false,
             // Planted bug, here and below: a member that lags trusts its own state.
             Relaying => return !planted(Canary::StaleAfterRelay),
-            CutOff => verdict.has_relayed || verdict.is_starved(),
+            CutOff => {
+                verdict.has_relayed
+                    || verdict.is_starved()
+                    || verdict.detour.is_some()
+                    || self.lags_relayed_responses()
+            }
             // If the disk is full now, it probably was before the restart too, so the member may have missed entries.
             Starting | Stranded => self.replica.consensus.disk_space() != DiskSpace::Enough,
         };
@@ -259,7 +276,7 @@ impl AvailabilityWatch {
         while waited < limit() {
             sleep(interval).await;
             waited += stopwatch.lap();
-            if self.replica.has_leader() {
+            if self.replica.has_leader() || self.detour().is_some() {
                 waited = Duration::ZERO;
             }
         }

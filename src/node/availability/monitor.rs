@@ -48,6 +48,10 @@ impl AvailabilityWatch {
         let status = self.replica.raft_status();
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         let report_age = health.report_age_max(self.election());
+        let led = consensus.peers_with_leader(report_age);
+        let meters = self.to_leader.batches.meters();
+        let takes_calls =
+            |node: &&_| status.voters.contains(node) && meters.of(**node).is_reachable();
         Observation {
             leader: match status.leader {
                 None => Leader::Unknown,
@@ -55,7 +59,8 @@ impl AvailabilityWatch {
                 Some(_) if self.can_call_leader() => Leader::Connected,
                 Some(_) => Leader::OnlyHeard,
             },
-            others_have_leader: !report_age.is_zero() && consensus.others_have_leader(report_age),
+            others_have_leader: !led.is_empty(),
+            detour: led.iter().find(takes_calls).copied(),
             is_in_membership: status.membership.get_node(&me).is_some(),
             disk: DiskState {
                 is_low: consensus.disk_space() != DiskSpace::Enough,

@@ -1,6 +1,7 @@
 //! What a member currently thinks of its own health. Requests, `/readyz` and `doctor` all read this one value.
 
 use crate::NodeError;
+use quorate_base::types::NodeId;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Availability {
@@ -13,11 +14,11 @@ pub enum Availability {
     /// The member lags, has a full disk, or is still catching up after either. It relays client requests to the leader.
     Relaying,
     /// The member lost its leader or can't connect to it, and has not caught up since. It serves only requests that
-    /// need no quorum.
+    /// need no quorum, and relays the others if a peer still has a leader.
     CutOff,
 }
 
-use Availability::{Relaying, Serving, Starting, Stranded};
+use Availability::{CutOff, Relaying, Serving, Starting, Stranded};
 
 impl Availability {
     /// Whether the member has been part of a quorum since the process started.
@@ -52,6 +53,8 @@ pub(super) struct Verdict {
     pub(super) fault: Option<WriteFault>,
     /// Why this member's streams get no more events while those of other members still do.
     pub(super) stuck: Option<NodeError>,
+    /// A peer that has a leader while this member is `CutOff`, and can take its calls.
+    pub(super) detour: Option<NodeId>,
     /// Whether the member has been `Relaying` or on standby since it was last `Serving`.
     pub(super) has_relayed: bool,
     /// Whether the member last started relaying because it lagged, rather than because its disk was full.
@@ -77,6 +80,7 @@ impl Verdict {
     pub(super) fn relay_cause(self) -> NodeError {
         match self.has_lagged {
             true => NodeError::Behind,
+            false if self.state == CutOff && !self.has_relayed => NodeError::NoQuorum,
             false => NodeError::DiskFull,
         }
     }

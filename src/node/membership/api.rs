@@ -10,7 +10,7 @@ use crate::replica::Replica;
 use crate::rounds::next_leader;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
-use quorate_raft::{LeaderHint, Links, MemberNode, RelayChannel};
+use quorate_raft::{Lane, LeaderHint, Links, MemberNode, RelayChannel};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
 
@@ -55,19 +55,24 @@ impl Membership {
         liveness.connected_for(member).is_some()
     }
 
-    /// The connection for relaying calls to the leader. Waits if an election is in progress, or if this member is still
-    /// handing over leadership.
+    /// The connection for relaying calls to the leader, or to a peer that reaches it. Waits if an election is in progress,
+    /// or if this member is still handing over leadership.
     pub async fn relay_channel(&self) -> Option<RelayChannel> {
         // The link that loses entries would lose calls too, and leave their outcome unknown.
         if self.availability.is_starved() {
             return None;
+        }
+        if let Some(peer) = self.availability.detour() {
+            let links = self.links.to(peer, &MemberNode::default()).ok()?;
+            return links.works(Lane::Relay).then(|| links.relay());
         }
         let election = self.replica.consensus.election_duration();
         let mut leaders = self.replica.consensus.leader_watch();
         let channel = async {
             loop {
                 if let LeaderHint::Other(leader, member) = leaders.hint() {
-                    return Some(self.links.to(leader, &member).ok()?.relay());
+                    let links = self.links.to(leader, &member).ok()?;
+                    return (!links.is_silent(Lane::Relay)).then(|| links.relay());
                 }
                 leaders.changed(election).await;
             }

@@ -39,11 +39,19 @@ impl Consensus {
         Some(Duration::from_millis(report.write_delay_ms.into()))
     }
 
-    /// Whether another member has reported within this time that it has a leader.
-    pub fn others_have_leader(&self, within: Duration) -> bool {
+    /// The other members that have reported within this time that they have a leader.
+    pub fn peers_with_leader(&self, within: Duration) -> Vec<NodeId> {
+        if within.is_zero() {
+            return Vec::new();
+        }
         let meters = self.links().meters().all().into_iter();
-        let mut reports = meters.filter_map(|(_, it)| it.report(within.min(REPORT_LIFETIME)));
-        reports.any(|report| report.has_leader)
+        meters
+            .filter_map(|(node, it)| {
+                it.report(within.min(REPORT_LIFETIME))?
+                    .has_leader
+                    .then_some(node)
+            })
+            .collect()
     }
 
     /// The log write delay of the fastest majority of voters. It is zero if recent delays aren't known for a majority,

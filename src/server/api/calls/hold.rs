@@ -4,7 +4,6 @@
 
 use super::call::Call;
 use super::refusal::FIXED_DELAY;
-use super::relay;
 use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::status::{self, Library};
 use http::HeaderMap;
@@ -12,7 +11,6 @@ use http::header::USER_AGENT;
 use prost::Message;
 use quorate_base::memory::{Pool, SMALL_BYTES};
 use quorate_base::types::HAS_ALTERNATIVES;
-use quorate_node::Availability;
 use quorate_raft::RELAYED_FOR;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -66,8 +64,7 @@ impl Call {
 
     async fn may_be_served(&self) {
         sleep(FIXED_DELAY).await;
-        let availability = &self.node().availability;
-        availability.becomes(|it| it != Availability::CutOff).await;
+        self.node().availability.finds_a_way().await;
     }
 
     /// Whether this is a stream that its client wouldn't open again.
@@ -109,7 +106,8 @@ impl Call {
         deadline: Deadline,
     ) -> Result<Answer, Status> {
         let (path, headers) = (self.rpc.path, self.headers_for_holding.as_deref());
-        let Some(headers) = headers.filter(|it| relay::is_due(&failure, path, it)) else {
+        let Some(headers) = headers.filter(|it| self.service.should_relay(&failure, path, it))
+        else {
             return Err(failure);
         };
         let message = message.encode_to_vec().into();

@@ -1,5 +1,5 @@
 //! A member that lags, or accepts no more log entries because its disk is full, passes its clients' calls on to the
-//! leader.
+//! leader. One that can't reach the leader passes them to a peer that can.
 //!
 //! The calls travel over the peer port, unchanged. The leader checks tokens, permissions and limits as for its own
 //! clients.
@@ -66,19 +66,27 @@ pub(super) fn is_possible(path: &str, headers: &HeaderMap) -> bool {
     (!is_local(path) || path == SNAPSHOT) && !headers.contains_key(RELAYED_FOR)
 }
 
-/// Whether a call that this member has rejected should be relayed to the leader. As in etcd, a follower rejects
-/// `MoveLeader`, unless the client asks for it to be relayed. The web page does so, because it can't reach any other
-/// member.
-pub(super) fn is_due(rejected: &Status, path: &str, headers: &HeaderMap) -> bool {
-    match path {
-        "/etcdserverpb.Maintenance/MoveLeader" => {
-            status::is_not_leader(rejected) && headers.contains_key("quorate-relay")
-        }
-        _ => status::needs_relay(rejected) && is_possible(path, headers),
-    }
-}
-
 impl EtcdService {
+    /// Whether a call that this member has rejected should be relayed to the leader. As in etcd, a follower rejects
+    /// `MoveLeader`, unless the client asks for it to be relayed. The web page does so, because it can't reach any other
+    /// member.
+    pub(super) fn should_relay(&self, rejected: &Status, path: &str, headers: &HeaderMap) -> bool {
+        match path {
+            "/etcdserverpb.Maintenance/MoveLeader" => {
+                status::is_not_leader(rejected) && headers.contains_key("quorate-relay")
+            }
+            _ => {
+                (status::needs_relay(rejected)
+                    || (status::is_unserved(rejected) && self.has_detour()))
+                    && is_possible(path, headers)
+            }
+        }
+    }
+
+    pub(super) fn has_detour(&self) -> bool {
+        self.inner.node.availability.detour().is_some()
+    }
+
     /// Whether this member's state is too stale to authorize this client.
     pub(super) fn is_frozen(&self) -> bool {
         !self.inner.is_operator && self.inner.node.availability.is_frozen()

@@ -221,7 +221,7 @@ impl EtcdService {
         if learner == Learner::Never && self.inner.node.replica.is_learner() {
             return Err(status::not_for_learners());
         }
-        if metadata.require_leader && !self.inner.node.replica.has_leader() {
+        if metadata.require_leader && !self.inner.node.replica.has_leader() && !self.has_detour() {
             // A member that is still starting returns `no_quorum`, because clients retry a write on another member
             // after that error, but not after `no_leader`. With etcd, clients would never reach a starting member.
             return Err(match self.inner.node.availability.now().has_started() {

@@ -153,9 +153,9 @@ impl EtcdService {
         let is_backup = path == relay::SNAPSHOT;
         let deadline = call.deadline;
         let stopped = status::failed(NodeError::Stopped, deadline);
+        let relays = node.availability.now() == Availability::Relaying || call.service.has_detour();
         // A backup over the admin socket always comes from this member.
-        let is_relayed = can_relay
-            && (is_frozen || (!is_backup && node.availability.now() == Availability::Relaying));
+        let is_relayed = can_relay && (is_frozen || (!is_backup && relays));
         // If events stop reaching this member, the stream can end with an error. The client then opens a new stream,
         // which is either relayed or goes to another member.
         let needs_entries = !is_relayed && !relay::is_local(path);

@@ -3,7 +3,6 @@
 use super::audit_entry::AuditEntry;
 use super::call::Call;
 use super::hold::gives_up;
-use super::relay;
 use super::request_log::{self, RequestInfo};
 use super::response_memory::FromGateway;
 use super::rpc::{Rpc, Rule};
@@ -205,7 +204,7 @@ impl Call {
         message: &Bytes,
     ) -> Result<Option<Response<ReplyBody>>, Status> {
         let (service, path) = (&self.service, self.rpc.path);
-        let is_relayed = relay::is_due(&failure, path, headers);
+        let is_relayed = service.should_relay(&failure, path, headers);
         if is_relayed {
             match service.relay_unary(path, headers, message).await {
                 Ok(answer) => {

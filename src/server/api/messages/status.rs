@@ -237,6 +237,7 @@ fn behind() -> Status {
 pub(in crate::api) fn not_relayed(availability: &AvailabilityWatch) -> Status {
     match availability.relay_cause() {
         NodeError::DiskFull if !availability.is_starved() => disk_full(),
+        NodeError::NoQuorum if !availability.is_starved() => no_quorum(),
         _ => behind(),
     }
 }
