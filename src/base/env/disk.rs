@@ -54,6 +54,10 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Bytes free for an ordinary process on the file system that holds `path`, or `u64::MAX` if it doesn't say.
     fn free_bytes(&self, path: &Path) -> io::Result<u64>;
+    /// On a simulated disk, the size to assume for RocksDB's memtables. The real one differs between runs of one seed.
+    fn modeled_memtable_bytes(&self) -> Option<u64> {
+        None
+    }
     /// The total size of the file system, or `u64::MAX` if it doesn't say.
     fn capacity_bytes(&self, _path: &Path) -> io::Result<u64> {
         Ok(u64::MAX)

@@ -1,16 +1,10 @@
-//! Works out how much disk space a member must keep free, and keeps RocksDB within it.
+//! The pure rules for how much disk space a member must keep free.
 //!
 //! The reserve covers everything that is still written after the member stops accepting data: queued commands,
 //! unapplied entries, flushes, and the largest compaction.
 
-use crate::upkeep::{Ballast, Compactor};
-use quorate_base::env::Disk;
 use quorate_base::env::disk::free_bytes_min;
-use quorate_store::mvcc::Store;
-use std::collections::BTreeMap;
-use std::io;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use quorate_store::storage::Headroom;
 
 /// A value is written to the log, under its key, and as an event.
 const COPIES: u64 = 3;
@@ -39,7 +33,7 @@ pub(super) struct Space {
 }
 
 /// What a member holds outside its state, in bytes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Load {
     /// Commands that aren't in the log yet.
     pub(super) queued: u64,
@@ -52,121 +46,80 @@ pub(super) struct Load {
     pub(super) blocks_quorum: bool,
 }
 
-#[derive(Clone)]
-pub(super) struct DiskReserve {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) data_dir: PathBuf,
-    pub(super) compactor: Compactor,
-    /// A simulated member finishes every flush and compaction at once, so it needs only the fixed reserve.
-    pub(super) is_simulated: bool,
+#[derive(Clone, Copy, Default)]
+pub(super) struct DiskFacts {
+    pub(super) capacity: u64,
+    pub(super) free: u64,
+    pub(super) ballast: u64,
+    pub(super) state: Headroom,
+    pub(super) load: Load,
+    /// How much of a snapshot has been copied so far, or `None` if snapshots use hard links.
+    pub(super) copied: Option<u64>,
+    /// The free space that the leader's snapshot needs. Without it, this member is of no use to a quorum.
+    pub(super) for_snapshot: u64,
+    /// The output of a running compaction, and inputs that a snapshot still links to.
+    pub(super) temporary: u64,
+    /// [`Space::usable`] at the previous check.
+    pub(super) usable_before: Option<u64>,
 }
 
-impl DiskReserve {
-    /// `before` is the result of the previous check. Blocks.
-    pub(super) fn check(
-        &self,
-        store: &Store,
-        load: Load,
-        before: Option<Space>,
-    ) -> io::Result<Space> {
-        let capacity = self.disk.capacity_bytes(&self.data_dir)?;
-        let free = self.disk.free_bytes(&self.data_dir)?;
-        // A member that can't take the snapshot that it needs is of no use to a quorum, and the others must know that.
-        let for_snapshot = self.compactor.snapshots.free_bytes_wanted();
-        if self.is_simulated {
-            return Ok(Space {
-                free,
-                wanted: free_bytes_min(capacity).max(for_snapshot),
-                backlog_room: u64::MAX,
-                usable: capacity,
-                is_steady: true,
-            });
-        }
-        let needs = store.headroom().map_err(io::Error::other)?;
-        let ballast = Ballast::new(self.disk.clone(), &self.data_dir);
-        let ballast_bytes = ballast.bytes();
-        let usable = capacity.min(free.saturating_add(needs.tables + load.log + ballast_bytes));
-        let is_steady = before.is_some_and(|it| it.usable.saturating_sub(usable) < STEADY_BYTES);
-        let fixed = free_bytes_min(usable);
-        let copy = match self.compactor.snapshots.are_copied() {
-            true => needs.tables + needs.flushes,
-            false => 0,
-        };
-        let for_build = needs.flushes + copy + FLUSH_MARGIN_BYTES;
-        self.compactor.snapshots.set_has_room(free >= for_build);
-        let unwritten =
-            COPIES * load.queued + (COPIES - 1) * load.unapplied + load.claimed + needs.flushes;
-        let pending = unwritten + needs.compaction + self.left_to_copy(copy);
-        let pauses = free < fixed / 2 + pending;
-        match store.pause_compactions(pauses) {
-            Ok(true) if pauses => {
-                tracing::info!(free, "RocksDB's compactions are waiting for disk space");
-            }
-            Ok(_) => {}
-            Err(error) => tracing::warn!(%error, "cannot pause or resume RocksDB's compactions"),
-        }
-        if is_steady && flushes_early(free, needs.flushes, ballast_bytes) {
-            tracing::info!(
-                free,
-                "using the ballast file's space to flush recent writes"
-            );
-            ballast.shrink_by(needs.flushes)?;
-            store.flush().map_err(io::Error::other)?;
-        } else if is_steady && load.blocks_quorum && ballast_bytes > BALLAST_KEPT_BYTES {
-            tracing::info!(free, "using the ballast file's space to catch up");
-            ballast.shrink_by(ballast_bytes - BALLAST_KEPT_BYTES)?;
-        }
-        let mut wanted = fixed + pending;
-        if let Err(error) = ballast.keep(needs.tables + needs.flushes, free.saturating_sub(wanted))
-        {
-            tracing::debug!(%error, "cannot create the ballast file");
-        }
-        if free < wanted + needs.compaction {
-            // These are the output of a running compaction, or inputs that a snapshot still links to. The reserve is
-            // meant for them, so they must not raise the alarm.
-            let temporary = self
-                .table_bytes("", Some(store.dir()))
-                .saturating_sub(needs.tables);
-            wanted -= temporary.min(needs.compaction);
-            if temporary > 0 {
-                self.compactor.hurry();
-            }
-        }
-        // Files may have been removed during the count.
-        let free = free.max(self.disk.free_bytes(&self.data_dir)?);
-        Ok(Space {
+pub(super) struct Reserve {
+    pub(super) space: Space,
+    pub(super) can_build_snapshot: bool,
+    pub(super) pauses_compactions: bool,
+    /// Whether temporary files matter, so that they are worth counting and removing.
+    pub(super) is_tight: bool,
+    pub(super) ballast: BallastStep,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum BallastStep {
+    Keep { spare: u64 },
+    SpendOnFlush(u64),
+    SpendOnBacklog(u64),
+}
+
+pub(super) fn reserve(facts: &DiskFacts) -> Reserve {
+    let DiskFacts {
+        free,
+        ballast,
+        state,
+        load,
+        ..
+    } = *facts;
+    let usable = facts
+        .capacity
+        .min(free.saturating_add(state.tables + load.log + ballast));
+    let is_steady = facts
+        .usable_before
+        .is_some_and(|it| it.saturating_sub(usable) < STEADY_BYTES);
+    let fixed = free_bytes_min(usable);
+    let copy = facts.copied.map_or(0, |_| state.tables + state.flushes);
+    let unwritten =
+        COPIES * load.queued + (COPIES - 1) * load.unapplied + load.claimed + state.flushes;
+    // A copy in progress and temporary files use the space that is reserved for them, so they must not raise the alarm.
+    let pending = unwritten + state.compaction + copy.saturating_sub(facts.copied.unwrap_or(0));
+    let wanted = fixed + pending - facts.temporary.min(state.compaction);
+    Reserve {
+        space: Space {
             free,
-            wanted: wanted.max(for_snapshot),
+            wanted: wanted.max(facts.for_snapshot),
             backlog_room: backlog_room(free.saturating_sub(unwritten)),
             usable,
             is_steady,
-        })
-    }
-
-    /// A snapshot that is being copied uses the space that is reserved for it, so it must not raise the alarm.
-    fn left_to_copy(&self, bytes: u64) -> u64 {
-        match bytes {
-            0 => 0,
-            _ => bytes.saturating_sub(self.table_bytes("tmp-", None)),
-        }
-    }
-
-    /// The size of the tables of `state`, and of the snapshots whose names start with `prefix`. Hard links have the same
-    /// name, and count once. Errors are ignored, because files come and go.
-    fn table_bytes(&self, prefix: &str, state: Option<&Path>) -> u64 {
-        let list = |dir: &Path| self.disk.list(dir).unwrap_or_default().into_iter();
-        let snapshots = self.data_dir.join("member/snapshot");
-        let names = list(&snapshots).filter(|name| name.starts_with(prefix));
-        // RocksDB stages a checkpoint under the second name.
-        let dirs =
-            names.flat_map(|name| ["data", "data.tmp"].map(|it| snapshots.join(&name).join(it)));
-        let mut tables = BTreeMap::new();
-        for dir in dirs.chain(state.map(Path::to_owned)) {
-            let names = list(&dir).filter(|name| name.ends_with(".sst"));
-            tables.extend(names.map(|name| (name.clone(), dir.join(name))));
-        }
-        let size = |path: &PathBuf| self.disk.file_bytes(path).ok();
-        tables.values().filter_map(size).sum()
+        },
+        can_build_snapshot: free >= state.flushes + copy + FLUSH_MARGIN_BYTES,
+        pauses_compactions: free < fixed / 2 + pending,
+        is_tight: free < fixed + pending + state.compaction,
+        ballast: if is_steady && flushes_early(free, state.flushes, ballast) {
+            BallastStep::SpendOnFlush(state.flushes)
+        } else if is_steady && load.blocks_quorum && ballast > BALLAST_KEPT_BYTES {
+            BallastStep::SpendOnBacklog(ballast - BALLAST_KEPT_BYTES)
+        } else {
+            BallastStep::Keep {
+                spare: free.saturating_sub(fixed + pending),
+            }
+        },
     }
 }
 
@@ -189,6 +142,53 @@ fn flushes_early(free: u64, memtables: u64, ballast: u64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    /// The fixed reserve is 32 MiB, and a compaction needs 40 more.
+    fn facts(free: u64) -> DiskFacts {
+        DiskFacts {
+            capacity: 256 * MIB,
+            free: free * MIB,
+            state: Headroom {
+                tables: 60 * MIB,
+                compaction: 40 * MIB,
+                ..Headroom::default()
+            },
+            ..DiskFacts::default()
+        }
+    }
+
+    #[test]
+    fn reserve_covers_what_is_still_to_be_written() {
+        let wanted = |change: fn(&mut DiskFacts)| {
+            let mut facts = facts(100);
+            change(&mut facts);
+            reserve(&facts).space.wanted / MIB
+        };
+        assert_eq!(wanted(|_| {}), 72);
+        assert_eq!(wanted(|it| it.load.queued = MIB), 75);
+        assert_eq!(wanted(|it| it.copied = Some(50 * MIB)), 82);
+        assert_eq!(wanted(|it| it.temporary = 90 * MIB), 32);
+        assert_eq!(wanted(|it| it.for_snapshot = 200 * MIB), 200);
+        assert_eq!(
+            [55, 56].map(|free| reserve(&facts(free)).pauses_compactions),
+            [true, false]
+        );
+    }
+
+    #[test]
+    fn ballast_is_not_fed_to_a_program_that_is_filling_the_disk() {
+        let mut facts = facts(2);
+        (facts.ballast, facts.load.blocks_quorum) = (64 * MIB, true);
+        facts.usable_before = Some(130 * MIB);
+        assert_eq!(reserve(&facts).ballast, BallastStep::Keep { spare: 0 });
+        facts.usable_before = Some(126 * MIB);
+        assert_eq!(
+            reserve(&facts).ballast,
+            BallastStep::SpendOnBacklog(56 * MIB)
+        );
+    }
 
     #[test]
     fn ballast_is_spent_only_on_a_flush_that_needs_it_and_then_fits() {

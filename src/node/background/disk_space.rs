@@ -13,7 +13,8 @@
 //! The member clears its alarm once a majority has space again.
 
 use super::disk_alarm::DiskAlarm;
-use super::disk_reserve::{DiskReserve, Load, Space};
+use super::disk_check::DiskCheck;
+use super::disk_reserve::{Load, Space};
 use crate::membership::hand_over;
 use crate::{Node, NodeError};
 use quorate_base::env::Worker;
@@ -37,7 +38,7 @@ const RECOVERY_MIN: Duration = Duration::from_secs(3);
 
 /// Monitors the disk that holds the data directory.
 pub(super) struct DiskWatch {
-    pub(super) reserve: DiskReserve,
+    pub(super) reserve: DiskCheck,
     /// Disk queries run on this worker, because they can block indefinitely.
     pub(super) worker: Worker,
     pub(super) time_limit: Duration,
@@ -89,9 +90,7 @@ impl DiskWatch {
                 Ok(Ok(space)) => {
                     is_readable = true;
                     before = Some(space);
-                    if !self.reserve.is_simulated
-                        && let Some(spare) = space.free.checked_sub(space.wanted)
-                    {
+                    if let Some(spare) = space.free.checked_sub(space.wanted) {
                         interval = (Duration::from_secs(spare) / BYTES_PER_SECOND_MAX)
                             .clamp(INTERVAL_MIN, INTERVAL);
                     }

@@ -1,6 +1,6 @@
 //! Runs the background tasks.
 
-use super::disk_reserve::DiskReserve;
+use super::disk_check::DiskCheck;
 use super::disk_space::DiskWatch;
 use super::undo_space::UndoSpace;
 use super::{auto_compaction, corrupt_check, undo_retention};
@@ -21,11 +21,10 @@ pub struct BackgroundTasks {
 impl BackgroundTasks {
     pub fn new(node: Arc<Node>, config: &Config, env: &Env) -> anyhow::Result<Self> {
         let disk_space = DiskWatch {
-            reserve: DiskReserve {
+            reserve: DiskCheck {
                 disk: env.disk.clone(),
                 data_dir: config.data_dir.clone(),
                 compactor: node.compactor.clone(),
-                is_simulated: env.threads.is_inline(),
             },
             worker: env.threads.worker("disk-watch")?,
             time_limit: config.request_timeout(),

@@ -94,6 +94,10 @@ impl DiskFile for SimFile {
         }
     }
 
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        self.set_len(len.max(self.len()?))
+    }
+
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.disk.admit(Operation::Write)?;
         match &self.side {

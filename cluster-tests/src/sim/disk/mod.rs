@@ -422,6 +422,11 @@ impl Disk for SimDisk {
         }
     }
 
+    /// The memtables fill by 1 MB a second, and each member flushes at another size.
+    fn modeled_memtable_bytes(&self) -> Option<u64> {
+        Some(self.inner.now.load(Ordering::Relaxed) % ((2 + self.inner.number % 3) << 20))
+    }
+
     fn free_bytes(&self, path: &Path) -> io::Result<u64> {
         self.admit(Operation::Read)?;
         let memory = self.inner.memory.free_bytes(path)?;

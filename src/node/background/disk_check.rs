@@ -1,0 +1,124 @@
+//! Measures the disk, and does what the [rules](super::disk_reserve) say.
+
+use super::disk_reserve::{BallastStep, DiskFacts, Load, Reserve, Space, reserve};
+use crate::upkeep::{Ballast, Compactor};
+use quorate_base::env::Disk;
+use quorate_store::mvcc::Store;
+use quorate_store::storage::Headroom;
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+#[derive(Clone)]
+pub(super) struct DiskCheck {
+    pub(super) disk: Arc<dyn Disk>,
+    pub(super) data_dir: PathBuf,
+    pub(super) compactor: Compactor,
+}
+
+impl DiskCheck {
+    /// `before` is the result of the previous check. Blocks.
+    pub(super) fn check(
+        &self,
+        store: &Store,
+        load: Load,
+        before: Option<Space>,
+    ) -> io::Result<Space> {
+        let snapshots = &self.compactor.snapshots;
+        let ballast = Ballast::new(self.disk.clone(), &self.data_dir);
+        let mut facts = DiskFacts {
+            capacity: self.disk.capacity_bytes(&self.data_dir)?,
+            free: self.disk.free_bytes(&self.data_dir)?,
+            ballast: ballast.bytes(),
+            state: self.state(store)?,
+            load,
+            copied: snapshots
+                .are_copied()
+                .then(|| self.table_bytes("tmp-", None)),
+            for_snapshot: snapshots.free_bytes_wanted(),
+            temporary: 0,
+            usable_before: before.map(|it| it.usable),
+        };
+        let plan = reserve(&facts);
+        self.carry_out(&plan, &facts, store, &ballast)?;
+        if plan.is_tight {
+            facts.temporary = self
+                .table_bytes("", Some(store.dir()))
+                .saturating_sub(facts.state.tables);
+            if facts.temporary > 0 {
+                self.compactor.hurry();
+            }
+        }
+        // Files may have been removed meanwhile. That frees space, but makes no more of the disk usable.
+        facts.free = facts.free.max(self.disk.free_bytes(&self.data_dir)?);
+        facts.capacity = plan.space.usable;
+        Ok(reserve(&facts).space)
+    }
+
+    fn state(&self, store: &Store) -> io::Result<Headroom> {
+        let mut state = store.headroom().map_err(io::Error::other)?;
+        if let Some(bytes) = self.disk.modeled_memtable_bytes() {
+            state.flushes = bytes;
+        }
+        Ok(state)
+    }
+
+    fn carry_out(
+        &self,
+        plan: &Reserve,
+        facts: &DiskFacts,
+        store: &Store,
+        ballast: &Ballast,
+    ) -> io::Result<()> {
+        let DiskFacts { free, state, .. } = *facts;
+        self.compactor
+            .snapshots
+            .set_has_room(plan.can_build_snapshot);
+        match store.pause_compactions(plan.pauses_compactions) {
+            Ok(true) if plan.pauses_compactions => {
+                tracing::info!(free, "RocksDB's compactions are waiting for disk space");
+            }
+            Ok(_) => {}
+            Err(error) => tracing::warn!(%error, "cannot pause or resume RocksDB's compactions"),
+        }
+        match plan.ballast {
+            BallastStep::SpendOnFlush(bytes) => {
+                tracing::info!(
+                    free,
+                    "using the ballast file's space to flush recent writes"
+                );
+                ballast.shrink_by(bytes)?;
+                store.flush().map_err(io::Error::other)?;
+            }
+            BallastStep::SpendOnBacklog(bytes) => {
+                tracing::info!(free, "using the ballast file's space to catch up");
+                ballast.shrink_by(bytes)?;
+            }
+            BallastStep::Keep { spare } => {
+                if let Err(error) = ballast.keep(state.tables + state.flushes, spare) {
+                    tracing::debug!(%error, "cannot create the ballast file");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The size of the tables of `state`, and of the snapshots whose names start with `prefix`. Hard links have the same
+    /// name, and count once. Errors are ignored, because files come and go.
+    fn table_bytes(&self, prefix: &str, state: Option<&Path>) -> u64 {
+        let list = |dir: &Path| self.disk.list(dir).unwrap_or_default().into_iter();
+        let snapshots = self.data_dir.join("member/snapshot");
+        let names = list(&snapshots).filter(|name| name.starts_with(prefix));
+        // RocksDB stages a checkpoint under the second name.
+        let dirs =
+            names.flat_map(|name| ["data", "data.tmp"].map(|it| snapshots.join(&name).join(it)));
+        let mut tables = BTreeMap::new();
+        for dir in dirs.chain(state.map(Path::to_owned)) {
+            let names = list(&dir).filter(|name| name.ends_with(".sst"));
+            tables.extend(names.map(|name| (name.clone(), dir.join(name))));
+        }
+        let size = |path: &PathBuf| self.disk.file_bytes(path).ok();
+        tables.values().filter_map(size).sum()
+    }
+}
