@@ -53,12 +53,16 @@ func (r *run) restart(m *member, downtime time.Duration) {
 	}
 }
 
-func (r *run) pause(m *member, length time.Duration) {
-	r.begin("pausing %s for %v", m.name, length)
-	m.signal(syscall.SIGSTOP)
+func (r *run) pause(length time.Duration, targets ...*member) {
+	r.begin("pausing %v for %v", targets, length)
+	for _, m := range targets {
+		m.signal(syscall.SIGSTOP)
+	}
 	time.Sleep(length)
-	require(m.isPaused(), m.name+" did not pause")
-	m.signal(syscall.SIGCONT)
+	for _, m := range targets {
+		require(m.isPaused(), m.name+" did not pause")
+		m.signal(syscall.SIGCONT)
+	}
 }
 
 // throttle acts like an exhausted CPU quota, but needs no control groups.
@@ -128,6 +132,17 @@ func includes(targets []*member, number int) bool {
 
 func (r *run) isolate(m *member) {
 	r.impair("isolating", []*member{m}, func(packet) (time.Duration, bool) { return 0, true })
+}
+
+func (r *run) isolateFor(length time.Duration, targets ...*member) {
+	end := time.Now().Add(length)
+	r.impair("isolating briefly", targets, func(packet) (time.Duration, bool) { return 0, time.Now().Before(end) })
+}
+
+func (r *run) cutLink(one, other *member) {
+	r.impair("cutting the link to "+other.name, []*member{one}, func(p packet) (time.Duration, bool) {
+		return 0, p.from == other.number || p.to == other.number
+	})
 }
 
 func (r *run) closePeerPort(m *member) {

@@ -10,8 +10,8 @@ import (
 // Failures of requests that begin this soon after a fault don't count as late.
 const settling = 2 * time.Second
 
-const tableHeader = `| situation | store | failed requests | failed after 2 s | longest wait | lost leases | ended watches | notes |
-|---|---|--:|--:|--:|--:|--:|---|
+const tableHeader = `| situation | store | failed requests | failed after 2 s | longest wait | lost leases | ended watches | failed without retries | notes |
+|---|---|--:|--:|--:|--:|--:|--:|---|
 `
 
 type request struct {
@@ -24,6 +24,7 @@ type request struct {
 
 type figures struct {
 	Requests, Failed, FailedLate int
+	PlainRequests, PlainFailed   int
 	// The longest time without a successful put.
 	LongestWait time.Duration
 	// The longest wait had not ended when the run did.
@@ -87,7 +88,8 @@ func (f figures) cells() string {
 		wait = "over " + wait
 	}
 	const streams = members * streamsPerMember
-	return fmt.Sprintf("%.1f%% (%d of %d) | %d | %s | %d of %d | %d of %d | %s",
+	return fmt.Sprintf("%.1f%% (%d of %d) | %d | %s | %d of %d | %d of %d | %.1f%% (%d of %d) | %s",
 		100*float64(f.Failed)/float64(f.Requests), f.Failed, f.Requests, f.FailedLate, wait,
-		f.LostLeases, streams, f.EndedWatches, streams, strings.Join(f.Notes, "; "))
+		f.LostLeases, streams, f.EndedWatches, streams,
+		100*float64(f.PlainFailed)/float64(f.PlainRequests), f.PlainFailed, f.PlainRequests, strings.Join(f.Notes, "; "))
 }

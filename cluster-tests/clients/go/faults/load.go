@@ -29,7 +29,7 @@ const (
 
 var value = strings.Repeat("v", 100)
 
-// A load is one client that knows all endpoints. It starts requests on a schedule, however slow the earlier ones are.
+// A load is one client that knows all endpoints, and a plain one. It starts requests on a schedule, however slow the earlier ones are.
 type load struct {
 	client  *clientv3.Client
 	stop    chan struct{}
@@ -38,9 +38,10 @@ type load struct {
 	lostLeases atomic.Int64
 	watches    []*watch
 
-	lock     sync.Mutex
-	requests []request
-	lateness time.Duration
+	lock          sync.Mutex
+	requests      []request
+	plainRequests []request
+	lateness      time.Duration
 }
 
 type watch struct {
@@ -67,6 +68,7 @@ func startLoad() *load {
 	spread(func(keep func(uint64) bool) { l.openWatch(first.Header.Revision, keep) })
 	spread(l.openLease)
 	l.running.Go(l.sendRequests)
+	l.running.Go(l.sendPlainRequests)
 	return l
 }
 
@@ -196,9 +198,12 @@ func (l *load) finish(steps []time.Time) figures {
 		}
 	}
 	l.running.Wait()
-	l.save(steps[0])
+	save("requests.tsv", l.requests, steps[0])
+	save("plain-requests.tsv", l.plainRequests, steps[0])
 
 	result := summarize(l.requests, steps, end)
+	plainResult := summarize(l.plainRequests, steps, end)
+	result.PlainRequests, result.PlainFailed = plainResult.Requests, plainResult.Failed
 	result.LostLeases, result.EndedWatches = lostLeases, endedWatches
 	if stalledWatches > 0 {
 		result.Notes = append(result.Notes, fmt.Sprintf("stalled watches: %d", stalledWatches))
@@ -209,11 +214,11 @@ func (l *load) finish(steps []time.Time) figures {
 	return result
 }
 
-func (l *load) save(fault time.Time) {
-	slices.SortFunc(l.requests, func(a, b request) int { return a.began.Compare(b.began) })
+func save(file string, requests []request, fault time.Time) {
+	slices.SortFunc(requests, func(a, b request) int { return a.began.Compare(b.began) })
 	text := []byte("seconds after the fault\tseconds taken\tis a put\terror\n")
-	for _, it := range l.requests {
+	for _, it := range requests {
 		text = fmt.Appendf(text, "%.3f\t%.3f\t%t\t%v\n", it.began.Sub(fault).Seconds(), it.ended.Sub(it.began).Seconds(), it.isPut, it.err)
 	}
-	check(os.WriteFile("requests.tsv", text, 0o644), "save the requests")
+	check(os.WriteFile(file, text, 0o644), "save the requests")
 }

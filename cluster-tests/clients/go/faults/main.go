@@ -195,7 +195,7 @@ func (j *job) run(dir string) error {
 func (j *job) row() string {
 	store := strings.Replace(j.store, "quorate", "Quorate", 1)
 	if j.err != nil {
-		return fmt.Sprintf("| %s | %s | | | | | | **error:** %v |", j.situation.description, store, j.err)
+		return fmt.Sprintf("| %s | %s | | | | | | | **error:** %v |", j.situation.description, store, j.err)
 	}
 	return fmt.Sprintf("| %s | %s | %s |", j.situation.description, store, j.figures.cells())
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"log"
 	"time"
 )
@@ -32,6 +33,14 @@ var situations = []situation{
 	{"healthy", "no fault", plain, func(r *run) { r.begin("no fault") }},
 	{"killed-leader", "the leader is killed", plain, (*run).killLeader},
 	{"isolated-leader", "the leader is cut off from its peers", plain, func(r *run) { r.isolate(r.leader) }},
+	{"flapping-leader", "the leader's links drop for 0.5 s, four times", plain, func(r *run) {
+		for range 4 {
+			r.isolateFor(500*ms, cmp.Or(r.currentLeader(), r.leader))
+			time.Sleep(3 * time.Second)
+		}
+	}},
+	{"blackout", "all links drop for 3 s", plain, func(r *run) { r.isolateFor(3*time.Second, r.all...) }},
+	{"cut-link", "the link between the leader and a follower is cut", plain, func(r *run) { r.cutLink(r.leader, r.follower) }},
 
 	{"sync-50ms-all", "all disks take 50 ms to sync", plain, func(r *run) { r.slowDisks(50*ms, r.all...) }},
 	{"sync-200ms-all", "all disks take 200 ms to sync", plain, func(r *run) { r.slowDisks(200*ms, r.all...) }},
@@ -40,6 +49,7 @@ var situations = []situation{
 	{"sync-200ms-leader", "the leader's disk takes 200 ms to sync", plain, func(r *run) { r.slowDisks(200*ms, r.leader) }},
 	{"sync-1s-leader", "the leader's disk takes 1 s to sync", plain, func(r *run) { r.slowDisks(1000*ms, r.leader) }},
 	{"sync-1s-follower", "a follower's disk takes 1 s to sync", plain, func(r *run) { r.slowDisks(1000*ms, r.follower) }},
+	{"sync-6s-follower", "a follower's disk takes 6 s to sync", plain, func(r *run) { r.slowDisks(6000*ms, r.follower) }},
 	{"sync-50ms-all-kill", "all disks take 50 ms, then the leader is killed", plain, thenKillLeader(func(r *run) {
 		r.slowDisks(50*ms, r.all...)
 	})},
@@ -68,6 +78,13 @@ var situations = []situation{
 	}},
 	{"closed-port-leader", "a firewall closes the leader's peer port", plain, func(r *run) { r.closePeerPort(r.leader) }},
 	{"closed-port-follower", "a firewall closes a follower's peer port", plain, func(r *run) { r.closePeerPort(r.follower) }},
+	{"closed-port-kill", "a follower restarts behind a closed port, then the other is killed", plain, func(r *run) {
+		r.closePeerPort(r.follower)
+		r.restart(r.follower, 0)
+		time.Sleep(5 * time.Second)
+		r.begin("killing %s", r.otherFollower.name)
+		r.otherFollower.kill()
+	}},
 	{"large-packets-leader", "the leader's link loses large packets, with one put of 8 kB", plain, func(r *run) {
 		r.loseLargePackets(r.leader)
 		r.putOnce(8000)
@@ -82,8 +99,9 @@ var situations = []situation{
 	}},
 	{"loss-leader", "the leader's link loses 20% of packets", plain, func(r *run) { r.delayAndLose(0, 0.2, r.leader) }},
 
-	{"paused-leader", "the leader is paused for 4 s", plain, func(r *run) { r.pause(r.leader, 4*time.Second) }},
-	{"paused-follower", "a follower is paused for 4 s", plain, func(r *run) { r.pause(r.follower, 4*time.Second) }},
+	{"paused-leader", "the leader is paused for 4 s", plain, func(r *run) { r.pause(4*time.Second, r.leader) }},
+	{"paused-follower", "a follower is paused for 4 s", plain, func(r *run) { r.pause(4*time.Second, r.follower) }},
+	{"paused-quorum", "both followers are paused for 3 s", plain, func(r *run) { r.pause(3*time.Second, r.follower, r.otherFollower) }},
 	{"throttled-leader", "the leader runs for 50 ms in every 500", plain, func(r *run) { r.throttle(50*ms, 450*ms, r.leader) }},
 	{"throttled-all", "all members run for 50 ms in every 250", plain, func(r *run) { r.throttle(50*ms, 200*ms, r.all...) }},
 
