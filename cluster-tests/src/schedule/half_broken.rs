@@ -88,9 +88,9 @@ pub(super) fn lost_packets(scope: Scope, random: &mut StdRng) -> Fault {
     }
 }
 
-/// Leaves less free disk space than the 256 MiB that a simulated member keeps in reserve.
+/// Leaves less free disk space than the 32 MiB that every member keeps in reserve.
 pub(super) fn low_space(who: Who, random: &mut StdRng) -> Fault {
-    let free_mib = log_uniform(12..=48, random);
+    let free_mib = log_uniform(12..=31, random);
     let trouble = DiskFault::NearlyFull { free_mib };
     Fault::Disk { who, trouble }
 }

@@ -6,7 +6,7 @@ use quorate::config::{CertificateFiles, Config, TlsSettings};
 use quorate::env::Worker;
 use quorate::env::network::secure_address;
 use quorate::proto::etcdserverpb::{
-    Member, MemberAddRequest, MemberListRequest, MemberUpdateRequest, PutRequest,
+    Member, MemberAddRequest, MemberListRequest, MemberUpdateRequest, PutRequest, StatusRequest,
 };
 use quorate::tls::{ClientTls, ClientTlsSettings};
 use std::sync::Arc;
@@ -218,4 +218,49 @@ async fn cluster_migrates_to_tls_one_member_at_a_time_under_load() {
         assert_eq!(value.as_deref(), Some("value"), "key-{key}");
     }
     cluster.converged().await;
+}
+
+#[tokio::test]
+async fn reversed_connection_needs_a_server_certificate_for_that_member() {
+    let certificates = Certificates::new();
+    let mut cluster = Cluster::new(3);
+    cluster.tls = Some(certificates.caller());
+    cluster.cuts.close_port(0);
+    let configs = [0, 1, 2]
+        .map(|it| with_secure_urls(certificates.protect(cluster.config(it), Ports::Secure)));
+    for (number, config) in configs.iter().enumerate() {
+        cluster.start_with(number, config.clone());
+    }
+    cluster.put(0, "a", "shared").await;
+    eventually("the entry", async || cluster.get(0, "a", true).await).await;
+    cluster.stop(0);
+    cluster.put(1, "a", "secret").await;
+    let mut impostor = configs[0].clone();
+    impostor.peer_tls.certificate =
+        Some(certificates.authority.issue("other", "other", &["peer-1"]));
+    cluster.start_with(0, impostor);
+    let id = eventually("a status", async || {
+        cluster
+            .maintenance(0)
+            .status(StatusRequest {})
+            .await
+            .ok()?
+            .into_inner()
+            .header
+    })
+    .await
+    .member_id;
+    let failing = async || {
+        let links = cluster.inspect(1).await?.condition?.links;
+        links
+            .into_iter()
+            .find(|it| it.peer == id && it.is_heard)?
+            .failing_ms
+    };
+    let since = eventually("calls from the impostor", failing).await;
+    eventually("more failed probes", async || {
+        failing().await.filter(|it| *it > since + 3000)
+    })
+    .await;
+    assert_eq!(cluster.get(0, "a", true).await.as_deref(), Some("shared"));
 }

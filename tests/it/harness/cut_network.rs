@@ -18,33 +18,36 @@ use tokio::sync::watch;
 
 const PIPE_BYTES: usize = 1 << 20;
 
+/// Connections by who opens and who accepts them. `None` stands for any member.
+type Dials = (Option<usize>, Option<usize>);
+
 /// The current network partitions. All clones share the same state.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Cuts {
-    isolated: Arc<watch::Sender<BTreeSet<usize>>>,
+    blocked: Arc<watch::Sender<BTreeSet<Dials>>>,
     /// The members whose client connections are severed.
     severed: Arc<watch::Sender<BTreeSet<usize>>>,
     /// The links whose next new connection fails, as `(from, to)`.
     failing: Arc<Mutex<BTreeSet<(usize, usize)>>>,
 }
 
-impl Default for Cuts {
-    fn default() -> Self {
-        let empty = || Arc::new(watch::channel(BTreeSet::new()).0);
-        Self {
-            isolated: empty(),
-            severed: empty(),
-            failing: Arc::default(),
-        }
-    }
-}
-
 impl Cuts {
     /// Partitions a member: closes its connections to and from all other members, and refuses new ones.
     pub fn cut_off(&self, member: usize) {
-        self.isolated.send_modify(|isolated| {
-            isolated.insert(member);
-        });
+        self.block([(Some(member), None), (None, Some(member))]);
+    }
+
+    pub fn cut_link(&self, one: usize, other: usize) {
+        self.block([(Some(one), Some(other)), (Some(other), Some(one))]);
+    }
+
+    /// Closes and refuses the connections that other members open to this one.
+    pub fn close_port(&self, member: usize) {
+        self.block([(None, Some(member))]);
+    }
+
+    pub fn block(&self, dials: impl IntoIterator<Item = Dials>) {
+        self.blocked.send_modify(|blocked| blocked.extend(dials));
     }
 
     /// Makes the next attempt to connect from one member to another fail. Open connections keep working.
@@ -53,7 +56,7 @@ impl Cuts {
     }
 
     pub fn heal(&self) {
-        self.isolated.send_replace(BTreeSet::new());
+        self.blocked.send_replace(BTreeSet::new());
     }
 
     /// Makes the member see all its clients disconnect. They can still read what it has already sent.
@@ -90,11 +93,12 @@ impl Network for CutNetwork {
             return self.inner.connect(address);
         };
         Box::pin(async move {
-            let ends = [self.member, other];
+            let (from, to) = (Some(self.member), Some(other));
+            let ends = [(from, None), (None, to), (from, to)];
             let is_cut =
-                move |isolated: &BTreeSet<usize>| ends.iter().any(|end| isolated.contains(end));
-            let mut isolated = self.cuts.isolated.subscribe();
-            if is_cut(&isolated.borrow_and_update()) {
+                move |blocked: &BTreeSet<Dials>| ends.iter().any(|end| blocked.contains(end));
+            let mut blocked = self.cuts.blocked.subscribe();
+            if is_cut(&blocked.borrow_and_update()) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
             if self.cuts.failing.lock().remove(&(self.member, other)) {
@@ -107,7 +111,7 @@ impl Network for CutNetwork {
                     // Check for a partition first. Otherwise one more request, and even its response, could get through
                     // after `cut_off` has returned.
                     biased;
-                    _ = isolated.wait_for(is_cut) => {}
+                    _ = blocked.wait_for(is_cut) => {}
                     _ = copy_bidirectional(&mut middle, &mut far) => {}
                 }
             });

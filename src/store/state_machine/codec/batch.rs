@@ -76,7 +76,7 @@ impl BatchBuilder {
         self.start();
         self.encoded[0] = LEVELED_FORMAT_VERSION;
         push_record(&mut self.encoded, |out| {
-            put_stamp(out, stamp, self.commands)
+            put_stamp(out, stamp, self.commands);
         });
     }
 

@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, Position, RangeEnd, RangeQuery};
-use quorate_store::state_machine::codec::{NESTING_MAX, decode_replies, encode_replies};
+use quorate_store::state_machine::codec::{
+    NESTING_MAX, Stamp, decode_replies, decode_stamped, encode_replies,
+};
 use quorate_store::state_machine::command::{DeleteRange, Operation, Put, Txn};
 use quorate_store::state_machine::outcome::OperationResult;
 use quorate_store::state_machine::{
@@ -556,4 +558,46 @@ fn range_delete_limit_depends_on_the_feature_level() {
     assert_eq!(machine.store().keys(), 0);
     let before = fill(&mut machine, 310);
     assert_eq!(delete_all(&mut machine), refused(before));
+}
+
+/// `a` is stamped for term 3, `b` has no stamp, and `c` is stamped for term 2.
+const STAMPED: &[u8] = include_bytes!("../../../../tests/data/level-11/stamped.batch");
+
+#[test]
+fn stamped_commands_take_effect_only_in_their_term() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = open(dir.path());
+    for (term, expected) in [
+        (2, [false, true, true]),
+        (3, [true, true, false]),
+        (4, [false, true, false]),
+    ] {
+        let mut entry = next(&machine, EntryBody::Commands(STAMPED.into()));
+        entry.position.term = term;
+        let replies = machine.apply(&[entry]).unwrap().remove(0);
+        assert_eq!(
+            Vec::from_iter(replies.iter().map(|it| it.result.is_ok())),
+            expected
+        );
+    }
+    assert_eq!(machine.store().revision(), 6);
+}
+
+#[test]
+fn stamp_never_covers_commands_that_are_missing_or_already_stamped() {
+    let mut builder = BatchBuilder::new();
+    builder.push(&put("a", "1"));
+    builder.stamp(Stamp {
+        process: 7,
+        sequence: 1,
+        term: 3,
+    });
+    assert!(STAMPED.starts_with(&builder.finish()));
+    for (at, byte) in (0..STAMPED.len()).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+        let mut changed = STAMPED.to_vec();
+        changed[at] = byte;
+        let (commands, stamps) = decode_stamped(&changed.into()).unwrap_or_default();
+        let bounds = stamps.iter().flat_map(|(_, part)| [part.start, part.end]);
+        assert!(bounds.chain([commands.len()]).is_sorted());
+    }
 }
