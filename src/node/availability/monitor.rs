@@ -50,8 +50,13 @@ impl AvailabilityWatch {
         let report_age = health.report_age_max(self.election());
         let led = consensus.peers_with_leader(report_age);
         let meters = self.to_leader.batches.meters();
-        let takes_calls =
-            |node: &&_| status.voters.contains(node) && meters.of(**node).is_reachable();
+        let usable = led.iter().filter(|(node, report)| {
+            status.voters.contains(node)
+                && meters.of(*node).is_reachable()
+                && status
+                    .leader
+                    .is_none_or(|leader| !report.unreachable.contains(&leader))
+        });
         Observation {
             leader: match status.leader {
                 None => Leader::Unknown,
@@ -60,7 +65,10 @@ impl AvailabilityWatch {
                 Some(_) => Leader::OnlyHeard,
             },
             others_have_leader: !led.is_empty(),
-            detour: led.iter().find(takes_calls).copied(),
+            // A peer that lags would reject the calls.
+            detour: usable
+                .max_by_key(|(_, report)| report.applied)
+                .map(|(node, _)| *node),
             is_in_membership: status.membership.get_node(&me).is_some(),
             disk: DiskState {
                 is_low: consensus.disk_space() != DiskSpace::Enough,

@@ -25,11 +25,14 @@ pub(crate) async fn hand_over(consensus: &Consensus) {
             }
             return;
         }
-        let Some(to) = successor(&status, consensus.peer_liveness(), |_| true) else {
+        // The transfer ends this leader's heartbeats, and a member that lags can't win the election. So the preferred
+        // successor gets half of the time to catch up.
+        let is_caught_up = |node| status.matched.get(&node).copied().flatten() >= committed;
+        let is_eligible = |node| is_caught_up(node) || Instant::now() + time_limit / 2 < until;
+        let Some(to) = successor(&status, consensus.peer_liveness(), is_eligible) else {
             return;
         };
-        // The transfer ends this leader's heartbeats, and a member that lags can't win the election.
-        if !asked && status.matched.get(&to).copied().flatten() < committed {
+        if !asked && !is_caught_up(to) {
             leaders.changed(time_limit / 50).await;
             continue;
         }

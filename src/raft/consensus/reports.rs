@@ -40,18 +40,14 @@ impl Consensus {
     }
 
     /// The other members that have reported within this time that they have a leader.
-    pub fn peers_with_leader(&self, within: Duration) -> Vec<NodeId> {
+    pub fn peers_with_leader(&self, within: Duration) -> Vec<(NodeId, MemberReport)> {
         if within.is_zero() {
             return Vec::new();
         }
         let meters = self.links().meters().all().into_iter();
-        meters
-            .filter_map(|(node, it)| {
-                it.report(within.min(REPORT_LIFETIME))?
-                    .has_leader
-                    .then_some(node)
-            })
-            .collect()
+        let reports =
+            meters.filter_map(|(node, it)| Some((node, it.report(within.min(REPORT_LIFETIME))?)));
+        reports.filter(|(_, report)| report.has_leader).collect()
     }
 
     /// The log write delay of the fastest majority of voters. It is zero if recent delays aren't known for a majority,

@@ -63,6 +63,8 @@ pub struct Locator {
 struct Peer {
     /// The process whose calls are admitted.
     process: Option<u64>,
+    /// The process that answered the last probe.
+    probed: Option<u64>,
     /// The new URLs that the peer has announced.
     moved_to: Urls,
     /// The URLs at which the peer has found other moved members.
@@ -195,12 +197,28 @@ impl Locator {
         decided.await.map_err(|_| undecided())?
     }
 
+    /// Accepts an admitted caller's offer of reversed connections, unless another process still has connections with us.
+    pub(super) fn accept_offer(
+        &self,
+        node: NodeId,
+        process: u64,
+    ) -> Result<mpsc::Receiver<peer::PulseResponse>, Status> {
+        let probed = self.peers.lock().get(&node).and_then(|it| it.probed);
+        if probed.is_some_and(|it| it != process)
+            && self.links.liveness().connected_for(node).is_some()
+        {
+            return Err(undecided());
+        }
+        self.reversal().offered(node, process).ok_or_else(undecided)
+    }
+
     /// Records a response from the address at which a member is dialed.
     pub(super) fn record_probe(&self, node: NodeId, hello: &peer::HelloResponse) {
         let mut peers = self.peers.lock();
         let peer = peers.entry(node).or_default();
         // A duplicate might have been admitted while this address was unreachable.
         peer.process = peer.process.filter(|known| *known == hello.process);
+        peer.probed = Some(hello.process);
         let reports = hello.moved.iter().take(REPORTS_MAX);
         peer.reports = reports.map(|moved| moved.peer_urls.clone()).collect();
     }
@@ -308,8 +326,9 @@ impl Locator {
             Some(found) => self.adopt_location(node, found),
             None => {}
         }
-        self.peers.lock().entry(node).or_default().moved_to = announced;
-        self.admit_only(node, source.process);
+        let mut peers = self.peers.lock();
+        let peer = peers.entry(node).or_default();
+        (peer.process, peer.moved_to) = (Some(source.process), announced);
         Ok(())
     }
 

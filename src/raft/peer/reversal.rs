@@ -76,9 +76,22 @@ impl Reversal {
     }
 
     /// Records a peer's offer, which stands until the returned orders are dropped.
-    pub(super) fn offered(&self, node: NodeId, process: u64) -> mpsc::Receiver<PulseResponse> {
+    ///
+    /// Declines it while another process's offer stands. That process may only be paused or cut off, and a copy of its
+    /// directory must not vote meanwhile.
+    pub(super) fn offered(
+        &self,
+        node: NodeId,
+        process: u64,
+    ) -> Option<mpsc::Receiver<PulseResponse>> {
         let (orders, ordered) = mpsc::channel(ORDERS_MAX);
         let offers = &mut self.0.lock().offers;
+        if offers
+            .get(&node)
+            .is_some_and(|it| it.process != process && !it.orders.is_closed())
+        {
+            return None;
+        }
         let earlier = offers.remove(&node).filter(|it| it.process == process);
         let permit = earlier.map(|it| it.permit).unwrap_or_default();
         offers.insert(
@@ -89,7 +102,7 @@ impl Reversal {
                 permit,
             },
         );
-        ordered
+        Some(ordered)
     }
 
     /// Ends the offer and the connections of any other process of this member.
@@ -241,7 +254,7 @@ mod tests {
     #[tokio::test]
     async fn connection_ends_when_another_process_is_admitted() {
         let reversal = Reversal::default();
-        let mut orders = reversal.offered(2, 70);
+        let mut orders = reversal.offered(2, 70).unwrap();
         let (near, mut far) = duplex(8);
         let (stream, ()) = tokio::join!(reversal.order(2, false), async {
             let ticket = orders.recv().await.unwrap().ticket;
@@ -249,7 +262,8 @@ mod tests {
         });
         let mut stream = stream.unwrap();
         far.write_all(b"ab").await.unwrap();
-        let _renewed = reversal.offered(2, 70);
+        let _renewed = reversal.offered(2, 70).unwrap();
+        assert!(reversal.offered(2, 71).is_none());
         reversal.admit_only(2, 70);
         assert_eq!(stream.read_u8().await.unwrap(), b'a');
         assert_eq!(reversal.connected_to(2), Some(70));
@@ -261,7 +275,7 @@ mod tests {
     #[tokio::test]
     async fn tls_address_is_not_reversed_if_no_certificate_can_be_verified() {
         let reversal = Reversal::default();
-        let orders = reversal.offered(2, 70);
+        let orders = reversal.offered(2, 70).unwrap();
         let network = reversal.network(2, Arc::new(MemoryNetwork::default()));
         assert!(network.connect("tls://peer:2380").await.is_err());
         assert!(orders.is_empty());

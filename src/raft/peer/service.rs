@@ -380,7 +380,7 @@ impl Peer for PeerService {
         let mut pulses = pulse::pulses(connection_of(&request).cloned().unwrap_or_default());
         if request.get_ref().offers_reversal {
             let process = Source::of(request.metadata()).process;
-            let orders = self.shared.locator.reversal().offered(caller.node, process);
+            let orders = self.shared.locator.accept_offer(caller.node, process)?;
             pulses = pulse::with_orders(pulses, orders);
         }
         Ok(Response::new(pulses))

@@ -13,7 +13,7 @@ use super::service::EtcdService;
 use crate::api::grpc::encoded::Encoded;
 use crate::api::grpc::framing::{self, ReplyBody};
 use crate::api::grpc::stream::{Messages, Replies};
-use crate::api::messages::status;
+use crate::api::messages::status::{self, Library};
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use http::HeaderMap;
@@ -190,7 +190,12 @@ impl EtcdService {
         };
         let answer = async {
             let asked = tokio_stream::wrappers::ReceiverStream::new(asked);
-            let mut answers = self.call_leader(path, &headers, asked).await?;
+            let mut answers = match self.call_leader(path, &headers, asked).await {
+                Err(status) if status::is_unserved(&status) => {
+                    return Err(Library::of(&headers).unserved(status));
+                }
+                answers => answers?,
+            };
             while let Some(answer) = answers
                 .message()
                 .await

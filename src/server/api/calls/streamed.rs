@@ -153,9 +153,8 @@ impl EtcdService {
         let is_backup = path == relay::SNAPSHOT;
         let deadline = call.deadline;
         let stopped = status::failed(NodeError::Stopped, deadline);
-        let relays = node.availability.now() == Availability::Relaying || call.service.has_detour();
         // A backup over the admin socket always comes from this member.
-        let is_relayed = can_relay && (is_frozen || (!is_backup && relays));
+        let is_relayed = can_relay && (is_frozen || (!is_backup && call.is_better_relayed()));
         // If events stop reaching this member, the stream can end with an error. The client then opens a new stream,
         // which is either relayed or goes to another member.
         let needs_entries = !is_relayed && !relay::is_local(path);
@@ -209,6 +208,16 @@ impl EtcdService {
             Some(reservation) if is_large => body.evictable(Arc::new(reservation), client),
             _ => body,
         }
+    }
+}
+
+impl Call {
+    fn is_better_relayed(&self) -> bool {
+        // These renewals are relayed one by one, so that their stream outlasts the peer that answers them.
+        let relays_messages = self.must_stay_open() && self.rpc.names().1 == "LeaseKeepAlive";
+        !relays_messages
+            && (self.node().availability.now() == Availability::Relaying
+                || self.service.has_detour())
     }
 }
 
