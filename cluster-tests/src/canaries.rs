@@ -195,7 +195,7 @@ pub(crate) const HUNTS: &[Hunt] = &[
     hunt(
         "stale-batch-applied",
         &[Workload::Register, Workload::Set],
-        &["flapping-leader"],
+        &["bounce"],
     ),
     // A lagging follower checks commands against outdated permissions before it forwards them.
     Hunt {

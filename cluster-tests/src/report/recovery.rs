@@ -61,7 +61,7 @@ pub fn family(fault: &Fault) -> &'static str {
         | Fault::SlowConsumers { .. }
         | Fault::Disk { .. }
         | Fault::Clock { .. } => "pause",
-        Fault::Members { .. } | Fault::Transfer { .. } => "change",
+        Fault::Members { .. } | Fault::Transfer { .. } | Fault::Bounce { .. } => "change",
     }
 }
 
@@ -150,7 +150,7 @@ pub(super) fn label(window: &Window) -> String {
         Fault::RollingRestart => "rolling restart".to_owned(),
         Fault::Throttle { .. } => "slow CPU".to_owned(),
         Fault::Members { .. } => "members".to_owned(),
-        Fault::Transfer { .. } => "transfer".to_owned(),
+        Fault::Transfer { .. } | Fault::Bounce { .. } => "transfer".to_owned(),
         Fault::SlowConsumers { .. } => "slow consumers".to_owned(),
         Fault::Disk { .. } => "bad disk".to_owned(),
         Fault::Damage { .. } | Fault::Diverge => "damage".to_owned(),

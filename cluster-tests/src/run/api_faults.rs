@@ -120,7 +120,13 @@ impl ApiFaults {
                 finite: true,
             }),
             Fault::Transfer { every_ms } => Some(ApiFault {
-                task: tokio::spawn(shared.transfer(Duration::from_millis(every_ms))),
+                task: tokio::spawn(shared.transfer(Duration::from_millis(every_ms), None)),
+                finite: false,
+            }),
+            Fault::Bounce { delay_ms } => Some(ApiFault {
+                task: tokio::spawn(
+                    shared.transfer(Duration::from_millis(delay_ms / 2), Some(follower)),
+                ),
                 finite: false,
             }),
             Fault::SlowConsumers { watchers } => Some(ApiFault {
@@ -267,16 +273,16 @@ impl Shared {
     }
 
     /// Transfers leadership repeatedly, rotating through the members.
-    async fn transfer(self, every: Duration) -> Result<()> {
+    async fn transfer(self, every: Duration, except: Option<usize>) -> Result<()> {
         for turn in 0_usize.. {
             sleep(every).await;
             // A newly elected leader may refuse. The next attempt comes soon.
-            drop(self.transfer_once(turn).await);
+            drop(self.transfer_once(turn, except).await);
         }
         Ok(())
     }
 
-    async fn transfer_once(&self, turn: usize) -> Result<()> {
+    async fn transfer_once(&self, turn: usize, except: Option<usize>) -> Result<()> {
         let members = self.members.all();
         let mut ids = Vec::new();
         let mut leading = None;
@@ -288,7 +294,7 @@ impl Shared {
             let id = status.header.as_ref().map_or(0, |header| header.member_id);
             if status.leader == id {
                 leading = Some((*node, member_client));
-            } else {
+            } else if Some(*node) != except {
                 ids.push(id);
             }
         }

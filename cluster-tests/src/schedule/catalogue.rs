@@ -2,7 +2,7 @@
 
 use super::fault::{Change, Corruption, DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
 use super::half_broken;
-use super::kind::{DIVERGE, Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
+use super::kind::{BOUNCE, DIVERGE, Expectation, KILL_FOLLOWERS, Nemesis, REPAIRS, StepPattern};
 use crate::cluster::link_state::{Cut, LinkState};
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -270,6 +270,9 @@ pub const CATALOGUE: &[Nemesis] = &[
     at_leader(nemesis("transfer", SERVES, |random| Fault::Transfer {
         every_ms: random.random_range(300..900),
     })),
+    at_leader(simulated(nemesis(BOUNCE, SERVES, |random| Fault::Bounce {
+        delay_ms: random.random_range(200..400),
+    }))),
     nemesis("cpu", SERVES, |random| Fault::Throttle {
         who: Who::Follower,
         percent: random.random_range(10..40),

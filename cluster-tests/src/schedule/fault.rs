@@ -57,6 +57,8 @@ pub enum Fault {
     Members { change: Change },
     /// Leadership is transferred at this interval.
     Transfer { every_ms: u64 },
+    /// One follower's links have this delay, while the others pass leadership around faster than that.
+    Bounce { delay_ms: u64 },
     /// Watchers on all keys that never read their events.
     SlowConsumers { watchers: usize },
     /// The members' disks are faulty. A member that exits as a result is restarted when its disk recovers.
@@ -190,6 +192,7 @@ impl Fault {
             | Self::Pause { .. }
             | Self::Throttle { .. }
             | Self::Transfer { .. }
+            | Self::Bounce { .. }
             | Self::SlowConsumers { .. }
             | Self::Clock { .. } => false,
         }
@@ -409,6 +412,12 @@ impl fmt::Display for Fault {
             }),
             Self::Transfer { every_ms } => {
                 write!(formatter, "leadership is transferred every {every_ms} ms")
+            }
+            Self::Bounce { delay_ms } => {
+                write!(
+                    formatter,
+                    "leadership bounces past a follower that is {delay_ms} ms away"
+                )
             }
             Self::SlowConsumers { watchers } => {
                 write!(formatter, "{watchers} watchers do not read")

@@ -12,6 +12,7 @@ pub const REPAIRS: [&str; 2] = ["damage-any", "damage-majority"];
 
 /// The simulator gives this fault to some seeds as their only one.
 pub const DIVERGE: &str = "damage-silently";
+pub const BOUNCE: &str = "bounce";
 
 /// What must hold while a fault lasts, in addition to safety, which must always hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,7 +67,7 @@ impl Nemesis {
     /// never change, because that would alter the seeds that serve as regression tests.
     pub fn is_drawn(&self) -> bool {
         !self.is_half_broken()
-            && ![KILL_FOLLOWERS, DIVERGE].contains(&self.name)
+            && ![KILL_FOLLOWERS, DIVERGE, BOUNCE].contains(&self.name)
             && !REPAIRS.contains(&self.name)
     }
 }

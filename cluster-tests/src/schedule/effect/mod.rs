@@ -177,10 +177,19 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
                 .map(|node| (node, skew))
                 .collect();
         }
+        Fault::Bounce { delay_ms } => world.links = distant_follower(*delay_ms, roles),
         // These faults are injected through API calls.
         Fault::Members { .. } | Fault::Transfer { .. } | Fault::SlowConsumers { .. } => {}
     }
     Ok(world)
+}
+
+fn distant_follower(delay_ms: u64, roles: &Roles) -> LinkStates {
+    let quality = LinkState {
+        delay_ms,
+        ..LinkState::default()
+    };
+    degrade(Scope::Follower, &quality, roles)
 }
 
 /// The link directions that a partition of this shape blocks.
