@@ -180,18 +180,21 @@ pub(crate) const HUNTS: &[Hunt] = &[
     Hunt {
         seconds: 30,
         rate: 2000,
-        quick: (3, 5),
+        quick: (5, 5),
         ..hunt(
             "unknown-proposal-retried",
             &[Workload::Append, Workload::Register, Workload::Set],
             &["flapping", "flapping-leader", "kill-leader"],
         )
     },
-    hunt(
-        "proposed-again-early",
-        &[Workload::Register, Workload::Set],
-        &["kill-leader", "isolate-leader"],
-    ),
+    Hunt {
+        quick: (3, 5),
+        ..hunt(
+            "proposed-again-early",
+            &[Workload::Register, Workload::Set],
+            &["kill-leader", "isolate-leader"],
+        )
+    },
     hunt(
         "stale-batch-applied",
         &[Workload::Register, Workload::Set],

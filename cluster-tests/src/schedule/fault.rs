@@ -353,6 +353,7 @@ impl fmt::Display for Who {
 }
 
 impl fmt::Display for Fault {
+    #[expect(clippy::too_many_lines, reason = "one arm for each fault")]
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Partition { shape, how } => match how {

@@ -10,6 +10,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+/// Sizes that RocksDB decides are rounded up to this.
+const SIZE_STEP: u64 = 1 << 20;
+
 #[derive(Clone)]
 pub(super) struct DiskCheck {
     pub(super) disk: Arc<dyn Disk>,
@@ -45,7 +48,8 @@ impl DiskCheck {
         if plan.is_tight {
             facts.temporary = self
                 .table_bytes("", Some(store.dir()))
-                .saturating_sub(facts.state.tables);
+                .saturating_sub(facts.state.tables)
+                .next_multiple_of(SIZE_STEP);
             if facts.temporary > 0 {
                 self.compactor.hurry();
             }
@@ -60,6 +64,9 @@ impl DiskCheck {
         let mut state = store.headroom().map_err(io::Error::other)?;
         if let Some(bytes) = self.disk.modeled_memtable_bytes() {
             state.flushes = bytes;
+            // Table sizes differ by a few bytes too.
+            state.tables = state.tables.next_multiple_of(SIZE_STEP);
+            state.compaction = state.compaction.next_multiple_of(SIZE_STEP);
         }
         Ok(state)
     }
