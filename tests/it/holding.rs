@@ -77,6 +77,23 @@ async fn held_calls_run_once_when_the_quorum_returns_unless_their_deadline_has_p
 }
 
 #[tokio::test]
+async fn restarted_member_holds_a_call_until_it_has_a_quorum() {
+    let (mut cluster, _, follower) = cluster_with_a_lease(300).await;
+    cluster.stop(follower);
+    cluster.cuts.cut_off(follower);
+    cluster.start(follower);
+    rejects(&cluster, follower).await;
+    let mut kv = KvClient::new(cluster.plain_channel(follower));
+    let (written, ()) = tokio::join!(kv.put(put("a", "held")), async {
+        for _ in 0..5 {
+            rejects(&cluster, follower).await;
+        }
+        cluster.cuts.heal();
+    });
+    written.unwrap();
+}
+
+#[tokio::test]
 async fn streams_stay_open_while_their_member_lags() {
     let (cluster, leader, follower) = cluster_with_a_lease(1500).await;
     let channel = cluster.plain_channel(follower);

@@ -127,7 +127,7 @@ impl AvailabilityWatch {
 
     /// Returns once a call has a chance, here or through another member.
     pub async fn finds_a_way(&self) {
-        self.wait_for(|it| it.state != CutOff || it.detour.is_some())
+        self.wait_for(|it| matches!(it.state, Serving | Relaying) || it.detour.is_some())
             .await;
     }
 
@@ -169,7 +169,7 @@ impl AvailabilityWatch {
 
     /// Returns once this member has stopped serving because it can't keep up with its leader.
     pub(super) async fn falls_behind(&self) {
-        self.wait_for(|it| it.state == Relaying || (it.state == CutOff && it.is_starved()))
+        self.wait_for(|it| it.state == Relaying || (it.state == CutOff && it.fault.is_some()))
             .await;
     }
 

@@ -19,12 +19,12 @@ use tonic::Status;
 /// A hold ends this long before the deadline. The rejection says that the call was not executed, and a timeout doesn't.
 const DEADLINE_MARGIN: Duration = Duration::from_millis(150);
 /// Ours is shorter by default, because it follows the election timeout.
-const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+pub(in crate::api) const ETCD_REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// An estimate of a call's task, headers and stream.
 const CALL_BYTES: usize = 8 << 10;
 
 /// Whether a client's library passes a rejection on to the application, instead of trying again.
-pub(super) fn gives_up(headers: &HeaderMap) -> bool {
+pub(in crate::api) fn gives_up(headers: &HeaderMap) -> bool {
     let agent = headers.get(USER_AGENT).and_then(|it| it.to_str().ok());
     Library::of(headers) == Library::Other
         && !agent.is_some_and(|it| it.contains(quorate_client::USER_AGENT))
@@ -37,11 +37,7 @@ impl Call {
     /// Waits until a call that ended with `failure` is worth another attempt. Returns false if it must fail.
     pub(super) async fn hold(&self, failure: &Status, headers: &HeaderMap, since: Instant) -> bool {
         let node = self.node();
-        // A starting member holds off whole connections, so that libraries use other members.
-        if !status::is_unserved(failure)
-            || !gives_up(headers)
-            || !node.availability.now().has_started()
-        {
+        if !status::is_unserved(failure) || !gives_up(headers) {
             return false;
         }
         // The next attempt reserves its own.

@@ -31,5 +31,6 @@ mod unary;
 mod writers;
 
 pub(super) use call::{Call, host};
+pub(super) use hold::{ETCD_REQUEST_TIMEOUT, gives_up};
 pub use service::{EtcdService, Limits};
 pub(super) use writers::WINDOW_SECONDS;

@@ -13,8 +13,8 @@
 
 use super::http_fallback::{ForClient, HttpClient, HttpFallback};
 use super::protocol_detection::Opening;
-use crate::api::calls::{EtcdService, host};
-use http::Request;
+use crate::api::calls::{ETCD_REQUEST_TIMEOUT, EtcdService, gives_up, host};
+use http::{Method, Request};
 use parking_lot::Mutex;
 use quorate_base::config::Keepalive;
 use quorate_base::memory::Budget;
@@ -24,7 +24,7 @@ use std::future::{Future, pending};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 /// Most members finish starting within this time. Requests wait until it has passed, so that a script can use a member
 /// right after launching it.
@@ -221,15 +221,22 @@ impl Entrance {
         let waits = open.is_none()
             && !matches!(request.uri().path(), "/livez" | "/readyz")
             && !request.headers().contains_key(HAS_ALTERNATIVES);
+        let is_held = waits && request.method() == Method::POST && gives_up(request.headers());
         async move {
             match open {
                 Some(port) => port.clone(),
-                None => Box::pin(self.current_port(waits)).await,
+                None => Box::pin(self.current_port(waits, is_held)).await,
             }
         }
     }
 
-    async fn current_port(&self, waits: bool) -> Port {
+    async fn current_port(&self, waits: bool, is_held: bool) -> Port {
+        if is_held {
+            // The API holds calls itself once it runs.
+            let mut states = self.gate.state.subscribe();
+            let has_api = states.wait_for(|it| it.admission != Admission::None);
+            timeout(ETCD_REQUEST_TIMEOUT, has_api).await.ok();
+        }
         if waits {
             timeout_at(
                 self.gate.created + QUICK_START,
