@@ -28,7 +28,7 @@ def lost_majority(release: Release) -> None:
     release.expect_data()
     release.lose_volumes(0, 2)
     release.follow(
-        f"kubectl exec my-etcd-1 -- etcdctl --endpoints {ADMIN} endpoint status -w table",
+        f"kubectl exec my-etcd-1 -- etcdctl --endpoints {ADMIN} endpoint status -w json",
         "kubectl scale statefulset my-etcd --replicas=0",
         f"kubectl wait --for=delete pod -l {PODS} --timeout=2m",
         "kubectl delete pvc data-my-etcd-0 data-my-etcd-2 --ignore-not-found",
