@@ -18,7 +18,7 @@ pub enum Availability {
     CutOff,
 }
 
-use Availability::{CutOff, Relaying, Serving, Starting, Stranded};
+use Availability::{Relaying, Serving, Starting, Stranded};
 
 impl Availability {
     /// Whether the member has been part of a quorum since the process started.
@@ -80,7 +80,7 @@ impl Verdict {
     pub(super) fn relay_cause(self) -> NodeError {
         match self.has_lagged {
             true => NodeError::Behind,
-            false if self.state == CutOff && !self.has_relayed => NodeError::NoQuorum,
+            false if !self.has_relayed => NodeError::NoQuorum,
             false => NodeError::DiskFull,
         }
     }

@@ -9,7 +9,7 @@
 //! | [`rpc`] | a row of the table: who can make a call, and which members answer it |
 //! | [`unary`] | calls with one request and one response |
 //! | [`streamed`] | streaming and blocking calls, which run in their own tasks |
-//! | [`relay`] | calls that the leader answers, because this member's disk is full |
+//! | [`relay`], [`relayed_stream`] | calls that the leader answers, because this member's disk is full |
 //! | [`hold`] | keeps calls waiting if their clients wouldn't retry them |
 //! | [`refusal`] | paces the retries of calls that this member cannot serve |
 //! | [`audit_entry`] | a call's line in the audit log |
@@ -22,6 +22,7 @@ mod call;
 mod hold;
 mod refusal;
 mod relay;
+mod relayed_stream;
 pub(super) mod request_log;
 pub(super) mod response_memory;
 pub(super) mod rpc;

@@ -12,8 +12,7 @@ use super::rpc::{Rpc, Rule};
 use super::service::EtcdService;
 use crate::api::grpc::encoded::Encoded;
 use crate::api::grpc::framing::{self, ReplyBody};
-use crate::api::grpc::stream::{Messages, Replies};
-use crate::api::messages::status::{self, Library};
+use crate::api::messages::status;
 use bytes::Bytes;
 use futures_util::{Stream, stream};
 use http::HeaderMap;
@@ -46,6 +45,7 @@ const CLIENT_HEADERS: [&str; 5] = [
 const HEADER_BYTES_MAX: usize = 12 << 10;
 
 pub(super) const SNAPSHOT: &str = "/etcdserverpb.Maintenance/Snapshot";
+const RANGE: &str = "/etcdserverpb.KV/Range";
 const STATUS: &str = "/etcdserverpb.Maintenance/Status";
 /// A cheap call that changes nothing, and that only users with the root role can make.
 const WRITERS: &str = "/quorate.v1.Insight/Writers";
@@ -161,6 +161,23 @@ impl EtcdService {
         headers: &HeaderMap,
         question: &Bytes,
     ) -> Result<Encoded, Status> {
+        match self.ask_once(path, headers, question).await {
+            // A read has no effect, so it can be rejected or held like one that never left.
+            Err(status)
+                if path == RANGE && status.message() == status::connection_lost().message() =>
+            {
+                Err(self.not_relayed())
+            }
+            answer => answer,
+        }
+    }
+
+    async fn ask_once(
+        &self,
+        path: &'static str,
+        headers: &HeaderMap,
+        question: &Bytes,
+    ) -> Result<Encoded, Status> {
         let mut answers = self
             .call_leader(path, headers, stream::iter([Encoded(question.clone())]))
             .await?;
@@ -174,47 +191,7 @@ impl EtcdService {
         answer.ok_or_else(status::connection_lost)
     }
 
-    pub(super) async fn relay_stream(
-        self,
-        path: &'static str,
-        headers: HeaderMap,
-        mut messages: Messages,
-        replies: Replies,
-    ) -> Result<(), Status> {
-        let (questions, asked) = mpsc::channel(1);
-        let ask = async move {
-            while let Some(message) = messages.next().await?
-                && questions.send(message).await.is_ok()
-            {}
-            Ok(())
-        };
-        let answer = async {
-            let asked = tokio_stream::wrappers::ReceiverStream::new(asked);
-            let mut answers = match self.call_leader(path, &headers, asked).await {
-                Err(status) if status::is_unserved(&status) => {
-                    return Err(Library::of(&headers).unserved(status));
-                }
-                answers => answers?,
-            };
-            while let Some(answer) = answers
-                .message()
-                .await
-                .map_err(|status| for_client(&status))?
-            {
-                self.inner.node.availability.note_relayed();
-                if replies.send(&answer).await.is_err() {
-                    break;
-                }
-            }
-            Ok(())
-        };
-        tokio::select! {
-            Err(status) = ask => Err(status),
-            ended = answer => ended,
-        }
-    }
-
-    async fn call_leader(
+    pub(super) async fn call_leader(
         &self,
         path: &'static str,
         headers: &HeaderMap,
@@ -264,7 +241,7 @@ impl EtcdService {
     }
 }
 
-fn for_client(status: &Status) -> Status {
+pub(super) fn for_client(status: &Status) -> Status {
     match status.source() {
         Some(_) => status::connection_lost(),
         None => Status::new(status.code(), status.message()),

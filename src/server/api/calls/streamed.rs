@@ -162,12 +162,7 @@ impl EtcdService {
             && (metadata.require_leader || Library::of(&head.headers) != Library::Other);
         let answers = stream::open(move |replies| {
             let serving = match is_relayed {
-                true => Either::Left(Box::pin(call.service.relay_stream(
-                    path,
-                    head.headers,
-                    messages,
-                    replies,
-                ))),
+                true => Either::Left(Box::pin(call.relay_stream(head.headers, messages, replies))),
                 false => Either::Right(serve(call, messages, replies)),
             };
             async move {

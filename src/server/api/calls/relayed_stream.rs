@@ -1,0 +1,76 @@
+//! [Relays](super::relay) a stream, or a call that can wait for long.
+
+use super::call::Call;
+use super::relay::for_client;
+use super::rpc::Kind;
+use crate::api::grpc::encoded::Encoded;
+use crate::api::grpc::stream::{Messages, Replies};
+use crate::api::messages::status::{self, Library};
+use http::HeaderMap;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Status, Streaming};
+
+impl Call {
+    pub(super) async fn relay_stream(
+        self,
+        headers: HeaderMap,
+        mut messages: Messages,
+        replies: Replies,
+    ) -> Result<(), Status> {
+        let (service, path) = (&self.service, self.rpc.path);
+        if self.rpc.kind != Kind::BidiStream {
+            let message = messages.next_bytes().await?;
+            let open = || {
+                service.call_leader(
+                    path,
+                    &headers,
+                    tokio_stream::iter(message.clone().map(Encoded)),
+                )
+            };
+            return self
+                .pass_on(self.holding(open).await, &headers, replies)
+                .await;
+        }
+        let (questions, asked) = mpsc::channel(1);
+        let ask = async move {
+            while let Some(message) = messages.next().await?
+                && questions.send(message).await.is_ok()
+            {}
+            Ok(())
+        };
+        let answer = async {
+            let opened = service
+                .call_leader(path, &headers, ReceiverStream::new(asked))
+                .await;
+            self.pass_on(opened, &headers, replies).await
+        };
+        tokio::select! {
+            Err(status) = ask => Err(status),
+            ended = answer => ended,
+        }
+    }
+
+    async fn pass_on(
+        &self,
+        opened: Result<Streaming<Encoded>, Status>,
+        headers: &HeaderMap,
+        replies: Replies,
+    ) -> Result<(), Status> {
+        let mut answers = opened.map_err(|status| match status::is_unserved(&status) {
+            true => Library::of(headers).unserved(status),
+            false => status,
+        })?;
+        while let Some(answer) = answers
+            .message()
+            .await
+            .map_err(|status| for_client(&status))?
+        {
+            self.node().availability.note_relayed();
+            if replies.send(&answer).await.is_err() {
+                break;
+            }
+        }
+        Ok(())
+    }
+}
