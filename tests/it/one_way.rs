@@ -2,6 +2,7 @@
 
 use crate::harness::{Cluster, eventually};
 use quorate::config::Config;
+use quorate::proto::etcdserverpb::{MemberAddRequest, MoveLeaderRequest};
 use std::process::Command;
 
 /// Member 0 catches up through a snapshot, and then makes a quorum with member 1.
@@ -63,4 +64,37 @@ async fn copy_of_a_member_behind_a_closed_port_is_rejected() {
     let error = format!("{:#}", copy.end().unwrap_err());
     assert!(error.contains("already running"), "{error}");
     cluster.put(0, "a", "3").await;
+}
+
+#[tokio::test]
+async fn member_joins_although_its_port_or_the_leaders_is_closed() {
+    for hides_leader in [false, true] {
+        let mut cluster = Cluster::with_initial_members(3, 4);
+        cluster.cuts.close_port(if hides_leader { 0 } else { 3 });
+        cluster.put(0, "a", "1").await;
+        let target_id = cluster.member_id(0).await;
+        eventually("member 0 to lead", async || {
+            cluster
+                .maintenance(cluster.leader().await)
+                .move_leader(MoveLeaderRequest { target_id })
+                .await
+                .ok()
+        })
+        .await;
+        let request = MemberAddRequest {
+            peer_ur_ls: vec![cluster.peer_url(3)],
+            is_learner: false,
+        };
+        eventually("an added member", async || {
+            cluster
+                .cluster_api(0)
+                .member_add(request.clone())
+                .await
+                .ok()
+        })
+        .await;
+        cluster.start_joining(3, &[0, 1, 2]);
+        cluster.put(3, "a", "2").await;
+        cluster.converged().await;
+    }
 }

@@ -40,14 +40,22 @@ impl Joining {
         time_limit: Duration,
     ) -> anyhow::Result<()> {
         let mut time_limit = time_limit * 6;
+        // Any of them may lead, and need this member to open connections for it.
+        let mut clients = Vec::new();
+        for member in self.members.iter().filter(|member| member.id != self.node) {
+            let node = MemberNode {
+                peer_urls: member.peer_urls.clone(),
+                ..MemberNode::default()
+            };
+            clients.extend(links.to(member.id, &node).ok().map(|it| it.control));
+        }
+        anyhow::ensure!(
+            !clients.is_empty(),
+            "no other member has a peer URL that can be dialed"
+        );
         loop {
-            for member in self.members.iter().filter(|member| member.id != self.node) {
-                let node = MemberNode {
-                    peer_urls: member.peer_urls.clone(),
-                    ..MemberNode::default()
-                };
-                let client = links.to(member.id, &node)?.control;
-                if claim_and_join(client, pins, time_limit).await? {
+            for client in &clients {
+                if claim_and_join(client.clone(), pins, time_limit).await? {
                     return Ok(());
                 }
             }

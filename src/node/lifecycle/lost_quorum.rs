@@ -56,7 +56,8 @@ async fn loss(consensus: &Consensus, links: &Links, is_pod: bool) -> Option<Stri
     // Sort by name, as operators list them. The order of the ids is arbitrary.
     silent.sort();
     let voters = status.voters.len();
-    (voters - silent.len() <= voters / 2).then(|| text(voters, &silent, is_pod))
+    // A member that is joining knows no voters yet.
+    (voters > 0 && voters - silent.len() <= voters / 2).then(|| text(voters, &silent, is_pod))
 }
 
 fn text(voters: usize, silent: &[String], is_pod: bool) -> String {

@@ -18,6 +18,7 @@ use quorate_raft::{
 };
 use serde::Serialize;
 use std::future::{poll_fn, ready};
+use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -99,6 +100,7 @@ async fn serve_connection(stream: Stream, service: PeerService) {
             return;
         }
     };
+    let host = peer.parse().ok().map(|it: SocketAddr| it.ip());
     let traffic = stream.connect_info();
     let server = service.clone().into_server();
     let service = service_fn(move |mut request: Request<_>| {
@@ -108,6 +110,9 @@ async fn serve_connection(stream: Stream, service: PeerService) {
         }
         // The service uses this to identify the request's connection.
         request.extensions_mut().insert(traffic.clone());
+        if let Some(host) = host.filter(|_| request.uri().path().ends_with("/Pulse")) {
+            request.extensions_mut().insert(host);
+        }
         Either::Right(match request.headers().contains_key(RELAYED_FOR) {
             true => Box::pin(service.clone().answer_relayed(request).map(Ok)),
             false => server.clone().call(request),

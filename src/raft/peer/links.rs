@@ -206,8 +206,13 @@ impl Links {
             let (old, new) = (before.get(node), members.get(node));
             old.map(|old| &old.peer_urls) == new.map(|new| &new.peer_urls)
         });
-        let mut open = self.inner.open.lock();
-        open.retain(|node, _| members.contains_key(node));
+        // A member that is joining replays memberships from before its leader's time.
+        if members.contains_key(&self.me().node) {
+            self.inner
+                .open
+                .lock()
+                .retain(|node, _| members.contains_key(node));
+        }
     }
 
     pub(crate) fn pins(&self) -> &Pins {
@@ -231,6 +236,16 @@ impl Links {
         others
             .filter_map(|(node, member)| Some((*node, self.to(*node, member).ok()?)))
             .collect()
+    }
+
+    /// Like [`Self::to_all`], but while this member is joining, it adds the peers that it has called.
+    pub(super) fn to_keep_open(&self) -> BTreeMap<NodeId, PeerLinks> {
+        let mut peers = self.to_all();
+        if self.registered_urls(self.me().node).is_none() {
+            let open = self.inner.open.lock();
+            peers.extend(open.iter().map(|(node, (_, links))| (*node, links.clone())));
+        }
+        peers
     }
 
     pub(crate) fn member_ids(&self) -> BTreeSet<NodeId> {

@@ -31,6 +31,7 @@ use parking_lot::Mutex;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -202,6 +203,7 @@ impl Locator {
         &self,
         node: NodeId,
         process: u64,
+        host: Option<IpAddr>,
     ) -> Result<mpsc::Receiver<peer::PulseResponse>, Status> {
         let probed = self.peers.lock().get(&node).and_then(|it| it.probed);
         if probed.is_some_and(|it| it != process)
@@ -209,7 +211,9 @@ impl Locator {
         {
             return Err(undecided());
         }
-        self.reversal().offered(node, process).ok_or_else(undecided)
+        self.reversal()
+            .offered(node, process, host)
+            .ok_or_else(undecided)
     }
 
     /// Records a response from the address at which a member is dialed.

@@ -3,12 +3,16 @@
 use super::identity::{CallingPeer, Pins};
 use super::links::Client;
 use crate::consensus::facade::Consensus;
+use crate::consensus::leader_watch::LeaderHint;
 use crate::consensus::membership::Member;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_base::types::NodeId;
 use quorate_proto::peer;
 use quorate_proto::peer::claim_response::Outcome as Claimed;
-use quorate_store::state_machine::{BatchBuilder, Command, Outcome, Refusal};
+use quorate_proto::peer::forward_response::Answer;
+use quorate_store::state_machine::codec::decode_replies;
+use quorate_store::state_machine::{BatchBuilder, Command, Outcome, Refusal, Reply};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -40,26 +44,51 @@ pub(super) async fn claim(consensus: &Consensus, caller: CallingPeer) -> peer::C
 }
 
 impl Consensus {
-    /// Binds an ID to the incarnation of a data directory, if this member is the leader.
+    /// Binds an ID to the incarnation of a data directory, if this member is the leader or stands in for it.
     pub async fn bind(&self, node: NodeId, incarnation: u64) -> Claimed {
         let mut batch = BatchBuilder::new();
         batch.push(&Command::ClaimMember { node, incarnation });
-        let (done, outcome) = oneshot::channel();
-        self.propose(batch.finish(), move |result| {
-            // The receiver is gone if the deadline has passed.
-            done.send(result).ok();
-        })
-        .await;
+        let limit = self.election_duration() * 4;
         // Claiming the same incarnation twice has no effect, so the caller can retry after an unknown outcome.
-        let Ok(Ok(Ok(carried_out))) = timeout(self.election_duration() * 4, outcome).await else {
+        let Ok(Some(replies)) = timeout(limit, Box::pin(self.commit(batch.finish(), limit))).await
+        else {
             return Claimed::Again;
         };
-        match carried_out.replies.first().map(|reply| &reply.result) {
+        match replies.first().map(|reply| &reply.result) {
             Some(Ok(Outcome::Claimed)) => Claimed::Claimed,
             Some(Err(Refusal::MemberKnownElsewhere)) => Claimed::KnownElsewhere,
             Some(Err(Refusal::MemberRemoved)) => Claimed::Removed,
             _ => Claimed::Again,
         }
+    }
+
+    async fn commit(&self, batch: Bytes, limit: Duration) -> Option<Vec<Reply>> {
+        if let Some(mut leader) = self.hidden_leader() {
+            let timeout_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
+            let response = leader
+                .forward(peer::ForwardRequest { batch, timeout_ms })
+                .await
+                .ok()?;
+            let Answer::Replies(replies) = response.into_inner().answer? else {
+                return None;
+            };
+            return decode_replies(replies).ok();
+        }
+        let (done, outcome) = oneshot::channel();
+        // The receiver is gone if the deadline has passed.
+        self.propose(batch, move |result| drop(done.send(result)))
+            .await;
+        Some(outcome.await.ok()?.ok()?.replies)
+    }
+
+    /// The leader, if this member calls it over reversed connections. A joining member probably can't dial it either, and
+    /// gets no offer from it yet, so this member stands in for it.
+    fn hidden_leader(&self) -> Option<Client> {
+        let LeaderHint::Other(leader, member) = self.leader_watch().hint() else {
+            return None;
+        };
+        self.links().reversal().connected_to(leader)?;
+        Some(self.links().to(leader, &member).ok()?.control)
     }
 }
 
@@ -72,8 +101,22 @@ pub(crate) async fn notify_removed(mut client: Client) {
     timeout(NOTICE_TIMEOUT, client.hello(request)).await.ok();
 }
 
-/// The cluster's members. `confirmed` is set if this member is the leader, which means that the list is current.
-pub(super) async fn member_list(cluster: u64, consensus: &Consensus) -> peer::RosterResponse {
+/// The cluster's members. `confirmed` is set if the list is the leader's, which means that it is current.
+pub(super) async fn member_list(
+    cluster: u64,
+    consensus: &Consensus,
+    is_for_member: bool,
+) -> peer::RosterResponse {
+    if !is_for_member
+        && let Some(mut leader) = consensus.hidden_leader()
+        && let Ok(Ok(roster)) = timeout(
+            consensus.election_duration(),
+            leader.roster(peer::RosterRequest {}),
+        )
+        .await
+    {
+        return roster.into_inner();
+    }
     let confirmed = consensus.read_index().await.is_ok();
     peer::RosterResponse {
         cluster_id: cluster,

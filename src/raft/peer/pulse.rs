@@ -68,7 +68,7 @@ impl Links {
     pub async fn keep_open(self, lanes: &'static [Lane]) {
         let mut kept: BTreeMap<NodeId, (PeerLinks, JoinSet<()>)> = BTreeMap::new();
         loop {
-            let peers = self.to_all();
+            let peers = self.to_keep_open();
             kept.retain(|node, (links, _)| peers.get(node).is_some_and(|now| now.is(links)));
             for (node, links) in peers {
                 kept.entry(node).or_insert_with(|| {
@@ -120,8 +120,11 @@ async fn keep_open(
             Err(_) => {}
         }
         sleep_until(begun + REDIAL_INTERVAL).await;
-        // Leave redialing a peer that is down to the prober. One caller is enough.
-        while meter.traffic.received() == received {
+        // Leave redialing a peer that is down to the prober. One caller is enough. But a member that is joining probes
+        // nobody, so an offer is repeated anyway.
+        while meter.traffic.received() == received
+            && !(offers_reversal && begun.elapsed() > REJECTED_INTERVAL)
+        {
             sleep(REDIAL_INTERVAL).await;
         }
     }

@@ -20,6 +20,7 @@ use quorate_base::types::NodeId;
 use quorate_proto::peer::PulseResponse;
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -54,6 +55,7 @@ struct State {
 }
 
 struct Offer {
+    host: Option<IpAddr>,
     process: u64,
     orders: mpsc::Sender<PulseResponse>,
     /// Each connection from this process has a weak reference, and fails once this is dropped.
@@ -78,18 +80,19 @@ impl Reversal {
     /// Records a peer's offer, which stands until the returned orders are dropped.
     ///
     /// Declines it while another process's offer stands. That process may only be paused or cut off, and a copy of its
-    /// directory must not vote meanwhile.
+    /// directory must not vote meanwhile. The exception is a new process on the same host: after a power cut, its firewall
+    /// can keep us from learning that the old connections are dead.
     pub(super) fn offered(
         &self,
         node: NodeId,
         process: u64,
+        host: Option<IpAddr>,
     ) -> Option<mpsc::Receiver<PulseResponse>> {
         let (orders, ordered) = mpsc::channel(ORDERS_MAX);
         let offers = &mut self.0.lock().offers;
-        if offers
-            .get(&node)
-            .is_some_and(|it| it.process != process && !it.orders.is_closed())
-        {
+        if offers.get(&node).is_some_and(|it| {
+            it.process != process && !it.orders.is_closed() && (host.is_none() || it.host != host)
+        }) {
             return None;
         }
         let earlier = offers.remove(&node).filter(|it| it.process == process);
@@ -97,6 +100,7 @@ impl Reversal {
         offers.insert(
             node,
             Offer {
+                host,
                 process,
                 orders,
                 permit,
@@ -254,7 +258,7 @@ mod tests {
     #[tokio::test]
     async fn connection_ends_when_another_process_is_admitted() {
         let reversal = Reversal::default();
-        let mut orders = reversal.offered(2, 70).unwrap();
+        let mut orders = reversal.offered(2, 70, None).unwrap();
         let (near, mut far) = duplex(8);
         let (stream, ()) = tokio::join!(reversal.order(2, false), async {
             let ticket = orders.recv().await.unwrap().ticket;
@@ -262,8 +266,7 @@ mod tests {
         });
         let mut stream = stream.unwrap();
         far.write_all(b"ab").await.unwrap();
-        let _renewed = reversal.offered(2, 70).unwrap();
-        assert!(reversal.offered(2, 71).is_none());
+        let _renewed = reversal.offered(2, 70, None).unwrap();
         reversal.admit_only(2, 70);
         assert_eq!(stream.read_u8().await.unwrap(), b'a');
         assert_eq!(reversal.connected_to(2), Some(70));
@@ -272,10 +275,20 @@ mod tests {
         assert!(reversal.order(2, false).await.is_none());
     }
 
+    #[test]
+    fn standing_offer_is_replaced_only_from_the_same_host() {
+        let reversal = Reversal::default();
+        let offer = |process, host| reversal.offered(2, process, Some([10, 0, 0, host].into()));
+        let _silent = offer(70, 1).unwrap();
+        assert!(offer(71, 2).is_none());
+        drop(offer(72, 1).unwrap());
+        assert!(offer(71, 2).is_some(), "the last offer has ended");
+    }
+
     #[tokio::test]
     async fn tls_address_is_not_reversed_if_no_certificate_can_be_verified() {
         let reversal = Reversal::default();
-        let orders = reversal.offered(2, 70).unwrap();
+        let orders = reversal.offered(2, 70, None).unwrap();
         let network = reversal.network(2, Arc::new(MemoryNetwork::default()));
         assert!(network.connect("tls://peer:2380").await.is_err());
         assert!(orders.is_empty());

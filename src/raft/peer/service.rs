@@ -380,7 +380,11 @@ impl Peer for PeerService {
         let mut pulses = pulse::pulses(connection_of(&request).cloned().unwrap_or_default());
         if request.get_ref().offers_reversal {
             let process = Source::of(request.metadata()).process;
-            let orders = self.shared.locator.accept_offer(caller.node, process)?;
+            let orders = self.shared.locator.accept_offer(
+                caller.node,
+                process,
+                request.extensions().get().copied(),
+            )?;
             pulses = pulse::with_orders(pulses, orders);
         }
         Ok(Response::new(pulses))
@@ -670,10 +674,11 @@ impl Peer for PeerService {
 
     async fn roster(
         &self,
-        _: Request<peer::RosterRequest>,
+        request: Request<peer::RosterRequest>,
     ) -> Result<Response<peer::RosterResponse>, Status> {
         let me = self.shared.pins.me();
-        let answer = members::member_list(me.cluster, self.consensus()?).await;
+        let is_for_member = Source::of(request.metadata()).process != 0;
+        let answer = members::member_list(me.cluster, self.consensus()?, is_for_member).await;
         Ok(Response::new(answer))
     }
 
