@@ -77,6 +77,9 @@ pub fn draw(seed: u64, seconds: u64, wishes: &Overrides, root: &Path) -> Result<
     if seed >= 1000 && seed % 32 == 4 {
         drawn = vec![nemesis::DIVERGE.to_owned()];
     }
+    if seed >= 1000 && seed % 32 == 20 {
+        drawn = vec![crate::schedule::kind::BOUNCE.to_owned()];
+    }
     let nemeses = or(&wishes.nemeses, drawn);
     let rate = wishes.rate.unwrap_or(random.random_range(30..=120));
     let mut setup = setup(seed, nodes, root, &mut random);
