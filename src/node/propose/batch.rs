@@ -25,6 +25,8 @@ pub(super) struct Batch {
     begun: Instant,
     /// The latest deadline of any waiter.
     pub(super) deadline: Instant,
+    /// Whether this member failed to replicate the batch while it led.
+    pub(super) was_stuck_here: bool,
 }
 
 /// What happens to a command that hasn't been proposed yet when this member loses contact with the leader.
@@ -93,6 +95,7 @@ impl Batch {
             forwarded_size: (0, 0),
             begun: now,
             deadline: now,
+            was_stuck_here: false,
         }
     }
 

@@ -15,7 +15,7 @@ use quorate_raft::{
 use quorate_store::state_machine::codec::decode_replies;
 use std::future::pending;
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::sync::{RwLock, oneshot};
 use tokio::time::{Instant, timeout_at};
 
 #[derive(Clone)]
@@ -23,6 +23,9 @@ pub(super) struct Router {
     consensus: Consensus,
     availability: Arc<AvailabilityWatch>,
     links: Links,
+    /// Shared by the batches being forwarded that were stuck here. This member's link may be unable to carry them, and
+    /// every batch behind them would be lost too. So other batches wait, where they can still be rejected safely.
+    suspects: Arc<RwLock<()>>,
 }
 
 impl Router {
@@ -31,6 +34,7 @@ impl Router {
             consensus: availability.replica.consensus.clone(),
             availability,
             links,
+            suspects: Arc::default(),
         }
     }
 
@@ -92,6 +96,7 @@ impl Router {
                 .then(|| self.consensus.receipt(term))
                 .flatten();
             let stamp = receipt.as_ref().map(Receipt::stamp);
+            let leads = hint == LeaderHint::Me;
             let attempt = match hint {
                 LeaderHint::Unknown => Attempt::NotTaken,
                 LeaderHint::Me => self.propose_here(batch.encode(stamp), batch.deadline).await,
@@ -110,6 +115,7 @@ impl Router {
                 Attempt::Applied(done) => break Ok(done),
                 Attempt::Failed(error) => break Err(error),
                 Attempt::Unknown if !planted(Canary::UnknownProposalRetried) => {
+                    batch.was_stuck_here = leads;
                     batch.fail_other_members(ProposeFailure::Unknown);
                     match receipt {
                         Some(receipt) => return Some((batch, receipt)),
@@ -160,6 +166,11 @@ impl Router {
         if links.is_silent(Lane::Entries) {
             return Attempt::NotTaken;
         }
+        let suspect = match batch.was_stuck_here {
+            true => Some(self.suspects.read().await),
+            false if self.suspects.try_write().is_err() => return Attempt::NotTaken,
+            false => None,
+        };
         let encoded = batch.encode(receipt.as_ref().map(Receipt::stamp));
         let term_ends = async {
             match &*receipt {
@@ -174,6 +185,7 @@ impl Router {
             }
             () = term_ends => Attempt::Unknown,
         };
+        drop(suspect);
         if let Attempt::Applied(done) = &attempt {
             // This member needn't compute the replies again.
             *receipt = None;
