@@ -57,8 +57,6 @@ async fn put_p99(setup: &Setup, servers: &mut Running, flag: &str) -> Result<f64
     let (all, cluster) = (servers.nodes(), servers.cluster()?);
     cluster.restart_with(flag).await?;
     servers.leader = cluster.wait_leader(&all, CLUSTER_TIMEOUT).await?;
-    // After a start, each member counts its keys, which disturbs puts far more than scrubbing does.
-    servers.wait_until_idle().await?;
     let connections = servers.connections(&servers.followers(), CALLERS).await?;
     puts(&connections, Setup::WARM_UP).await?;
     let p99 = puts(&connections, setup.duration).await?.quantile_ms(0.99);
