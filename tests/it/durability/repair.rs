@@ -84,8 +84,9 @@ async fn killed_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
             .then_some(())
     })
     .await;
-    // Otherwise the last two could elect a leader while the first one exits.
-    for member in &members {
+    // Otherwise the last two could elect a leader while the first one exits. Member 0 comes last, so that its vote is
+    // never behind.
+    for member in members.iter().rev() {
         member.signal(Signal::KILL);
     }
     members.iter_mut().for_each(Server::kill);
