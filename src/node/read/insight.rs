@@ -228,7 +228,7 @@ impl Reads {
         let store = self.replica.store();
         let view = store.view().map_err(|error| unreadable(&error))?;
         let history_bytes = match total.key.is_empty() {
-            true => view.head().bytes_in_use() - view.head().live_bytes,
+            true => view.head().history_bytes(),
             false => 0,
         };
         Ok(PrefixUsage {

@@ -68,5 +68,8 @@ pub const SEGMENT_SUFFIX: FeatureLevel = 10;
 /// Members stamp their batches, so that they can learn a write's outcome after its leader has died.
 pub const STAMPS: FeatureLevel = 11;
 
+/// The head and the events count the bytes of superseded versions, so that the quota needn't estimate them.
+pub const ENDED_BYTES: FeatureLevel = 12;
+
 /// The highest level that this build supports.
-pub const KNOWN: FeatureLevel = STAMPS;
+pub const KNOWN: FeatureLevel = ENDED_BYTES;

@@ -54,6 +54,9 @@ pub fn reset_cluster(
     if bump > 0 {
         head.revision = head.revision.saturating_add(bump);
         head.compacted_event_bytes = head.event_bytes;
+        if let Some(ended) = &mut head.ended {
+            ended.compacted = ended.total;
+        }
         head.compact(head.revision);
     }
     let engine = &writer.store().engine;

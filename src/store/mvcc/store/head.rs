@@ -45,6 +45,8 @@ const LEVELED_HEAD_VERSION: u8 = 3;
 const KEEPING_HEAD_VERSION: u8 = 4;
 /// The version that also appends the last shortage.
 const SHORTAGE_HEAD_VERSION: u8 = 5;
+/// The version that starts with the [`EndedBytes`], and continues with a row of an earlier version.
+const COUNTING_HEAD_VERSION: u8 = 6;
 
 /// History that is retained below the compacted revision, for browsing and undo. etcd's API cannot read it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,16 @@ pub struct UndoRetention {
     pub retention_ms: u64,
     /// The last time that history was dropped before its period had ended.
     pub shortage: Option<Shortage>,
+}
+
+/// Running totals of the superseded versions and the deletions. Only their differences have a meaning.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct EndedBytes {
+    pub total: u64,
+    /// The total at the compacted revision.
+    pub compacted: u64,
+    /// The total at the oldest revision that is retained for undo. Unused without retention.
+    pub dropped: u64,
 }
 
 /// A lack of space for retained history.
@@ -89,6 +101,8 @@ pub struct Head {
     pub level: FeatureLevel,
     /// Set only if undo retention is enabled, which requires [`feature_level::UNDO_RETENTION`].
     pub past: Option<UndoRetention>,
+    /// Set from [`feature_level::ENDED_BYTES`] on.
+    pub ended: Option<EndedBytes>,
 }
 
 impl Default for Head {
@@ -105,6 +119,7 @@ impl Default for Head {
             digest: Digest::default(),
             level: 0,
             past: None,
+            ended: None,
         }
     }
 }
@@ -162,20 +177,14 @@ impl Head {
         }
     }
 
-    /// Bytes that count towards the quota. Unlike file sizes, this is the same on every member.
-    pub fn bytes_in_use(&self) -> u64 {
-        let gone = self.past.map(|past| past.event_bytes);
-        self.live_bytes + (self.event_bytes - gone.unwrap_or(self.compacted_event_bytes))
-    }
-
-    /// The part of [`Self::bytes_in_use`] that is kept only for undo.
-    pub fn retained_bytes(&self) -> u64 {
-        self.past
-            .map_or(0, |past| self.compacted_event_bytes - past.event_bytes)
-    }
-
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(96);
+        if let Some(ended) = self.ended {
+            out.push(COUNTING_HEAD_VERSION);
+            for bytes in [ended.total, ended.compacted, ended.dropped] {
+                put_u64(&mut out, bytes);
+            }
+        }
         let has_level = self.level > 0;
         out.push(match self.past {
             Some(past) if past.shortage.is_some() => SHORTAGE_HEAD_VERSION,
@@ -225,12 +234,12 @@ impl Head {
 
     pub fn decode(row: &[u8]) -> Result<Self, Error> {
         if let Some(&found) = row.first()
-            && found > SHORTAGE_HEAD_VERSION
+            && found > COUNTING_HEAD_VERSION
         {
             return Err(Error::NewerFormat {
                 what: "head",
                 found,
-                supported: SHORTAGE_HEAD_VERSION,
+                supported: COUNTING_HEAD_VERSION,
             });
         }
         let head = Self::read(row).map_err(|_| Error::Corrupt { what: "meta/head" })?;
@@ -242,7 +251,10 @@ impl Head {
 
     fn read(row: &[u8]) -> Result<Self, Malformed> {
         let mut input = Input::new(row);
-        let version = input.u8()?;
+        let (ended, version) = match input.u8()? {
+            COUNTING_HEAD_VERSION => (Some(read_ended(&mut input)?), input.u8()?),
+            version => (None, version),
+        };
         let (has_level, has_past) = match version {
             HEAD_VERSION => (false, false),
             LEVELED_HEAD_VERSION => (true, false),
@@ -269,6 +281,7 @@ impl Head {
             compacted,
             events_floor,
             lagging,
+            ended,
             live_bytes: input.u64()?,
             event_bytes: input.u64()?,
             compacted_event_bytes: input.u64()?,
@@ -307,6 +320,14 @@ impl Head {
             Err(Malformed)
         }
     }
+}
+
+fn read_ended(input: &mut Input<'_>) -> Result<EndedBytes, Malformed> {
+    Ok(EndedBytes {
+        total: input.u64()?,
+        compacted: input.u64()?,
+        dropped: input.u64()?,
+    })
 }
 
 fn read_hash(input: &mut Input<'_>) -> Result<u64, Malformed> {
@@ -353,6 +374,12 @@ mod tests {
             retention_ms: 86_400_000,
             shortage: None,
         }));
+        assert_eq!(Head::decode(&head.encode()).unwrap(), head);
+        head.ended = Some(EndedBytes {
+            total: 3,
+            compacted: 2,
+            dropped: 1,
+        });
         assert_eq!(Head::decode(&head.encode()).unwrap(), head);
         head.level += 1;
         let newer = Head::decode(&head.encode()).unwrap_err();

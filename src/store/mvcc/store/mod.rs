@@ -3,6 +3,7 @@
 //! * [`Store`]: views, revisions, durability, sizes.
 //! * [`row`]: encoding of key versions and events.
 //! * [`head`]: the store's own metadata row, and the rule for when events can be dropped.
+//! * `quota`: the size that counts toward the quota.
 //! * [`meta_rows`]: iterating over the `meta` rows that share a prefix.
 //! * [`compaction`]: removing compacted data from disk.
 //! * `reclaim`: rewriting the files that a large deletion or compaction has left mostly dead.
@@ -13,6 +14,7 @@ pub mod compaction;
 pub mod head;
 pub(in crate::mvcc) mod meta_rows;
 pub mod meters;
+pub(in crate::mvcc) mod quota;
 mod reclaim;
 pub mod retained;
 pub mod row;

@@ -2,7 +2,8 @@
 //! answer through the log, because file sizes differ between members.
 
 use super::Store;
-use super::row::{Stored, read_event, read_history};
+use super::quota::totals_before;
+use super::row::{Stored, read_history};
 use crate::mvcc::{Error, ReadView};
 use crate::storage::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Family, keys};
 use quorate_base::types::Revision;
@@ -21,16 +22,11 @@ impl Store {
     pub fn cut_for_quota(&self, bytes: u64) -> Result<Cut, Error> {
         let view = self.view()?;
         let head = view.head();
-        let total = head.compacted_event_bytes - head.retained_bytes().saturating_sub(bytes);
-        let last_dropped = first_where(head.oldest().max(0), head.compacted, |revision| {
-            // A restore can skip revisions, so this takes the next event that exists.
-            let Some(((main, sub), _)) = view.events(revision)?.placed()? else {
-                return Ok(true);
-            };
-            let row = view.rows().get(Family::Events, &keys::event(main, sub))?;
-            row.map_or(Ok(true), |row| Ok(read_event(&row)?.1 >= total))
+        let goal = head.history_bytes().saturating_sub(bytes);
+        let since = first_where(head.oldest().max(0), head.compacted, |revision| {
+            let totals = head.totals_at(revision, |from| totals_before(view.rows(), from))?;
+            Ok(revision > head.oldest() && head.history_since(revision, totals) <= goal)
         })?;
-        let since = head.compacted.min(last_dropped + 1);
         Ok(Cut {
             since,
             events_floor: 0,

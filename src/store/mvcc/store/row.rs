@@ -152,25 +152,45 @@ impl<B> Event<B> {
     }
 }
 
+impl<B: AsRef<[u8]>> Event<B> {
+    /// Empty for a deletion.
+    pub(in crate::mvcc) fn value(&self) -> &[u8] {
+        match &self.change {
+            Change::Put { value, .. } => value.as_ref(),
+            Change::Delete => &[],
+        }
+    }
+}
+
 /// A flag in an event's first byte, set if the author's number follows.
 const AUTHORED: u8 = 2;
 
-/// `total` is the cumulative size of all events ever written, including this one. With it, a compaction needs to read
-/// only one row to compute how much space it freed.
-///
-/// An event without an author has the same format as in the first release.
-pub fn put_event<B: AsRef<[u8]>>(out: &mut Vec<u8>, event: &Event<B>, total: u64) {
-    let kind = match event.change {
-        Change::Delete => 0,
-        Change::Put { .. } => 1,
-    };
+/// A flag in an event's first byte, set if [`Totals::ended`] follows the other total.
+const COUNTED: u8 = 4;
+
+/// The running totals in an event's row, from which a compaction computes how much it frees.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Totals {
+    /// The size of all events ever written, including this one.
+    pub events: u64,
+    /// [`EndedBytes::total`](super::head::EndedBytes) before this event, if it is the first of its revision.
+    pub ended: Option<u64>,
+}
+
+/// An event without flags has the same format as in the first release.
+pub fn put_event<B: AsRef<[u8]>>(out: &mut Vec<u8>, event: &Event<B>, totals: Totals) {
+    let is_put = matches!(event.change, Change::Put { .. });
+    let kind = u8::from(is_put) | totals.ended.map_or(0, |_| COUNTED);
     if event.author == 0 {
         out.push(kind);
     } else {
         out.push(kind | AUTHORED);
         put_u64(out, event.author.into());
     }
-    put_u64(out, total);
+    put_u64(out, totals.events);
+    if let Some(ended) = totals.ended {
+        put_u64(out, ended);
+    }
     put_i64(out, event.previous);
     put_bytes(out, event.key.as_ref());
     if let Change::Put {
@@ -187,7 +207,7 @@ pub fn put_event<B: AsRef<[u8]>>(out: &mut Vec<u8>, event: &Event<B>, total: u64
     }
 }
 
-pub fn read_event(row: &[u8]) -> Result<(Event<&[u8]>, u64), Error> {
+pub fn read_event(row: &[u8]) -> Result<(Event<&[u8]>, Totals), Error> {
     let read = || {
         let mut input = Input::new(row);
         let kind = input.u8()?;
@@ -195,10 +215,13 @@ pub fn read_event(row: &[u8]) -> Result<(Event<&[u8]>, u64), Error> {
             0 => 0,
             _ => input.u32()?,
         };
-        let total = input.u64()?;
+        let totals = Totals {
+            events: input.u64()?,
+            ended: (kind & COUNTED != 0).then(|| input.u64()).transpose()?,
+        };
         let previous = input.i64()?;
         let key = input.bytes()?;
-        let change = match kind & !AUTHORED {
+        let change = match kind & !(AUTHORED | COUNTED) {
             0 if input.is_empty() => Change::Delete,
             1 => Change::Put {
                 create: input.i64()?,
@@ -215,7 +238,7 @@ pub fn read_event(row: &[u8]) -> Result<(Event<&[u8]>, u64), Error> {
                 previous,
                 author,
             },
-            total,
+            totals,
         ))
     };
     read().map_err(corrupt("events"))
@@ -231,7 +254,7 @@ mod tests {
         fn version_and_event_rows_round_trip(
             create in any::<i64>(), modified in any::<i64>(), sub in any::<u32>(),
             version in any::<i64>(), lease in any::<i64>(), value in any::<Vec<u8>>(),
-            key in any::<Vec<u8>>(), ended in any::<i64>(), total in any::<u64>(), author in 0u32..3,
+            key in any::<Vec<u8>>(), ended in any::<i64>(), totals in any::<(u64, Option<u64>)>(), author in 0u32..3,
         ) {
             let meta = Meta { create, modified, sub, version, lease };
             let mut row = Vec::new();
@@ -242,6 +265,7 @@ mod tests {
                 put_history(&mut row, ended, &meta, &stored);
                 prop_assert_eq!(read_history(modified, &row).unwrap(), (ended, meta, stored));
             }
+            let total = Totals { events: totals.0, ended: totals.1 };
             let put = Change::Put { create, version, lease, value: &value[..] };
             for change in [put, Change::Delete] {
                 let event = Event { key: &key[..], change, previous: modified, author };

@@ -279,8 +279,7 @@ impl Store {
 
     /// The part of [`Self::bytes_in_use`] that old revisions take.
     pub fn history_bytes(&self) -> u64 {
-        let head = &self.published.load().head;
-        head.bytes_in_use() - head.live_bytes
+        self.published.load().head.history_bytes()
     }
 
     /// The size in bytes of the range delete or lease revocation that is being applied, or 0. A large delete can block the

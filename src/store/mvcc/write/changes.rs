@@ -84,7 +84,7 @@ impl Changes {
                 mark.head.digest.add_changes(&hashed);
             }
             row.clear();
-            put_event(&mut row, &pending.event, pending.total);
+            put_event(&mut row, &pending.event, pending.totals);
             let key = keys::event(pending.main, pending.sub);
             hashed.change(&key, &row);
             batch.put(Family::Events, &key, &row);

@@ -64,6 +64,7 @@ pub(super) fn copy_ahead(store: &Store, overlay: &Overlay, batch_bytes: u64) -> 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mvcc::store::row::Totals;
     use crate::mvcc::write::overlay::Superseded;
     use crate::mvcc::{Change, Event, PendingEvent, StoreOptions, WriteTxn, Writer};
     use bytes::Bytes;
@@ -190,7 +191,7 @@ mod tests {
         let event = PendingEvent {
             main: 4,
             sub: 0,
-            total: 0,
+            totals: Totals::default(),
             event: Event {
                 key: key(0),
                 change: Change::Delete,

@@ -3,7 +3,7 @@
 //! For each key that the batch changed, the overlay has the current version and those that the batch superseded. A read
 //! at any revision looks here first, and reads only the other keys from the engine.
 
-use crate::mvcc::store::row::{Change, Event, Meta, Stored};
+use crate::mvcc::store::row::{Event, Meta, Stored, Totals};
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, LeaseId, RangeEnd, Revision};
 use std::collections::{BTreeMap, btree_map};
@@ -46,18 +46,13 @@ pub struct PendingEvent {
     pub main: Revision,
     pub sub: u32,
     pub event: Event<Bytes>,
-    /// See [`crate::mvcc::store::row::put_event`].
-    pub total: u64,
+    pub totals: Totals,
 }
 
 impl PendingEvent {
     /// Approximate memory use.
     pub fn bytes(&self) -> usize {
-        let value = match &self.event.change {
-            Change::Put { value, .. } => value.len(),
-            Change::Delete => 0,
-        };
-        size_of::<Self>() + self.event.key.len() + value
+        size_of::<Self>() + self.event.key.len() + self.event.value().len()
     }
 }
 
@@ -237,7 +232,7 @@ mod tests {
                 previous: 0,
                 author: 0,
             },
-            total: 0,
+            totals: Totals::default(),
         };
         let now = (version > 0).then(|| live(main, version));
         overlay.change(event, None, ended, now);

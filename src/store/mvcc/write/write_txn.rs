@@ -4,6 +4,7 @@
 //! changes are numbered from 0 within it. Only the last command can be rolled back.
 
 mod auth;
+mod compaction;
 mod replay;
 
 use super::changes::Changes;
@@ -17,13 +18,13 @@ use crate::mvcc::leases::rows::{self as lease_rows, lease_row};
 use crate::mvcc::read::history::CHAINED_BYTES_MAX;
 use crate::mvcc::read::range::{check_revision_in_txn, range};
 use crate::mvcc::read::state_cursor::{self, At, Source, StateCursor, Value};
-use crate::mvcc::store::row::{Change, Event, Meta, Stored, read_current, read_event};
+use crate::mvcc::store::quota::{ROW_BYTES, VERSION_BYTES};
+use crate::mvcc::store::row::{Change, Event, Meta, Stored, Totals, read_current};
 use crate::mvcc::{
-    Alarm, AlarmKind, Alarms, Archived, Cut, DowngradeTarget, Error, FeatureLevel, Head,
-    MemberAttributes, Members, Refusal, RequestError, Shortage, StoreMeters, UndoRetention,
-    feature_level,
+    Alarm, Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, MemberAttributes, Members,
+    Refusal, RequestError, StoreMeters, feature_level,
 };
-use crate::storage::{Bounds, Family, Scan, View, keys};
+use crate::storage::{Family, Scan, View, keys};
 use bytes::Bytes;
 use quorate_base::canary::{Canary, in_hash_order, planted};
 use quorate_base::telemetry::metrics::Counter;
@@ -43,8 +44,6 @@ const KEY_BYTES: u64 = 128;
 /// the engine), and a fixed overhead.
 const DELETED_KEY_COPIES: u64 = 7;
 const DELETED_KEY_BYTES: u64 = 448;
-/// The overhead that is charged against the quota for each live key, event and lease.
-const ROW_BYTES: u64 = 64;
 
 /// The key under which the feature level is hashed into the digest. No row has this key, because the level is stored in
 /// the head.
@@ -520,14 +519,19 @@ impl WriteTxn<'_> {
         now: Option<Live>,
     ) {
         let main = self.main();
-        let value_bytes = change_bytes(&change);
+        let value_bytes = now.as_ref().map_or(0, |live| len(&live.value));
         let bytes = 3 * len(&key) + 2 * value_bytes + KEY_BYTES;
         self.command_bytes += match (&change, &old) {
             (Change::Delete, Some(old)) => self.deletion_bytes(&key, &old.meta, old.value_bytes),
             _ => bytes,
         };
         self.batch_bytes += bytes;
-        self.changes.head.event_bytes += event_bytes(&key, value_bytes);
+        let ended_before = self.changes.head.ended.filter(|_| self.sub == 0);
+        if let Some((ended, old)) = self.changes.head.ended.as_mut().zip(old.as_ref()) {
+            // A deletion leaves a record of its own.
+            let rows = if now.is_some() { 1 } else { 2 };
+            ended.total += rows * (len(&key) + VERSION_BYTES) + old.value_bytes;
+        }
         self.count_live(&key, old.as_ref(), now.as_ref());
         let was = old.as_ref().map(|old| old.meta.lease);
         let previous = old.as_ref().map_or(0, |old| old.meta.modified);
@@ -541,108 +545,18 @@ impl WriteTxn<'_> {
             previous,
             author: self.author,
         };
+        self.changes.head.event_bytes += event.counted_bytes();
         let pending = PendingEvent {
             main,
             sub: self.sub,
             event,
-            total: self.changes.head.event_bytes,
+            totals: Totals {
+                events: self.changes.head.event_bytes,
+                ended: ended_before.map(|it| it.total),
+            },
         };
         self.changes.overlay.change(pending, was, ended, now);
         self.sub += 1;
-    }
-}
-
-/// Compaction.
-impl WriteTxn<'_> {
-    /// Compacts to `revision`. Clients can no longer read older revisions.
-    pub fn compact(&mut self, revision: Revision) -> Result<(), RequestError> {
-        if revision <= self.changes.head.compacted {
-            return Err(Refusal::Compacted.into());
-        }
-        if revision > self.changes.head.revision {
-            return Err(Refusal::FutureRevision.into());
-        }
-        self.changes.head.compacted_event_bytes = self.event_bytes_before(revision)?;
-        self.changes.head.compact(revision);
-        // Older members do this, and all members must reach the same state.
-        if self.level() < feature_level::DROP_HISTORY && self.changes.alarms.any(AlarmKind::NoSpace)
-        {
-            self.forget_compacted();
-        }
-        Ok(())
-    }
-
-    /// Retains compacted history for undo from revision `since` on, or from the oldest revision that still exists if
-    /// that is later. A `retention_ms` of 0 disables retention.
-    pub fn set_undo_retention(&mut self, since: Revision, retention_ms: u64) -> Result<(), Error> {
-        let head = &self.changes.head;
-        let (oldest, compacted) = (head.oldest(), head.compacted);
-        if retention_ms == 0 {
-            self.changes.head.keep(None);
-            return Ok(());
-        }
-        let since = since.clamp(oldest, compacted);
-        let event_bytes = match head.past {
-            Some(past) if past.since == since => past.event_bytes,
-            _ if since == compacted => head.compacted_event_bytes,
-            _ => self.event_bytes_before(since)?,
-        };
-        self.changes.head.keep(Some(UndoRetention {
-            since,
-            event_bytes,
-            retention_ms,
-            shortage: self.changes.head.past.and_then(|past| past.shortage),
-        }));
-        Ok(())
-    }
-
-    /// Drops retained history to free space. Has no effect if retention was turned off after the leader chose the cut.
-    pub fn drop_history(&mut self, cut: Cut, shortage: Shortage) -> Result<(), Error> {
-        let head = &mut self.changes.head;
-        let is_valid = cut.since <= head.compacted && cut.events_floor <= cut.since;
-        let Some(past) = head.past.as_mut().filter(|_| is_valid) else {
-            return Ok(());
-        };
-        past.shortage = Some(shortage);
-        let retention_ms = past.retention_ms;
-        head.events_floor = head.events_floor.max(cut.events_floor);
-        self.set_undo_retention(cut.since, retention_ms)
-    }
-
-    /// Drops the history retained so far, but leaves retention enabled for later compactions.
-    pub(super) fn forget_compacted(&mut self) {
-        let head = &mut self.changes.head;
-        let past = head.past.map(|past| UndoRetention {
-            since: head.compacted,
-            event_bytes: head.compacted_event_bytes,
-            ..past
-        });
-        head.keep(past);
-    }
-
-    /// Total size of the events below `revision`, taken from the running total in the next event.
-    fn event_bytes_before(&self, revision: Revision) -> Result<u64, Error> {
-        let bounds = Bounds {
-            lower: keys::event(revision, 0).to_vec(),
-            upper: None,
-        };
-        let view = self.view();
-        let cursor = view.cursor(Family::Events, bounds, Scan::Short)?;
-        if let Some((_, row)) = cursor.row() {
-            let (event, total) = read_event(row)?;
-            let own = event_bytes(event.key, change_bytes(&event.change));
-            return total.checked_sub(own).ok_or(Error::Corrupt {
-                what: "events: invalid total",
-            });
-        }
-        let mut pending = self.changes.overlay.events().iter();
-        Ok(match pending.find(|pending| pending.main >= revision) {
-            Some(pending) => {
-                let own = event_bytes(&pending.event.key, change_bytes(&pending.event.change));
-                pending.total - own
-            }
-            None => self.changes.head.event_bytes,
-        })
     }
 }
 
@@ -867,6 +781,9 @@ impl WriteTxn<'_> {
             return Err(Error::NewerLevel { found: level });
         }
         if level > self.level() {
+            if (self.level() + 1..=level).contains(&feature_level::ENDED_BYTES) {
+                self.changes.head.start_counting_ended();
+            }
             self.changes.head.level = level;
             self.add_to_digest(LEVEL, &level.to_be_bytes());
         }
@@ -912,15 +829,4 @@ fn delete_bytes_max(level: FeatureLevel) -> u64 {
 /// The memory that it takes to delete one version.
 pub(crate) fn deletion_memory(key: &[u8]) -> u64 {
     DELETED_KEY_COPIES * len(key) + DELETED_KEY_BYTES
-}
-
-fn change_bytes<B: AsRef<[u8]>>(change: &Change<B>) -> u64 {
-    match change {
-        Change::Put { value, .. } => len(value.as_ref()),
-        Change::Delete => 0,
-    }
-}
-
-fn event_bytes(key: &[u8], value_bytes: u64) -> u64 {
-    len(key) + value_bytes + ROW_BYTES
 }
