@@ -4,7 +4,8 @@ use crate::harness::eventually;
 use crate::harness::process::{Place, Server, command, on_small_disk, serve};
 use futures_util::future::join_all;
 use quorate::proto::etcdserverpb::kv_client::KvClient;
-use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use quorate::proto::etcdserverpb::request_op::Request;
+use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use rand::RngCore;
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -101,6 +102,10 @@ async fn connect(server: &Server) -> KvClient<tonic::transport::Channel> {
 
 /// Twelve clients write up to `count` incompressible megabytes each. Returns the errors that stopped them.
 async fn load(server: &Server, count: usize) -> Vec<String> {
+    load_leased(server, count, 0).await
+}
+
+async fn load_leased(server: &Server, count: usize, lease: i64) -> Vec<String> {
     let mut value = vec![0; 1 << 20];
     rand::rng().fill_bytes(&mut value);
     let value = bytes::Bytes::from(value);
@@ -110,6 +115,7 @@ async fn load(server: &Server, count: usize) -> Vec<String> {
             let request = PutRequest {
                 key: format!("k/{writer}/{number}").into(),
                 value: value.clone(),
+                lease,
                 ..PutRequest::default()
             };
             if let Err(status) = kv.clone().put(request).await {
@@ -119,6 +125,42 @@ async fn load(server: &Server, count: usize) -> Vec<String> {
         None
     });
     join_all(writers).await.into_iter().flatten().collect()
+}
+
+/// Writes the same amount as [`load`], in values that are small enough to be copied when they are deleted.
+async fn load_small(server: &Server, count: usize) {
+    let mut bytes = vec![0; 128 * 4096];
+    rand::rng().fill_bytes(&mut bytes);
+    let mut kv = connect(server).await;
+    for half in 0..24 * count {
+        let puts = bytes.chunks(4096).enumerate().map(|(at, value)| RequestOp {
+            request: Some(Request::RequestPut(PutRequest {
+                key: format!("k/{}/{}/{half}.{at}", half / 2 / count, half / 2 % count).into(),
+                value: value.to_vec().into(),
+                ..PutRequest::default()
+            })),
+        });
+        kv.txn(TxnRequest {
+            success: puts.collect(),
+            ..TxnRequest::default()
+        })
+        .await
+        .unwrap();
+    }
+}
+
+/// Keeps taking what the member frees by purging its log and removing old tables.
+async fn fill_until_alarm(disk: &SmallDisk, server: &Server, free: u64) -> Vec<std::fs::File> {
+    let mut taken = Vec::new();
+    eventually("an alarm", async || {
+        taken.push(disk.leave(free));
+        server
+            .text(&["alarm", "list"])
+            .contains("NOSPACE")
+            .then_some(())
+    })
+    .await;
+    taken
 }
 
 fn delete_and_compact(server: &Server, prefix: &str) {
@@ -250,9 +292,26 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
 
 #[tokio::test]
 #[ignore = "needs user namespaces"]
+async fn lease_on_large_compacted_values_ends_without_room_for_a_copy() {
+    let (disk, server) = SmallDisk::with_member("1000m");
+    let granted = server.run(&["lease", "grant", "3600", "-w", "json"]);
+    let lease = serde_json::from_slice::<serde_json::Value>(&granted).unwrap()["ID"]
+        .as_i64()
+        .unwrap();
+    assert_eq!(load_leased(&server, 9, lease).await, [""; 0]);
+    delete_and_compact(&server, "k/0/");
+    defragment(&server).await;
+    let _taken = fill_until_alarm(&disk, &server, 20 << 20).await;
+    server.run(&["lease", "revoke", &format!("{lease:x}")]);
+    assert!(server.run(&["get", "k/1/0", "--rev=110"]).len() > 1 << 20);
+    recovers_after_deleting(&server).await;
+}
+
+#[tokio::test]
+#[ignore = "needs user namespaces"]
 async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
     let (disk, server) = SmallDisk::with_member("2000m");
-    assert_eq!(load(&server, 20).await, [""; 0]);
+    load_small(&server, 20).await;
     delete_and_compact(&server, "k/0/");
     defragment(&server).await;
     let _taken = disk.leave(60 << 20);
@@ -280,9 +339,9 @@ async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
 
 #[tokio::test]
 #[ignore = "needs user namespaces"]
-async fn concurrent_deletes_of_single_keys_stop_before_the_disk_is_full() {
+async fn concurrent_small_deletes_stop_before_the_disk_is_full() {
     let (disk, server) = SmallDisk::with_member("2000m");
-    assert_eq!(load(&server, 10).await, [""; 0]);
+    load_small(&server, 10).await;
     delete_and_compact(&server, "k/0/");
     defragment(&server).await;
     let taken = disk.leave(40 << 20);
@@ -290,7 +349,8 @@ async fn concurrent_deletes_of_single_keys_stop_before_the_disk_is_full() {
     let kv = connect(&server).await;
     let deletes = (10..120).map(async |number| {
         let request = DeleteRangeRequest {
-            key: format!("k/{}/{}", number / 10, number % 10).into(),
+            key: format!("k/{}/{}/", number / 10, number % 10).into(),
+            range_end: format!("k/{}/{}0", number / 10, number % 10).into(),
             ..DeleteRangeRequest::default()
         };
         kv.clone().delete_range(request).await.err()
@@ -301,7 +361,7 @@ async fn concurrent_deletes_of_single_keys_stop_before_the_disk_is_full() {
         assert!(status.message().contains("compact after each"), "{status}");
     }
     let left = server.text(&["get", "k/", "--prefix", "--keys-only"]);
-    assert_eq!(left.matches("k/").count(), refused.len());
+    assert_eq!(left.matches("k/").count(), 256 * refused.len());
     drop(taken);
     recovers_after_deleting(&server).await;
 }
@@ -387,8 +447,7 @@ async fn full_disk_costs_only_the_oldest_undo_history_and_doctor_says_so() {
     }
     delete_and_compact(&server, "k/0/");
     defragment(&server).await;
-    let _taken = disk.leave(150 << 20);
-    server.wait_for_log("alarm NOSPACE raised");
+    let _taken = fill_until_alarm(&disk, &server, 150 << 20).await;
     // Until then, the member may free enough by purging its log and removing old tables.
     server.wait_for_log(r#""kind":"disk-full""#);
     let _taken = disk.leave(150 << 20);

@@ -42,6 +42,7 @@ pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<
             env.disk.as_ref(),
             &plan.backup,
             !plan.skip_hash_check,
+            plan.config.initial_cluster.len(),
             state,
             report,
         )
@@ -63,9 +64,10 @@ pub(super) async fn at_start(
     );
     let staging = Staging::open(data_dir, start.env)?;
     let (file, new_cluster) = (backup.to_owned(), new_cluster.clone());
+    let members = new_cluster.members.len();
     let mut report = start.reporter("restoring the snapshot");
     let restore = move || {
-        let fill = |state: &Path| fill(disk.as_ref(), &file, true, state, &mut report);
+        let fill = |state: &Path| fill(disk.as_ref(), &file, true, members, state, &mut report);
         let made = staging.build(&new_cluster, 0, None, fill)?;
         staging.install()?;
         anyhow::Ok(made.revision)
@@ -117,11 +119,12 @@ pub fn make<T>(
     made
 }
 
-/// Fills a state directory from a backup in Quorate's format or in etcd's.
+/// Fills a state directory from a backup in Quorate's format or in etcd's, for a cluster of `members`.
 fn fill(
     disk: &dyn Disk,
     backup: &Path,
     check_hash: bool,
+    members: usize,
     state: &Path,
     report: Report<'_>,
 ) -> anyhow::Result<Filled<Option<Imported>>> {
@@ -130,7 +133,7 @@ fn fill(
             return anyhow::Ok((None, unpack(disk, backup, check_hash, state, report)?));
         }
         let file = disk.open_to_read(backup)?;
-        let mut writer = Writer::open(state, &StateOptions::filling())?;
+        let mut writer = etcd::empty_store(state, members)?;
         let (imported, sha256) = etcd::import(file.as_ref(), check_hash, &mut writer, report)?;
         Ok((Some(imported), sha256))
     };
@@ -203,7 +206,7 @@ pub fn open_as_etcd(backup: &Path, disk: &Arc<dyn Disk>) -> anyhow::Result<Box<d
     let dir = disk::private_temporary_dir()?;
     let state = dir.path().join("state");
     disk.create_dir_all(&state)?;
-    fill(disk.as_ref(), backup, true, &state, &mut |_| Ok(()))?;
+    fill(disk.as_ref(), backup, true, 1, &state, &mut |_| Ok(()))?;
     let writer = Writer::open(&state, &StateOptions::default())?;
     let view = HeldView::of(writer.store().clone())?;
     let (sorting, never) = (dir.path().join("sorting"), Abandoned::default());

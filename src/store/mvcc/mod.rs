@@ -4,7 +4,7 @@
 //! families hold it (`docs/storage-format.md` has an example of each):
 //!
 //! * `current`: the live version of every key. Nearly all reads are at the latest revision, and need only one
-//!   sequential scan of it.
+//!   sequential scan of it, and a lookup in `events` for each large value.
 //! * `events`: every change in revision order, for watchers.
 //! * `history`: some superseded versions, by key, for reads at old revisions.
 //! * `meta`: the [`Head`].

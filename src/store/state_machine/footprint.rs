@@ -47,8 +47,8 @@ pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
     written <= GLANCE_BYTES
         && all_reads(command, &mut |query| {
             bytes += STEP_BYTES;
-            let scanned = view.each_live(&query.range, &mut |key, _, value| {
-                bytes += STEP_BYTES.max(key.len() + value.len());
+            let scanned = view.each_live(&query.range, &mut |found, value_bytes| {
+                bytes += STEP_BYTES.max(found.key.len() + value_bytes);
                 bytes <= GLANCE_BYTES
             });
             scanned.is_ok() && query.revision <= 0 && bytes <= GLANCE_BYTES
@@ -133,9 +133,9 @@ pub fn copied_bytes(
         // The copies are compressed, so they take no more space than the originals.
         let originals = store.file_bytes_of(&delete.range)? + unflushed;
         let mut bytes = 0;
-        view.each_live(&delete.range, &mut |_, meta, value| {
-            if meta.modified <= view.compacted() {
-                bytes += value.len() as u64;
+        view.each_live(&delete.range, &mut |found, value_bytes| {
+            if found.meta.modified <= view.compacted() && !found.is_large() {
+                bytes += value_bytes as u64;
             }
             bytes <= originals.min(bytes_max)
         })?;
@@ -182,9 +182,9 @@ fn count_delete(
     delete: &DeleteRange,
     counted: &mut Allowance<'_>,
 ) -> Result<(), Error> {
-    view.each_live(&delete.range, &mut |key, _, value| {
-        let bytes = deletion_memory(key);
-        let returned = if delete.prev_kv { value.len() } else { 0 };
+    view.each_live(&delete.range, &mut |found, value_bytes| {
+        let bytes = deletion_memory(found.key);
+        let returned = if delete.prev_kv { value_bytes } else { 0 };
         // `bytes` already includes its copies.
         counted.take(usize::try_from(bytes).unwrap_or_default() / REPLY_COPIES + returned);
         !counted.can_never_fit()

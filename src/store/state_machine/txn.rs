@@ -27,6 +27,7 @@ trait Readable {
     fn visit(
         &self,
         range: &KeyRange,
+        with_values: bool,
         visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
     ) -> Result<(), Error>;
 }
@@ -39,23 +40,25 @@ impl Readable for WriteTxn<'_> {
     fn visit(
         &self,
         range: &KeyRange,
+        with_values: bool,
         visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
     ) -> Result<(), Error> {
-        WriteTxn::visit(self, range, visit)
+        WriteTxn::visit(self, range, with_values, visit)
     }
 }
 
 impl Readable for Source<'_> {
     fn meta(&self, key: &Bytes) -> Result<Option<Meta>, Error> {
-        Ok(self.get(key)?.map(|(meta, _)| meta))
+        self.get_meta(key)
     }
 
     fn visit(
         &self,
         range: &KeyRange,
+        with_values: bool,
         mut visit: &mut dyn FnMut(&Meta, &[u8]) -> bool,
     ) -> Result<(), Error> {
-        state_cursor::visit(*self, range, &mut visit)
+        state_cursor::visit(*self, range, with_values, &mut visit)
     }
 }
 
@@ -119,7 +122,7 @@ fn holds(state: &dyn Readable, compare: &Compare) -> Result<bool, Error> {
     }
     let mut found = false;
     let mut all = true;
-    state.visit(&compare.range, &mut |meta, value| {
+    state.visit(&compare.range, !is_number, &mut |meta, value| {
         found = true;
         all = satisfies(compare, Some((meta, value)));
         all

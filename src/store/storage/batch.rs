@@ -26,13 +26,6 @@ impl<'a> Batch<'a> {
         self.inner.delete_cf(&self.families[family.position()], key);
     }
 
-    /// Deletes every key in `[from, to)` with one range tombstone. These slow down reads, so use them only for the rare
-    /// removal of the oldest part of `events`, and never for user keys.
-    pub fn delete_range(&mut self, family: Family, from: &[u8], to: &[u8]) {
-        self.inner
-            .delete_range_cf(&self.families[family.position()], from, to);
-    }
-
     pub fn bytes(&self) -> usize {
         self.inner.size_in_bytes()
     }

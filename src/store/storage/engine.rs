@@ -1,15 +1,17 @@
 //! Opens, writes, flushes, compacts and checkpoints one RocksDB directory.
 
 use super::background::BackgroundWork;
+use super::filters::{Filters, Sieve};
 use super::keys::Family;
 use super::options::{EngineOptions, FILE_BYTES, durable_only, unlogged, wait_for_flush};
 use super::rescue::SeenManifest;
 use super::view::View;
 use super::{Batch, Error, format};
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, CompactOptions, DB, ErrorKind, LiveFile, properties};
+use rocksdb::{ColumnFamily, CompactOptions, DB, ErrorKind, properties};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 
 /// An open RocksDB database.
@@ -19,7 +21,7 @@ use std::sync::{Arc, OnceLock};
 pub struct Engine {
     pub(super) db: DB,
     dir: PathBuf,
-    history_floor: Arc<AtomicI64>,
+    filters: Arc<Filters>,
     pub(super) background: BackgroundWork,
     damage: OnceLock<String>,
     pub(super) is_paused: Mutex<bool>,
@@ -31,6 +33,8 @@ const FEW_FILES: i32 = 64;
 /// The number of levels in the LSM tree, which is RocksDB's default.
 const LEVELS: usize = 7;
 
+/// A file's keys and its size.
+pub type FileRange = (Range<Vec<u8>>, u64);
 type Families = Vec<(&'static str, rocksdb::Options)>;
 
 /// RocksDB's statistics on its size and write pressure.
@@ -48,13 +52,13 @@ impl Engine {
     /// Opens or creates `dir`. A directory in a newer format is rejected without being modified.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, Error> {
         format::check_or_create(dir)?;
-        let (families, history_floor) = Self::families(options)?;
+        let (families, filters) = Self::families(options)?;
         let db = DB::open_cf_with_opts(&options.database()?, dir, families)
             .map_err(Error::engine("open"))?;
         let engine = Self {
             db,
             dir: dir.to_owned(),
-            history_floor,
+            filters,
             background: options.background,
             damage: OnceLock::new(),
             is_paused: options.starts_paused.into(),
@@ -72,7 +76,7 @@ impl Engine {
     /// Opens a directory that has no writer, such as a checkpoint, to read a few rows.
     pub fn open_read_only(dir: &Path, options: &EngineOptions) -> Result<Self, Error> {
         format::check(dir)?;
-        let (families, history_floor) = Self::families(options)?;
+        let (families, filters) = Self::families(options)?;
         let mut database = options.database()?;
         database.create_if_missing(false);
         // Open tables on demand, because there can be thousands.
@@ -83,7 +87,7 @@ impl Engine {
         Ok(Self {
             db,
             dir: dir.to_owned(),
-            history_floor,
+            filters,
             background: BackgroundWork::Concurrent,
             damage: OnceLock::new(),
             is_paused: options.starts_paused.into(),
@@ -91,14 +95,14 @@ impl Engine {
         })
     }
 
-    fn families(options: &EngineOptions) -> Result<(Families, Arc<AtomicI64>), Error> {
+    fn families(options: &EngineOptions) -> Result<(Families, Arc<Filters>), Error> {
         let cache = options.cache();
-        let floor = Arc::new(AtomicI64::new(i64::MIN));
+        let filters = Arc::default();
         let families = Family::ALL.into_iter().map(|family| {
-            let options = options.family(family, &cache, &floor)?;
+            let options = options.family(family, &cache, &filters)?;
             Ok((family.name(), options))
         });
-        Ok((families.collect::<Result<_, Error>>()?, floor))
+        Ok((families.collect::<Result<_, Error>>()?, filters))
     }
 
     pub fn dir(&self) -> &Path {
@@ -205,7 +209,9 @@ impl Engine {
 
     /// Allows compactions to drop versions that ended at or before `floor`, even if a view is open.
     pub fn raise_history_floor(&self, floor: i64) {
-        self.history_floor.fetch_max(floor, Ordering::AcqRel);
+        self.filters
+            .history_floor
+            .fetch_max(floor, Ordering::AcqRel);
     }
 
     /// Rewrites a family's files, dropping deleted rows and history below the floor.
@@ -214,10 +220,28 @@ impl Engine {
         self.compact(family, None, None)
     }
 
-    /// Like [`Self::rewrite`], but only for the files that have keys up to `last`.
-    pub fn rewrite_up_to(&self, family: Family, last: &[u8]) -> Result<(), Error> {
+    /// Rewrites the files in the sieve's range without their dead events. That is as final as [`Self::drop_event_files`].
+    pub fn sift_events(&self, sieve: Sieve) -> Result<(), Error> {
         self.background.before(self)?;
-        self.compact(family, None, Some(last))
+        let keys = sieve.keys.clone();
+        *self.filters.events.write() = sieve;
+        let done = self.compact(Family::Events, Some(&keys.start), Some(&keys.end));
+        *self.filters.events.write() = Sieve::default();
+        done
+    }
+
+    /// The keys and the size of each of a family's files, by first key. A range ends just after the last key.
+    pub fn file_ranges(&self, family: Family) -> Result<Vec<FileRange>, Error> {
+        let files = self.db.live_files().map_err(Error::engine("list files"))?;
+        let files = files
+            .into_iter()
+            .filter(|it| it.column_family_name == family.name());
+        let mut ranges = Vec::from_iter(files.map(|file| {
+            let end = [file.end_key.unwrap_or_default(), vec![0]].concat();
+            (file.start_key.unwrap_or_default()..end, file.size as u64)
+        }));
+        ranges.sort_by(|a, b| a.0.start.cmp(&b.0.start));
+        Ok(ranges)
     }
 
     pub fn file_bytes(&self, family: Family) -> Result<u64, Error> {
@@ -242,16 +266,11 @@ impl Engine {
     /// Merges the run of small files at the end of a family's key range.
     pub fn merge_last_files(&self, family: Family) -> Result<(), Error> {
         self.background.before(self)?;
-        let files = self.db.live_files().map_err(Error::engine("list files"))?;
-        let mut files: Vec<LiveFile> = files
-            .into_iter()
-            .filter(|file| file.column_family_name == family.name())
-            .collect();
-        files.sort_by(|a, b| b.start_key.cmp(&a.start_key));
-        let small = files.iter().take_while(|file| file.size < FILE_BYTES / 4);
+        let files = self.file_ranges(family)?.into_iter().rev();
+        let small = files.take_while(|(_, bytes)| *bytes < FILE_BYTES as u64 / 4);
         match small.last() {
             None => Ok(()),
-            Some(first) => self.compact(family, first.start_key.as_deref(), None),
+            Some((first, _)) => self.compact(family, Some(&first.start), None),
         }
     }
 
@@ -259,7 +278,11 @@ impl Engine {
     fn compact(&self, family: Family, from: Option<&[u8]>, to: Option<&[u8]>) -> Result<(), Error> {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
-        options.set_bottommost_level_compaction(rocksdb::BottommostLevelCompaction::Force);
+        options.set_bottommost_level_compaction(match to {
+            // A sieve has nothing more to remove from the files that it has just made.
+            Some(_) => rocksdb::BottommostLevelCompaction::ForceOptimized,
+            None => rocksdb::BottommostLevelCompaction::Force,
+        });
         let family = self.family(family);
         self.checked(|| self.db.compact_range_cf_opt(&family, from, to, &options))
     }
@@ -343,7 +366,7 @@ mod tests {
             ..EngineOptions::small()
         };
         let engine = Engine::open(dir.path(), &options).unwrap();
-        let append = |revisions: std::ops::Range<i64>| {
+        let append = |revisions: Range<i64>| {
             for revision in revisions {
                 let mut batch = engine.batch();
                 batch.put(Family::Events, &keys::event(revision, 0), b"row");

@@ -81,6 +81,9 @@ pub const TOKENS: &[u8] = b"tokens";
 /// `meta`: a token's user, under `token/` + 16 bytes of the token's hash.
 pub const TOKEN_PREFIX: &[u8] = b"token/";
 
+/// `meta`: the size and the end of a value that only its event holds, under `large/` + the event's key.
+pub const LARGE_PREFIX: &[u8] = b"large/";
+
 /// Builds a `meta` key from a prefix and a name or ID.
 pub fn of(prefix: &[u8], whose: &[u8]) -> Vec<u8> {
     [prefix, whose].concat()
@@ -112,6 +115,7 @@ fn of_node(prefix: &[u8], node: u64) -> Vec<u8> {
 }
 
 pub const EVENT_KEY_BYTES: usize = 12;
+pub type EventKey = [u8; EVENT_KEY_BYTES];
 
 /// Stored revisions are never negative. A negative argument is encoded as 0, so it sorts first.
 fn main_bytes(main: i64) -> [u8; 8] {
@@ -119,7 +123,7 @@ fn main_bytes(main: i64) -> [u8; 8] {
 }
 
 /// `events`: revision, then the number of the change within it.
-pub fn event(main: i64, sub: u32) -> [u8; EVENT_KEY_BYTES] {
+pub fn event(main: i64, sub: u32) -> EventKey {
     let mut key = [0; EVENT_KEY_BYTES];
     key[..8].copy_from_slice(&main_bytes(main));
     key[8..].copy_from_slice(&sub.to_be_bytes());

@@ -11,6 +11,7 @@
 //! * [`options`]: RocksDB's options, with the reasons for them.
 //! * [`engine`]: opening, writing, flushing, sizes, and dropping old files.
 //! * `background`: when flushes and compactions run. A simulation waits for them.
+//! * `filters`: the rows that compactions leave out.
 //! * `headroom`: the disk space that they need.
 //! * `checkpoint`: copies of the directory, with or without hard links.
 //! * `rescue`: notices lost files, and copies the rows that are still readable.
@@ -26,6 +27,7 @@ mod background;
 pub mod batch;
 mod checkpoint;
 pub mod engine;
+mod filters;
 pub mod format;
 mod headroom;
 pub mod keys;
@@ -39,6 +41,7 @@ pub mod view;
 pub use background::BackgroundWork;
 pub use batch::Batch;
 pub use engine::Engine;
+pub use filters::Sieve;
 pub use headroom::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Headroom};
 pub use keys::Family;
 pub use options::EngineOptions;

@@ -2,6 +2,7 @@
 
 use super::Error;
 use super::background::BackgroundWork;
+use super::filters::Filters;
 use super::keys::Family;
 use quorate_base::env::threads::with_low_priority;
 use quorate_base::types::NodeId;
@@ -10,13 +11,12 @@ use rocksdb::{
     ReadOptions, WriteOptions,
 };
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
 
 const MIB: usize = 1 << 20;
 /// The size of the write buffer for flushes and compactions.
 const WRITE_BYTES: u64 = 128 << 10;
 /// Target size of a table file.
-pub(super) const FILE_BYTES: usize = 32 * MIB;
+pub(crate) const FILE_BYTES: usize = 32 * MIB;
 
 /// The numbers of flush and compaction threads. They must cover what RocksDB needs, or it would start more threads
 /// itself, at normal priority.
@@ -148,12 +148,11 @@ impl EngineOptions {
         Ok(options)
     }
 
-    /// Compactions drop the versions that ended at or before `history_floor`.
     pub(super) fn family(
         &self,
         family: Family,
         cache: &Cache,
-        history_floor: &Arc<AtomicI64>,
+        filters: &Arc<Filters>,
     ) -> Result<Options, Error> {
         let background = self.background.family_options(family);
         let mut options = with(&mut Options::default(), &background)?;
@@ -177,11 +176,10 @@ impl EngineOptions {
                 0.0,
             );
         }
-        match family {
-            Family::Current => options = for_lookups(options)?,
-            Family::History => drop_ended_versions(&mut options, history_floor),
-            Family::Events | Family::Lease | Family::Meta => {}
+        if family == Family::Current {
+            options = for_lookups(options)?;
         }
+        filters.install(family, &mut options);
         options.set_block_based_table_factory(&table_format(family, cache));
         Ok(options)
     }
@@ -227,24 +225,6 @@ fn for_lookups(mut options: Options) -> Result<Options, Error> {
     )
 }
 
-/// Makes compactions of `history` drop the versions that ended at or before the floor.
-fn drop_ended_versions(options: &mut Options, floor: &Arc<AtomicI64>) {
-    let floor = Arc::clone(floor);
-    options.set_compaction_filter(c"ended versions", move |_level, _key, row| {
-        // A row begins with the revision at which the version ended. A compaction filter can't report errors, so a row
-        // that is too short is kept, and the next read of it reports the corruption.
-        let ended = row
-            .first_chunk::<8>()
-            .map(|ended| i64::from_be_bytes(*ended));
-        match ended {
-            Some(ended) if ended <= floor.load(Ordering::Acquire) => {
-                rocksdb::compaction_filter::Decision::Remove
-            }
-            _ => rocksdb::compaction_filter::Decision::Keep,
-        }
-    });
-}
-
 fn table_format(family: Family, cache: &Cache) -> BlockBasedOptions {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
@@ -254,8 +234,8 @@ fn table_format(family: Family, cache: &Cache) -> BlockBasedOptions {
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_optimize_filters_for_memory(true);
     blocks.set_block_size(match family {
-        Family::Current => 8 << 10,
-        Family::Events => 32 << 10,
+        // Reading a large value decompresses its whole block of `events`.
+        Family::Current | Family::Events => 8 << 10,
         Family::History => 16 << 10,
         Family::Lease | Family::Meta => 4 << 10,
     });

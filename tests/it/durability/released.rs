@@ -282,6 +282,26 @@ async fn stored_vote_seal_and_second_copies_replace_a_lost_log_and_identity() {
     assert_eq!(value, "v");
 }
 
+#[test]
+fn stored_large_values_and_totals_are_readable() {
+    let data = unpack("level-13", "state.tar.xz");
+    let machine =
+        StateMachine::open(&data.path().join("state-000001"), &StateOptions::default()).unwrap();
+    let store = machine.store();
+    store.defragment().unwrap();
+    for (key, revision) in [("a", 2), ("b", 3), ("a", 5)] {
+        let value = store
+            .view()
+            .unwrap()
+            .version(key.as_bytes(), revision, |_, it| it.to_vec());
+        assert!(value.unwrap() == revision.to_string().repeat(5000).as_bytes());
+    }
+    assert_eq!(
+        (store.history_bytes(), store.head().large_bytes),
+        (5041, 10_000)
+    );
+}
+
 /// The directory of `users.tar.xz`, the sample of a member with users.
 const WITH_USERS: &str = "level-2";
 const TOKEN_OF_APP: &str = "qISDqgnZDLOTJnwl.23";

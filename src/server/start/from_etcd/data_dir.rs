@@ -11,8 +11,6 @@ use quorate_store::backup::etcd::contents::Contents;
 use quorate_store::backup::etcd::log::{self, History, OldKeys};
 use quorate_store::backup::etcd::{self, Imported};
 use quorate_store::bbolt::Database;
-use quorate_store::mvcc::Writer;
-use quorate_store::state_machine::StateOptions;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -145,10 +143,15 @@ impl EtcdDataDir {
         Ok(keys)
     }
 
-    /// Converts the data into a new member's state, in the directory `state`.
-    pub fn fill(&self, state: &Path, report: Report<'_>) -> anyhow::Result<Filled<Moved>> {
+    /// Converts the data into a new member's state, in the directory `state`, for a cluster of `members`.
+    pub fn fill(
+        &self,
+        state: &Path,
+        members: usize,
+        report: Report<'_>,
+    ) -> anyhow::Result<Filled<Moved>> {
         let file = self.disk.open_to_read(&self.database)?;
-        let mut writer = Writer::open(state, &StateOptions::filling())?;
+        let mut writer = etcd::empty_store(state, members)?;
         let (imported, sha256) = etcd::import(file.as_ref(), false, &mut writer, report)?;
         drop(writer);
         let mut entries = self.history.entries(self.disk.as_ref(), self.applied)?;

@@ -182,7 +182,7 @@ impl Takeover<'_> {
         let (end, mut report) = (self.server.standing().end, self.start.reporter(TASK));
         let build = move || {
             staging.build(&new_cluster, 0, Some(end), |state| {
-                etcd_dir.fill(state, &mut report)
+                etcd_dir.fill(state, new_cluster.members.len(), &mut report)
             })
         };
         let (revision, keys, hash_kv) = self.start.worker.run(build).await??.what.outcome();

@@ -9,11 +9,12 @@ use crate::backup::Report;
 use crate::bbolt::Database;
 use crate::mvcc::hash::hash_kv::{Abandoned, hash_kv};
 use crate::mvcc::write::replay::Replay;
-use crate::mvcc::{ReadView, RequestError, Writer};
+use crate::mvcc::{Error, ReadView, RequestError, StoreOptions, Writer, feature_level};
 use quorate_base::env::DiskFile;
 use quorate_base::env::threads::both;
 use quorate_base::types::{LeaseId, Revision};
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, SyncSender};
 
@@ -37,6 +38,18 @@ pub struct Imported {
     pub contents: Contents,
     /// The number of keys attached to a lease that the file doesn't contain. These keys never expire.
     pub without_lease: usize,
+}
+
+/// Creates the store for an import into a cluster of `members`. Only a sole member gets the newest format at once, because
+/// others may run an older release, and must reach the same state.
+pub fn empty_store(dir: &Path, members: usize) -> Result<Writer, Error> {
+    let mut writer = Writer::open(dir, &StoreOptions::filling())?;
+    if members == 1 {
+        let mut txn = writer.begin();
+        txn.raise_level(feature_level::KNOWN)?;
+        txn.commit()?;
+    }
+    Ok(writer)
 }
 
 /// Imports a file into a new store. `report` periodically receives the progress, in thousandths. Also returns the

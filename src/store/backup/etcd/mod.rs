@@ -23,7 +23,7 @@ pub mod summary;
 
 pub use export::Export;
 pub use hash::{HashKv, hash_kv};
-pub use import::{Imported, import};
+pub use import::{Imported, empty_store, import};
 pub use summary::summary;
 
 use crate::bbolt::{self, Database};

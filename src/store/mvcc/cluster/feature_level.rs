@@ -71,5 +71,8 @@ pub const STAMPS: FeatureLevel = 11;
 /// The head and the events count the bytes of superseded versions, so that the quota needn't estimate them.
 pub const ENDED_BYTES: FeatureLevel = 12;
 
+/// A large value is stored only in its event (`mvcc/store/large_values.rs`).
+pub const LARGE_VALUES: FeatureLevel = 13;
+
 /// The highest level that this build supports.
-pub const KNOWN: FeatureLevel = ENDED_BYTES;
+pub const KNOWN: FeatureLevel = LARGE_VALUES;

@@ -58,7 +58,7 @@ impl KeyCensus {
         let mut filter = KeyFilter::new(seed);
         let index = CountIndex::build(view.rows(), |key, row| {
             let (meta, value) = read_current(row)?;
-            found.begin(key, &meta, value.len() as u64);
+            found.begin(key, &meta, value.bytes());
             filter.add(key);
             Ok(is_wanted())
         })?;

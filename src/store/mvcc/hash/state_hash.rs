@@ -10,7 +10,8 @@ use crate::mvcc::Error;
 use crate::mvcc::ReadView;
 use crate::mvcc::auth;
 use crate::mvcc::read::history::superseded;
-use crate::mvcc::store::row::{put_current, read_event};
+use crate::mvcc::read::state_cursor::Found;
+use crate::mvcc::store::row::{LiveValue, put_current, read_event};
 use crate::storage::varint::put_bytes;
 use crate::storage::{Bounds, Family, Scan, keys};
 use xxhash_rust::xxh3::xxh3_128;
@@ -84,7 +85,12 @@ fn walk(view: &ReadView<'_>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Result<boo
     })?;
     let mut current = rows.cursor(Family::Current, Bounds::default(), Scan::Bulk)?;
     while let Some((key, value)) = current.row() {
-        if !emit(b'c', &[key, value]) {
+        let found = Found::in_current(key, value)?;
+        let goes_on = match found.is_large() {
+            true => source.with_value(&found, |large| emit(b'c', &[key, value, large]))?,
+            false => emit(b'c', &[key, value]),
+        };
+        if !goes_on {
             return Ok(false);
         }
         current.advance()?;
@@ -111,7 +117,7 @@ fn walk(view: &ReadView<'_>, visit: &mut dyn FnMut(&[u8]) -> bool) -> Result<boo
         if ended_since && (1..compacted).contains(&event.previous) {
             let goes_on = superseded(&source, event.key, event.previous, |meta, value| {
                 numbers.clear();
-                put_current(&mut numbers, meta, &[]);
+                put_current(&mut numbers, meta, LiveValue::Inline(&[]));
                 emit(b'v', &[event.key, &numbers, value])
             });
             if !goes_on? {

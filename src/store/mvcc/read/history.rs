@@ -13,6 +13,7 @@
 
 use super::state_cursor::{Found, Source, Value};
 use crate::mvcc::Error;
+use crate::mvcc::store::large_values::SMALL_VALUE_BYTES_MAX;
 use crate::mvcc::store::row::{Change, Meta, Stored, read_event, read_history};
 use crate::mvcc::write::overlay::Superseded;
 use crate::storage::{Bounds, Cursor, Family, Scan, View, keys};
@@ -25,7 +26,7 @@ const ROW_EVERY: i64 = 8;
 
 /// A version with a larger value always gets a history row, so that searches for older versions don't have to read that
 /// value.
-pub(in crate::mvcc) const CHAINED_BYTES_MAX: u64 = 4096;
+pub(in crate::mvcc) const CHAINED_BYTES_MAX: u64 = SMALL_VALUE_BYTES_MAX;
 
 /// Whether a superseded version can be reached through the key's chain of events, and so needs no history row. `next`,
 /// the key's next readable version, must have been written by a put that points to it. The version's own event must be

@@ -84,7 +84,7 @@ impl ReadView<'_> {
                 break;
             }
             count += 1;
-            bytes += key.len() + source.with_value(&found, <[u8]>::len)?;
+            bytes += key.len() + source.value_bytes(&found)?;
             keys.insert(key);
         }
         while keys.len() > limit {

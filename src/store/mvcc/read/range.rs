@@ -281,11 +281,17 @@ fn single(
     query: &RangeQuery,
     filters: &Filters,
 ) -> Result<RangeResult, Error> {
-    let Some((meta, value)) = state.source.get(&query.range.start)? else {
+    let found = match query.keys_only {
+        true => state
+            .source
+            .get_meta(&query.range.start)?
+            .zip(Some(Bytes::new())),
+        false => state.source.get(&query.range.start)?,
+    };
+    let Some((meta, value)) = found else {
         return Ok(RangeResult::default());
     };
     let key = query.range.start.clone();
-    let value = if query.keys_only { Bytes::new() } else { value };
     let kvs = if filters.pass(&meta) {
         vec![meta.key_value(key, value)]
     } else {

@@ -3,7 +3,7 @@
 use super::events::EventCursor;
 use super::history::superseded;
 use super::range::{check_revision, range_within};
-use super::state_cursor::{At, Source, StateCursor};
+use super::state_cursor::{At, Found, Source, StateCursor};
 use crate::auth::AuthStore;
 use crate::mvcc::count::at_revision::CountedSource;
 use crate::mvcc::count::next_page::NextPages;
@@ -11,7 +11,7 @@ use crate::mvcc::hash::compaction_hashes::CompactionHashes;
 use crate::mvcc::hash::etcd_record::Place;
 use crate::mvcc::leases::rows as lease_rows;
 use crate::mvcc::store::Published;
-use crate::mvcc::store::row::{Meta, read_current};
+use crate::mvcc::store::row::Meta;
 use crate::mvcc::{Error, Head, RequestError};
 use crate::storage::{Scan, View};
 use bytes::Bytes;
@@ -128,12 +128,16 @@ impl<'a> ReadView<'a> {
         Ok(())
     }
 
-    /// Visits the live versions of a range in key order, until `visit` returns false.
-    pub fn each_live(&self, range: &KeyRange, visit: &mut VisitVersion<'_>) -> Result<(), Error> {
+    /// Visits the live versions of a range in key order, each with its value's size, until `visit` returns false.
+    pub fn each_live(
+        &self,
+        range: &KeyRange,
+        visit: &mut dyn FnMut(&Found<'_>, usize) -> bool,
+    ) -> Result<(), Error> {
         let source = self.source();
         let mut cursor = StateCursor::new(source, range, At::Latest, Scan::List)?;
         while let Some(found) = cursor.next_live()?
-            && source.with_value(&found, |value| visit(found.key, &found.meta, value))?
+            && visit(&found, source.value_bytes(&found)?)
         {}
         Ok(())
     }
@@ -148,9 +152,9 @@ impl<'a> ReadView<'a> {
     ) -> Result<T, Error> {
         let source = self.source();
         if let Some(row) = source.row(key)? {
-            let (meta, value) = read_current(&row)?;
-            if meta.modified == modified {
-                return Ok(use_version(&meta, value));
+            let found = Found::in_current(key, &row)?;
+            if found.meta.modified == modified {
+                return source.with_value(&found, |value| use_version(&found.meta, value));
             }
         }
         superseded(&source, key, modified, use_version)

@@ -12,7 +12,7 @@
 
 use super::history::{HistoryCursor, Standing, lost, version_at, written};
 use crate::mvcc::Error;
-use crate::mvcc::store::row::{Meta, Stored, read_current};
+use crate::mvcc::store::row::{LiveValue, Meta, Stored, read_current};
 use crate::mvcc::write::key_filter::KeyFilter;
 use crate::mvcc::write::overlay::{Overlay, Touched};
 use crate::storage::{Bounds, Cursor, Family, Pinned, Scan, View, keys};
@@ -44,6 +44,8 @@ pub enum Value<'s> {
     Shared(&'s Bytes),
     /// The value has to be read from the event that wrote the version.
     InEvent,
+    /// The same for a live value of this size.
+    Large(u32),
     /// The value is in `current`, because the batch that supersedes it isn't written yet.
     InCurrent,
 }
@@ -55,20 +57,47 @@ pub struct Found<'s> {
     pub value: Value<'s>,
 }
 
+impl<'s> Found<'s> {
+    pub fn in_current(key: &'s [u8], row: &'s [u8]) -> Result<Self, Error> {
+        let (meta, value) = read_current(row)?;
+        let value = match value {
+            LiveValue::Inline(value) => Value::Here(value),
+            LiveValue::Large(bytes) => Value::Large(bytes),
+        };
+        Ok(Self { key, meta, value })
+    }
+
+    /// Whether this is a live value that only its event holds.
+    pub fn is_large(&self) -> bool {
+        matches!(self.value, Value::Large(_))
+    }
+}
+
 impl Source<'_> {
     /// Reads a key at the latest revision.
     pub fn get(&self, key: &[u8]) -> Result<Option<(Meta, Bytes)>, Error> {
+        self.with_live(key, |found| Ok((found.meta, self.copy_value(found)?)))
+    }
+
+    /// Like [`Self::get`], without the value.
+    pub fn get_meta(&self, key: &[u8]) -> Result<Option<Meta>, Error> {
+        self.with_live(key, |found| Ok(found.meta))
+    }
+
+    fn with_live<T>(
+        &self,
+        key: &[u8],
+        use_found: impl FnOnce(&Found<'_>) -> Result<T, Error>,
+    ) -> Result<Option<T>, Error> {
         if let Some(touched) = self.overlay.and_then(|overlay| overlay.get(key)) {
-            return Ok(touched
-                .now
-                .as_ref()
-                .map(|live| (live.meta, live.value.clone())));
+            let live = touched_at(touched, At::Latest).flatten();
+            return live
+                .map(|(meta, value)| use_found(&Found { key, meta, value }))
+                .transpose();
         }
-        let Some(row) = self.row(key)? else {
-            return Ok(None);
-        };
-        let (meta, value) = read_current(&row)?;
-        Ok(Some((meta, Bytes::copy_from_slice(value))))
+        self.row(key)?
+            .map(|row| use_found(&Found::in_current(key, &row)?))
+            .transpose()
     }
 
     /// Reads the `current` row of a key from the engine. Use it only for keys that the overlay has not changed.
@@ -77,6 +106,21 @@ impl Source<'_> {
             return Ok(None);
         }
         Ok(self.view.get(Family::Current, key)?)
+    }
+
+    pub fn copy_value(&self, found: &Found<'_>) -> Result<Bytes, Error> {
+        match found.value {
+            Value::Shared(value) => Ok(value.clone()),
+            _ => self.with_value(found, Bytes::copy_from_slice),
+        }
+    }
+
+    /// Needs no lookup for a live version.
+    pub fn value_bytes(&self, found: &Found<'_>) -> Result<usize, Error> {
+        match found.value {
+            Value::Large(bytes) => Ok(bytes as usize),
+            _ => self.with_value(found, <[u8]>::len),
+        }
     }
 
     /// Calls `use_value` with the value of `found`, reading it from its event if necessary.
@@ -90,9 +134,12 @@ impl Source<'_> {
             Value::Shared(value) => Ok(use_value(value)),
             Value::InCurrent => {
                 let row = self.view.get(Family::Current, found.key)?;
-                Ok(use_value(read_current(&row.ok_or_else(lost)?)?.1))
+                self.with_value(
+                    &Found::in_current(found.key, &row.ok_or_else(lost)?)?,
+                    use_value,
+                )
             }
-            Value::InEvent => {
+            Value::InEvent | Value::Large(_) => {
                 let (modified, sub) = (found.meta.modified, found.meta.sub);
                 let row = self.view.get(Family::Events, &keys::event(modified, sub))?;
                 let row = row.ok_or_else(lost)?;
@@ -303,12 +350,7 @@ impl<'a> StateCursor<'a> {
                 let Some((key, row)) = row else {
                     return Err(lost);
                 };
-                let (meta, value) = read_current(row)?;
-                Ok(Found {
-                    key,
-                    meta,
-                    value: Value::Here(value),
-                })
+                Found::in_current(key, row)
             }
             Winner::History(modified) => {
                 let history = self.history.as_ref().ok_or(lost)?;
@@ -336,6 +378,7 @@ impl<'a> StateCursor<'a> {
 pub fn visit(
     source: Source<'_>,
     range: &KeyRange,
+    with_values: bool,
     visit: &mut impl FnMut(&Meta, &[u8]) -> bool,
 ) -> Result<(), Error> {
     if let RangeEnd::Single = range.end {
@@ -346,7 +389,11 @@ pub fn visit(
     }
     let mut cursor = StateCursor::new(source, range, At::Latest, Scan::List)?;
     while let Some(found) = cursor.next_live()? {
-        if !source.with_value(&found, |value| visit(&found.meta, value))? {
+        let goes_on = match with_values {
+            true => source.with_value(&found, |value| visit(&found.meta, value))?,
+            false => visit(&found.meta, &[]),
+        };
+        if !goes_on {
             break;
         }
     }

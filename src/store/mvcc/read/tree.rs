@@ -98,7 +98,7 @@ impl ReadView<'_> {
             }
             children.push(Child::Key {
                 key: Bytes::copy_from_slice(found.key),
-                value_bytes: source.with_value(&found, <[u8]>::len)?,
+                value_bytes: source.value_bytes(&found)?,
                 modified: found.meta.modified,
             });
         }

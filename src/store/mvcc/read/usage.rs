@@ -53,7 +53,7 @@ impl UsageScan {
                 self.rest.start = Bytes::copy_from_slice(found.key);
                 return Ok(false);
             }
-            let bytes = found.key.len() + source.with_value(&found, <[u8]>::len)?;
+            let bytes = found.key.len() + source.value_bytes(&found)?;
             budget = budget.saturating_sub(super::row_cost(bytes));
             self.add(found.key, bytes as u64);
         }

@@ -9,26 +9,25 @@
 //! * No open view can read it. Neither dropping files nor the compaction filter respects RocksDB's snapshots, so
 //!   each view holds the [`Floor`] of its batch, and the lowest floor applies.
 //!
-//! Events are removed by dropping whole files, with one range tombstone for the remainder. History is removed by a
+//! Events are removed file by file (`event_files`). History is removed by a
 //! filter that RocksDB runs whenever it rewrites a file, and by a full rewrite once about a third of the history rows
 //! are obsolete.
 //!
 //! Even if the store is never compacted, its small event files are merged ([`Store::merge_event_files`]).
 //!
-//! [`Floor`]: super::store::Floor
 //! [`UndoRetention`]: super::head::UndoRetention
 
-use super::Store;
 use super::reclaim::Deletions;
+use super::{Floor, Store};
 use crate::mvcc::Error;
 use crate::mvcc::hash::hash_kv::Abandoned;
-use crate::storage::{Family, keys};
+use crate::storage::Family;
 use quorate_base::types::Revision;
 
 /// How much compacted data has been removed since the store was opened.
 #[derive(Debug)]
 pub struct Cleaned {
-    /// Events below this revision have been removed.
+    /// Events below this revision can be removed.
     pub(super) events: Revision,
     /// The last history floor passed to the engine. The engine can drop versions that ended at or before it.
     pub(super) history: Revision,
@@ -40,6 +39,13 @@ pub struct Cleaned {
 }
 
 impl Cleaned {
+    pub(super) fn floor(&self) -> Floor {
+        Floor {
+            events: self.events,
+            oldest: self.history,
+        }
+    }
+
     /// The initial state after opening a store. We don't know how many history rows are obsolete, but RocksDB drops
     /// them gradually once the floor is raised. Assuming that all rows are obsolete would force a full rewrite after
     /// every restart.
@@ -78,7 +84,7 @@ impl Store {
         // Holding this lock also ensures that only one removal step runs at a time.
         let mut cleaned = self.cleaned.lock();
         let head = self.published().head.clone();
-        cleaned.deletions.observe(head.live_bytes);
+        cleaned.deletions.observe(head.inline_bytes());
         if self.compaction_hashes.is_due() {
             let view = self.view()?;
             self.compaction_hashes.make(&view, &Abandoned::default());
@@ -103,9 +109,12 @@ impl Store {
             }
         }
         let mut step = Step::Waiting;
-        if events > cleaned.events {
-            self.remove_events(cleaned.events, events)?;
-            cleaned.events = events;
+        if events > cleaned.events || history > cleaned.history {
+            self.drop_dead_event_files(&Floor {
+                events,
+                oldest: history,
+            })?;
+            cleaned.events = cleaned.events.max(events);
             step = Step::Removed;
         }
         if history > cleaned.history {
@@ -122,7 +131,6 @@ impl Store {
                 cleaned.rewritten = history;
             }
             cleaned.history = history;
-            step = Step::Removed;
         }
         Ok(step)
     }
@@ -146,26 +154,17 @@ impl Store {
         Ok(true)
     }
 
-    /// Rewrites every file to drop obsolete data. Blocks only the calling thread, possibly for minutes.
+    /// Rewrites every file that can have obsolete data. Blocks only the calling thread, possibly for minutes.
     pub fn defragment(&self) -> Result<(), Error> {
         self.remove_compacted()?;
         self.flush()?;
         let mut cleaned = self.cleaned.lock();
-        for family in Family::ALL {
+        self.defragment_events(&cleaned.floor())?;
+        for family in Family::ALL.into_iter().filter(|it| *it != Family::Events) {
             self.engine.rewrite(family)?;
         }
         cleaned.rewritten = cleaned.history;
         Ok(())
-    }
-
-    fn remove_events(&self, from: Revision, to: Revision) -> Result<(), Error> {
-        // Stop just short of `to`: a file may end with the first event that must be kept.
-        let last = keys::event(to - 1, u32::MAX);
-        self.engine.drop_event_files(&keys::event(0, 0), &last)?;
-        let (from, to) = (keys::event(from, 0), keys::event(to, 0));
-        let mut batch = self.engine.batch();
-        batch.delete_range(Family::Events, &from, &to);
-        self.write_unseen(batch)
     }
 }
 
@@ -173,7 +172,7 @@ impl Store {
 mod tests {
     use super::*;
     use crate::mvcc::{Alarm, AlarmKind, StoreOptions, WriteTxn, Writer};
-    use crate::storage::{BackgroundWork, Bounds, EngineOptions, Scan};
+    use crate::storage::{BackgroundWork, Bounds, EngineOptions, Scan, keys};
     use bytes::Bytes;
     use quorate_base::types::Position;
     use std::path::Path;
@@ -244,6 +243,7 @@ mod tests {
         };
         change(&mut writer, &|txn| txn.set_undo_retention(0, 1000).unwrap());
         puts(&mut writer, 50);
+        compact(&mut writer, 10);
         let before = store.bytes_in_use();
         compact(&mut writer, 40);
         assert_eq!(
@@ -266,6 +266,7 @@ mod tests {
     }
 
     fn first_event(store: &Store) -> Option<(Revision, u32)> {
+        store.defragment().unwrap();
         let view = store.engine.latest();
         let rows = view.cursor(Family::Events, Bounds::default(), Scan::Short);
         rows.unwrap().key().and_then(keys::split_event)

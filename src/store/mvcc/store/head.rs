@@ -21,6 +21,7 @@
 //! and cannot see that version.
 //!
 //! A compaction to the latest revision (C = N) drops events immediately. Periodic compaction lags by one period.
+//! A large value is never copied. Its event stays as long as it can be read (`large_values`).
 //!
 //! # Undo retention
 //!
@@ -86,13 +87,15 @@ pub struct Head {
     pub applied: Option<Position>,
     pub revision: Revision,
     pub compacted: Revision,
-    /// Events below this revision are no longer needed.
+    /// Events below this revision are no longer needed, except for their large values.
     pub events_floor: Revision,
     /// A compaction whose events cannot be dropped yet: its target revision, and the revision at which it was applied
     /// (C and N in the module doc).
     pub lagging: Option<(Revision, Revision)>,
     /// Size of the live keys and values, plus a fixed overhead per key.
     pub live_bytes: u64,
+    /// The part of that which only events hold. 0 below [`feature_level::LARGE_VALUES`].
+    pub large_bytes: u64,
     /// Bytes of all events ever written, and of those below the compacted revision.
     pub event_bytes: u64,
     pub compacted_event_bytes: u64,
@@ -114,6 +117,7 @@ impl Default for Head {
             events_floor: 0,
             lagging: None,
             live_bytes: 0,
+            large_bytes: 0,
             event_bytes: 0,
             compacted_event_bytes: 0,
             digest: Digest::default(),
@@ -177,6 +181,11 @@ impl Head {
         }
     }
 
+    /// The size of the live rows of `current`.
+    pub fn inline_bytes(&self) -> u64 {
+        self.live_bytes.saturating_sub(self.large_bytes)
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(96);
         if let Some(ended) = self.ended {
@@ -229,6 +238,9 @@ impl Head {
                 out.push(shortage.of_disk.into());
             }
         }
+        if self.level >= feature_level::LARGE_VALUES {
+            put_u64(&mut out, self.large_bytes);
+        }
         out
     }
 
@@ -275,7 +287,7 @@ impl Head {
             1 => Some((input.i64()?, input.i64()?)),
             _ => return Err(Malformed),
         };
-        let head = Self {
+        let mut head = Self {
             applied,
             revision,
             compacted,
@@ -283,6 +295,7 @@ impl Head {
             lagging,
             ended,
             live_bytes: input.u64()?,
+            large_bytes: 0,
             event_bytes: input.u64()?,
             compacted_event_bytes: input.u64()?,
             digest: Digest {
@@ -307,6 +320,9 @@ impl Head {
                 }),
             },
         };
+        if head.level >= feature_level::LARGE_VALUES {
+            head.large_bytes = input.u64()?;
+        }
         let sane = head.revision >= 1
             && head.compacted <= head.revision
             && head.oldest() <= head.compacted
@@ -361,7 +377,7 @@ mod tests {
             2,
             "the first release must be able to read it"
         );
-        head.level = feature_level::KNOWN;
+        (head.level, head.large_bytes) = (feature_level::KNOWN, 4);
         assert_eq!(Head::decode(&head.encode()).unwrap(), head);
         assert_eq!(
             head.encode()[0],

@@ -6,12 +6,16 @@
 //! * `quota`: the size that counts toward the quota.
 //! * [`meta_rows`]: iterating over the `meta` rows that share a prefix.
 //! * [`compaction`]: removing compacted data from disk.
+//! * `large_values`: the list of the values that only their events hold.
+//! * `event_files`: dropping and rewriting the files of compacted events.
 //! * `reclaim`: rewriting the files that a large deletion or compaction has left mostly dead.
 //! * [`retained`]: how much of the history for undo must go to free some space.
 //! * [`meters`]: the store's metrics.
 
 pub mod compaction;
+mod event_files;
 pub mod head;
+pub(in crate::mvcc) mod large_values;
 pub(in crate::mvcc) mod meta_rows;
 pub mod meters;
 pub(in crate::mvcc) mod quota;

@@ -17,7 +17,10 @@ pub(in crate::mvcc) const VERSION_BYTES: u64 = 40;
 impl Head {
     /// Bytes that count towards the quota. Unlike file sizes, this is the same on every member.
     pub fn bytes_in_use(&self) -> u64 {
-        let uncharged = self.digest.keys.saturating_mul(ROW_BYTES - VERSION_BYTES);
+        let uncharged = match self.counts_twice() {
+            true => 0,
+            false => self.digest.keys.saturating_mul(ROW_BYTES - VERSION_BYTES),
+        };
         self.live_bytes.saturating_sub(uncharged) + self.history_bytes()
     }
 
@@ -33,43 +36,52 @@ impl Head {
                 events: past.event_bytes,
                 ended: self.ended.map(|it| it.dropped),
             };
-            self.history_since(past.since, totals)
+            self.history_since(totals)
                 .saturating_sub(self.uncompacted_bytes())
         })
     }
 
     fn uncompacted_bytes(&self) -> u64 {
-        let totals = Totals {
+        self.history_since(Totals {
             events: self.compacted_event_bytes,
             ended: self.ended.map(|it| it.compacted),
-        };
-        self.history_since(self.compacted, totals)
+        })
     }
 
-    /// What the history costs if it starts at `revision`, which has these totals.
+    /// Whether to count as older members do. A leader must drop retained history before they reject a write.
+    fn counts_twice(&self) -> bool {
+        self.ended.is_none() && self.oldest() < self.compacted
+    }
+
+    /// What the history costs if it starts at the revision that has these totals.
     ///
     /// That is never more than was written since. So deleting compacted keys frees quota at once, and an accidental
     /// deletion doesn't push its own undo history out.
-    pub(super) fn history_since(&self, revision: Revision, totals: Totals) -> u64 {
+    pub(super) fn history_since(&self, totals: Totals) -> u64 {
         let written = self.event_bytes.saturating_sub(totals.events);
-        if let Some((now, then)) = self.ended.zip(totals.ended) {
-            return now.total.saturating_sub(then).min(written);
+        match self.ended.zip(totals.ended) {
+            Some((now, then)) => now.total.saturating_sub(then).min(written),
+            None if self.counts_twice() => written,
+            None => self.ended_at_least(totals.events),
         }
-        // Older events have no total. What was written beyond the live size must have ended. That is exact before the
-        // first compaction, and otherwise errs in the user's favor.
-        let revisions = self.revision.abs_diff(revision.max(1));
-        let ended = revisions.saturating_sub(self.digest.keys);
-        let uncharged = ended.saturating_mul(ROW_BYTES - VERSION_BYTES);
-        let bytes = written.saturating_sub(self.live_bytes);
-        bytes - uncharged.min(bytes / ROW_BYTES * (ROW_BYTES - VERSION_BYTES))
     }
 
-    /// Starts the running totals from the estimate, so that the size in use doesn't change.
+    /// A lower bound for events that have no total of ended bytes. What was written beyond the live size must have ended,
+    /// and all of that could be overhead.
+    fn ended_at_least(&self, events_before: u64) -> u64 {
+        let written = self.event_bytes.saturating_sub(events_before);
+        written.saturating_sub(self.live_bytes) / ROW_BYTES * VERSION_BYTES
+    }
+
     pub(in crate::mvcc) fn start_counting_ended(&mut self) {
+        let total_at = |events| self.event_bytes - self.ended_at_least(events);
         self.ended = Some(EndedBytes {
             total: self.event_bytes,
-            compacted: self.event_bytes - self.uncompacted_bytes(),
-            dropped: self.event_bytes - self.history_bytes(),
+            compacted: total_at(self.compacted_event_bytes),
+            dropped: total_at(
+                self.past
+                    .map_or(self.compacted_event_bytes, |it| it.event_bytes),
+            ),
         });
     }
 
@@ -82,13 +94,7 @@ impl Head {
         // A compaction keeps the events of its revision, but not the versions that they ended.
         let events = before(revision)?.map_or(self.event_bytes, |it| it.events);
         let next = before(revision.saturating_add(1))?;
-        let estimate = self.history_since(
-            revision,
-            Totals {
-                events,
-                ended: None,
-            },
-        );
+        let estimate = self.ended_at_least(events);
         let ended = self.ended.map(|now| match next {
             Some(next) => next.ended.unwrap_or(now.total.saturating_sub(estimate)),
             None => now.total,
@@ -161,18 +167,18 @@ mod tests {
     }
 
     #[test]
-    fn every_readable_version_counts_once_before_and_after_an_upgrade() {
+    fn every_version_counts_once_and_those_from_before_an_upgrade_less() {
         let dir = tempfile::tempdir().unwrap();
         let writer = &mut Writer::open(dir.path(), &StoreOptions::default()).unwrap();
         assert_eq!(run(writer, put(0..100)), 100);
         assert_eq!(writer.head().history_bytes(), 0);
-        assert_eq!(run(writer, put(0..10)), 110);
+        assert_eq!(run(writer, put(0..10)), 106);
         assert_eq!(
             run(writer, |txn| txn.raise_level(ENDED_BYTES).unwrap()),
-            110
+            106
         );
         // Revisions 112 to 131 overwrite keys, and the next 50 add some.
-        assert_eq!(run(writer, put(80..150)), 180);
+        assert_eq!(run(writer, put(80..150)), 176);
         assert_eq!(run(writer, |txn| txn.compact(116).unwrap()), 165);
         run(writer, |txn| txn.set_undo_retention(0, 1).unwrap());
         assert_eq!(run(writer, |txn| txn.compact(181).unwrap()), 165);

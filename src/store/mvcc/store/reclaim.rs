@@ -3,10 +3,10 @@
 //! RocksDB compacts only as new writes arrive, so a quiet store would keep those files for weeks. A rewrite runs only
 //! if it frees a fair share of what it has to copy, so its cost is proportional to the deleted data.
 
-use super::Store;
 use super::row::read_history;
+use super::{Floor, Store};
 use crate::mvcc::Error;
-use crate::storage::{Bounds, Family, Headroom, Scan, keys};
+use crate::storage::{Bounds, Family, Headroom, Scan};
 use quorate_base::types::{KeyRange, RangeEnd, Revision};
 
 /// Less dead data than this isn't worth a rewrite.
@@ -22,6 +22,8 @@ pub(super) struct Deletions {
     repeat_at: Option<Revision>,
     /// The floor at which the whole history was last dropped.
     history_dropped: Revision,
+    /// The floor at which no event file was left to rewrite.
+    events_checked: Option<Floor>,
 }
 
 impl Deletions {
@@ -60,8 +62,8 @@ impl Store {
 
     /// Rewrites the files that are worth it, and returns whether there were any. A rewrite whose output might exceed
     /// `room` bytes is left for a later call. Blocks, so never call it on the apply thread.
-    pub fn reclaim(&self, room: u64) -> Result<bool, Error> {
-        let events = self.reclaim_events(room)?;
+    pub fn reclaim(&self, mut room: u64) -> Result<bool, Error> {
+        let events = self.reclaim_events(&mut room)?;
         let keys = self.reclaim_keys(room)?;
         Ok(self.reclaim_history()? || keys || events)
     }
@@ -106,17 +108,15 @@ impl Store {
         Ok(true)
     }
 
-    /// Dropping files misses those that were flushed recently, and the one that holds the floor.
-    fn reclaim_events(&self, room: u64) -> Result<bool, Error> {
-        let floor = keys::event(self.cleaned.lock().events, 0);
-        let dead = self.engine.file_bytes_below(Family::Events, &floor);
-        let kept = self.engine.file_bytes(Family::Events)?.saturating_sub(dead);
-        // The file with the range tombstone also has the newest events, so the rewrite can include all that are kept.
-        if dead < DEAD_BYTES_MIN.max(kept / 4) || kept > room {
+    fn reclaim_events(&self, room: &mut u64) -> Result<bool, Error> {
+        let mut cleaned = self.cleaned.lock();
+        let floor = cleaned.floor();
+        if cleaned.deletions.events_checked.as_ref() == Some(&floor) {
             return Ok(false);
         }
-        self.engine.rewrite_up_to(Family::Events, &floor)?;
-        Ok(true)
+        let (done, left) = self.rewrite_event_files(&floor, room)?;
+        cleaned.deletions.events_checked = (left == 0).then_some(floor);
+        Ok(done > 0)
     }
 
     fn reclaim_keys(&self, room: u64) -> Result<bool, Error> {
@@ -127,7 +127,7 @@ impl Store {
             return Ok(false);
         }
         let current = self.engine.file_bytes(Family::Current)?;
-        let are_large = deletions.are_large(head.live_bytes, current);
+        let are_large = deletions.are_large(head.inline_bytes(), current);
         if !are_large && deletions.repeat_at.is_none_or(|at| floor < at) {
             deletions.checked = floor;
             return Ok(false);
@@ -137,14 +137,14 @@ impl Store {
             true => self.engine.file_bytes(Family::History)?,
             false => 0,
         };
-        if current.min(head.live_bytes) + history > room {
+        if current.min(head.inline_bytes()) + history > room {
             return Ok(false);
         }
         // Record this first, so that a rewrite that fails isn't repeated until the next compaction.
         deletions.checked = floor;
         if are_large {
             self.engine.rewrite(Family::Current)?;
-            deletions.live_bytes_peak = head.live_bytes;
+            deletions.live_bytes_peak = head.inline_bytes();
         }
         self.engine.rewrite(Family::History)?;
         deletions.repeat_at = (are_large && has_history).then_some(head.revision);

@@ -1,9 +1,10 @@
 //! Works out how much of the retained history must go to free a given amount of space. The leader asks, and sends the
 //! answer through the log, because file sizes differ between members.
 
-use super::Store;
+use super::large_values::LargeValue;
 use super::quota::totals_before;
 use super::row::{Stored, read_history};
+use super::{Floor, Store};
 use crate::mvcc::{Error, ReadView};
 use crate::storage::{COMPACTION_BYTES_MAX, EVENT_COMPACTION_BYTES_MAX, Family, keys};
 use quorate_base::types::Revision;
@@ -25,7 +26,7 @@ impl Store {
         let goal = head.history_bytes().saturating_sub(bytes);
         let since = first_where(head.oldest().max(0), head.compacted, |revision| {
             let totals = head.totals_at(revision, |from| totals_before(view.rows(), from))?;
-            Ok(revision > head.oldest() && head.history_since(revision, totals) <= goal)
+            Ok(revision > head.oldest() && head.history_since(totals) <= goal)
         })?;
         Ok(Cut {
             since,
@@ -54,22 +55,25 @@ impl Store {
         let Some(goal) = cost(events, history, current).checked_sub(bytes) else {
             return Ok(None);
         };
-        let below = |revision: Revision| {
-            engine.file_bytes_below(Family::Events, &keys::event(revision.max(0), 0))
+        let freed = |events: Revision, oldest: Revision| {
+            self.dead_event_bytes(&Floor {
+                events,
+                oldest: oldest.max(head.oldest()),
+            })
         };
         let history_left = history.saturating_sub(self.history_rewrite_gain(head.compacted)?);
         let largest_helps = |floor| {
-            let events = events.saturating_sub(below(floor));
-            cost(events, history_left, current.min(head.live_bytes)) <= goal
+            let events = events.saturating_sub(freed(floor, head.compacted)?);
+            Ok::<_, Error>(cost(events, history_left, current.min(head.inline_bytes())) <= goal)
         };
-        if !largest_helps(head.compacted) {
+        if !largest_helps(head.compacted)? {
             return Ok(None);
         }
-        // A partial cut counts only on events, whose files are dropped whole. The other families must be rewritten,
-        // which needs room. Dead events that are still on disk share a file with live ones, so they don't count either.
-        let dead = below(head.events_floor);
+        // A partial cut counts only on events, which are freed file by file. The other families must be rewritten whole,
+        // which needs room.
+        let dead = freed(head.events_floor, 0)?;
         let floor = first_where(head.events_floor, head.compacted, |floor| {
-            let freed = below(floor).saturating_sub(dead);
+            let freed = freed(floor, floor)?.saturating_sub(dead);
             Ok(cost(events.saturating_sub(freed), history, current) <= goal)
         })?;
         let cut = view.cut_at(floor)?;
@@ -77,7 +81,7 @@ impl Store {
             return Ok(Some(cut));
         }
         let since = head.compacted;
-        Ok(largest_helps(cut.events_floor).then_some(Cut { since, ..cut }))
+        Ok(largest_helps(cut.events_floor)?.then_some(Cut { since, ..cut }))
     }
 }
 
@@ -86,7 +90,7 @@ impl ReadView<'_> {
     /// compacted still need some of them.
     ///
     /// A superseded version needs its event until the oldest revision reaches the version's end, unless its value was
-    /// copied. The cut stays valid after later writes, because they copy every compacted value that they supersede.
+    /// copied or is large. The cut stays valid after later writes, because they copy every small, compacted value that they supersede.
     pub fn cut_at(&self, floor: Revision) -> Result<Cut, Error> {
         let head = self.head();
         let floor = floor.min(head.compacted);
@@ -98,7 +102,7 @@ impl ReadView<'_> {
         while let Some((ended, event)) = events.event()? {
             let written = event.previous;
             if (head.events_floor.max(1)..cut.events_floor).contains(&written)
-                && !self.is_copied(event.key, written)?
+                && !self.outlives_floor(event.key, written)?
             {
                 match ended <= head.compacted {
                     true => cut.since = ended,
@@ -110,12 +114,17 @@ impl ReadView<'_> {
         Ok(cut)
     }
 
-    fn is_copied(&self, key: &[u8], written: Revision) -> Result<bool, Error> {
+    fn outlives_floor(&self, key: &[u8], written: Revision) -> Result<bool, Error> {
         let row = self
             .rows()
             .get(Family::History, &keys::history(key, written))?;
         row.map_or(Ok(false), |row| {
-            Ok(read_history(written, &row)?.2 != Stored::InEvent)
+            let (_, meta, stored) = read_history(written, &row)?;
+            Ok(stored != Stored::InEvent
+                || self
+                    .rows()
+                    .get(Family::Meta, &LargeValue::row_key(&meta))?
+                    .is_some())
         })
     }
 }

@@ -43,26 +43,58 @@ fn corrupt(family: &'static str) -> impl Fn(Malformed) -> Error {
     move |_| Error::Corrupt { what: family }
 }
 
-pub fn put_current(out: &mut Vec<u8>, meta: &Meta, value: &[u8]) {
-    put_i64(out, meta.create);
-    put_i64(out, meta.modified);
-    put_u64(out, u64::from(meta.sub));
-    put_i64(out, meta.version);
-    put_i64(out, meta.lease);
-    out.extend_from_slice(value);
+/// The value in a row of `current`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LiveValue<'r> {
+    Inline(&'r [u8]),
+    /// The size of a value that only its event holds. Never 0.
+    Large(u32),
 }
 
-pub fn read_current(row: &[u8]) -> Result<(Meta, &[u8]), Error> {
+impl LiveValue<'_> {
+    pub fn bytes(self) -> u64 {
+        match self {
+            Self::Inline(value) => value.len() as u64,
+            Self::Large(bytes) => bytes.into(),
+        }
+    }
+
+    pub fn is_large(self) -> bool {
+        matches!(self, Self::Large(_))
+    }
+}
+
+pub fn put_current(out: &mut Vec<u8>, meta: &Meta, value: LiveValue<'_>) {
+    let (inline, large_bytes) = match value {
+        LiveValue::Inline(value) => (value, 0),
+        LiveValue::Large(bytes) => (&[][..], u64::from(bytes)),
+    };
+    put_i64(out, meta.create);
+    put_i64(out, meta.modified);
+    // The row has no flags, but older releases leave the upper half of this number empty.
+    put_u64(out, large_bytes << 32 | u64::from(meta.sub));
+    put_i64(out, meta.version);
+    put_i64(out, meta.lease);
+    out.extend_from_slice(inline);
+}
+
+pub fn read_current(row: &[u8]) -> Result<(Meta, LiveValue<'_>), Error> {
     let read = || {
         let mut input = Input::new(row);
+        let (create, modified, packed) = (input.i64()?, input.i64()?, input.u64()?);
+        let half = |bits: u64| u32::try_from(bits & u64::from(u32::MAX)).map_err(|_| Malformed);
         let meta = Meta {
-            create: input.i64()?,
-            modified: input.i64()?,
-            sub: input.u32()?,
+            create,
+            modified,
+            sub: half(packed)?,
             version: input.i64()?,
             lease: input.i64()?,
         };
-        Ok((meta, input.rest()))
+        match half(packed >> 32)? {
+            0 => Ok((meta, LiveValue::Inline(input.rest()))),
+            bytes if input.is_empty() => Ok((meta, LiveValue::Large(bytes))),
+            _ => Err(Malformed),
+        }
     };
     read().map_err(corrupt("current"))
 }
@@ -139,6 +171,18 @@ pub enum Change<B> {
         value: B,
     },
     Delete,
+}
+
+impl<B> Change<B> {
+    /// The put that writes this version.
+    pub(in crate::mvcc) fn of(meta: &Meta, value: B) -> Self {
+        Self::Put {
+            create: meta.create,
+            version: meta.version,
+            lease: meta.lease,
+            value,
+        }
+    }
 }
 
 impl<B> Event<B> {
@@ -257,9 +301,11 @@ mod tests {
             key in any::<Vec<u8>>(), ended in any::<i64>(), totals in any::<(u64, Option<u64>)>(), author in 0u32..3,
         ) {
             let meta = Meta { create, modified, sub, version, lease };
-            let mut row = Vec::new();
-            put_current(&mut row, &meta, &value);
-            prop_assert_eq!(read_current(&row).unwrap(), (meta, &value[..]));
+            for live in [LiveValue::Inline(&value), LiveValue::Large(sub.max(1))] {
+                let mut row = Vec::new();
+                put_current(&mut row, &meta, live);
+                prop_assert_eq!(read_current(&row).unwrap(), (meta, live));
+            }
             for stored in [Stored::InEvent, Stored::Inline(&value[..])] {
                 let mut row = Vec::new();
                 put_history(&mut row, ended, &meta, &stored);

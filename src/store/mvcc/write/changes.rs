@@ -1,21 +1,28 @@
 //! The changes that a transaction collected, and their encoding as rows.
 
-use super::overlay::Overlay;
+use super::overlay::{Live, Overlay, Touched};
 use crate::auth::AuthStore;
 use crate::mvcc::cluster::alarms::Alarms;
 use crate::mvcc::hash::digest::{Digest, PendingMark};
 use crate::mvcc::leases::pending::PendingLeases;
 use crate::mvcc::read::history::is_led_to;
-use crate::mvcc::store::row::{Stored, put_current, put_event, put_history};
+use crate::mvcc::store::large_values::LargeValue;
+use crate::mvcc::store::row::{
+    Change, Event, Meta, Stored, Totals, put_current, put_event, put_history,
+};
 use crate::mvcc::store::{Membership, membership_row};
 use crate::mvcc::{Archived, DowngradeTarget, Head, Members, TokenRounds};
 use crate::storage::{Batch, Engine, Family, keys};
+use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 pub(super) struct Changes {
     pub(super) head: Head,
     pub(super) overlay: Overlay,
+    /// The large values that an import has set below the compacted revision, and those that it has replaced there.
+    pub(super) settled: Vec<(Bytes, Live)>,
+    pub(super) replaced: Vec<Meta>,
     pub(super) membership: Option<Membership>,
     pub(super) leases: PendingLeases,
     pub(super) alarms: Alarms,
@@ -37,11 +44,13 @@ impl Changes {
     pub(super) fn encode<'e>(&mut self, engine: &'e Engine, bytes: u64) -> Batch<'e> {
         let mut batch = engine.batch_of(usize::try_from(bytes).unwrap_or(0));
         let mut row = Vec::new();
+        self.encode_settled(&mut batch);
         for (key, touched) in self.overlay.keys() {
+            list_large_values(key, touched, &mut batch);
             row.clear();
             match &touched.now {
                 Some(live) => {
-                    put_current(&mut row, &live.meta, &live.value);
+                    put_current(&mut row, &live.meta, live.row_value());
                     batch.put(Family::Current, key, &row);
                 }
                 None if touched.was_live => batch.delete(Family::Current, key),
@@ -109,5 +118,35 @@ impl Changes {
             }
         }
         batch
+    }
+
+    /// These events only hold values. No watcher can read them.
+    fn encode_settled(&self, batch: &mut Batch<'_>) {
+        let mut row = Vec::new();
+        for (key, Live { meta, value, .. }) in &self.settled {
+            let event = Event {
+                key,
+                change: Change::of(meta, value),
+                previous: 0,
+                author: 0,
+            };
+            row.clear();
+            put_event(&mut row, &event, Totals::default());
+            batch.put(Family::Events, &keys::event(meta.modified, meta.sub), &row);
+        }
+        for meta in &self.replaced {
+            batch.delete(Family::Meta, &LargeValue::row_key(meta));
+        }
+    }
+}
+
+fn list_large_values(key: &[u8], touched: &Touched, batch: &mut Batch<'_>) {
+    for old in touched.ended.iter().filter(|it| it.is_large) {
+        let (bytes, ended) = (key.len() as u64 + old.value_bytes, old.ended);
+        LargeValue { bytes, ended }.write(&old.meta, batch);
+    }
+    if let Some(live) = touched.now.as_ref().filter(|it| it.is_large) {
+        let bytes = (key.len() + live.value.len()) as u64;
+        LargeValue { bytes, ended: 0 }.write(&live.meta, batch);
     }
 }

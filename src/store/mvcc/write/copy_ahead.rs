@@ -7,7 +7,7 @@
 //! never follows, as in a restored backup, the change that does supersede the version overwrites its copy.
 
 use super::overlay::Overlay;
-use crate::mvcc::store::row::{Stored, put_history, read_current};
+use crate::mvcc::store::row::{LiveValue, Stored, put_history, read_current};
 use crate::mvcc::{Error, Store};
 use crate::storage::{Bounds, Family, Scan, keys};
 
@@ -37,7 +37,10 @@ pub(super) fn copy_ahead(store: &Store, overlay: &Overlay, batch_bytes: u64) -> 
         if current.key() != Some(key) {
             current.seek(key)?;
         }
-        let (meta, value) = read_current(current.row().ok_or(MISSING)?.1)?;
+        let (meta, LiveValue::Inline(value)) = read_current(current.row().ok_or(MISSING)?.1)?
+        else {
+            return Err(MISSING);
+        };
         if current.key() != Some(key) || meta != old.meta {
             return Err(MISSING);
         }
@@ -186,6 +189,7 @@ mod tests {
             ended: 4,
             stored: Stored::Inline(None),
             value_bytes: 10_000,
+            is_large: false,
             value: None,
         };
         let event = PendingEvent {

@@ -6,11 +6,13 @@
 //! can be crafted by a client. The table is four-way set associative. It doubles as it fills, up to a limit, so an
 //! idle member stays small.
 
-use crate::mvcc::store::row::Meta;
+use crate::mvcc::store::row::{LiveValue, Meta};
 use bytes::Bytes;
 use std::hint::black_box;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
+/// A flag in a slot's `value_bytes`.
+const IS_LARGE: u32 = 1 << 31;
 const WAYS: usize = 4;
 /// Initial number of sets, which take 160 KiB.
 const SETS_MIN: usize = 1 << 10;
@@ -23,11 +25,12 @@ pub struct CachedVersion {
     pub sub: u32,
     pub version: i64,
     pub value_bytes: u32,
+    pub is_large: bool,
 }
 
 impl CachedVersion {
     /// Returns `None` if the version cannot be cached.
-    pub fn of(meta: &Meta, value_bytes: usize) -> Option<Self> {
+    pub fn of(meta: &Meta, value: LiveValue<'_>) -> Option<Self> {
         let Meta {
             create,
             modified,
@@ -35,13 +38,16 @@ impl CachedVersion {
             version,
             lease,
         } = *meta;
-        let value_bytes = u32::try_from(value_bytes).ok()?;
+        let value_bytes = u32::try_from(value.bytes())
+            .ok()
+            .filter(|it| *it < IS_LARGE)?;
         (lease == 0).then_some(Self {
             create,
             modified,
             sub,
             version,
             value_bytes,
+            is_large: value.is_large(),
         })
     }
 
@@ -51,7 +57,7 @@ impl CachedVersion {
             modified,
             sub,
             version,
-            value_bytes: _,
+            ..
         } = *self;
         Meta {
             create,
@@ -158,7 +164,8 @@ impl MetadataCache {
             modified: number(slot.modified),
             sub: slot.sub,
             version: i64::from(slot.version),
-            value_bytes: slot.value_bytes,
+            value_bytes: slot.value_bytes & !IS_LARGE,
+            is_large: slot.value_bytes & IS_LARGE != 0,
         })
     }
 
@@ -185,7 +192,7 @@ impl MetadataCache {
             modified: words(known.modified),
             sub: known.sub,
             version,
-            value_bytes: known.value_bytes,
+            value_bytes: known.value_bytes | if known.is_large { IS_LARGE } else { 0 },
         });
         if self.used * 8 > self.sets.len() * WAYS * 5 && self.sets.len() < self.sets_max {
             self.double();
@@ -230,6 +237,7 @@ mod tests {
             sub: n,
             version: 1,
             value_bytes: n,
+            is_large: n.is_multiple_of(2),
         }
     }
 

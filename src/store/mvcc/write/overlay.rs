@@ -3,7 +3,7 @@
 //! For each key that the batch changed, the overlay has the current version and those that the batch superseded. A read
 //! at any revision looks here first, and reads only the other keys from the engine.
 
-use crate::mvcc::store::row::{Event, Meta, Stored, Totals};
+use crate::mvcc::store::row::{Event, LiveValue, Meta, Stored, Totals};
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, LeaseId, RangeEnd, Revision};
 use std::collections::{BTreeMap, btree_map};
@@ -14,6 +14,17 @@ use std::ops::Bound;
 pub struct Live {
     pub meta: Meta,
     pub value: Bytes,
+    /// Whether only the version's event stores the value.
+    pub is_large: bool,
+}
+
+impl Live {
+    pub fn row_value(&self) -> LiveValue<'_> {
+        match u32::try_from(self.value.len()) {
+            Ok(bytes) if self.is_large => LiveValue::Large(bytes),
+            _ => LiveValue::Inline(&self.value),
+        }
+    }
 }
 
 /// A version that this batch superseded.
@@ -24,6 +35,7 @@ pub struct Superseded {
     /// `Inline(None)` means that the value is still in `current`, and must be copied before the batch is written.
     pub stored: Stored<Option<Bytes>>,
     pub value_bytes: u64,
+    pub is_large: bool,
     /// The value, if this batch wrote it. It is kept here because its event is not in the engine yet.
     pub value: Option<Bytes>,
 }
@@ -214,12 +226,14 @@ mod tests {
                 lease: 0,
             },
             value: value.clone(),
+            is_large: false,
         };
         let ended = overlay.get(&key).and_then(|touched| touched.now.clone());
         let ended = ended.map(|old| Superseded {
             meta: old.meta,
             ended: main,
             value_bytes: 0,
+            is_large: false,
             stored: Stored::InEvent,
             value: Some(old.value),
         });

@@ -71,7 +71,7 @@ fn read<'k>(store: &Store, keys: &[&'k Bytes]) -> Result<Vec<(&'k Bytes, CachedV
     for key in keys {
         if let Some(row) = view.get(Family::Current, key)? {
             let (meta, value) = read_current(&row)?;
-            found.extend(CachedVersion::of(&meta, value.len()).map(|known| (*key, known)));
+            found.extend(CachedVersion::of(&meta, value).map(|known| (*key, known)));
         }
     }
     Ok(found)

@@ -17,9 +17,10 @@ use crate::mvcc::leases::pending::{Fence, PendingLease, PendingLeases};
 use crate::mvcc::leases::rows::{self as lease_rows, lease_row};
 use crate::mvcc::read::history::CHAINED_BYTES_MAX;
 use crate::mvcc::read::range::{check_revision_in_txn, range};
-use crate::mvcc::read::state_cursor::{self, At, Source, StateCursor, Value};
+use crate::mvcc::read::state_cursor::{self, At, Found, Source, StateCursor};
+use crate::mvcc::store::large_values::SMALL_VALUE_BYTES_MAX;
 use crate::mvcc::store::quota::{ROW_BYTES, VERSION_BYTES};
-use crate::mvcc::store::row::{Change, Event, Meta, Stored, Totals, read_current};
+use crate::mvcc::store::row::{Change, Event, Meta, Stored, Totals};
 use crate::mvcc::{
     Alarm, Alarms, Archived, DowngradeTarget, Error, FeatureLevel, Head, MemberAttributes, Members,
     Refusal, RequestError, StoreMeters, feature_level,
@@ -53,10 +54,23 @@ const LEVEL: &[u8] = b"level";
 struct OldVersion {
     meta: Meta,
     value_bytes: u64,
+    is_large: bool,
     /// The version's value, if it was already in memory or had to be read.
     value: Option<Bytes>,
     /// Whether this batch wrote the version.
     pending: bool,
+}
+
+impl OldVersion {
+    fn pending(live: &Live) -> Self {
+        Self {
+            meta: live.meta,
+            value_bytes: len(&live.value),
+            is_large: live.is_large,
+            value: Some(live.value.clone()),
+            pending: true,
+        }
+    }
 }
 
 /// The changes of one batch. Dropping the transaction discards them.
@@ -84,6 +98,8 @@ impl<'w> WriteTxn<'w> {
         let changes = Changes {
             head: writer.latest.head.clone(),
             overlay: Overlay::default(),
+            settled: Vec::new(),
+            replaced: Vec::new(),
             membership: None,
             leases: PendingLeases::default(),
             alarms: writer.latest.alarms.clone(),
@@ -238,17 +254,17 @@ impl WriteTxn<'_> {
         {
             return Ok(Some(known.meta()));
         }
-        let found = self.read(|state| state.source.get(key))?;
-        Ok(found.map(|(meta, _)| meta))
+        self.read(|state| state.source.get_meta(key))
     }
 
     /// Visits the live keys of a range at the latest revision, until `visit` returns false.
     pub fn visit(
         &self,
         range: &KeyRange,
+        with_values: bool,
         mut visit: impl FnMut(&Meta, &[u8]) -> bool,
     ) -> Result<(), Error> {
-        self.read(|state| state_cursor::visit(state.source, range, &mut visit))
+        self.read(|state| state_cursor::visit(state.source, range, with_values, &mut visit))
     }
 
     fn read<T>(
@@ -304,12 +320,6 @@ impl WriteTxn<'_> {
             version,
             lease,
         };
-        let change = Change::Put {
-            create,
-            version,
-            lease,
-            value: value.clone(),
-        };
         let previous = match (&old, wanted) {
             (Some(old), true) => old
                 .value
@@ -317,7 +327,7 @@ impl WriteTxn<'_> {
                 .map(|it| old.meta.key_value(key.clone(), it)),
             (Some(_) | None, _) => None,
         };
-        self.change(key, old, change, Some(Live { meta, value }));
+        self.change(key, old, Some(self.live(meta, value)));
         Ok(previous)
     }
 
@@ -353,7 +363,7 @@ impl WriteTxn<'_> {
             if wanted && let Some(value) = &old.value {
                 previous.push(old.meta.key_value(key.clone(), value.clone()));
             }
-            self.change(key, Some(old), Change::Delete, None);
+            self.change(key, Some(old), None);
         }
         Ok((deleted, previous))
     }
@@ -372,105 +382,123 @@ impl WriteTxn<'_> {
         let source = self.source(&view);
         let mut cursor = StateCursor::new(source, range, At::Latest, Scan::List)?;
         while let Some(found) = cursor.next_live()? {
-            let (value, value_bytes, pending) = match found.value {
-                Value::Shared(value) => (Some(value.clone()), len(value), true),
-                Value::Here(value) => {
-                    let keep = wanted || self.carries(&found.meta, len(value), bytes);
-                    (
-                        keep.then(|| Bytes::copy_from_slice(value)),
-                        len(value),
-                        false,
-                    )
-                }
-                Value::InEvent | Value::InCurrent => {
-                    let what = "current: invalid pointer";
-                    return Err(Error::Corrupt { what }.into());
-                }
+            let old = match self
+                .changes
+                .overlay
+                .get(found.key)
+                .and_then(|it| it.now.as_ref())
+            {
+                Some(live) => OldVersion::pending(live),
+                None => self.stored(&source, &found, wanted, bytes)?,
             };
             // The size must not depend on `wanted`. That flag is true on at most one member, and all members must reach
             // the same decision.
-            bytes += self.deletion_bytes(found.key, &found.meta, value_bytes);
+            bytes += self.deletion_bytes(found.key, &old);
             if prev_kv && self.level() >= feature_level::LARGE_DELETES {
-                bytes += value_bytes;
+                bytes += old.value_bytes;
             }
             if bytes > bytes_max {
                 return Err(Refusal::TooLarge.into());
             }
             self.writer.store.set_in_hand(bytes);
-            let key = Bytes::copy_from_slice(found.key);
-            keys_to_delete.push((
-                key,
-                OldVersion {
-                    meta: found.meta,
-                    value_bytes,
-                    value,
-                    pending,
-                },
-            ));
+            keys_to_delete.push((Bytes::copy_from_slice(found.key), old));
         }
         Ok(keys_to_delete)
     }
 
     /// How much deleting a version counts towards the command's limit. The same on every member.
-    fn deletion_bytes(&self, key: &[u8], old: &Meta, value_bytes: u64) -> u64 {
+    fn deletion_bytes(&self, key: &[u8], old: &OldVersion) -> u64 {
         if self.level() < feature_level::LARGE_DELETES {
-            return 3 * len(key) + value_bytes + KEY_BYTES;
+            return 3 * len(key) + old.value_bytes + KEY_BYTES;
         }
         // Older releases need two copies of a value that moves into a `history` row.
-        let moves = old.modified <= self.changes.head.compacted;
-        deletion_memory(key) + if moves { 2 * value_bytes } else { 0 }
+        deletion_memory(key)
+            + if self.moves(old) {
+                2 * old.value_bytes
+            } else {
+                0
+            }
+    }
+
+    /// Whether superseding a version copies its value into the history.
+    fn moves(&self, old: &OldVersion) -> bool {
+        !old.is_large && old.meta.modified <= self.changes.head.compacted
     }
 
     /// Whether the batch moves a version's value into the history itself, if it has `other_bytes` more by then. Other
     /// compacted values are [copied ahead](super::copy_ahead) of it.
-    fn carries(&self, old: &Meta, value_bytes: u64, other_bytes: u64) -> bool {
-        let fits = self.batch_bytes + other_bytes + value_bytes < self.writer.copy_bytes;
+    fn carries(&self, old: &OldVersion, other_bytes: u64) -> bool {
+        let fits = self.batch_bytes + other_bytes + old.value_bytes < self.writer.copy_bytes;
         // A copy whose batch is lost must be overwritten later. A compaction in this batch would be lost too.
-        let always_gets_row =
-            old.modified <= self.writer.latest.head.compacted || value_bytes > CHAINED_BYTES_MAX;
-        old.modified <= self.changes.head.compacted && (fits || !always_gets_row)
+        let always_gets_row = old.meta.modified <= self.writer.latest.head.compacted
+            || old.value_bytes > CHAINED_BYTES_MAX;
+        self.moves(old) && (fits || !always_gets_row)
     }
 
     /// The live version of `key`. Its value is read only if it is `wanted`, or if the batch can carry it into the
     /// history.
     fn old(&self, key: &Bytes, wanted: bool) -> Result<Option<OldVersion>, Error> {
         if let Some(touched) = self.changes.overlay.get(key) {
-            return Ok(touched.now.as_ref().map(|live| OldVersion {
-                meta: live.meta,
-                value_bytes: len(&live.value),
-                value: Some(live.value.clone()),
-                pending: true,
-            }));
+            return Ok(touched.now.as_ref().map(OldVersion::pending));
         }
         // Check the filter first: it is much cheaper than the cache, or than a read after a cache miss.
         if !self.writer.filter.may_contain(key) {
             return Ok(None);
         }
-        let needs_value = |meta: &Meta, bytes: u64| wanted || self.carries(meta, bytes, 0);
         if let Some(known) = self.writer.cache.get(key) {
-            let meta = known.meta();
-            let value_bytes = u64::from(known.value_bytes);
-            if !needs_value(&meta, value_bytes) {
-                return Ok(Some(OldVersion {
-                    meta,
-                    value_bytes,
-                    value: None,
-                    pending: false,
-                }));
+            let old = OldVersion {
+                meta: known.meta(),
+                value_bytes: known.value_bytes.into(),
+                is_large: known.is_large,
+                value: None,
+                pending: false,
+            };
+            if !wanted && !self.carries(&old, 0) {
+                return Ok(Some(old));
             }
         }
         let view = self.view();
         let Some(row) = view.get(Family::Current, key)? else {
             return Ok(None);
         };
-        let (meta, value) = read_current(&row)?;
-        let copy = needs_value(&meta, len(value)).then(|| Bytes::copy_from_slice(value));
-        Ok(Some(OldVersion {
-            meta,
-            value_bytes: len(value),
-            value: copy,
+        self.stored(
+            &self.source(&view),
+            &Found::in_current(key, &row)?,
+            wanted,
+            0,
+        )
+        .map(Some)
+    }
+
+    /// A live version from the engine. See [`Self::old`] and [`Self::carries`].
+    fn stored(
+        &self,
+        source: &Source<'_>,
+        found: &Found<'_>,
+        wanted: bool,
+        other_bytes: u64,
+    ) -> Result<OldVersion, Error> {
+        let mut old = OldVersion {
+            meta: found.meta,
+            value_bytes: source.value_bytes(found)? as u64,
+            is_large: found.is_large(),
+            value: None,
             pending: false,
-        }))
+        };
+        if wanted || self.carries(&old, other_bytes) {
+            old.value = Some(source.copy_value(found)?);
+        }
+        Ok(old)
+    }
+
+    fn live(&self, meta: Meta, value: Bytes) -> Live {
+        let is_large =
+            len(&value) > SMALL_VALUE_BYTES_MAX && self.level() >= feature_level::LARGE_VALUES;
+        Live {
+            meta,
+            value,
+            is_large,
+        }
     }
 
     /// Updates the live size, the digest and the lease attachments for a change from `old` to `now`.
@@ -479,11 +507,15 @@ impl WriteTxn<'_> {
         if let Some(old) = old {
             let bytes = len(key) + old.value_bytes + ROW_BYTES;
             head.live_bytes = head.live_bytes.saturating_sub(bytes);
+            head.large_bytes = head
+                .large_bytes
+                .saturating_sub(u64::from(old.is_large) * old.value_bytes);
             head.digest.end(key, &old.meta, old.value_bytes);
         }
         if let Some(now) = now {
             let value_bytes = len(&now.value);
             head.live_bytes += len(key) + value_bytes + ROW_BYTES;
+            head.large_bytes += u64::from(now.is_large) * value_bytes;
             head.digest.begin(key, &now.meta, value_bytes);
             if now.meta.lease != 0 {
                 self.changes.leases.attach(now.meta.lease, key);
@@ -493,9 +525,9 @@ impl WriteTxn<'_> {
 
     /// Ends a version, and decides where its value is read from afterwards.
     fn supersede(&mut self, old: OldVersion) -> Superseded {
-        let stored = if old.meta.modified > self.changes.head.compacted {
+        let stored = if !self.moves(&old) {
             Stored::InEvent
-        } else if old.pending || self.carries(&old.meta, old.value_bytes, 0) {
+        } else if old.pending || self.carries(&old, 0) {
             Stored::Inline(old.value.clone())
         } else {
             Stored::Inline(None)
@@ -506,23 +538,21 @@ impl WriteTxn<'_> {
             ended: self.main(),
             stored,
             value_bytes: old.value_bytes,
+            is_large: old.is_large,
             value: old.value.filter(|_| old.pending),
         }
     }
 
     /// Records one change of the command.
-    fn change(
-        &mut self,
-        key: Bytes,
-        old: Option<OldVersion>,
-        change: Change<Bytes>,
-        now: Option<Live>,
-    ) {
+    fn change(&mut self, key: Bytes, old: Option<OldVersion>, now: Option<Live>) {
         let main = self.main();
+        let change = now
+            .as_ref()
+            .map_or(Change::Delete, |it| Change::of(&it.meta, it.value.clone()));
         let value_bytes = now.as_ref().map_or(0, |live| len(&live.value));
         let bytes = 3 * len(&key) + 2 * value_bytes + KEY_BYTES;
         self.command_bytes += match (&change, &old) {
-            (Change::Delete, Some(old)) => self.deletion_bytes(&key, &old.meta, old.value_bytes),
+            (Change::Delete, Some(old)) => self.deletion_bytes(&key, old),
             _ => bytes,
         };
         self.batch_bytes += bytes;
@@ -613,7 +643,7 @@ impl WriteTxn<'_> {
         {
             if let Some(old) = self.old(&key, false)? {
                 bytes += 3 * key.len() as u64 + old.value_bytes + KEY_BYTES;
-                self.change(key, Some(old), Change::Delete, None);
+                self.change(key, Some(old), None);
                 self.writer.store.set_in_hand(self.command_bytes);
             }
         }

@@ -193,7 +193,7 @@ impl Writer {
         self.cache.prefetch(changes.overlay.keys().keys());
         for (key, touched) in changes.overlay.keys() {
             let now = touched.now.as_ref();
-            match now.and_then(|live| CachedVersion::of(&live.meta, live.value.len())) {
+            match now.and_then(|live| CachedVersion::of(&live.meta, live.row_value())) {
                 Some(known) => self.cache.put(key, &known),
                 None => self.cache.remove(key),
             }

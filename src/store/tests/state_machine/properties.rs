@@ -105,7 +105,9 @@ impl TestStore {
             Upkeep::Flush => store.flush().unwrap(),
             Upkeep::RemoveCompacted => {
                 store.remove_compacted().unwrap();
+                store.reclaim(u64::MAX).unwrap();
             }
+            Upkeep::Defragment => store.defragment().unwrap(),
             Upkeep::Crash => {
                 drop(store);
                 self.crash();
@@ -367,7 +369,7 @@ fn run(steps: &[Step]) {
     let before = hash(a);
     a.crash();
     assert_eq!(hash(a), before);
-    a.keep_up(Upkeep::RemoveCompacted);
+    a.keep_up(Upkeep::Defragment);
     assert_eq!(hash(a), before);
     check_ranges(a, &model, &[]);
 }

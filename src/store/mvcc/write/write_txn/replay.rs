@@ -7,11 +7,11 @@
 //! compact(C)     runs once revision C is complete
 //! ```
 
-use super::{Live, ROW_BYTES, WriteTxn, len};
+use super::{ROW_BYTES, WriteTxn, len};
 use crate::auth::AuthStore;
 use crate::mvcc::auth::rows;
 use crate::mvcc::leases::pending::PendingLease;
-use crate::mvcc::store::row::{Change, Meta};
+use crate::mvcc::store::row::Meta;
 use crate::mvcc::{Error, feature_level};
 use crate::storage::keys;
 use bytes::Bytes;
@@ -43,7 +43,17 @@ impl WriteTxn<'_> {
         now: Option<(Meta, Bytes)>,
     ) -> Result<Option<Meta>, Error> {
         let old = self.old(&key, false)?;
-        let now = now.map(|(meta, value)| Live { meta, value });
+        let mut now = now.map(|(meta, value)| self.live(meta, value));
+        if let Some(live) = &mut now {
+            // A running member may be removing the events below its floor at this moment.
+            live.is_large &= self.changes.head.applied.is_none();
+            self.changes
+                .settled
+                .extend(live.is_large.then(|| (key.clone(), live.clone())));
+        }
+        self.changes
+            .replaced
+            .extend(old.iter().filter(|it| it.is_large).map(|it| it.meta));
         self.batch_bytes += 3 * len(&key) + now.as_ref().map_or(0, |live| len(&live.value));
         self.count_live(&key, old.as_ref(), now.as_ref());
         let was = old.as_ref().map(|old| old.meta.lease);
@@ -61,18 +71,9 @@ impl WriteTxn<'_> {
     ) -> Result<Option<Meta>, Error> {
         let old = self.old(&key, false)?;
         let before = old.as_ref().map(|old| old.meta);
-        let change = match &now {
-            Some((meta, value)) => Change::Put {
-                create: meta.create,
-                version: meta.version,
-                lease: meta.lease,
-                value: value.clone(),
-            },
-            None => Change::Delete,
-        };
-        let now = now.map(|(meta, value)| Live { meta, value });
+        let now = now.map(|(meta, value)| self.live(meta, value));
         self.sub = sub;
-        self.change(key, old, change, now);
+        self.change(key, old, now);
         Ok(before)
     }
 

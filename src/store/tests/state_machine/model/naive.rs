@@ -128,6 +128,7 @@ impl Model {
                 past = past.map(|since| since.max(cut.since));
                 Ok(Outcome::Compacted)
             }
+            Command::RaiseLevel { .. } => Ok(Outcome::LevelRaised),
             Command::PublishMember(_) => Ok(Outcome::Published),
             Command::LeaseGrant { id: 0, .. } => Err(Refusal::LeaseNotFound),
             Command::LeaseGrant { id, .. } if leases.contains_key(id) => Err(Refusal::LeaseExists),

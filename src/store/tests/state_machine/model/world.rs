@@ -4,6 +4,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use quorate_base::types::{KeyRange, RangeEnd, RangeQuery, SortOrder, SortTarget};
+use quorate_store::mvcc::feature_level::KNOWN;
 use quorate_store::state_machine::command::{
     Command, Compare, CompareTarget, DeleteRange, Fence, LeaseMark, Operation, Put, Relation, Txn,
 };
@@ -27,7 +28,12 @@ pub(crate) fn key_range() -> impl Strategy<Value = KeyRange> {
 }
 
 fn value() -> impl Strategy<Value = Bytes> {
-    vec(0u8..3, 0..3).prop_map(Bytes::from)
+    // The long ones lie on both sides of the size from which only the event holds a value.
+    (vec(0u8..3, 0..4), any::<bool>()).prop_map(|(bytes, is_long)| match bytes.len() {
+        3 => bytes.repeat(1366).into(),
+        2 if is_long => bytes.repeat(2048).into(),
+        _ => bytes.into(),
+    })
 }
 
 /// Revisions in roughly the range that a short run reaches.
@@ -179,6 +185,7 @@ fn lease() -> impl Strategy<Value = Command> {
 pub(crate) fn command() -> impl Strategy<Value = Command> {
     prop_oneof![
         3 => lease(),
+        1 => Just(Command::RaiseLevel { level: KNOWN }),
         6 => put().prop_map(Command::Put),
         2 => delete().prop_map(Command::DeleteRange),
         4 => txn().prop_map(Command::Txn),
@@ -193,6 +200,7 @@ pub(crate) enum Upkeep {
     Nothing,
     Flush,
     RemoveCompacted,
+    Defragment,
     /// The process is killed. Unflushed changes are lost, and replayed from the log.
     Crash,
     Reopen,
@@ -202,7 +210,8 @@ pub(crate) fn upkeep() -> impl Strategy<Value = Upkeep> {
     prop_oneof![
         8 => Just(Upkeep::Nothing),
         2 => Just(Upkeep::Flush),
-        3 => Just(Upkeep::RemoveCompacted),
+        2 => Just(Upkeep::RemoveCompacted),
+        2 => Just(Upkeep::Defragment),
         2 => Just(Upkeep::Crash),
         1 => Just(Upkeep::Reopen),
     ]
