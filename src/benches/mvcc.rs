@@ -4,7 +4,8 @@
 //! of 256 bytes. This doesn't use criterion, because it loads a large store once for many measurements, and reports the
 //! apply thread's CPU time as well as wall time. The figures include decoding the entry and building the replies.
 //!
-//! `-- undo` measures only the cost of retaining compacted history (`--undo-retention`).
+//! `-- undo` measures only the cost of retaining compacted history (`--undo-retention`). `-- large [MEGABYTES]` compares
+//! values that are stored twice with values that are stored once. Run it under a memory limit to include the disk.
 #![allow(
     clippy::unwrap_used,
     clippy::print_stdout,
@@ -15,6 +16,7 @@
 
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, Position, RangeEnd, RangeQuery};
+use quorate_store::mvcc::feature_level::{FeatureLevel, LARGE_VALUES};
 use quorate_store::state_machine::command::Put;
 use quorate_store::state_machine::{
     BatchBuilder, Command, Entry, EntryBody, StateMachine, StateOptions, Store,
@@ -33,9 +35,9 @@ fn key(n: u64) -> Bytes {
 }
 
 /// A value whose first half is random bytes, and whose second half is compressible text.
-fn value(n: u64) -> Bytes {
-    let mut value = vec![b'a'; VALUE_BYTES];
-    for (at, chunk) in value[..VALUE_BYTES / 2].chunks_mut(16).enumerate() {
+fn value(n: u64, bytes: usize) -> Bytes {
+    let mut value = vec![b'a'; bytes];
+    for (at, chunk) in value[..bytes / 2].chunks_mut(16).enumerate() {
         chunk.copy_from_slice(&xxh3_128(&(n + ((at as u64) << 40)).to_le_bytes()).to_be_bytes());
     }
     Bytes::from(value)
@@ -106,13 +108,30 @@ impl Clock {
 struct Bench {
     machine: StateMachine,
     index: u64,
+    value_bytes: usize,
 }
 
 impl Bench {
     fn open(dir: &Path) -> Self {
         let machine = StateMachine::open(dir, &StateOptions::default()).unwrap();
         let index = machine.applied().map_or(0, |position| position.index);
-        Self { machine, index }
+        Self {
+            machine,
+            index,
+            value_bytes: VALUE_BYTES,
+        }
+    }
+
+    fn run(&mut self, commands: &[Command]) {
+        let mut batch = BatchBuilder::new();
+        commands.iter().for_each(|command| batch.push(command));
+        self.index += 1;
+        let position = Position {
+            term: 1,
+            index: self.index,
+        };
+        let body = EntryBody::Commands(batch.finish());
+        self.machine.apply(&[Entry { position, body }]).unwrap();
     }
 
     /// Applies `count` puts, one entry of `batch` puts at a time.
@@ -125,7 +144,7 @@ impl Bench {
                 let n = round * batch + n;
                 builder.push(&Command::Put(Put {
                     key: key(pick(n)),
-                    value: value(n),
+                    value: value(n, self.value_bytes),
                     lease: 0,
                     prev_kv: false,
                     ignore_value: false,
@@ -189,20 +208,7 @@ fn undo(keys: u64, keeps: bool) {
             since: revision - kept,
             retention_ms: 1,
         };
-        let mut batch = BatchBuilder::new();
-        batch.push(&Command::Compact { revision });
-        if keeps {
-            batch.push(&keep);
-        }
-        bench.index += 1;
-        let entry = Entry {
-            position: Position {
-                term: 1,
-                index: bench.index,
-            },
-            body: EntryBody::Commands(batch.finish()),
-        };
-        bench.machine.apply(&[entry]).unwrap();
+        bench.run(&[Command::Compact { revision }, keep][..=usize::from(keeps)]);
         // A member does this on a background thread.
         store.remove_compacted().unwrap();
         store.merge_event_files().unwrap();
@@ -216,6 +222,49 @@ fn undo(keys: u64, keeps: bool) {
     println!("{:?}", store.sizes().unwrap());
 }
 
+fn large(megabytes: u64, value_bytes: usize, level: FeatureLevel) {
+    println!("\nvalues of {value_bytes} bytes at feature level {level}");
+    let root = tempfile::tempdir().unwrap();
+    let mut bench = Bench {
+        value_bytes,
+        ..Bench::open(root.path())
+    };
+    let (keys, mut random) = ((megabytes << 20) / value_bytes as u64 / 16 * 16, Random(2));
+    let store = bench.machine.store();
+    bench.run(&[Command::RaiseLevel { level }]);
+    let clock = Clock::start();
+    bench.puts("first write", keys, 16, |n| n);
+    store.flush().unwrap();
+    clock.report("first write, all of it", keys);
+    println!("{} MiB in files", store.headroom().unwrap().tables >> 20);
+    let (clock, view) = (Clock::start(), store.view().unwrap());
+    let mut events = view.events(1).unwrap();
+    while black_box(events.event().unwrap()).is_some() {
+        events.advance().unwrap();
+    }
+    clock.report("old event", keys);
+    drop(events);
+    drop(view);
+    read("get", &store, 2000, |_| {
+        RangeQuery::latest(KeyRange::single(key(random.below(keys))))
+    });
+    read("list 100", &store, 50, |_| RangeQuery {
+        limit: 100,
+        ..RangeQuery::latest(KeyRange::from_wire(key(random.below(keys)), "\0".into()))
+    });
+    let clock = Clock::start();
+    for _ in 0..2 {
+        bench.puts("overwrite any key", keys / 4, 16, |_| random.below(keys));
+        bench.run(&[Command::Compact {
+            revision: store.revision(),
+        }]);
+        store.remove_compacted().unwrap();
+        store.reclaim(u64::MAX).unwrap();
+    }
+    clock.report("overwrite and compact, all of it", keys / 2);
+    println!("{} MiB in files", store.headroom().unwrap().tables >> 20);
+}
+
 fn read(what: &str, store: &Store, rounds: u64, mut query: impl FnMut(u64) -> RangeQuery) {
     let queries: Vec<_> = (0..rounds).map(&mut query).collect();
     let clock = Clock::start();
@@ -227,10 +276,16 @@ fn read(what: &str, store: &Store, rounds: u64, mut query: impl FnMut(u64) -> Ra
 }
 
 fn main() {
-    let keys = std::env::args()
-        .filter_map(|arg| arg.parse().ok())
-        .next()
-        .unwrap_or(1_000_000);
+    let size = std::env::args().find_map(|arg| arg.parse().ok());
+    if std::env::args().any(|arg| arg == "large") {
+        for value_bytes in [1 << 10, 10 << 10, 100 << 10] {
+            for level in [LARGE_VALUES - 1, LARGE_VALUES] {
+                large(size.unwrap_or(1024), value_bytes, level);
+            }
+        }
+        return;
+    }
+    let keys = size.unwrap_or(1_000_000);
     if std::env::args().any(|arg| arg == "undo") {
         for keeps in [false, true, false, true] {
             undo(keys, keeps);
@@ -258,19 +313,9 @@ fn main() {
     clock.report("hash of everything", 1);
     drop(store);
 
-    let position = Position {
-        term: 1,
-        index: bench.index + 1,
-    };
-    let mut compact = BatchBuilder::new();
-    compact.push(&Command::Compact {
+    bench.run(&[Command::Compact {
         revision: bench.machine.store().revision(),
-    });
-    let entry = Entry {
-        position,
-        body: EntryBody::Commands(compact.finish()),
-    };
-    bench.machine.apply(&[entry]).unwrap();
+    }]);
     let clock = Clock::start();
     bench.machine.store().remove_compacted().unwrap();
     clock.report("removing all history", 1);

@@ -158,4 +158,20 @@ pub const GOALS: &[Goal] = &[
     goal(24, "a healthy bucket, servers ratio", ANY, AtMost(1.05)),
     goal(25, "scrubbing, p99 ratio", ANY, AtMost(1.10)),
     goal(26, "repair of 2 GB, took", ANY, AtMost(30.0)),
+    goal(27, "Go client, put c=256, rate", ANY, TimesAtLeast(3.0)),
+    goal(27, "Go client, get c=256, rate", ANY, TimesAtLeast(3.0)),
+    goal(28, "put of 10 kB c=64, rate", ANY, TimesAtLeast(2.5)),
+    goal(29, "Kubernetes mix c=64, rate", ANY, TimesAtLeast(3.0)),
+    goal(
+        30,
+        "list of 10 kB, rate",
+        TimesAtLeast(1.0),
+        TimesAtLeast(1.0),
+    ),
+    goal(
+        30,
+        "old watch of 10 kB, events",
+        TimesAtLeast(1.0),
+        TimesAtLeast(1.0),
+    ),
 ];

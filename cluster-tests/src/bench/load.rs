@@ -23,8 +23,9 @@ use tonic::{Code, Status};
 
 const VALUE_BYTES: usize = 256;
 const LATENCY_MAX_US: u64 = 60_000_000;
-/// Puts per request when loading keys.
+/// The most puts and bytes per request when loading keys.
 const BULK: u64 = 100;
+const BULK_BYTES: u64 = 1 << 20;
 /// How long a bulk request is retried.
 const FILL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -93,7 +94,9 @@ impl Keys {
         let mut random = StdRng::seed_from_u64(numbers.start);
         let mut next = numbers.start;
         while next < numbers.end {
-            let end = numbers.end.min(next + BULK);
+            let end = numbers
+                .end
+                .min(next + BULK.min(BULK_BYTES.div_ceil(self.value_bytes.max(1) as u64)));
             let success = (next..end)
                 .map(|number| put_op(self.key(number), self.value(&mut random)))
                 .collect();

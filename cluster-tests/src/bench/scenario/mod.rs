@@ -4,9 +4,11 @@ mod archive;
 mod cores;
 mod crowd;
 mod failover;
+mod go_client;
 mod growth;
 mod join;
 mod kubernetes;
+mod large_reads;
 mod latency;
 mod lease;
 mod limited;
@@ -35,6 +37,8 @@ use std::fmt;
 pub enum Scenario {
     /// Puts, gets and transactions from 1 to 1000 clients in a closed loop (rows 1 to 7), and idle memory (row 12).
     Load,
+    /// Puts and gets through etcd's Go client (row 27).
+    GoClient,
     /// Puts and gets at a fixed rate, so that slow responses don't reduce the load and hide latency.
     Latency,
     /// A million keys: bulk load, lists, memory and restarts (rows 8, 9, 12 and 13).
@@ -64,8 +68,10 @@ pub enum Scenario {
     Archive,
     /// The overhead of scrubbing, and a repair of 2 GB (rows 25 and 26).
     Repair,
-    /// Puts of 10 kB, and a mix of guarded updates, watchers and paged lists.
+    /// Puts of 10 kB, and a mix of guarded updates, watchers and paged lists (rows 28 and 29).
     Kubernetes,
+    /// Lists and old watches of 5 to 100 kB (row 30).
+    LargeReads,
     /// Hundreds of greedy and slow clients, on members with 256 MiB. Runs only if it is named.
     Crowd,
     /// The rows of the sizing table, up to 10 GB, while a member is replaced. Runs only if it is named.
@@ -80,8 +86,9 @@ impl fmt::Display for Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 18] = [
         Self::Load,
+        Self::GoClient,
         Self::Latency,
         Self::Million,
         Self::Watch,
@@ -97,6 +104,7 @@ impl Scenario {
         Self::Archive,
         Self::Repair,
         Self::Kubernetes,
+        Self::LargeReads,
     ];
     /// The scenarios that fit in three minutes.
     pub const QUICK: [Self; 4] = [Self::Load, Self::Watch, Self::Lease, Self::Failover];
@@ -131,6 +139,8 @@ impl Scenario {
     pub async fn measure(self, setup: &Setup) -> Result<Figures> {
         match self {
             Self::Load => load::measure(setup).await,
+            Self::GoClient => go_client::measure(setup).await,
+            Self::LargeReads => large_reads::measure(setup).await,
             Self::Latency => latency::measure(setup).await,
             Self::Million => million::measure(setup).await,
             Self::Watch => watch::measure(setup).await,

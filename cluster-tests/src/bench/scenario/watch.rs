@@ -70,12 +70,22 @@ pub(super) async fn watch(
     count: usize,
     received: &Arc<AtomicU64>,
 ) -> Result<JoinSet<()>> {
+    watch_from(0, connections, count, received).await
+}
+
+pub(super) async fn watch_from(
+    start_revision: i64,
+    connections: &[Connection],
+    count: usize,
+    received: &Arc<AtomicU64>,
+) -> Result<JoinSet<()>> {
     let mut watchers = JoinSet::new();
     for connection in connections.iter().cycle().take(count) {
         let (requests, queue) = mpsc::channel(1);
         let create = WatchCreateRequest {
             key: Bytes::from_static(b"bench/"),
             range_end: Bytes::from_static(b"bench0"),
+            start_revision,
             ..WatchCreateRequest::default()
         };
         let request = WatchRequest {
