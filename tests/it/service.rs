@@ -95,6 +95,28 @@ fn member_notifies_systemd_of_readiness_liveness_and_shutdown() {
     manager.wait_for("STATUS=stopped");
 }
 
+#[test]
+fn repair_of_a_running_member_does_not_look_like_a_stop_to_systemd() {
+    let manager = Manager::new();
+    let server = Server::spawn(
+        manager.service(Duration::from_millis(900)),
+        Place::new(),
+        &[],
+    );
+    manager.wait_for("READY=1");
+    server.run(&["put", "k", "v"]);
+    std::fs::remove_dir_all(server.place.data_dir.join("member/log")).unwrap();
+    for _ in 0..2 {
+        server.wait_for_log("ready to serve client requests");
+    }
+    // That is more than the socket can have queued during the repair.
+    for _ in 0..15 {
+        let received = manager.wait_for("WATCHDOG=1");
+        assert!(!received.contains(&"STOPPING=1".to_owned()), "{received:?}");
+    }
+    assert_eq!(server.text(&["get", "k"]), "k\nv\n");
+}
+
 #[tokio::test]
 async fn liveness_check_fails_while_the_disk_hangs() {
     let cluster = Cluster::new(1);
