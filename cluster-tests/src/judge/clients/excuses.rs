@@ -15,6 +15,9 @@ const SECOND: u64 = 1_000_000;
 /// timeouts if that is longer.
 const SETTLING: u64 = 2 * SECOND;
 const SETTLING_TIMEOUTS: u64 = 4;
+/// A connection counts as stuck after three election timeouts. A leader can need that twice: for its entries, and for the
+/// writes that it then forwards to its successor.
+const STUCK_LINK_TIMEOUTS: u64 = 6;
 /// The longest delay that a fault can add without making requests miss their deadline. One second of the deadline is
 /// reserved for normal latency.
 const DELAY_MAX: u64 = (DEADLINE.as_secs() - 1) * SECOND;
@@ -138,9 +141,10 @@ fn large_puts(recording: &Recording, window: &Window) -> Vec<Excuse> {
     let times = times.take_while(|at| *at < window.ended);
     if quality.rate.is_none() {
         // A link that drops large packets works normally until the first large value is sent.
+        let noticed = STUCK_LINK_TIMEOUTS * recording.election_timeout_us();
         return times
             .take(1)
-            .map(|at| Excuse::of_requests(at, at + settling(recording, at)))
+            .map(|at| Excuse::of_requests(at, at + settling(recording, at).max(noticed)))
             .collect();
     }
     let too_slow = times.filter(|_| delay(window) > DELAY_MAX).map(|at| {
