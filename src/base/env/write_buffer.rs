@@ -56,7 +56,6 @@ impl<S: AsyncWrite + Unpin> Held<S> {
         }
         self.sent = 0;
         self.bytes.clear();
-        self.bytes.shrink_to(KEPT_BYTES_MAX);
         // TLS might still hold the last of the data.
         Pin::new(&mut self.stream).poll_flush(context)
     }
@@ -90,7 +89,12 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         let ended = connection.poll(context);
         // If this is pending, the task is woken when the stream is writable. The connection sees any error when it next
         // reads.
-        let _sent = self.0.lock().poll_send(context);
+        let mut held = self.0.lock();
+        let _sent = held.poll_send(context);
+        // Only now, because a large message would otherwise grow the buffer again for each of its parts.
+        if held.bytes.is_empty() {
+            held.bytes.shrink_to(KEPT_BYTES_MAX);
+        }
         ended
     }
 }

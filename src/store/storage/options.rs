@@ -179,8 +179,15 @@ impl EngineOptions {
         if family == Family::Current {
             options = for_lookups(options)?;
         }
-        filters.install(family, &mut options);
         options.set_block_based_table_factory(&table_format(family, cache));
+        if family == Family::Events {
+            // No two large values share a block, because reading one decompresses all of it.
+            options = with(
+                &mut options,
+                "block_based_table_factory={block_size_deviation=50}",
+            )?;
+        }
+        filters.install(family, &mut options);
         Ok(options)
     }
 
@@ -234,7 +241,6 @@ fn table_format(family: Family, cache: &Cache) -> BlockBasedOptions {
     blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
     blocks.set_optimize_filters_for_memory(true);
     blocks.set_block_size(match family {
-        // Reading a large value decompresses its whole block of `events`.
         Family::Current | Family::Events => 8 << 10,
         Family::History => 16 << 10,
         Family::Lease | Family::Meta => 4 << 10,

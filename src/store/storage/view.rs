@@ -91,6 +91,28 @@ impl<'a> View<'a> {
         Ok(found?.map(Pinned))
     }
 
+    /// Reads the rows of `keys`, which must be in order.
+    pub fn get_sorted(
+        &self,
+        family: Family,
+        keys: &[impl AsRef<[u8]>],
+        fills_cache: bool,
+    ) -> Result<Vec<Option<Pinned<'_>>>, Error> {
+        let mut options = ReadOptions::default();
+        options.fill_cache(fills_cache);
+        if let Some(snapshot) = &self.snapshot {
+            options.set_snapshot(snapshot);
+        }
+        let rows = self.engine.db.batched_multi_get_cf_opt(
+            self.engine.family(family),
+            keys,
+            true,
+            &options,
+        );
+        let rows: Result<_, _> = rows.into_iter().map(|row| Ok(row?.map(Pinned))).collect();
+        rows.map_err(|error| self.engine.read_error("read rows", error))
+    }
+
     /// Returns a cursor positioned at the first row within `bounds`.
     pub fn cursor(&self, family: Family, bounds: Bounds, scan: Scan) -> Result<Cursor<'_>, Error> {
         let mut options = ReadOptions::default();

@@ -5,6 +5,7 @@
 //! * [`state_cursor`]: the live keys of a range at a revision.
 //! * [`pieces`]: streams a range in chunks, from a [`held_view`].
 //! * `history`: finds superseded versions.
+//! * `large_values`: fetches those of a list together.
 //! * [`events`]: all changes in revision order.
 //! * For browsing and undo: keys as a [`tree`], [`changes`] newest first, pairs from the [`past`], and a [`diff`]
 //!   of two revisions.
@@ -16,6 +17,7 @@ pub mod diff;
 pub mod events;
 pub mod held_view;
 pub(super) mod history;
+mod large_values;
 pub mod past;
 pub mod pieces;
 pub mod range;

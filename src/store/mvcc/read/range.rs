@@ -8,6 +8,7 @@
 //! from the index. We keep one of etcd's quirks: with no sort order and a sort target other than the key, it sorts
 //! only the first limit + 1 keys in key order.
 
+use super::large_values::MissingValues;
 use super::state_cursor::{At, StateCursor};
 use crate::mvcc::count::at_revision::CountedSource;
 use crate::mvcc::store::row::Meta;
@@ -236,10 +237,12 @@ fn collect(
     let with_value = !query.keys_only || query.sort_target == SortTarget::Value;
     let mut arena = Arena::default();
     let mut kvs = Vec::new();
+    let (mut missing, mut count) = (MissingValues::default(), None);
     let (mut seen, mut passed) = (0i64, 0);
     while !allowance.has_given_up() {
         let Some(found) = cursor.next_live()? else {
-            return Ok((kvs, Some(seen)));
+            count = Some(seen);
+            break;
         };
         seen += 1;
         if !filters.pass(&found.meta) {
@@ -250,6 +253,12 @@ fn collect(
             fits.then(|| arena.copy(found.key, value))
         };
         let kept = match with_value {
+            true if found.is_large() && matches!(wanted, Wanted::First(_)) => {
+                let bytes = state.source.value_bytes(&found)?;
+                missing.add(&found.meta, bytes, kvs.len());
+                let fits = allowance.take(pair_bytes(found.key, &[]) + bytes);
+                fits.then(|| (Bytes::copy_from_slice(found.key), Bytes::new()))
+            }
             true => state.source.with_value(&found, keep)?,
             false => keep(&[]),
         };
@@ -272,7 +281,10 @@ fn collect(
             }
         }
     }
-    Ok((kvs, None))
+    if allowance.shortfall().is_none() {
+        missing.fill(state.source.view, &mut kvs)?;
+    }
+    Ok((kvs, count))
 }
 
 /// Fast path without a cursor for a single key, the most common request.
