@@ -174,4 +174,22 @@ pub const GOALS: &[Goal] = &[
         TimesAtLeast(1.0),
         TimesAtLeast(1.0),
     ),
+    goal(
+        31,
+        "flood of small puts, quiet p99",
+        TimesAtMost(1.0),
+        AtMost(50.0),
+    ),
+    goal(
+        31,
+        "flood of large puts, quiet p99",
+        TimesAtMost(1.0),
+        AtMost(50.0),
+    ),
+    goal(
+        31,
+        "flood of lists, quiet p99",
+        TimesAtMost(1.0),
+        AtMost(50.0),
+    ),
 ];

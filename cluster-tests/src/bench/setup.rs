@@ -178,6 +178,13 @@ impl Running {
         })
     }
 
+    pub fn endpoints(&self) -> Result<Vec<String>> {
+        self.leader_first()
+            .into_iter()
+            .map(|node| self.address(node))
+            .collect()
+    }
+
     /// Opens as many connections as etcd's benchmarks use for `clients`, round-robin over `nodes`.
     pub async fn connections(&self, nodes: &[usize], clients: usize) -> Result<Vec<Connection>> {
         let mut connections = Vec::new();

@@ -25,7 +25,7 @@
 //! only after a round that began once the lease had expired. After a short outage the clock resumes.
 //! After a long one it restarts, as for a new term.
 //!
-//! **A mass expiry does not stall writes.** Revokes are ordinary commands in the ordinary queue, at
+//! **A mass expiry does not stall writes.** Revokes go ahead of the clients' commands, but at
 //! most [`expiry::REVOKES_MAX`] at a time.
 //!
 //! | file | contents |

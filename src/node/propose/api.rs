@@ -38,7 +38,18 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(caller, command, deadline, IfCutOff::Reject)
+        self.submit("", caller, command, deadline, IfCutOff::Reject)
+    }
+
+    /// Like [`Self::propose`], but the command counts toward the share of the connection from `remote`.
+    pub fn propose_from(
+        &self,
+        remote: &str,
+        caller: &Caller,
+        command: Command,
+        deadline: Instant,
+    ) -> impl Future<Output = Result<Reply, NodeError>> {
+        self.submit(remote, caller, command, deadline, IfCutOff::Reject)
     }
 
     /// Like [`Self::propose`], but for a command that no client would retry on another member. The command waits for a
@@ -49,11 +60,13 @@ impl Writes {
         command: Command,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
-        self.submit(caller, command, deadline, IfCutOff::Wait).await
+        self.submit("", caller, command, deadline, IfCutOff::Wait)
+            .await
     }
 
     async fn submit(
         &self,
+        remote: &str,
         caller: &Caller,
         command: Command,
         deadline: Instant,
@@ -72,7 +85,7 @@ impl Writes {
             Ok(None) => {
                 let proposed = self
                     .proposer
-                    .submit(caller.clone(), command, deadline, if_cut_off)
+                    .submit(remote, caller.clone(), command, deadline, if_cut_off)
                     .await;
                 proposed.inspect_err(|error| meters.count_rejected(*error))
             }

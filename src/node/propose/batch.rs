@@ -108,6 +108,11 @@ impl Batch {
         !self.has_room(1, 1)
     }
 
+    /// Whether this closed batch would noticeably delay the ones behind it.
+    pub(super) fn is_large(&self) -> bool {
+        self.own.len() > BYTES_MAX / 8
+    }
+
     /// The number of commands.
     pub(super) fn commands(&self) -> usize {
         self.waiters.len() + self.forwarded.iter().map(|it| it.commands).sum::<usize>()
@@ -145,13 +150,18 @@ impl Batch {
         if self.is_awaited() && !self.has_room(call.commands, call.batch.len()) {
             return Err(call);
         }
+        self.squeeze_in(call);
+        Ok(())
+    }
+
+    /// Like [`Self::splice`], even if the batch is full.
+    pub(super) fn squeeze_in(&mut self, call: ForwardCall) {
         if member_waits(&call, self.begun) {
             self.deadline = self.deadline.max(call.deadline);
             self.forwarded_size.0 += call.commands;
             self.forwarded_size.1 += call.batch.len();
             self.forwarded.push(call);
         }
-        Ok(())
     }
 
     /// Returns whether the batch holds any commands. Nothing may be added afterward.

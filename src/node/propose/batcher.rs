@@ -23,6 +23,7 @@ pub(crate) struct Batcher {
     /// What is left of batches whose clients were rejected. These wait their turn, because lease checkpoints rely on a leader
     /// proposing its commands in order.
     held: VecDeque<Batch>,
+    was_last_large: bool,
 }
 
 impl Batcher {
@@ -33,6 +34,7 @@ impl Batcher {
             router: Router::new(availability, links),
             in_flight: InFlight::default(),
             held: VecDeque::new(),
+            was_last_large: false,
         }
     }
 
@@ -51,9 +53,8 @@ impl Batcher {
             let Some(batch) = next else {
                 break;
             };
-            // The wait for a batch can be long, so the leader may have changed.
-            self.in_flight.follow(self.leaders.hint());
-            self.in_flight.begin(self.router.clone().propose(batch));
+            self.was_last_large = batch.is_large();
+            self.send(batch);
         }
         // Finish the batches in flight, which can hold commands from other members.
         while !self.in_flight.is_idle() {
@@ -62,9 +63,31 @@ impl Batcher {
         }
     }
 
+    fn send(&mut self, batch: Batch) {
+        // The wait for a batch can be long, so the leader may have changed.
+        self.in_flight.follow(self.leaders.hint());
+        self.in_flight.begin(self.router.clone().propose(batch));
+    }
+
+    /// Like [`Self::wait_for_event`], but small commands needn't wait behind the large batches that are in flight.
+    async fn let_small_ones_pass(&mut self) {
+        tokio::select! {
+            () = self.in_flight.next_completion() => {}
+            () = self.leaders.changed(LEADER_CHECK) => {}
+            Some(batch) = self.intake.next_small() => self.send(batch),
+        }
+    }
+
     /// Like [`Self::wait_for_event`], but a member that is cut off keeps rejecting the commands in its queue. Otherwise they
     /// would time out behind batches that are stuck on a dead link.
     async fn wait_for_slot(&mut self) {
+        if self.was_last_large
+            && self.in_flight.can_overtake()
+            && self.held.is_empty()
+            && !self.router.is_cut_off()
+        {
+            return self.let_small_ones_pass().await;
+        }
         if !self.router.is_cut_off() || self.held.len() >= HELD_MAX {
             return self.wait_for_event().await;
         }

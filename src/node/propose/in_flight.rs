@@ -8,6 +8,7 @@ use tokio::task::{JoinError, JoinSet};
 /// wait behind an unanswered batch miss the leader's next entry. With 64 callers, an entry holds 21 commands at a limit
 /// of one, and 27 at a limit of four (`docs/performance.md`).
 const FORWARDS_AT_ONCE: usize = 4;
+const OVERTAKERS_MAX: usize = 2;
 /// Maximum number of batches that can wait for former leaders before new batches are held back.
 const FORMER_LEADER_BATCHES_MAX: usize = 16;
 
@@ -61,6 +62,13 @@ impl InFlight {
         };
         let for_former_leaders = self.batches.len() - self.in_current_era;
         self.in_current_era < slots && for_former_leaders <= FORMER_LEADER_BATCHES_MAX
+    }
+
+    /// Whether a small batch can be sent although all slots are taken.
+    pub(super) fn can_overtake(&self) -> bool {
+        matches!(self.leader, LeaderHint::Other(..))
+            && !self.is_probing
+            && self.batches.len() < FORWARDS_AT_ONCE + OVERTAKERS_MAX
     }
 
     /// Whether no batch is in flight to the current leader.

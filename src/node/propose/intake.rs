@@ -1,46 +1,44 @@
 //! Forms batches from two queues: this member's commands, and the batches that other members forward.
 
-use super::batch::{Batch, IfCutOff};
-use crate::NodeError;
-use quorate_raft::ForwardCall;
-use quorate_store::state_machine::{Caller, Command, Reply};
+use super::backlog::{Backlog, Proposal};
+use super::batch::Batch;
+use super::fair_queue::{FairQueue, QUANTUM};
+use parking_lot::Mutex;
+use quorate_raft::{FORWARDS_MAX, ForwardCall};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// One command from this member.
-pub(super) struct Proposal {
-    pub(super) caller: Caller,
-    pub(super) command: Command,
-    pub(super) bytes: usize,
-    pub(super) deadline: Instant,
-    pub(super) if_cut_off: IfCutOff,
-    pub(super) reply: oneshot::Sender<Result<Reply, NodeError>>,
-}
+/// The cluster's own commands get this much of every batch.
+const INTERNAL_BYTES_MAX: usize = 256 << 10;
 
 /// Builds batches from the local and the forwarded queue. Either queue could fill every batch by itself, so they take
-/// turns being drained first.
+/// turns being drained first. Even a full batch has room for a few small commands from both.
 pub(super) struct Intake {
-    own: mpsc::Receiver<Proposal>,
-    own_bytes: Arc<AtomicUsize>,
-    others: mpsc::Receiver<ForwardCall>,
+    own: Arc<Mutex<Backlog>>,
+    arrivals: mpsc::Receiver<()>,
+    calls: mpsc::Receiver<ForwardCall>,
+    /// Each call is a flow, so that small ones overtake large ones.
+    others: FairQueue<ForwardCall>,
+    received: u64,
     /// A forwarded call that did not fit into the previous batch.
     held: Option<ForwardCall>,
     others_first: bool,
 }
 
 impl Intake {
-    /// `own_bytes` is the total size of the commands in `own`. The intake subtracts each command that it takes.
+    /// `arrivals` gets a signal after something was added to `own`.
     pub(super) fn new(
-        own: mpsc::Receiver<Proposal>,
-        own_bytes: Arc<AtomicUsize>,
-        others: mpsc::Receiver<ForwardCall>,
+        own: Arc<Mutex<Backlog>>,
+        arrivals: mpsc::Receiver<()>,
+        calls: mpsc::Receiver<ForwardCall>,
     ) -> Self {
         Self {
             own,
-            own_bytes,
-            others,
+            arrivals,
+            calls,
+            others: FairQueue::default(),
+            received: 0,
             held: None,
             others_first: false,
         }
@@ -50,65 +48,118 @@ impl Intake {
     /// have left. Returns `None` once this member's own queue is closed.
     pub(super) async fn next(&mut self) -> Option<Batch> {
         loop {
-            let mut batch = Batch::new(Instant::now());
-            if self.held.is_none() {
+            while self.held.is_none() && self.others.len() + self.own.lock().len() == 0 {
                 tokio::select! {
-                    proposal = self.own.recv() => self.push(&mut batch, proposal?),
-                    Some(call) = self.others.recv() => self.held = Some(call),
+                    signal = self.arrivals.recv() => signal?,
+                    Some(call) = self.calls.recv() => self.receive(call),
                 }
             }
+            // Other members could keep this one busy forever.
+            if self.arrivals.is_closed() && self.own.lock().len() == 0 {
+                return None;
+            }
+            while self.others.len() < FORWARDS_MAX
+                && let Ok(call) = self.calls.try_recv()
+            {
+                self.receive(call);
+            }
+            let mut batch = Batch::new(Instant::now());
             self.others_first = !self.others_first;
             if self.others_first {
                 self.take_others(&mut batch);
             }
-            self.take_own(&mut batch);
+            self.take_internal(&mut batch);
+            while !batch.is_full() && self.take_own(&mut batch, usize::MAX).is_some() {}
             self.take_others(&mut batch);
+            self.take_small(&mut batch);
+            let mut left = QUANTUM;
+            while let Some((cost, call)) = self.others.pop(left) {
+                left -= cost;
+                batch.squeeze_in(call);
+            }
             if batch.close() {
                 return Some(batch);
             }
         }
     }
 
-    fn take_own(&mut self, batch: &mut Batch) {
-        while !batch.is_full()
-            && let Ok(proposal) = self.own.try_recv()
-        {
-            self.push(batch, proposal);
+    /// Waits until small commands of this member are next in line, and returns a batch of only those.
+    pub(super) async fn next_small(&mut self) -> Option<Batch> {
+        loop {
+            let mut batch = Batch::new(Instant::now());
+            self.take_internal(&mut batch);
+            self.take_small(&mut batch);
+            if batch.close() {
+                return Some(batch);
+            }
+            self.arrivals.recv().await?;
         }
+    }
+
+    fn receive(&mut self, call: ForwardCall) {
+        self.received += 1;
+        self.others.push(&[self.received], call.batch.len(), call);
+    }
+
+    fn take_internal(&self, batch: &mut Batch) {
+        let (mut own, mut bytes) = (self.own.lock(), 0);
+        while bytes < INTERNAL_BYTES_MAX
+            && let Some(proposal) = own.internal.pop_front()
+        {
+            bytes += proposal.bytes;
+            push(batch, proposal);
+        }
+    }
+
+    fn take_small(&self, batch: &mut Batch) {
+        let mut left = QUANTUM;
+        while let Some(cost) = self.take_own(batch, left) {
+            left -= cost;
+        }
+    }
+
+    /// Returns the command's cost.
+    fn take_own(&self, batch: &mut Batch, cost_max: usize) -> Option<usize> {
+        let (cost, proposal) = self.own.lock().clients.pop(cost_max)?;
+        push(batch, *proposal);
+        Some(cost)
     }
 
     /// Adds forwarded calls while they fit. The first that doesn't is held for the next batch.
     fn take_others(&mut self, batch: &mut Batch) {
-        while let Some(call) = self.held.take().or_else(|| self.others.try_recv().ok()) {
-            if let Err(call) = batch.splice(call) {
-                self.held = Some(call);
+        while !batch.is_full()
+            && let Some(call) = self
+                .held
+                .take()
+                .or_else(|| Some(self.others.pop(usize::MAX)?.1))
+        {
+            self.held = batch.splice(call).err();
+            if self.held.is_some() {
                 return;
             }
         }
     }
+}
 
-    fn push(&self, batch: &mut Batch, proposal: Proposal) {
-        self.own_bytes.fetch_sub(proposal.bytes, Ordering::Relaxed);
-        let Proposal {
-            caller, command, ..
-        } = proposal;
-        batch.push(
-            &caller,
-            &command,
-            proposal.deadline,
-            proposal.reply,
-            proposal.if_cut_off,
-        );
-    }
+fn push(batch: &mut Batch, proposal: Proposal) {
+    batch.push(
+        &proposal.caller,
+        &proposal.command,
+        proposal.deadline,
+        proposal.reply,
+        proposal.if_cut_off,
+    );
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::propose::batch::IfCutOff;
     use bytes::Bytes;
-    use quorate_store::state_machine::BatchBuilder;
     use quorate_store::state_machine::command::Put;
+    use quorate_store::state_machine::{BatchBuilder, Caller, Command};
     use std::time::Duration;
+    use tokio::sync::oneshot;
 
     const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -124,26 +175,28 @@ mod tests {
         })
     }
 
+    fn submit(backlog: &mut Backlog, connection: u64, command: Command) -> Box<dyn std::any::Any> {
+        let (reply, client) = oneshot::channel();
+        let proposal = Proposal {
+            caller: Caller::Nobody,
+            bytes: crate::propose::command_size::command_bytes(&command),
+            command,
+            if_cut_off: IfCutOff::Wait,
+            deadline: Instant::now() + TIMEOUT,
+            reply,
+        };
+        backlog.admit([0, 0, connection], proposal, usize::MAX);
+        Box::new(client)
+    }
+
     /// Fills both queues with the given numbers of large commands, one per forwarded batch. Also returns the callers'
     /// channels, because a command is skipped once its caller has left.
     fn full(own: usize, others: usize) -> (Intake, Vec<Box<dyn std::any::Any>>) {
-        let (own_queue, own_waiting) = mpsc::channel(own);
+        let (mut backlog, (own_queue, arrivals)) = (Backlog::default(), mpsc::channel(1));
         let (others_queue, others_waiting) = mpsc::channel(others);
         let deadline = Instant::now() + TIMEOUT;
         let mut clients: Vec<Box<dyn std::any::Any>> = Vec::new();
-        for _ in 0..own {
-            let (reply, client) = oneshot::channel();
-            let proposal = Proposal {
-                caller: Caller::Nobody,
-                command: large(),
-                bytes: 0,
-                if_cut_off: IfCutOff::Wait,
-                deadline,
-                reply,
-            };
-            assert!(own_queue.try_send(proposal).is_ok());
-            clients.push(Box::new(client));
-        }
+        clients.extend((0..own).map(|_| submit(&mut backlog, 1, large())));
         for _ in 0..others {
             let mut builder = BatchBuilder::new();
             builder.push(&large());
@@ -159,8 +212,7 @@ mod tests {
         }
         clients.push(Box::new(own_queue));
         clients.push(Box::new(others_queue));
-        let own_bytes = Arc::new(AtomicUsize::new(0));
-        let intake = Intake::new(own_waiting, own_bytes, others_waiting);
+        let intake = Intake::new(Arc::new(backlog.into()), arrivals, others_waiting);
         (intake, clients)
     }
 
@@ -171,8 +223,41 @@ mod tests {
         for _ in 0..4 {
             assert!(intake.next().await.is_some());
         }
-        let left = (intake.own.len(), intake.others.len());
+        let left = (intake.own.lock().len(), intake.others.len());
         assert!(left.0 <= EACH - 2 && left.1 <= EACH - 2, "left: {left:?}");
+    }
+
+    #[tokio::test]
+    async fn small_and_internal_commands_make_the_next_batch_during_a_flood() {
+        let (mut intake, mut clients) = full(20, 20);
+        let small = [
+            Command::LeaseGrant { id: 1, ttl: 5 },
+            Command::LeaseCheckpoint {
+                term: 1,
+                marks: Vec::new(),
+            },
+        ];
+        for is_large in [true, true, false, true] {
+            clients.extend(
+                small
+                    .clone()
+                    .map(|it| submit(&mut intake.own.lock(), 2, it)),
+            );
+            let batch = if is_large {
+                intake.next().await
+            } else {
+                intake.next_small().await
+            };
+            let commands =
+                quorate_store::state_machine::codec::decode_batch(batch.unwrap().encode(None))
+                    .unwrap();
+            assert!(
+                small
+                    .iter()
+                    .all(|it| commands.iter().any(|wanted| wanted.command == *it))
+            );
+            assert_eq!(commands.len() > 2, is_large);
+        }
     }
 
     #[tokio::test]

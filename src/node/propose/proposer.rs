@@ -1,30 +1,26 @@
-//! The callers' end of the command queue, and the queue's limits.
+//! The callers' end of the command queue.
 
+use super::backlog::{BYTES_MAX, Backlog, COMMANDS_MAX, Proposal, flow};
 use super::batch::IfCutOff;
 use super::batcher::Batcher;
-use super::command_size::{command_bytes, is_urgent};
-use super::intake::{Intake, Proposal};
+use super::command_size::command_bytes;
+use super::intake::Intake;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
+use parking_lot::Mutex;
+use quorate_base::memory::Memory;
 use quorate_raft::{FORWARDS_MAX, Links, PeerService};
 use quorate_store::state_machine::{Caller, Command, Reply};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-/// Maximum number of queued commands. Further ones are rejected with "too many requests".
-const QUEUE_COMMANDS_MAX: usize = 16_384;
-/// Extra slots for urgent commands, which free resources or report a problem.
-const QUEUE_URGENT_MAX: usize = 1024;
-/// Maximum total size of the queued commands.
-const QUEUE_BYTES_MAX: usize = 64 << 20;
-
 #[derive(Clone)]
 pub(crate) struct Proposer {
-    queue: mpsc::Sender<Proposal>,
-    queued_bytes: Arc<AtomicUsize>,
-    bytes_max: usize,
+    /// The batcher owns it, so that the callers hear when that stops.
+    backlog: Weak<Mutex<Backlog>>,
+    arrived: mpsc::Sender<()>,
+    memory: Arc<Memory>,
 }
 
 impl Proposer {
@@ -37,40 +33,29 @@ impl Proposer {
     ) -> (Self, Batcher) {
         let (forward, forwarded) = mpsc::channel(FORWARDS_MAX);
         peers.set_forward_calls(forward);
-        let (queue, waiting) = mpsc::channel(QUEUE_COMMANDS_MAX + QUEUE_URGENT_MAX);
-        let queued_bytes = Arc::new(AtomicUsize::new(0));
-        let intake = Intake::new(waiting, queued_bytes.clone(), forwarded);
+        let (backlog, (arrived, arrivals)) = (Arc::default(), mpsc::channel(1));
         let proposer = Self {
-            queue,
-            queued_bytes,
-            bytes_max: availability
-                .replica
-                .memory
-                .budget
-                .proposals(QUEUE_BYTES_MAX),
+            backlog: Arc::downgrade(&backlog),
+            arrived,
+            memory: availability.replica.memory.clone(),
         };
+        let intake = Intake::new(backlog, arrivals, forwarded);
         (proposer, Batcher::new(intake, availability, links))
     }
 
     /// The number of queued commands, and the limit without the slots for urgent ones.
     pub(crate) fn waiting(&self) -> (usize, usize) {
-        let waiting = self.queue.max_capacity() - self.queue.capacity();
-        (waiting, QUEUE_COMMANDS_MAX)
+        (
+            self.backlog.upgrade().map_or(0, |it| it.lock().len()),
+            COMMANDS_MAX,
+        )
     }
 
-    /// The total size of the queued commands.
+    /// The total size of the clients' queued commands.
     pub(crate) fn queued_bytes(&self) -> usize {
-        self.queued_bytes.load(Ordering::Relaxed)
-    }
-
-    /// Whether a command of size `bytes` must be rejected while `queued` bytes are waiting. Urgent commands are exempt,
-    /// because an overloaded cluster must still be able to free resources.
-    fn is_full_for(&self, command: &Command, bytes: usize, queued: usize) -> bool {
-        if is_urgent(command) {
-            return false;
-        }
-        let (waiting, _) = self.waiting();
-        waiting >= QUEUE_COMMANDS_MAX || (queued + bytes > self.bytes_max && queued > 0)
+        self.backlog
+            .upgrade()
+            .map_or(0, |it| it.lock().clients.cost())
     }
 
     /// Queues one command and waits for its reply.
@@ -80,11 +65,12 @@ impl Proposer {
         command: Command,
         deadline: Instant,
     ) -> impl Future<Output = Result<Reply, NodeError>> {
-        self.submit(caller, command, deadline, IfCutOff::Wait)
+        self.submit("", caller, command, deadline, IfCutOff::Wait)
     }
 
     pub(super) async fn submit(
         &self,
+        remote: &str,
         caller: Caller,
         command: Command,
         deadline: Instant,
@@ -92,8 +78,7 @@ impl Proposer {
     ) -> Result<Reply, NodeError> {
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
-        let queued = self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let is_full = self.is_full_for(&command, bytes, queued);
+        let flow = flow(&caller, remote);
         let proposal = Proposal {
             caller,
             command,
@@ -102,18 +87,14 @@ impl Proposer {
             if_cut_off,
             reply,
         };
-        let sent = if is_full {
-            Err(NodeError::TooManyRequests)
-        } else {
-            self.queue.try_send(proposal).map_err(|error| match error {
-                mpsc::error::TrySendError::Full(_) => NodeError::TooManyRequests,
-                mpsc::error::TrySendError::Closed(_) => NodeError::Stopped,
-            })
-        };
-        if let Err(error) = sent {
-            self.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            return Err(error);
-        }
+        let bytes_max = self.memory.budget.proposals(BYTES_MAX);
+        self.backlog
+            .upgrade()
+            .ok_or(NodeError::Stopped)?
+            .lock()
+            .admit(flow, proposal, bytes_max);
+        // This fails if the batcher has yet to see an earlier signal.
+        self.arrived.try_send(()).ok();
         let outcome = timeout_at(deadline, outcome).await?;
         outcome.unwrap_or(Err(NodeError::Stopped))
     }

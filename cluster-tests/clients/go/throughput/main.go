@@ -1,5 +1,5 @@
-// A closed loop of puts or gets through etcd's Go client, for the scenario go-client of scripts/bench. It prints the number
-// of calls, the seconds that they took, and their p99 in milliseconds. Any error ends it.
+// A closed loop of calls through etcd's Go client, for scripts/bench. It prints the number of calls, the seconds that they
+// took, and their p99 in milliseconds.
 package main
 
 import (
@@ -17,44 +17,61 @@ import (
 	"go.uber.org/zap"
 )
 
-const (
-	callers     = 256
-	connections = 16
-	keys        = 10_000
-	valueBytes  = 256
-)
+const keys = 10_000
 
 var (
-	call     = flag.String("call", "put", "put or get")
-	duration = flag.Duration("duration", 5*time.Second, "how long to send calls")
+	call        = flag.String("call", "put", "put, get or list")
+	callers     = flag.Int("callers", 256, "concurrent calls")
+	connections = flag.Int("connections", 16, "connections, which are spread over the endpoints")
+	valueBytes  = flag.Int("value-bytes", 256, "the size of a put")
+	duration    = flag.Duration("duration", 5*time.Second, "how long to send calls")
+	pause       = flag.Duration("pause", 0, "a caller's rest after each call")
+	retries     = flag.Bool("retry", false, "repeat a failed call until the end, instead of exiting")
 )
 
-// loop uses the same keys and values as cluster-tests/src/bench/load.rs.
+// send uses the same keys and values as cluster-tests/src/bench/load.rs.
+func send(client *clientv3.Client, value []byte, random *rand.ChaCha8) error {
+	ctx, key := context.Background(), fmt.Sprintf("bench/%016x", rand.Uint64N(keys)*0x9e3779b97f4a7c15)
+	var options []clientv3.OpOption
+	switch *call {
+	case "put":
+		random.Read(value[:len(value)/2])
+		_, err := client.Put(ctx, key, string(value))
+		return err
+	case "list":
+		key, options = "bench/", append(options, clientv3.WithPrefix())
+	}
+	found, err := client.Get(ctx, key, options...)
+	if err == nil && found.Count == 0 {
+		log.Fatal(key, " is missing")
+	}
+	return err
+}
+
 func loop(client *clientv3.Client, end time.Time) (latencies []time.Duration) {
-	value := bytes.Repeat([]byte("v"), valueBytes)
+	value := bytes.Repeat([]byte("v"), *valueBytes)
 	random := rand.NewChaCha8([32]byte(fmt.Appendf(nil, "%032d", rand.Uint64())))
 	for begun := time.Now(); begun.Before(end); begun = time.Now() {
-		key := fmt.Sprintf("bench/%016x", rand.Uint64N(keys)*0x9e3779b97f4a7c15)
-		if *call == "put" {
-			random.Read(value[:valueBytes/2])
-			if _, err := client.Put(context.Background(), key, string(value)); err != nil {
-				log.Fatal(err)
-			}
-		} else if found, err := client.Get(context.Background(), key); err != nil || found.Count != 1 {
-			log.Fatal("cannot read ", key, ": ", err)
+		err := send(client, value, random)
+		for err != nil && *retries && time.Now().Before(end) {
+			err = send(client, value, random)
+		}
+		if err != nil && !*retries {
+			log.Fatal(err)
 		}
 		latencies = append(latencies, time.Since(begun))
+		time.Sleep(*pause)
 	}
 	return latencies
 }
 
 func main() {
 	flag.Parse()
-	if flag.NArg() == 0 || (*call != "put" && *call != "get") {
-		log.Fatal("usage: throughput [-call put|get] [-duration 5s] ENDPOINT...")
+	if flag.NArg() == 0 || !slices.Contains([]string{"put", "get", "list"}, *call) {
+		log.Fatal("usage: throughput [FLAGS] ENDPOINT...")
 	}
 	time.AfterFunc(*duration+time.Minute, func() { log.Fatal("a call got no response") })
-	var clients [connections]*clientv3.Client
+	clients := make([]*clientv3.Client, *connections)
 	for number := range clients {
 		endpoints := []string{flag.Arg(number % flag.NArg())}
 		client, err := clientv3.New(clientv3.Config{Endpoints: endpoints, Logger: zap.NewNop()})
@@ -64,14 +81,14 @@ func main() {
 		clients[number] = client
 	}
 	var all sync.WaitGroup
-	var latencies [callers][]time.Duration
+	latencies := make([][]time.Duration, *callers)
 	begun := time.Now()
 	for number := range latencies {
-		all.Go(func() { latencies[number] = loop(clients[number%connections], begun.Add(*duration)) })
+		all.Go(func() { latencies[number] = loop(clients[number%len(clients)], begun.Add(*duration)) })
 	}
 	all.Wait()
 	took := time.Since(begun)
-	sorted := slices.Concat(latencies[:]...)
+	sorted := slices.Concat(latencies...)
 	slices.Sort(sorted)
 	fmt.Println(len(sorted), took.Seconds(), sorted[len(sorted)*99/100].Seconds()*1000)
 }

@@ -11,15 +11,12 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
     let mut servers = setup.start(3, &[]).await?;
     servers.fill(Keys::new(10_000), 0).await?;
-    let endpoints = servers
-        .leader_first()
-        .into_iter()
-        .map(|node| servers.address(node));
-    let endpoints = endpoints.collect::<Result<Vec<_>>>()?;
+    let endpoints = servers.endpoints()?;
     for call in ["put", "get"] {
-        run(call, Setup::WARM_UP, &endpoints).await?;
+        let flags = format!("-call={call}");
+        run(&flags, Setup::WARM_UP, &endpoints).await?;
         let before = servers.spent()?;
-        let [calls, seconds, p99] = run(call, setup.duration, &endpoints).await?;
+        let [calls, seconds, p99] = run(&flags, setup.duration, &endpoints).await?;
         let mut add = |what: &str, unit, value| {
             figures.add(format!("Go client, {call} c=256, {what}"), unit, value);
         };
@@ -35,16 +32,12 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
 }
 
 /// Runs `clients/go/throughput`.
-async fn run(call: &str, duration: Duration, endpoints: &[String]) -> Result<[f64; 3]> {
+pub(super) async fn run(flags: &str, duration: Duration, endpoints: &[String]) -> Result<[f64; 3]> {
     let program = std::env::var_os("GO_THROUGHPUT_BIN")
         .context("GO_THROUGHPUT_BIN is not set; use scripts/bench")?;
     let output = Command::new(program)
-        .args([
-            "-call",
-            call,
-            "-duration",
-            &format!("{}ms", duration.as_millis()),
-        ])
+        .args(flags.split(' '))
+        .arg(format!("-duration={}ms", duration.as_millis()))
         .args(endpoints)
         .kill_on_drop(true)
         .output()

@@ -4,6 +4,7 @@ mod archive;
 mod cores;
 mod crowd;
 mod failover;
+mod fairness;
 mod go_client;
 mod growth;
 mod join;
@@ -72,6 +73,8 @@ pub enum Scenario {
     Kubernetes,
     /// Lists and old watches of 5 to 100 kB (row 30).
     LargeReads,
+    /// A quiet client beside a flood (row 31).
+    Fairness,
     /// Hundreds of greedy and slow clients, on members with 256 MiB. Runs only if it is named.
     Crowd,
     /// The rows of the sizing table, up to 10 GB, while a member is replaced. Runs only if it is named.
@@ -86,7 +89,7 @@ impl fmt::Display for Scenario {
 }
 
 impl Scenario {
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Load,
         Self::GoClient,
         Self::Latency,
@@ -105,6 +108,7 @@ impl Scenario {
         Self::Repair,
         Self::Kubernetes,
         Self::LargeReads,
+        Self::Fairness,
     ];
     /// The scenarios that fit in three minutes.
     pub const QUICK: [Self; 4] = [Self::Load, Self::Watch, Self::Lease, Self::Failover];
@@ -141,6 +145,7 @@ impl Scenario {
             Self::Load => load::measure(setup).await,
             Self::GoClient => go_client::measure(setup).await,
             Self::LargeReads => large_reads::measure(setup).await,
+            Self::Fairness => fairness::measure(setup).await,
             Self::Latency => latency::measure(setup).await,
             Self::Million => million::measure(setup).await,
             Self::Watch => watch::measure(setup).await,

@@ -168,7 +168,12 @@ pub(in crate::api) async fn propose(
     }
     let proposed = node
         .writes
-        .propose(&call.caller, command, deadline.at)
+        .propose_from(
+            call.remote().unwrap_or(""),
+            &call.caller,
+            command,
+            deadline.at,
+        )
         .await;
     drop(disk_space);
     node.replica.meters.writes.observe(call.info.elapsed());

@@ -1,0 +1,49 @@
+//! Row 31 in `bench/goals.rs`: the puts of a quiet client, while another one floods the same members from the same address.
+
+use super::go_client::run;
+use crate::bench::figures::{Figures, Unit};
+use crate::bench::load::Keys;
+use crate::bench::setup::Setup;
+use anyhow::Result;
+
+const QUIET: &str = "-retry -callers=3 -connections=3 -pause=20ms";
+const FLOODS: [(&str, &str); 3] = [
+    ("small puts", "-callers=5000"),
+    ("large puts", "-callers=200 -value-bytes=200000"),
+    ("lists", "-callers=50 -call=list"),
+];
+
+pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
+    let mut figures = Figures::default();
+    for (name, flags) in FLOODS {
+        let servers = setup
+            .start(3, &["--quota-backend-bytes=8589934592"])
+            .await?;
+        servers
+            .fill(
+                Keys {
+                    count: 10_000,
+                    value_bytes: 1000,
+                },
+                0,
+            )
+            .await?;
+        let (endpoints, flags) = (
+            servers.endpoints()?,
+            format!("-retry -connections=3 {flags}"),
+        );
+        let flood = run(&flags, setup.duration + 2 * Setup::WARM_UP, &endpoints);
+        let quiet = async {
+            tokio::time::sleep(Setup::WARM_UP).await;
+            run(QUIET, setup.duration, &endpoints).await
+        };
+        let ([calls, seconds, _], [.., p99]) = tokio::try_join!(flood, quiet)?;
+        figures.add(
+            format!("flood of {name}, rate"),
+            Unit::PerSecond,
+            calls / seconds,
+        );
+        figures.add(format!("flood of {name}, quiet p99"), Unit::Millis, p99);
+    }
+    Ok(figures)
+}
