@@ -8,6 +8,7 @@
 )]
 
 use parking_lot::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 use std::{fs, io, thread};
 
@@ -16,6 +17,7 @@ const BYTES_PER_SECOND_MAX: u32 = 2 << 30;
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
+static LIMIT: AtomicUsize = AtomicUsize::new(usize::MAX);
 static SET_EAGER: Mutex<Option<fn(bool)>> = Mutex::new(None);
 
 /// Registers the function that turns the immediate return of memory on and off. Only a binary knows its allocator.
@@ -23,15 +25,16 @@ pub fn register(set_eager: fn(bool)) {
     *SET_EAGER.lock() = Some(set_eager);
 }
 
-/// Watches the process's memory until it exits. Does nothing if no allocator is registered, or it is already watched.
+/// Watches the process's memory until it exits. Does nothing if no allocator is registered. A later call changes the limit.
 pub fn keep_within(limit: usize) -> io::Result<()> {
+    LIMIT.store(limit, Relaxed);
     let Some(set_eager) = SET_EAGER.lock().take() else {
         return Ok(());
     };
     let watch = move || {
         let mut was_eager = false;
         loop {
-            let spare = (limit / 2).checked_sub(anonymous_bytes().unwrap_or(0));
+            let spare = (LIMIT.load(Relaxed) / 2).checked_sub(anonymous_bytes().unwrap_or(0));
             // Repeat it, because new threads can bring new arenas.
             if spare.is_none() || was_eager {
                 set_eager(spare.is_none());

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 /// Version 1 reports a number near 2^63 if there is no limit.
 const UNLIMITED: u64 = 1 << 62;
 
-/// The lowest limit of this process's cgroup and its visible ancestors, in bytes.
+/// The lowest limit of this process's cgroup and its ancestors, in bytes. Version 2 doesn't report ancestors outside a container.
 pub fn memory_limit() -> Option<u64> {
     find_limit(|path| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned()))
 }
@@ -17,10 +17,16 @@ fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
     let files = mounts
         .lines()
         .filter_map(|mount| limit_files(mount, &groups));
-    let limits = files
-        .flatten()
-        .filter_map(|file| read(&file)?.trim().parse().ok());
+    let limits = files.flatten().filter_map(|file| limit_in(&read(&file)?));
     limits.filter(|limit| *limit < UNLIMITED).min()
+}
+
+/// Reads a file with one number, or version 1's `memory.stat`, which also covers the ancestors that a container hides.
+fn limit_in(text: &str) -> Option<u64> {
+    let inherited = text
+        .lines()
+        .find_map(|it| it.strip_prefix("hierarchical_memory_limit "));
+    inherited.unwrap_or(text).trim().parse().ok()
 }
 
 /// The files that can hold this process's limits, below the mount that one line of `mountinfo` describes.
@@ -33,7 +39,7 @@ fn limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
         // Above `memory.high`, a process is throttled so hard that it might as well be dead.
         ["cgroup2", ..] => ("", &["memory.max", "memory.high"][..]),
         ["cgroup", _, options] if lists(options, "memory") => {
-            ("memory", &["memory.limit_in_bytes"][..])
+            ("memory", &["memory.limit_in_bytes", "memory.stat"][..])
         }
         _ => return None,
     };
@@ -95,5 +101,10 @@ mod tests {
         let with = |text| limit(groups, &mounts, &[("/mem/memory.limit_in_bytes", text)]);
         assert_eq!(with("268435456\n"), Some(256 << 20));
         assert_eq!(with("9223372036854771712\n"), None);
+        let stat = "cache 4096\nhierarchical_memory_limit 500\nhierarchical_memsw_limit 900\ntotal_rss 7\n";
+        assert_eq!(
+            limit(groups, &mounts, &[("/mem/memory.stat", stat)]),
+            Some(500)
+        );
     }
 }

@@ -18,7 +18,7 @@ pub struct Allowance<'r> {
 
 impl<'r> Allowance<'r> {
     pub fn new(reservation: &'r mut Reservation, copies: usize) -> Self {
-        let budget = reservation.memory().budget;
+        let budget = reservation.memory().budget();
         Self {
             bytes_max: budget.response_max(),
             reservation: Some(reservation),

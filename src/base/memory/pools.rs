@@ -3,12 +3,13 @@
 use super::{Budget, Pool};
 use crate::telemetry::metrics::{Counter, Gauge, GaugeGuard};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use tokio::sync::{Mutex, Notify};
+use std::sync::{Arc, OnceLock};
+use tokio::sync::{Mutex, Notify, watch};
 
 pub struct Memory {
-    pub budget: Budget,
+    /// `usize::MAX` if there is none.
+    limit: AtomicUsize,
     /// Calls that were ended because their client was too slow while memory was short.
     pub evictions: Counter,
     pools: [State; Pool::ALL.len()],
@@ -17,7 +18,6 @@ pub struct Memory {
 
 #[derive(Default)]
 struct State {
-    capacity: usize,
     used: AtomicUsize,
     waiting: Gauge,
     /// Held by the first waiter. The lock is fair, so it orders the others.
@@ -33,15 +33,30 @@ pub struct Level {
 
 impl Memory {
     pub fn new(budget: Budget) -> Arc<Self> {
-        Arc::new(Self {
-            budget,
+        let memory = Self {
+            limit: AtomicUsize::default(),
             evictions: Counter::default(),
-            pools: Pool::ALL.map(|pool| State {
-                capacity: budget.pool(pool).unwrap_or(usize::MAX),
-                ..State::default()
-            }),
+            pools: Default::default(),
             became_short: Notify::new(),
-        })
+        };
+        memory.set_budget(budget);
+        Arc::new(memory)
+    }
+
+    pub fn budget(&self) -> Budget {
+        Budget {
+            limit: Some(self.limit.load(SeqCst)).filter(|it| *it < usize::MAX),
+        }
+    }
+
+    /// Resizes the pools. What is already reserved stays.
+    pub fn set_budget(&self, budget: Budget) {
+        self.limit.store(budget.limit.unwrap_or(usize::MAX), SeqCst);
+        self.pools.iter().for_each(|it| it.freed.notify_one());
+    }
+
+    fn capacity(&self, pool: Pool) -> usize {
+        self.budget().pool(pool).unwrap_or(usize::MAX)
     }
 
     /// Returns an empty reservation.
@@ -51,11 +66,12 @@ impl Memory {
             pool,
             bytes: 0,
             has_waited: false,
+            alive: OnceLock::new(),
         }
     }
 
     pub fn reserve_if_limited(self: &Arc<Self>, pool: Pool) -> Option<Reservation> {
-        self.budget.limit.map(|_| self.reserve(pool))
+        self.budget().limit.map(|_| self.reserve(pool))
     }
 
     pub fn level(&self, pool: Pool) -> Level {
@@ -77,21 +93,11 @@ impl Memory {
         &self.pools[pool as usize]
     }
 
-    fn is_short(&self, pool: Pool) -> bool {
-        let (level, capacity) = (self.level(pool), self.state(pool).capacity);
-        match pool {
-            Pool::Events => level.used > capacity / 4 * 3,
-            // A watch holds memory from both pools.
-            Pool::Streams if self.is_short(Pool::Events) => true,
-            _ => level.waiting > 0 || level.used > capacity,
-        }
-    }
-
-    /// Returns when others need the memory that the users of `pool` hold.
+    /// Returns when someone waits for the memory that the users of `pool` hold.
     pub async fn shortage(&self, pool: Pool) {
         loop {
             let changed = self.became_short.notified();
-            if self.is_short(pool) {
+            if self.level(pool).waiting > 0 {
                 return;
             }
             changed.await;
@@ -105,6 +111,7 @@ pub struct Reservation {
     pool: Pool,
     bytes: usize,
     has_waited: bool,
+    alive: OnceLock<watch::Sender<()>>,
 }
 
 impl Reservation {
@@ -120,11 +127,14 @@ impl Reservation {
         self.bytes
     }
 
+    /// A channel that closes when this is dropped.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.alive.get_or_init(watch::Sender::default).subscribe()
+    }
+
     pub fn pool_for(&self, bytes: usize) -> Pool {
         match self.pool {
-            Pool::Responses if bytes > self.memory.state(Pool::Responses).capacity / 4 => {
-                Pool::Lists
-            }
+            Pool::Responses if bytes > self.memory.capacity(Pool::Responses) / 4 => Pool::Lists,
             pool => pool,
         }
     }
@@ -137,11 +147,12 @@ impl Reservation {
     /// Changes the size if there is room and nobody is waiting for it. Returns whether it did.
     pub fn try_resize(&mut self, bytes: usize) -> bool {
         let state = self.memory.state(self.pool_for(bytes));
+        let capacity = self.memory.capacity(self.pool_for(bytes));
         match self.has_waited {
             // The data may have grown during the wait. That mustn't send its reader to the back of the queue forever.
-            true => self.resize_within(bytes, state.capacity.saturating_add(state.capacity / 8)),
+            true => self.resize_within(bytes, capacity.saturating_add(capacity / 8)),
             false if bytes > self.bytes && state.waiting.value() > 0 => false,
-            false => self.resize_within(bytes, state.capacity),
+            false => self.resize_within(bytes, capacity),
         }
     }
 
@@ -151,11 +162,17 @@ impl Reservation {
         self.has_waited = false;
         if !self.try_resize(bytes) {
             let memory = self.memory.clone();
-            let state = memory.state(self.pool_for(bytes));
-            let _waiting = memory.count_waiter(self.pool_for(bytes));
-            let _turn = state.turn.lock().await;
-            while !self.resize_within(bytes, state.capacity) {
-                state.freed.notified().await;
+            // A new limit can move the reservation to another pool.
+            'queues: loop {
+                let pool = self.pool_for(bytes);
+                let _waiting = memory.count_waiter(pool);
+                let _turn = memory.state(pool).turn.lock().await;
+                while pool == self.pool_for(bytes) {
+                    if self.resize_within(bytes, memory.capacity(pool)) {
+                        break 'queues;
+                    }
+                    memory.state(pool).freed.notified().await;
+                }
             }
         }
         self.has_waited = true;
@@ -183,9 +200,6 @@ impl Reservation {
                 .is_err()
             {
                 return false;
-            }
-            if self.memory.is_short(pool) {
-                self.memory.became_short.notify_waiters();
             }
         }
         if self.bytes > kept {

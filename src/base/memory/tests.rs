@@ -75,3 +75,34 @@ fn any_size_fits_without_a_limit() {
     let mut reservation = Memory::new(Budget::default()).reserve(Pool::Responses);
     assert!(Allowance::new(&mut reservation, 4).take(2000 * MIB));
 }
+
+#[test]
+fn overfull_pool_is_no_shortage_while_nobody_waits() {
+    let memory = memory();
+    let mut held = Pool::ALL.map(|pool| memory.reserve(pool));
+    for reservation in &mut held {
+        reservation.resize(100 * MIB);
+    }
+    assert!(
+        Pool::ALL
+            .iter()
+            .all(|pool| memory.shortage(*pool).now_or_never().is_none())
+    );
+}
+
+#[test]
+fn raised_limit_ends_a_wait_and_a_lowered_one_starts_it() {
+    let memory = memory();
+    let _held = holding(&memory, 40 * MIB).unwrap();
+    // Under the second limit, the same size no longer counts as a list.
+    for limit in [512 * MIB, 8000 * MIB] {
+        memory.set_budget(Budget {
+            limit: Some(256 * MIB),
+        });
+        let mut list = memory.reserve(Pool::Responses);
+        let mut wait = Box::pin(list.wait_for(60 * MIB));
+        assert!((&mut wait).now_or_never().is_none());
+        memory.set_budget(Budget { limit: Some(limit) });
+        assert!(wait.now_or_never().is_some());
+    }
+}

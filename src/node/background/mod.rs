@@ -9,6 +9,7 @@
 //! | [`disk_space`] | a member goes on standby, or raises an alarm, before its disk is full |
 //! | [`disk_alarm`] | the member remembers that alarm, so that it can clear it again |
 //! | [`corrupt_check`] | the leader compares the members' data |
+//! | [`memory_limit`] | the member follows changes of its cgroup's limit |
 //! | [`tasks`] | runs them |
 
 mod auto_compaction;
@@ -17,6 +18,7 @@ mod disk_alarm;
 mod disk_check;
 mod disk_reserve;
 mod disk_space;
+mod memory_limit;
 mod tasks;
 mod undo_retention;
 mod undo_space;

@@ -3,7 +3,7 @@
 use super::disk_check::DiskCheck;
 use super::disk_space::DiskWatch;
 use super::undo_space::UndoSpace;
-use super::{auto_compaction, corrupt_check, undo_retention};
+use super::{auto_compaction, corrupt_check, memory_limit, undo_retention};
 use crate::Node;
 use crate::times::TimeKeeper;
 use quorate_base::config::Config;
@@ -50,7 +50,9 @@ impl BackgroundTasks {
     pub async fn run(self) {
         let (node, config) = (&self.node, &self.config);
         let time_limit = config.request_timeout();
+        let worker = self.disk_space.worker.clone();
         tokio::join!(
+            memory_limit::follow(&node.replica.memory, config.memory_limit, worker),
             self.disk_space.run(node),
             self.times.run(&node.times, &node.reads),
             auto_compaction::run(node, config.auto_compaction, time_limit),

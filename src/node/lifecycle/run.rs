@@ -422,7 +422,7 @@ impl OpenMember {
         halt: mpsc::Sender<FatalError>,
     ) -> anyhow::Result<(State, Listening)> {
         let (env, journal) = (&self.env, Journal::new(&self.env, data_dir));
-        let dir = state_dir(env, data_dir, self.memory.budget, in_use);
+        let dir = state_dir(env, data_dir, self.memory.budget(), in_use);
         let state = State::open(env, &data_dir.member_dir, dir, &self.log, &journal)?;
         let port = self
             .peers

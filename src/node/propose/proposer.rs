@@ -87,7 +87,7 @@ impl Proposer {
             if_cut_off,
             reply,
         };
-        let bytes_max = self.memory.budget.proposals(BYTES_MAX);
+        let bytes_max = self.memory.budget().proposals(BYTES_MAX);
         self.backlog
             .upgrade()
             .ok_or(NodeError::Stopped)?

@@ -152,7 +152,7 @@ impl Backups {
         let abandoned = waiting.abandoned();
         let snapshots = &self.snapshots;
         let (store, disk) = (self.replica.store(), snapshots.disk().clone());
-        let (path, budget) = (snapshots.temporary(), self.replica.memory.budget);
+        let (path, budget) = (snapshots.temporary(), self.replica.memory.budget());
         let begin = move || {
             let view = HeldView::of(store).map_err(io::Error::other)?;
             let revision = view.view().revision();

@@ -22,7 +22,7 @@ const SAMPLE_RANGES: usize = 4;
 impl Reads {
     /// The expected size of the pairs that `command` returns, or `None` if it needs no reservation.
     pub fn large_reply_bytes(&self, caller: &Caller, command: &Command) -> Option<usize> {
-        let budget = self.replica.memory.budget;
+        let budget = self.replica.memory.budget();
         let bytes_max = budget.response_max()?;
         let estimate = Estimate {
             store: &self.replica.store(),

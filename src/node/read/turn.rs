@@ -95,7 +95,7 @@ impl Reads {
         let (memory, read) = (&self.replica.memory, Arc::new(read));
         let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
-        let patience = limits.patience(memory.budget);
+        let patience = limits.patience(memory.budget());
         let wait = limits.wait();
         loop {
             let is_next = place.is_some();
@@ -117,7 +117,7 @@ impl Reads {
             };
             let bytes = match self.on_readers(attempt, wait).await? {
                 Attempt::Done(result, reservation) => return Ok((result, reservation)),
-                Attempt::NeverFits => return Err(too_large(memory.budget)),
+                Attempt::NeverFits => return Err(too_large(memory.budget())),
                 Attempt::Needs(bytes) => Some(bytes),
                 Attempt::UnmeasuredList => None,
             };
@@ -137,7 +137,7 @@ impl Reads {
                     }
                 }
             };
-            match (patience, memory.budget.limit) {
+            match (patience, memory.budget().limit) {
                 (None, _) => turn.await,
                 (Some(until), Some(_)) => timeout_at(until, turn).await?,
                 (Some(until), None) => is_exempt = timeout_at(until, turn).await.is_err(),

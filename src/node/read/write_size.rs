@@ -14,7 +14,7 @@ impl Reads {
         if self.is_disk_low() && footprint::may_delete(command) {
             return true;
         }
-        self.replica.memory.budget.limit.is_some()
+        self.replica.memory.budget().limit.is_some()
             && footprint::may_be_large(command)
             && !self.replica.store().view().is_ok_and(|view| {
                 footprint::is_clearly_small(&view.with_tombstone_limit(), command)
@@ -46,7 +46,7 @@ impl Reads {
         command: &Command,
         limits: ReadLimits<'_>,
     ) -> Result<Result<Option<SpaceClaim>, Shortage>, NodeError> {
-        let budget = self.replica.memory.budget;
+        let budget = self.replica.memory.budget();
         let space = self.is_disk_low().then(|| self.delete_space.clone());
         let (store, caller, command) = (self.replica.store(), caller.clone(), command.clone());
         let measure = move || {

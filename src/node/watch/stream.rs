@@ -29,6 +29,8 @@ pub struct WatchStream {
     work: Option<Work>,
     /// The notice whose previous values `work` is reading.
     incomplete: Option<Notice>,
+    /// Closes once the client has taken the events that were last read from the store.
+    last_step: Option<tokio::sync::watch::Receiver<()>>,
 }
 
 /// A job on the watch reader. The stream owns it, not the caller's future, so that `next` is cancel-safe.
@@ -51,6 +53,7 @@ impl WatchStream {
             stream,
             work: None,
             incomplete: None,
+            last_step: None,
         }
     }
 
@@ -126,10 +129,14 @@ impl WatchStream {
 
     /// Reads past events from the store for the watchers that are behind.
     fn step(&mut self, plan: Plan, needed: Option<usize>) {
-        let reads = self.reads.clone();
+        let (reads, last_step) = (self.reads.clone(), self.last_step.clone());
         self.work = Some(Box::pin(async move {
             let mut reservation = reads.replica.memory.reserve_if_limited(Pool::Streams);
             if let (Some(reservation), Some(needed)) = (&mut reservation, needed) {
+                // As a waiter, a stream could get its own slow client cut off.
+                if let Some(mut last_step) = last_step {
+                    last_step.changed().await.ok();
+                }
                 reservation.wait_for(needed).await;
             }
             // Load the store after the plan was made, so that it holds everything that the hub has distributed.
@@ -148,6 +155,11 @@ impl WatchStream {
     /// Fills in the previous values, which a notice from memory lacks. A few are read inline. If there are many, this
     /// starts a job on the watch reader and returns `None`.
     fn complete(&mut self, notice: Notice) -> Result<Option<Notice>, NodeError> {
+        if let Notice::Events { events, .. } = &notice
+            && let Some(held) = events.reservation().filter(|it| it.pool() == Pool::Streams)
+        {
+            self.last_step = Some(held.subscribe());
+        }
         let Notice::Events {
             events,
             with_previous: true,
@@ -166,7 +178,7 @@ impl WatchStream {
             .reads
             .replica
             .memory
-            .budget
+            .budget()
             .response_max()
             .unwrap_or(usize::MAX);
         let read = move || {

@@ -89,7 +89,7 @@ impl Hub {
 
     /// Creates a hub whose queues count against a member's memory.
     pub fn within(memory: &Arc<Memory>) -> Self {
-        let (budget, usual) = (memory.budget, Limits::default());
+        let (budget, usual) = (memory.budget(), Limits::default());
         let hub = Self::new(Limits {
             inbox_bytes: budget.buffer(usual.inbox_bytes),
             queue_bytes: budget.per_stream(usual.queue_bytes),

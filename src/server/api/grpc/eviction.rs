@@ -112,7 +112,7 @@ async fn watch(
         if !(std::mem::replace(&mut was_late, is_late) && is_late) {
             continue;
         }
-        if memory.budget.limit.is_some() {
+        if memory.budget().limit.is_some() {
             (state.body, state.rest) = (None, Bytes::new());
             memory.evictions.increment();
             let (remote, pool) = (client.as_deref(), pool.name());

@@ -34,7 +34,8 @@ pub(in crate::api) async fn range_stream(
         let node = call.node();
         let mut turn = node.replica.memory.reserve_if_limited(Pool::Streams);
         // The response will count against the streams' pool, and can fill it.
-        if let (Some(turn), Some(all)) = (&mut turn, node.replica.memory.budget.pool(Pool::Streams))
+        if let (Some(turn), Some(all)) =
+            (&mut turn, node.replica.memory.budget().pool(Pool::Streams))
         {
             turn.wait_for(all).await;
         }

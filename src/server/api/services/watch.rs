@@ -313,7 +313,7 @@ impl Session {
             }
             Notice::TooLarge { id, next } => {
                 self.watchers.remove(&id);
-                let limit_mib = self.call.node().replica.memory.budget.limit.unwrap_or(0) >> 20;
+                let limit_mib = self.call.node().replica.memory.budget().limit.unwrap_or(0) >> 20;
                 tracing::warn!(
                     limit_mib,
                     "cancelled a watch whose previous values don't fit in memory"

@@ -7,7 +7,7 @@ pub(super) fn write(page: &mut Page, memory: &Memory) {
     page.gauge(
         "quorate_memory_limit_bytes",
         "The memory limit that the member plans with, or 0 if there is none.",
-        memory.budget.limit.unwrap_or(0),
+        memory.budget().limit.unwrap_or(0),
     );
     let mut by_pool = |name, help, value: &dyn Fn(Pool) -> u64| {
         page.family(name, Kind::Gauge, help);
@@ -18,7 +18,7 @@ pub(super) fn write(page: &mut Page, memory: &Memory) {
     by_pool(
         "quorate_memory_pool_bytes",
         "Size of each pool for messages in flight, or 0 if they are not counted.",
-        &|pool| memory.budget.pool(pool).unwrap_or(0) as u64,
+        &|pool| memory.budget().pool(pool).unwrap_or(0) as u64,
     );
     by_pool(
         "quorate_memory_reserved_bytes",
