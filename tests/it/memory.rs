@@ -123,14 +123,13 @@ async fn response_that_can_never_fit_is_rejected_with_the_limit() {
             "{status}"
         );
     }
-    let json = post(
-        &cluster,
-        0,
-        "/v3/kv/range",
-        r#"{"key":"aw==","range_end":"bA==","limit":20}"#,
-    )
-    .await;
-    assert_eq!(json.status, 429);
+    for (limit, status) in [(30, 200), (0, 429)] {
+        let request = format!(r#"{{"key":"aw==","range_end":"bA==","limit":{limit}}}"#);
+        assert_eq!(
+            post(&cluster, 0, "/v3/kv/range", &request).await.status,
+            status
+        );
+    }
 
     // These scan the same keys, but keep little.
     let keys = RangeRequest {
@@ -150,7 +149,7 @@ async fn response_that_can_never_fit_is_rejected_with_the_limit() {
 async fn stalled_reader_is_cut_off_when_another_list_waits() {
     let cluster = limited().await;
     fill(&cluster).await;
-    let body = r#"{"key":"aw==","range_end":"bA==","limit":6}"#;
+    let body = r#"{"key":"aw==","range_end":"bA==","limit":24}"#;
     let mut stalled = start_post(&cluster, "/v3/kv/range", body.len(), body).await;
     stalled.read_u8().await.unwrap();
     cluster.put(0, "small", "2").await;
@@ -167,8 +166,8 @@ async fn stalled_reader_is_cut_off_when_another_list_waits() {
         crate::harness::TIMEOUT,
         stalled.read_to_string(&mut received),
     );
-    assert!(rest.await.unwrap().unwrap() < 6 * VALUE_BYTES);
-    assert!(received.contains("content-length: 400"));
+    assert!(rest.await.unwrap().unwrap() < 24 * VALUE_BYTES);
+    assert!(received.contains("content-length: 1600"));
     all_is_returned(&cluster).await;
 }
 
@@ -176,7 +175,7 @@ async fn stalled_reader_is_cut_off_when_another_list_waits() {
 async fn write_that_returns_large_values_waits_for_memory() {
     let cluster = limited().await;
     fill(&cluster).await;
-    let body = r#"{"key":"aw==","range_end":"bA==","limit":6}"#;
+    let body = r#"{"key":"aw==","range_end":"bA==","limit":24}"#;
     let mut stalled = start_post(&cluster, "/v3/kv/range", body.len(), body).await;
     stalled.read_u8().await.unwrap();
     let put = PutRequest {

@@ -26,7 +26,7 @@ mod grpc;
 mod messages;
 mod services;
 
-pub use calls::response_memory::FromGateway;
+pub use calls::response_memory::{FromGateway, ListedPairs};
 pub use calls::rpc::{Kind, Rpc};
 pub use calls::{EtcdService, Limits};
 pub use connection::gate::{Admission, Gate, Port};

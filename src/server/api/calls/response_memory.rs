@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use prost::Message;
 use quorate_base::memory::{Memory, Pool, Reservation, SMALL_BYTES};
 use quorate_proto::etcdserverpb::RangeResponse;
+use quorate_proto::mvccpb::KeyValue;
 use std::any::Any;
 use std::sync::Arc;
 
@@ -18,6 +19,10 @@ const PAIRS_FIELD: u32 = 2;
 /// the response's reservation for longer, and gets it as an extension of type `Arc<Reservation>`.
 #[derive(Clone, Copy)]
 pub struct FromGateway;
+
+/// A response extension with the pairs of a long list, which the gateway encodes itself. The message then has none.
+#[derive(Clone)]
+pub struct ListedPairs(pub Vec<KeyValue>);
 
 #[derive(Default)]
 pub(in crate::api) struct ResponseMemory {
@@ -43,7 +48,17 @@ impl ResponseMemory {
         memory: &Arc<Memory>,
         client: Option<&Arc<str>>,
     ) -> Response<ReplyBody> {
-        let reservation = self.reservation.lock().take();
+        let mut reservation = self.reservation.lock().take();
+        if self.is_for_gateway
+            && let Some(range) = (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>()
+            && let Some(reservation) = reservation.take_if(|_| !range.kvs.is_empty())
+        {
+            let pairs = ListedPairs(std::mem::take(&mut range.kvs));
+            let mut response = framing::reply(range);
+            response.extensions_mut().insert(pairs);
+            response.extensions_mut().insert(Arc::new(reservation));
+            return response;
+        }
         let mut response = match (&mut message as &mut dyn Any).downcast_mut::<RangeResponse>() {
             Some(range) if reservation.is_some() => {
                 framing::reply_in_pieces(range.encoded_len(), pieces(std::mem::take(range)))
@@ -94,7 +109,6 @@ fn pieces(mut range: RangeResponse) -> impl Iterator<Item = Bytes> {
 mod tests {
     use super::*;
     use quorate_proto::etcdserverpb::ResponseHeader;
-    use quorate_proto::mvccpb::KeyValue;
 
     #[test]
     fn pieces_add_up_to_the_usual_encoding() {

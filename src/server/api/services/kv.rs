@@ -4,6 +4,7 @@ use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
 use crate::api::messages::{convert, header, status, validate};
 use quorate_base::types::Revision;
+use quorate_node::ReadLimits;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest,
@@ -22,10 +23,15 @@ pub(in crate::api) async fn range(
         return Err(status::not_for_learners());
     }
     let query = convert::range_query(request).map_err(status::invalid)?;
+    // A list is encoded in pieces, also by the gateway.
+    let limits = ReadLimits {
+        copies: 1,
+        ..call.read_limits(1)
+    };
     let read = call
         .node()
         .reads
-        .range(&call.caller, query, serializable, call.read_limits(1));
+        .range(&call.caller, query, serializable, limits);
     let answer = match read.await {
         Ok(((revision, result), reservation)) => {
             call.info.memory.keep(reservation);

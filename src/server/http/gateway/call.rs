@@ -1,14 +1,14 @@
 //! Calls a gRPC service in-process, as if the call had arrived over HTTP/2. The service's own validation, permissions,
 //! deadlines and audit logging therefore apply.
 
-use crate::api::{EtcdService, FromGateway, HttpBody, framed};
+use crate::api::{EtcdService, FromGateway, HttpBody, ListedPairs, framed};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
-use http::{Method, Request, StatusCode, Uri, Version};
+use http::{Extensions, Method, Request, StatusCode, Uri, Version};
 use http_body_util::Full;
 use prost::Message;
-use quorate_base::memory::Reservation;
 use quorate_base::types::HAS_ALTERNATIVES;
-use std::sync::Arc;
+use quorate_proto::etcdserverpb::RangeResponse;
+use std::any::Any;
 use tonic::codec::Codec;
 use tonic::{Code, Status, Streaming};
 use tonic_prost::ProstCodec;
@@ -18,14 +18,14 @@ const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Headers with this prefix are passed on as gRPC metadata.
 const METADATA: &str = "grpc-metadata-";
 
-/// Calls `path`. Returns the first response, if there is one, the stream of the remaining ones, and the memory that
-/// is reserved for a large response.
+/// Calls `path`. Returns the first response, if there is one, the stream of the remaining ones, and the extensions
+/// that [`FromGateway`] describes.
 pub(super) async fn call<A: Message + Default + 'static>(
     service: EtcdService,
     path: &'static str,
     metadata: HeaderMap,
     question: HttpBody,
-) -> Result<(Option<A>, Streaming<A>, Option<Arc<Reservation>>), Status> {
+) -> Result<(Option<A>, Streaming<A>, Extensions), Status> {
     let mut call = Request::new(question);
     *call.method_mut() = Method::POST;
     *call.version_mut() = Version::HTTP_2;
@@ -33,7 +33,7 @@ pub(super) async fn call<A: Message + Default + 'static>(
     *call.headers_mut() = metadata;
     call.extensions_mut().insert(FromGateway);
     let mut answered = service.answer(call).await;
-    let reservation = answered.extensions_mut().remove();
+    let extensions = std::mem::take(answered.extensions_mut());
     let refused = Status::from_header_map(answered.headers());
     if let Some(status) = refused.filter(|status| status.code() != Code::Ok) {
         return Err(status);
@@ -44,7 +44,7 @@ pub(super) async fn call<A: Message + Default + 'static>(
     );
     let mut messages =
         Streaming::new_response(decoder, body, StatusCode::OK, None, Some(usize::MAX));
-    Ok((messages.message().await?, messages, reservation))
+    Ok((messages.message().await?, messages, extensions))
 }
 
 /// Sends one request on behalf of the client that sent these headers. Returns the first response and the stream of the
@@ -59,8 +59,13 @@ pub(in crate::http) async fn ask<A: Message + Default + 'static>(
     let mut metadata = metadata(asked)?;
     // The page would rather say what is wrong than wait.
     metadata.insert(HAS_ALTERNATIVES, HeaderValue::from_static("true"));
-    let (first, rest, _) = call(service, path, metadata, question).await?;
-    Ok((first.ok_or_else(no_response)?, rest))
+    let (first, rest, mut extensions) = call::<A>(service, path, metadata, question).await?;
+    let mut first = first.ok_or_else(no_response)?;
+    if let Some(ListedPairs(pairs)) = extensions.remove() {
+        let range = (&mut first as &mut dyn Any).downcast_mut::<RangeResponse>();
+        range.ok_or_else(no_response)?.kvs = pairs;
+    }
+    Ok((first, rest))
 }
 
 pub(super) fn no_response() -> Status {

@@ -8,6 +8,7 @@
 //! |---|---|
 //! | [`methods`] | each call's message types, from the descriptors of `proto/` |
 //! | [`json`] | JSON to protobuf and back |
+//! | [`list`] | a long list as JSON, in pieces |
 //! | [`objects`] | splits a request stream into JSON objects |
 //! | [`call`] | a call inside this process |
 //! | [`relay`] | turns HTTP requests into calls, and their responses into JSON |
@@ -15,6 +16,7 @@
 
 mod call;
 mod json;
+mod list;
 mod methods;
 mod objects;
 mod refusal;

@@ -1,11 +1,13 @@
 //! Turns an HTTP request into a gRPC call, and the call's result into an HTTP response.
 
 use super::super::response;
-use super::call;
 use super::methods::{Method, Methods};
 use super::objects::Objects;
 use super::refusal;
-use crate::api::{Encoded, EtcdService, Evictable, HttpBody, HttpClient, Kind, Upload};
+use super::{call, list};
+use crate::api::{
+    Encoded, EtcdService, Evictable, HttpBody, HttpClient, Kind, ListedPairs, Upload,
+};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use http::header::{CONTENT_LENGTH, HeaderName};
@@ -99,7 +101,7 @@ impl Gateway {
             Box::pin(Full::new(frame))
         };
         let service = self.service.for_client(client.address.clone(), None);
-        let (first, messages, reservation) =
+        let (first, messages, mut extensions) =
             call::call(service, method.rpc.path, metadata, question).await?;
         let mut response = if matches!(method.rpc.kind, Kind::ServerStream | Kind::BidiStream) {
             response::streamed(response::JSON, lines(method.clone(), first, messages))
@@ -107,11 +109,22 @@ impl Gateway {
             let Encoded(message) = first.ok_or_else(call::no_response)?;
             let mut json = Vec::with_capacity(2 * message.len());
             written(method, message, &mut json)?;
-            let length = json.len();
-            let mut whole = response::whole(StatusCode::OK, response::JSON, json);
+            let (length, mut whole) = match extensions.remove() {
+                Some(ListedPairs(pairs)) => {
+                    let (length, pieces) = list::pieces(json, pairs);
+                    (
+                        length,
+                        response::streamed(response::JSON, stream::iter(pieces)),
+                    )
+                }
+                None => (
+                    json.len(),
+                    response::whole(StatusCode::OK, response::JSON, json),
+                ),
+            };
             // The length lets the client notice an eviction.
             whole.headers_mut().insert(CONTENT_LENGTH, length.into());
-            whole.map(|body| match reservation {
+            whole.map(|body| match extensions.remove() {
                 Some(it) => Box::pin(Evictable::new(body, it, Some(client.address))),
                 None => body,
             })
