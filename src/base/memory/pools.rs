@@ -1,6 +1,6 @@
 //! Counts the memory of messages in flight, and makes large ones wait their turn.
 
-use super::{Budget, Pool};
+use super::{Budget, Pool, SMALL_BYTES};
 use crate::telemetry::metrics::{Counter, Gauge, GaugeGuard};
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
@@ -19,6 +19,8 @@ pub struct Memory {
 #[derive(Default)]
 struct State {
     used: AtomicUsize,
+    /// The part of that in messages which are too small to wait.
+    small: AtomicUsize,
     waiting: Gauge,
     /// Held by the first waiter. The lock is fair, so it orders the others.
     turn: Mutex<()>,
@@ -93,11 +95,20 @@ impl Memory {
         &self.pools[pool as usize]
     }
 
-    /// Returns when someone waits for the memory that the users of `pool` hold.
+    fn is_short(&self, pool: Pool) -> bool {
+        let state = self.state(pool);
+        // Small messages never wait, so only this bounds those of many stalled clients.
+        state.waiting.value() > 0
+            || state.small.load(SeqCst) > self.capacity(pool) / 4 * 3
+            // A watch holds memory from both pools.
+            || (pool == Pool::Streams && self.is_short(Pool::Events))
+    }
+
+    /// Returns when others need the memory that the users of `pool` hold.
     pub async fn shortage(&self, pool: Pool) {
         loop {
             let changed = self.became_short.notified();
-            if self.level(pool).waiting > 0 {
+            if self.is_short(pool) {
                 return;
             }
             changed.await;
@@ -206,6 +217,18 @@ impl Reservation {
             let state = self.memory.state(self.pool);
             state.used.fetch_sub(self.bytes - kept, SeqCst);
             state.freed.notify_one();
+        }
+        if (1..=SMALL_BYTES).contains(&self.bytes) {
+            self.memory
+                .state(self.pool)
+                .small
+                .fetch_sub(self.bytes, SeqCst);
+        }
+        if (1..=SMALL_BYTES).contains(&bytes) {
+            self.memory.state(pool).small.fetch_add(bytes, SeqCst);
+            if self.memory.is_short(pool) {
+                self.memory.became_short.notify_waiters();
+            }
         }
         (self.pool, self.bytes) = (pool, bytes);
         true

@@ -106,3 +106,15 @@ fn raised_limit_ends_a_wait_and_a_lowered_one_starts_it() {
         assert!(wait.now_or_never().is_some());
     }
 }
+
+#[test]
+fn small_events_of_many_stalled_watchers_are_a_shortage() {
+    let memory = memory();
+    let mut held = [(); 300].map(|()| memory.reserve(Pool::Events));
+    for reservation in &mut held {
+        reservation.resize(SMALL_BYTES);
+    }
+    assert!(memory.shortage(Pool::Streams).now_or_never().is_some());
+    drop(held);
+    assert!(memory.shortage(Pool::Streams).now_or_never().is_none());
+}

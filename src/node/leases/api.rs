@@ -89,6 +89,7 @@ impl Leases {
     /// the id and the TTL that were used. As with `Writes::propose`, some errors leave the outcome unknown.
     pub async fn grant(
         &self,
+        remote: &str,
         caller: &Caller,
         id: LeaseId,
         ttl: i64,
@@ -100,7 +101,9 @@ impl Leases {
         Ok((
             id,
             ttl,
-            self.writes.propose(caller, command, deadline).await?,
+            self.writes
+                .propose_from(remote, caller, command, deadline)
+                .await?,
         ))
     }
 

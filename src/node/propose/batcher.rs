@@ -54,7 +54,9 @@ impl Batcher {
                 break;
             };
             self.was_last_large = batch.is_large();
-            self.send(batch);
+            // The wait for a batch can be long, so the leader may have changed.
+            self.in_flight.follow(self.leaders.hint());
+            self.in_flight.begin(self.router.clone().propose(batch));
         }
         // Finish the batches in flight, which can hold commands from other members.
         while !self.in_flight.is_idle() {
@@ -63,18 +65,14 @@ impl Batcher {
         }
     }
 
-    fn send(&mut self, batch: Batch) {
-        // The wait for a batch can be long, so the leader may have changed.
-        self.in_flight.follow(self.leaders.hint());
-        self.in_flight.begin(self.router.clone().propose(batch));
-    }
-
     /// Like [`Self::wait_for_event`], but small commands needn't wait behind the large batches that are in flight.
     async fn let_small_ones_pass(&mut self) {
         tokio::select! {
+            // A member that has just become the leader must propose its commands in order.
+            biased;
             () = self.in_flight.next_completion() => {}
             () = self.leaders.changed(LEADER_CHECK) => {}
-            Some(batch) = self.intake.next_small() => self.send(batch),
+            Some(batch) = self.intake.next_small() => self.in_flight.overtake(self.router.clone().propose(batch)),
         }
     }
 

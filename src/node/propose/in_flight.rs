@@ -19,8 +19,9 @@ pub(super) struct InFlight {
     leader: LeaderHint,
     /// The number of leader changes so far.
     era: u64,
-    /// The tasks of all batches. Each returns the era in which it began.
-    batches: JoinSet<u64>,
+    /// The tasks of all batches. Each returns the era in which it began, unless it is an overtaker.
+    batches: JoinSet<Option<u64>>,
+    overtakers: usize,
     in_current_era: usize,
     /// Whether this member has just lost leadership, and none of its batches has completed since. Its link may be the
     /// reason. Then every batch behind a lost one would be lost too, whereas queued commands can be rejected safely.
@@ -34,6 +35,7 @@ impl Default for InFlight {
             era: 0,
             batches: JoinSet::new(),
             in_current_era: 0,
+            overtakers: 0,
             is_probing: false,
         }
     }
@@ -60,7 +62,7 @@ impl InFlight {
             LeaderHint::Other(..) if self.is_probing => 1,
             LeaderHint::Other(..) => FORWARDS_AT_ONCE,
         };
-        let for_former_leaders = self.batches.len() - self.in_current_era;
+        let for_former_leaders = self.batches.len() - self.in_current_era - self.overtakers;
         self.in_current_era < slots && for_former_leaders <= FORMER_LEADER_BATCHES_MAX
     }
 
@@ -68,7 +70,7 @@ impl InFlight {
     pub(super) fn can_overtake(&self) -> bool {
         matches!(self.leader, LeaderHint::Other(..))
             && !self.is_probing
-            && self.batches.len() < FORWARDS_AT_ONCE + OVERTAKERS_MAX
+            && self.overtakers < OVERTAKERS_MAX
     }
 
     /// Whether no batch is in flight to the current leader.
@@ -81,7 +83,16 @@ impl InFlight {
         self.in_current_era += 1;
         self.batches.spawn(async move {
             carried.await;
-            era
+            Some(era)
+        });
+    }
+
+    /// Takes no regular slot, so that small batches can't keep large ones waiting.
+    pub(super) fn overtake(&mut self, carried: impl Future<Output = ()> + Send + 'static) {
+        self.overtakers += 1;
+        self.batches.spawn(async move {
+            carried.await;
+            None
         });
     }
 
@@ -93,9 +104,10 @@ impl InFlight {
         }
     }
 
-    fn count(&mut self, done: Result<u64, JoinError>) {
+    fn count(&mut self, done: Result<Option<u64>, JoinError>) {
         match done {
-            Ok(era) if era == self.era => {
+            Ok(None) => self.overtakers -= 1,
+            Ok(Some(era)) if era == self.era => {
                 self.in_current_era -= 1;
                 self.is_probing = false;
             }

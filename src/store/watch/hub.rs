@@ -94,7 +94,6 @@ impl Hub {
             inbox_bytes: budget.buffer(usual.inbox_bytes),
             queue_bytes: budget.per_stream(usual.queue_bytes),
             step_bytes: budget.per_stream(usual.step_bytes),
-            previous_bytes: budget.response_max().unwrap_or(usual.previous_bytes),
             ..usual
         });
         hub.registry.lock().memory = budget.limit.map(|_| memory.clone());

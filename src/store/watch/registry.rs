@@ -473,6 +473,14 @@ impl Registry {
         for planned in waiting {
             self.sync(planned.serial, planned.next);
         }
+        // The memory limit can change.
+        if let Some(bytes) = self
+            .memory
+            .as_ref()
+            .and_then(|it| it.budget().response_max())
+        {
+            self.limits.previous_bytes = bytes;
+        }
         let queue = self.streams.get_mut(&stream)?;
         if !far.is_empty() && (near.is_empty() || queue.far_is_next) {
             queue.far_is_next = false;

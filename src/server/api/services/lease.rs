@@ -30,7 +30,13 @@ pub(in crate::api) async fn grant(
     let granted = call
         .node()
         .leases
-        .grant(&call.caller, request.id, request.ttl, call.deadline.at)
+        .grant(
+            call.remote().unwrap_or(""),
+            &call.caller,
+            request.id,
+            request.ttl,
+            call.deadline.at,
+        )
         .await;
     let (id, ttl, reply) = granted.map_err(|error| status::failed(error, call.deadline))?;
     match reply.result.map_err(status::refused)? {

@@ -58,7 +58,13 @@ async fn renew_or_grant(call: &Call, lease: LeaseId) -> Result<LeaseId, Status> 
     }
     let granted = node
         .leases
-        .grant(&call.caller, 0, SESSION_TTL, deadline.at)
+        .grant(
+            call.remote().unwrap_or(""),
+            &call.caller,
+            0,
+            SESSION_TTL,
+            deadline.at,
+        )
         .await;
     let (id, _, reply) = granted.map_err(failed)?;
     match reply.result {
@@ -120,6 +126,7 @@ pub(in crate::api) async fn execute(
     call.holding(|| {
         propose(
             call.node(),
+            call.remote().unwrap_or(""),
             &call.caller,
             command.clone(),
             call.next_deadline(),
@@ -130,11 +137,15 @@ pub(in crate::api) async fn execute(
 
 async fn propose(
     node: &Node,
+    remote: &str,
     caller: &Caller,
     command: Command,
     deadline: Deadline,
 ) -> Result<(Revision, Outcome), Status> {
-    let proposed = node.writes.propose(caller, command, deadline.at).await;
+    let proposed = node
+        .writes
+        .propose_from(remote, caller, command, deadline.at)
+        .await;
     let reply = proposed.map_err(|error| passed_on(&status::failed(error, deadline)))?;
     match reply.result {
         Ok(outcome) => Ok((reply.revision, outcome)),
@@ -242,14 +253,24 @@ impl QueuedKey {
         value: Bytes,
     ) -> Result<Self, Status> {
         let (node, caller) = (call.node().clone(), call.caller.clone());
+        let remote = call.remote().unwrap_or("").to_owned();
         // Run in a separate task, so that the key is still deleted if the client disconnects during the put.
-        let put = Self::put_for(node, caller, call.next_deadline(), name, lease, value);
+        let put = Self::put_for(
+            node,
+            remote,
+            caller,
+            call.next_deadline(),
+            name,
+            lease,
+            value,
+        );
         let stopped = |_| passed_on(&status::failed(NodeError::Stopped, call.deadline));
         tokio::spawn(put).await.map_err(stopped)?
     }
 
     async fn put_for(
         node: Arc<Node>,
+        remote: String,
         caller: Caller,
         deadline: Deadline,
         name: Bytes,
@@ -262,7 +283,7 @@ impl QueuedKey {
         let mut txn = if_created_at(&key, 0, vec![put(&key, value, lease), owner.clone()]);
         txn.failure = vec![mine, owner];
         let (queued_at, outcome) =
-            of_txn(propose(&node, &caller, Command::Txn(txn), deadline).await?)?;
+            of_txn(propose(&node, &remote, &caller, Command::Txn(txn), deadline).await?)?;
         let mut pairs = outcome
             .responses
             .into_iter()
