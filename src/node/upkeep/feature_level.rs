@@ -6,22 +6,30 @@ use quorate_raft::{Consensus, Role};
 use quorate_store::mvcc::{FeatureLevel, feature_level};
 use std::collections::BTreeMap;
 use std::time::Duration;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{sleep, timeout};
 
-/// Time between checks. An upgrade takes minutes, but a new cluster should get all features immediately.
-const TICK: Duration = Duration::from_millis(500);
+/// The time between a leader's checks grows from the first to the second. An upgrade takes minutes, but a new cluster
+/// should get all features before its first data.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 type Known = BTreeMap<NodeId, Option<FeatureLevel>>;
 
 /// Runs until it is dropped.
 pub(crate) async fn raise_when_supported(consensus: Consensus) {
-    let mut ticks = interval(TICK);
-    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let (mut applied, mut pause) = (consensus.applied(), PAUSE_MIN);
     let mut logged = Known::new();
+    let level = || consensus.store().load().level();
     loop {
-        ticks.tick().await;
-        let level = || consensus.store().load().level();
-        if level() == feature_level::KNOWN || consensus.status().role != Role::Leader {
+        sleep(pause).await;
+        pause = (pause * 3 / 2).min(PAUSE_MAX);
+        if level() == feature_level::KNOWN {
+            continue;
+        }
+        if consensus.status().role != Role::Leader {
+            // A new leader starts with an entry.
+            timeout(PAUSE_MAX, applied.changed()).await.ok();
+            pause = PAUSE_MIN;
             continue;
         }
         let Some(known) = consensus.levels_known().await else {
