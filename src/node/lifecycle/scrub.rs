@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-const BYTES_PER_SECOND: u32 = 8 << 20;
+const BYTES_PER_SECOND: u32 = 4 << 20;
 /// A member that restarts every day must get its turn too.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// Leaves the disk idle for a moment, however short the interval is.
