@@ -50,7 +50,7 @@ async fn fill(cluster: &Cluster) -> i64 {
     let snapshots = cluster.data_dir(0).join("member/snapshot");
     eventually("a snapshot of the values", async || {
         cluster.put(0, "kept", "1").await;
-        table_mebibytes(&snapshots).filter(|size| *size >= 2 * VALUES)
+        table_mebibytes(&snapshots).filter(|size| *size >= VALUES)
     })
     .await;
     revision
@@ -88,7 +88,7 @@ async fn space_of_deleted_keys_comes_back_even_after_a_restart() {
         let mut cluster = Cluster::started_with_snapshots(1, 50);
         let revision = fill(&cluster).await;
         if restarts {
-            // After this compaction, the deletion copies the values into the history.
+            // The values must outlive this compaction, but not the next.
             compact(&cluster, revision).await;
         }
         let revision = delete_values(&cluster).await;
@@ -98,7 +98,7 @@ async fn space_of_deleted_keys_comes_back_even_after_a_restart() {
             cluster.leader().await;
         }
         compact(&cluster, revision).await;
-        shrinks_below(&cluster, VALUES).await;
+        shrinks_below(&cluster, VALUES / 2).await;
         assert_eq!(cluster.get(0, "kept", false).await.as_deref(), Some("1"));
     }
 }
@@ -120,6 +120,6 @@ async fn defragmentation_leaves_no_second_copy_in_the_snapshot() {
         tables().filter(|now| *now != before)
     })
     .await;
-    shrinks_below(&cluster, 3 * VALUES).await;
+    shrinks_below(&cluster, 3 * VALUES / 2).await;
     assert_eq!(cluster.converged().await, hash);
 }

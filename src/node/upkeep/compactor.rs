@@ -175,7 +175,7 @@ fn room(snapshots: &Snapshots) -> io::Result<u64> {
 fn defragment(store: &Store, room: u64) -> anyhow::Result<()> {
     tracing::info!("starting defragment");
     let sizes = store.sizes()?;
-    // A recent value is stored twice: under its key, and as an event.
+    // A recent small value is stored twice: under its key, and as an event.
     if sizes.on_disk.min(2 * sizes.logical_in_use) <= room {
         store.defragment()?;
         tracing::info!("finished defragment");

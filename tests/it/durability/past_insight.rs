@@ -160,7 +160,7 @@ fn usage_lists_the_largest_prefixes_when_the_quota_is_exceeded() {
     let status = server.text(&["status", "-w", "json"]);
     let status: Value = serde_json::from_str(&status).unwrap();
     let history = all["history_bytes"].as_u64().unwrap();
-    assert_eq!(status[0]["Status"]["dbSize"], bytes + 79 * 64 + history);
+    assert_eq!(status[0]["Status"]["dbSize"], bytes + 79 * 40 + history);
 }
 
 #[tokio::test]
