@@ -129,6 +129,7 @@ prepare_simulation() { build_optimized; }
 part_simulation() {
     local seed
     "$OPTIMIZED/quorate-sim" self-test
+    "$OPTIMIZED/quorate-sim" fairness
     "$OPTIMIZED_LAB" sim --seeds 0..10 --time 15s --repeat 2
     # These found a mistake of Quorate's.
     for seed in 37 149 422 434 1121; do

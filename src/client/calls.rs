@@ -108,6 +108,8 @@ calls! {
     past(PastRequest) -> PastResponse, WhileUnavailable;
     /// What is wrong with the cluster, as one member sees it.
     diagnose(DiagnoseRequest) -> DiagnoseResponse, WhileUnavailable;
+    /// The clients that have recently used one member the most.
+    writers(WritersRequest) -> WritersResponse, WhileUnavailable;
     /// The material for a bug report, from all members that one member can reach.
     bundle(BundleRequest) -> BundleResponse, WhileUnavailable;
 }

@@ -9,6 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`error`] [`meters`] [`majority`] | errors; metrics; which members disagree with the majority |
+//! | [`fair_queue`] | equal shares by user, address and connection |
 //! | [`replica`] | what this member knows without asking another |
 //! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
 //! | [`availability`] | whether this member can serve its clients, and the refusal if not |
@@ -42,6 +43,7 @@ mod availability;
 mod background;
 mod barrier;
 mod error;
+mod fair_queue;
 mod handle;
 mod inspection;
 mod leases;
@@ -86,4 +88,4 @@ pub use read::{
 pub use replica::{MemberIdentity, NodeStatus, Replica};
 pub use times::{Note, Times, write_times};
 pub use upkeep::Compactor;
-pub use watch::{WatchStream, Watches};
+pub use watch::{EventReader, WatchStream, Watches};

@@ -1,8 +1,13 @@
 //! `quorate doctor` in real trouble. `scripts/test doctor` adds slow and half-broken links, disks and processes.
 
+use crate::harness::auth::{of, put};
 use crate::harness::authority::Authority;
 use crate::harness::process::{BINARY, Place, Server, command, serve};
 use crate::harness::{Cluster, eventually, eventually_within};
+use futures_util::future::join_all;
+use quorate::proto::etcdserverpb::{
+    AuthenticateRequest, RangeRequest, auth_client::AuthClient, kv_client::KvClient,
+};
 use quorate::proto::quorate::DiagnoseRequest;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -346,4 +351,65 @@ fn broken_link_between_followers_is_named() {
         .output()
         .unwrap();
     assert!(output.status.success(), "{output:?}");
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn clients_of_a_saturated_member_are_named_only_to_root() {
+    let member = Server::start(with_quick_passwords(), &[]);
+    member.run(&["user", "add", "guest:password"]);
+    enable_auth(&member);
+    let url = format!(
+        "http://{}",
+        member.place.endpoint.trim_start_matches("http://")
+    );
+    let channel = tonic::transport::Endpoint::from_shared(url)
+        .unwrap()
+        .connect_lazy();
+    let login = AuthenticateRequest {
+        name: "root".into(),
+        password: "s3cret-password".into(),
+    };
+    let login = AuthClient::new(channel.clone()).authenticate(login).await;
+    let (token, kv) = (login.unwrap().into_inner().token, KvClient::new(channel));
+    join_all((0..5000).map(async |key| {
+        let request = of(&token, put(&format!("k{key}"), "v"));
+        kv.clone().put(request).await.unwrap();
+    }))
+    .await;
+    // The filter matches no key, so the member does far more work than this client.
+    let scan = RangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        max_mod_revision: 1,
+        ..RangeRequest::default()
+    };
+    let flood =
+        join_all((0..50).map(
+            async |_| {
+                while kv.clone().range(of(&token, scan.clone())).await.is_ok() {}
+            },
+        ));
+    let text_for = async |user: &str| {
+        eventually_within(TIMEOUT, "saturation", async || {
+            let mut doctor = doctor(&member);
+            doctor.args(["--user", user, "--endpoints", &member.place.endpoint]);
+            let output = tokio::task::spawn_blocking(move || doctor.output().unwrap());
+            let text = String::from_utf8(output.await.unwrap().stdout).unwrap();
+            text.contains("is saturated").then_some(text)
+        })
+        .await
+    };
+    let both = async {
+        (
+            text_for("root:s3cret-password").await,
+            text_for("guest:password").await,
+        )
+    };
+    let (root, guest) = tokio::select! {
+        texts = both => texts,
+        _ = flood => panic!("the lists failed"),
+    };
+    assert!(root.contains("  root at 127."), "{root}");
+    assert!(!guest.contains("root at "), "{guest}");
 }

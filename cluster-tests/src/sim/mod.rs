@@ -16,6 +16,7 @@
 //! | [`swarm`] | draws a run's configuration from its seed |
 //! | [`archive`] | an unreliable bucket, the judge that restores from it, and life stories |
 //! | [`distance`] | checks that an idle cluster with high latency keeps its leader |
+//! | [`fairness`] | checks that no client starves during a flood |
 //! | [`hunt`] | how many seeds it takes to catch each planted bug |
 //! | [`run_seed`] [`summary`] [`text`] | runs one seed; its result as data; its result as text |
 //! | [`command`] [`args`] | the command line; the arguments shared with the simulator process |
@@ -30,6 +31,7 @@ pub mod command;
 pub mod disk;
 pub mod distance;
 pub mod env;
+pub mod fairness;
 mod go_client;
 pub mod host;
 pub mod hunt;

@@ -1,8 +1,10 @@
 //! `quorate doctor`: shows the diagnosis that the members make.
 //!
 //! [`sources`] asks them, [`text`] formats the result for people, and [`bundle`] saves a bug report.
+//! [`saturation`] names the busiest clients.
 
 mod bundle;
+mod saturation;
 mod sources;
 mod text;
 
@@ -48,11 +50,13 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
         Some((_, report)) => report.clone(),
         None => unanswered(&sources)?,
     };
+    let saturation = saturation::notes(&sources).await;
     session.dial_log.forget_outcomes();
-    let notes = match best {
+    let mut notes = match best {
         Some(_) => Vec::from_iter(sources.iter().filter_map(|it| disagreement(it, &report))),
         None => Vec::new(),
     };
+    notes.extend(saturation);
     let mut document = json!(report);
     document["endpoint"] = json!(best.map(|(source, _)| &source.endpoint));
     document["notes"] = json!(notes);

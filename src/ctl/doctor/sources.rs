@@ -17,6 +17,7 @@ pub(super) struct Source {
     pub(super) endpoint: String,
     pub(super) client: Client,
     pub(super) report: Result<Report, ClientError>,
+    pub(super) is_saturated: bool,
 }
 
 impl Source {
@@ -105,14 +106,12 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
             ),
             None => session.client_of(endpoint)?,
         };
-        let report = client
-            .diagnose(DiagnoseRequest {})
-            .await
-            .and_then(|response| {
-                serde_json::from_str(&response.json).map_err(|error| {
-                    Status::data_loss(format!("unreadable diagnosis: {error}")).into()
-                })
-            });
+        let response = client.diagnose(DiagnoseRequest {}).await;
+        let is_saturated = response.as_ref().is_ok_and(|it| it.is_saturated);
+        let report = response.and_then(|response| {
+            serde_json::from_str(&response.json)
+                .map_err(|error| Status::data_loss(format!("unreadable diagnosis: {error}")).into())
+        });
         let cause = address(endpoint)
             .ok()
             .and_then(|it| session.dial_log.cause(&it));
@@ -124,6 +123,7 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
             endpoint: endpoint.clone(),
             client,
             report,
+            is_saturated,
         })
     });
     join_all(asking).await.into_iter().collect()

@@ -134,13 +134,17 @@ impl Leases {
     /// Revokes a lease and deletes its keys, in several commands if they are too many for one.
     pub async fn revoke(
         &self,
+        remote: &str,
         caller: &Caller,
         id: LeaseId,
         deadline: Instant,
     ) -> Result<Reply, NodeError> {
         loop {
             let command = Command::LeaseRevoke { id, fence: None };
-            let reply = self.writes.propose(caller, command, deadline).await?;
+            let reply = self
+                .writes
+                .propose_from(remote, caller, command, deadline)
+                .await?;
             if reply.result != Ok(Outcome::LeaseRevoked { whole: false }) {
                 return Ok(reply);
             }

@@ -2,17 +2,14 @@
 
 use super::batch::IfCutOff;
 use super::command_size::is_urgent;
-use super::fair_queue::FairQueue;
 use crate::NodeError;
+use crate::fair_queue::{FairQueue, Flow, PROTECTED};
 use quorate_store::state_machine::{Caller, Command, Reply};
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use xxhash_rust::xxh3::xxh3_64;
 
 pub(super) const COMMANDS_MAX: usize = 16_384;
-/// Extra slots for urgent commands, which free resources or report a problem.
-const URGENT_MAX: usize = 1024;
 pub(super) const BYTES_MAX: usize = 64 << 20;
 
 pub(super) struct Proposal {
@@ -29,14 +26,6 @@ impl Proposal {
         // The caller may have left.
         self.reply.send(Err(NodeError::TooManyRequests)).ok();
     }
-}
-
-/// A user, an address and a connection.
-pub(super) type Flow = [u64; 3];
-
-pub(super) fn flow(caller: &Caller, remote: &str) -> Flow {
-    let address = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
-    [caller.name().unwrap_or(""), address, remote].map(|it| xxh3_64(it.as_bytes()))
 }
 
 #[derive(Default)]
@@ -61,21 +50,65 @@ impl Backlog {
                 false => proposal.reject(),
             };
         }
-        // An overloaded cluster must still be able to free resources. What such commands add can stay.
-        let (commands_max, bytes_max) = match is_urgent {
-            true => (COMMANDS_MAX + URGENT_MAX, usize::MAX),
-            false => (
-                COMMANDS_MAX.max(self.clients.len()),
-                bytes_max.max(self.clients.cost()),
-            ),
-        };
+        // An overloaded cluster must still be able to free resources, so revocations have their own limit.
+        if is_urgent {
+            let revocations = self.clients.len() - self.sheddable().0;
+            let path = [PROTECTED, flow[0], flow[1]];
+            return match revocations < COMMANDS_MAX {
+                true => self.clients.push(&path, proposal.bytes, Box::new(proposal)),
+                false => proposal.reject(),
+            };
+        }
+        // Commands that were admitted under a higher limit can stay.
+        let bytes_max = bytes_max.max(self.sheddable().1);
         self.clients.push(&flow, proposal.bytes, Box::new(proposal));
-        while let Some((_, shed)) = match (self.clients.len(), self.clients.cost()) {
-            (commands, _) if commands > commands_max => self.clients.shed(&flow, FairQueue::len),
+        while let Some((_, shed)) = match self.sheddable() {
+            (commands, _) if commands > COMMANDS_MAX => self.clients.shed(&flow, FairQueue::len),
             (2.., bytes) if bytes > bytes_max => self.clients.shed(&flow, FairQueue::cost),
             _ => None,
         } {
             shed.reject();
         }
+    }
+
+    /// The number and the size of the clients' commands, without revocations.
+    fn sheddable(&self) -> (usize, usize) {
+        (
+            self.clients.sheddable(FairQueue::len),
+            self.clients.sheddable(FairQueue::cost),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queued_revocations_are_not_shed_and_leave_room_for_other_commands() {
+        let mut backlog = Backlog::default();
+        let mut admit = |flow, command| {
+            let (reply, outcome) = oneshot::channel();
+            let proposal = Proposal {
+                caller: Caller::Nobody,
+                command,
+                bytes: 100,
+                deadline: Instant::now(),
+                if_cut_off: IfCutOff::Wait,
+                reply,
+            };
+            backlog.admit(flow, proposal, 300);
+            outcome
+        };
+        let revoke = Command::LeaseRevoke { id: 1, fence: None };
+        let revokes = Vec::from_iter((0..=COMMANDS_MAX).map(|_| admit([1; 3], revoke.clone())));
+        let grants =
+            Vec::from_iter((0..5).map(|_| admit([2; 3], Command::LeaseGrant { id: 1, ttl: 5 })));
+        let rejected = [revokes, grants].map(|all| {
+            all.into_iter()
+                .filter_map(|mut it| it.try_recv().ok())
+                .count()
+        });
+        assert_eq!(rejected, [1, 2]);
     }
 }

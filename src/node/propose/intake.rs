@@ -2,7 +2,7 @@
 
 use super::backlog::{Backlog, Proposal};
 use super::batch::Batch;
-use super::fair_queue::{FairQueue, QUANTUM};
+use crate::fair_queue::{FairQueue, QUANTUM};
 use parking_lot::Mutex;
 use quorate_raft::{FORWARDS_MAX, ForwardCall};
 use std::sync::Arc;

@@ -21,7 +21,7 @@
 //! | [`api`] | [`Writes`] |
 //! | [`alarms`] | alarms and the quota: what they refuse, and how an alarm is raised |
 //! | [`proposer`] [`command_size`] | the callers' end of the queue; the size of a queued command |
-//! | [`backlog`] [`fair_queue`] | whose command goes next, and whose is rejected |
+//! | [`backlog`] | whose command goes next, and whose is rejected |
 //! | [`batcher`] [`intake`] [`batch`] | forming batches from the queues |
 //! | [`in_flight`] [`router`] | the limit on batches in flight; sending a batch to the leader |
 
@@ -31,7 +31,6 @@ mod backlog;
 mod batch;
 mod batcher;
 mod command_size;
-mod fair_queue;
 mod in_flight;
 mod intake;
 mod proposer;

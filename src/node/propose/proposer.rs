@@ -1,12 +1,13 @@
 //! The callers' end of the command queue.
 
-use super::backlog::{BYTES_MAX, Backlog, COMMANDS_MAX, Proposal, flow};
+use super::backlog::{BYTES_MAX, Backlog, COMMANDS_MAX, Proposal};
 use super::batch::IfCutOff;
 use super::batcher::Batcher;
 use super::command_size::command_bytes;
 use super::intake::Intake;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
+use crate::fair_queue::flow;
 use parking_lot::Mutex;
 use quorate_base::memory::Memory;
 use quorate_raft::{FORWARDS_MAX, Links, PeerService};
@@ -78,7 +79,7 @@ impl Proposer {
     ) -> Result<Reply, NodeError> {
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
-        let flow = flow(&caller, remote);
+        let flow = flow(caller.name().unwrap_or(""), remote);
         let proposal = Proposal {
             caller,
             command,

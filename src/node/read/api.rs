@@ -1,9 +1,11 @@
 //! [`Reads`]: reads from one view, linearizable or not.
 
 use super::delete_space::DeleteSpace;
-use super::queue::{ReadQueue, Wait};
+use super::fair_lock::FairLock;
+use super::queue::{LIST_COST, ReadQueue, Wait};
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
+use crate::fair_queue::flow;
 use crate::replica::Replica;
 use quorate_base::canary::{Canary, planted};
 use quorate_base::env::{Disk, Threads, Worker};
@@ -23,7 +25,9 @@ pub struct Reads {
     /// The thread that reads for watchers, so that they and lists don't wait for each other.
     pub(crate) watch_reader: Worker,
     /// Held by the list that is next in line for memory.
-    pub(super) next_list: tokio::sync::Mutex<()>,
+    pub(super) next_list: FairLock,
+    /// The same for smaller responses.
+    pub(super) next_response: FairLock,
 }
 
 impl Reads {
@@ -39,7 +43,8 @@ impl Reads {
             queue: ReadQueue::new(threads.worker("readers")?),
             own_reader: threads.worker("own-reader")?,
             watch_reader: threads.worker("watch-reader")?,
-            next_list: tokio::sync::Mutex::default(),
+            next_list: FairLock::default(),
+            next_response: FairLock::default(),
         })
     }
 
@@ -75,6 +80,8 @@ impl Reads {
     ) -> impl Future<Output = Result<T, NodeError>> {
         let (store, caller) = (self.replica.store(), caller.clone());
         let wait = Wait {
+            flow: flow(caller.name().unwrap_or(""), ""),
+            cost: LIST_COST,
             deadline: Some(deadline),
             stall_timeout: deadline - Instant::now(),
         };

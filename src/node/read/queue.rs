@@ -1,17 +1,37 @@
 //! The queue of the readers' thread. A read waits there until its caller's deadline, unless the queue is stuck.
 //!
 //! With a fixed timeout, a burst of lists would fail together, be retried together, and never let the queue drain.
+//!
+//! Clients share the thread's time. A read is queued with an estimate, and its client is charged afterward.
 
 use crate::NodeError;
+use crate::fair_queue::{FairQueue, Flow, QUANTUM};
+use parking_lot::Mutex;
 use quorate_base::env::Worker;
 use quorate_base::telemetry::metrics::Counter;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
+
+/// The estimate for a read with a small limit. It goes first if its client has no other read queued.
+pub(super) const PAGE_COST: usize = QUANTUM / 8;
+/// The estimate for any other read.
+pub(super) const LIST_COST: usize = 2 * QUANTUM;
+/// A turn lasts about a millisecond.
+const COST_PER_MICROSECOND: usize = QUANTUM / 1000;
+/// A client shouldn't pay for a hung disk.
+const CHARGED_MICROSECONDS_MAX: u128 = 1_000_000;
+/// More than the reads that can wait, because canceled ones stay queued until their turn.
+const QUEUED_MAX: usize = 32_768;
+
+type Queued = Mutex<FairQueue<(Flow, Box<dyn FnOnce() + Send>)>>;
 
 #[derive(Clone, Copy)]
 pub(super) struct Wait {
+    pub(super) flow: Flow,
+    pub(super) cost: usize,
     pub(super) deadline: Option<Instant>,
     /// The read fails after a whole period of this length in which no read has finished.
     pub(super) stall_timeout: Duration,
@@ -19,6 +39,7 @@ pub(super) struct Wait {
 
 pub(super) struct ReadQueue {
     worker: Worker,
+    queued: Arc<Queued>,
     finished: Arc<Counter>,
 }
 
@@ -26,6 +47,7 @@ impl ReadQueue {
     pub(super) fn new(worker: Worker) -> Self {
         Self {
             worker,
+            queued: Arc::default(),
             finished: Arc::default(),
         }
     }
@@ -33,17 +55,27 @@ impl ReadQueue {
     pub(super) async fn run_untimed<T: Send + 'static>(
         &self,
         read: impl FnOnce() -> T + Send + 'static,
+        flow: Flow,
+        cost: usize,
     ) -> Result<T, NodeError> {
         let finished = self.finished.clone();
-        let counted = move || {
-            let outcome = read();
-            finished.increment();
-            outcome
-        };
-        self.worker
-            .run(counted)
-            .await
-            .map_err(|_| NodeError::Stopped)
+        let (sender, receiver) = oneshot::channel();
+        let job: Box<dyn FnOnce() + Send> = Box::new(move || {
+            if !sender.is_closed() {
+                let outcome = read();
+                finished.increment();
+                // The caller may have left meanwhile.
+                sender.send(outcome).ok();
+            }
+        });
+        if self.queued.lock().len() >= QUEUED_MAX {
+            return Err(NodeError::TooManyRequests);
+        }
+        self.queued.lock().push(&flow, cost, (flow, job));
+        // The thread picks a read only when it is free, so that a later one can overtake.
+        let queued = self.queued.clone();
+        self.worker.post(move || run_next(&queued));
+        receiver.await.map_err(|_| NodeError::Stopped)
     }
 
     /// A read that has timed out or is cancelled is skipped when its turn comes.
@@ -52,7 +84,7 @@ impl ReadQueue {
         read: impl FnOnce() -> T + Send + 'static,
         wait: Wait,
     ) -> Result<T, NodeError> {
-        let mut outcome = pin!(self.run_untimed(read));
+        let mut outcome = pin!(self.run_untimed(read, wait.flow, wait.cost));
         loop {
             let (before, check) = (self.finished.value(), Instant::now() + wait.stall_timeout);
             let end = wait.deadline.filter(|it| *it <= check);
@@ -62,6 +94,17 @@ impl ReadQueue {
             }
         }
     }
+}
+
+fn run_next(queued: &Queued) {
+    let Some((_, (flow, job))) = queued.lock().pop(usize::MAX) else {
+        return;
+    };
+    let begun = Instant::now();
+    job();
+    let micros = begun.elapsed().as_micros().min(CHARGED_MICROSECONDS_MAX);
+    let cost = usize::try_from(micros).unwrap_or(0) * COST_PER_MICROSECOND;
+    queued.lock().charge(&flow, cost);
 }
 
 #[cfg(test)]
@@ -81,6 +124,8 @@ mod tests {
         let queue = queue_taking(seconds(each));
         let deadline = deadline.map(|it| begun + seconds(it));
         let wait = Wait {
+            flow: [0; 3],
+            cost: LIST_COST,
             deadline,
             stall_timeout: seconds(5),
         };
@@ -97,5 +142,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn reads_time_out_on_a_hung_disk() {
         assert_eq!(burst(3600, None).await, (0, 5));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn more_connections_get_no_larger_share() {
+        let (queue, begun) = (queue_taking(Duration::from_secs(1)), Instant::now());
+        let flows = (0..50).map(|it| [0, 1, it]).chain([[0, 2, 0]; 5]);
+        let ends = join_all(flows.map(|it| queue.run_untimed(Instant::now, it, LIST_COST))).await;
+        assert!((ends[54].unwrap() - begun).as_secs() <= 11);
     }
 }

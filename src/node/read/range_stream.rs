@@ -1,7 +1,9 @@
 //! Streams a range piece by piece from one view. Each piece is read while the previous one is being sent.
 
 use super::api::{Reads, read_error};
+use super::queue::PAGE_COST;
 use crate::NodeError;
+use crate::fair_queue::{Flow, flow};
 use quorate_base::memory::{Pool, Reservation};
 use quorate_base::types::{KeyRange, RangeQuery, Revision};
 use quorate_store::mvcc::{HeldView, Piece, Pieces, RequestError, Store};
@@ -19,6 +21,7 @@ const PIECE_ESTIMATE_BYTES: usize = 2 << 20;
 /// A range that is being streamed. Dropping it cancels the read.
 pub struct RangeStream {
     reads: Arc<Reads>,
+    flow: Flow,
     revision: Revision,
     pairs_max: usize,
     /// `None` while a piece is being read, and after the last one.
@@ -50,6 +53,7 @@ impl Reads {
     /// Starts a range in key order, without filters. The deadline applies only to the barrier, not to the pieces.
     pub async fn range_stream(
         self: &Arc<Self>,
+        remote: &str,
         caller: &Caller,
         query: RangeQuery,
         serializable: bool,
@@ -68,6 +72,7 @@ impl Reads {
         };
         Ok(RangeStream {
             reads: self.clone(),
+            flow: flow(caller.name().unwrap_or(""), remote),
             revision,
             pairs_max: FIRST_PAIRS_MAX,
             rest: Some(rest),
@@ -96,7 +101,11 @@ impl RangeStream {
             let piece = rest.next(store, pairs_max);
             (rest, piece)
         };
-        let read = self.reads.queue.run_untimed(read).await;
+        let read = self
+            .reads
+            .queue
+            .run_untimed(read, self.flow, PAGE_COST)
+            .await;
         let (rest, piece) = read?;
         let piece = piece.map_err(read_error)?;
         self.pairs_max = usize::MAX;

@@ -1,7 +1,8 @@
 //! Ranges and read-only transactions. Each result comes with the reservation that covers it until it is sent.
 
 use super::api::{Reads, read_error};
-use super::read_cost::is_short;
+use super::queue::LIST_COST;
+use super::read_cost::{estimate, is_short};
 use super::turn::ReadLimits;
 use crate::NodeError;
 use quorate_base::memory::{Allowance, Pool, Reservation};
@@ -32,8 +33,9 @@ impl Reads {
             }
         }
         let caller = caller.clone();
+        let cost = estimate(&query);
         // Boxed, so that it doesn't enlarge the future of every get.
-        Box::pin(self.in_turn(limits, move |store, allowance| {
+        Box::pin(self.in_turn(limits, cost, move |store, allowance| {
             read_range(store, &caller, &query, allowance, false)
         }))
         .await
@@ -49,7 +51,7 @@ impl Reads {
     ) -> Result<(Reply, Reservation), NodeError> {
         self.current_enough(serializable, limits.deadline).await?;
         let caller = caller.clone();
-        Box::pin(self.in_turn(limits, move |store, allowance| {
+        Box::pin(self.in_turn(limits, LIST_COST, move |store, allowance| {
             let view = store.view()?;
             verdict::judge_txn(view.auth(), &view, &caller, &txn)?;
             Ok(read_only_txn(&view, &txn, allowance)?)

@@ -1,9 +1,12 @@
 //! Decides which reads are short enough to run on the thread that received them.
 
+use super::queue::{LIST_COST, PAGE_COST};
 use quorate_base::types::{RangeEnd, RangeQuery, SortOrder, SortTarget};
 
 /// The largest `limit` for which a range read counts as short. It is small because a value can be several megabytes.
 const SHORT_LIST_PAIRS_MAX: i64 = 16;
+/// Kubernetes lists in pages of this size.
+const PAGE_PAIRS_MAX: i64 = 500;
 
 /// Whether a query is cheap regardless of the size of the store and its history. Reading a single key is always cheap,
 /// because even an old version takes about twenty lookups at most. Counts are cheap once the store has counted its
@@ -20,6 +23,14 @@ pub(super) fn is_short(query: &RangeQuery, is_counted: impl FnOnce() -> bool) ->
         return false;
     }
     query.count_only || is_short_list(query)
+}
+
+/// The cost with which a long read is queued.
+pub(super) fn estimate(query: &RangeQuery) -> usize {
+    match query.range.end == RangeEnd::Single || (1..=PAGE_PAIRS_MAX).contains(&query.limit) {
+        true => PAGE_COST,
+        false => LIST_COST,
+    }
 }
 
 /// Whether a list has a small limit, and no filter or sort order that makes it scan more keys than it returns.

@@ -5,8 +5,9 @@
 //! hundred of them would keep the readers' thread from everything else.
 
 use super::api::Reads;
-use super::queue::Wait;
+use super::queue::{LIST_COST, Wait};
 use crate::NodeError;
+use crate::fair_queue::flow;
 use quorate_base::memory::{Allowance, Budget, Pool, Reservation};
 use quorate_store::mvcc::{RequestError, Store};
 use std::sync::Arc;
@@ -37,6 +38,9 @@ pub struct ReadLimits<'c> {
     /// How many copies of the result will exist before it is sent.
     pub copies: usize,
     pub queues: Option<&'c ClientQueues>,
+    /// The user and the connection whose share the read counts toward. Either can be empty.
+    pub user: &'c str,
+    pub remote: &'c str,
 }
 
 impl<'c> ReadLimits<'c> {
@@ -63,6 +67,8 @@ impl<'c> ReadLimits<'c> {
 
     pub(super) fn wait(self) -> Wait {
         Wait {
+            flow: flow(self.user, self.remote),
+            cost: LIST_COST,
             deadline: self.client_deadline,
             stall_timeout: STALL_TIMEOUT_MIN.max(self.deadline - Instant::now()),
         }
@@ -74,6 +80,8 @@ impl<'c> ReadLimits<'c> {
             client_deadline: Some(deadline),
             copies: 1,
             queues: None,
+            user: "",
+            remote: "",
         }
     }
 }
@@ -90,13 +98,17 @@ impl Reads {
     pub(super) async fn in_turn<T: Send + 'static>(
         &self,
         limits: ReadLimits<'_>,
+        cost: usize,
         read: impl Fn(&Store, &mut Allowance<'_>) -> Result<T, RequestError> + Send + Sync + 'static,
     ) -> Result<(T, Reservation), NodeError> {
         let (memory, read) = (&self.replica.memory, Arc::new(read));
         let mut reservation = memory.reserve(Pool::Responses);
         let (mut is_exempt, mut place) = (false, None);
         let patience = limits.patience(memory.budget());
-        let wait = limits.wait();
+        let wait = Wait {
+            cost,
+            ..limits.wait()
+        };
         loop {
             let is_next = place.is_some();
             let (store, read) = (self.replica.store(), read.clone());
@@ -128,12 +140,13 @@ impl Reads {
                     Some(bytes) if is_next => reservation.wait_for(bytes).await,
                     Some(bytes) => {
                         let _first = limits.first_of_client(Pool::Responses).await;
+                        let _next = self.next_response.lock(wait.flow, bytes).await;
                         reservation.wait_for(bytes).await;
                     }
                     None => {
                         let _waiting = memory.count_waiter(Pool::Lists);
                         let _first = limits.first_of_client(Pool::Lists).await;
-                        place = Some(self.next_list.lock().await);
+                        place = Some(self.next_list.lock(wait.flow, LIST_COST).await);
                     }
                 }
             };

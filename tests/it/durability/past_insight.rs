@@ -185,7 +185,7 @@ fn writers_are_listed_by_address() {
     assert!(server.txn("\nget k\n\n\n").status.success());
     assert_eq!(
         api(&server, "writers"),
-        json!({"seconds": 10, "writers": []})
+        json!({"seconds": 10, "writers": [], "heaviest": []})
     );
     // Retry, because on a slow machine a write can drop out of the reporting window before the test reads the report.
     let writer = (0..10).find_map(|_| {

@@ -37,6 +37,11 @@ enum Command {
     Run(Run),
     /// Check that an idle cluster with high latency between members keeps its leader
     Distance(Distance),
+    /// Check that no client starves during a flood of puts or lists
+    Fairness {
+        #[arg(long, default_value_t = 0)]
+        seed: u64,
+    },
     /// Check that the simulator really intercepts libc calls
     SelfTest,
 }
@@ -77,6 +82,14 @@ fn main() -> Result<ExitCode> {
             let play = if run.args.life_story { life_story } else { one };
             seeded(seed, move || play(seed, &run))
         }
+        Command::Fairness { seed } => seeded(seed, move || {
+            let files = scratch()?;
+            let outcome = cluster_tests::sim::fairness::simulate(seed, &files.0, shim::set_clock);
+            shim::clock_off();
+            outcome?;
+            println!("no client starved: seed {seed}");
+            Ok(ExitCode::SUCCESS)
+        }),
         Command::Distance(distance) => seeded(distance.seed, move || {
             let files = scratch()?;
             let outcome = distance.simulate(&files.0, shim::set_clock);

@@ -5,7 +5,7 @@ use super::relay;
 use super::request_log::RequestInfo;
 use super::rpc::{Rpc, Rule};
 use super::service::{EtcdService, Limits};
-use super::writers::Client;
+use super::writers::{Client, Load};
 use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::{credentials, status};
 use http::HeaderMap;
@@ -18,6 +18,10 @@ use tonic::Status;
 
 /// The gateway holds a response as a message, and as JSON with base64.
 const GATEWAY_COPIES: usize = 3;
+/// The queues count as long above these levels. For writes, that is a full batch.
+const MANY_WRITES: u64 = 1024;
+const MANY_QUEUED_BYTES: usize = 1 << 20;
+const MANY_LONG_READS: u64 = 8;
 
 /// A call in progress.
 #[derive(Clone)]
@@ -60,17 +64,54 @@ impl Call {
 
     /// Counts this call in its client's total of recent writes.
     pub(in crate::api) fn count_write(&self) {
+        let usage = Load {
+            writes: 1,
+            written_bytes: self.message_bytes() as u64,
+            ..Load::default()
+        };
+        self.count_usage(usage, self.info.begun);
+    }
+
+    /// The same for a list, a piece of a streamed list, or a read-only transaction.
+    pub(in crate::api) fn count_list(&self, bytes: usize) {
+        let usage = Load {
+            lists: 1,
+            listed_bytes: bytes as u64,
+            ..Load::default()
+        };
+        self.count_usage(usage, Instant::now());
+    }
+
+    fn count_usage(&self, usage: Load, now: Instant) {
         let inner = &self.service.inner;
         let remote = self.remote().unwrap_or("");
         let user = self.caller.name().unwrap_or("");
         let own = &mut inner.own_counters.lock();
-        inner.writers.count(own, remote, user, self.info.begun);
+        if inner.writers.count(own, remote, user, usage, now) && self.has_long_queues() {
+            inner.writers.note_long_queues(now);
+        }
     }
 
-    /// The clients that recently sent the most writes to this member.
-    pub(in crate::api) fn busiest_writers(&self, limit: usize) -> Vec<(Client, u64)> {
+    fn has_long_queues(&self) -> bool {
+        let meters = &self.node().replica.meters;
+        meters.proposals_pending.value() > MANY_WRITES
+            || meters.long_reads_pending.value() > MANY_LONG_READS
+            || self.node().writes.queued_bytes() > MANY_QUEUED_BYTES
+    }
+
+    /// Whether this member's queues have been long for several seconds.
+    pub(in crate::api) fn is_saturated(&self) -> bool {
+        self.service.inner.writers.is_saturated(self.info.begun)
+    }
+
+    /// The clients that recently used this member the most, by `measure`.
+    pub(in crate::api) fn busiest_clients(
+        &self,
+        limit: usize,
+        measure: fn(Load) -> u64,
+    ) -> Vec<(Client, Load)> {
         let writers = &self.service.inner.writers;
-        writers.busiest(limit, self.info.begun)
+        writers.busiest(limit, measure, self.info.begun)
     }
 
     /// Identifies the caller again, because the credentials that opened a stream may no longer be valid.
@@ -141,6 +182,8 @@ impl Call {
             client_deadline: self.info.client_deadline,
             copies: copies + usize::from(memory.is_for_gateway) * GATEWAY_COPIES,
             queues: Some(&self.service.inner.queues),
+            user: self.caller.name().unwrap_or(""),
+            remote: self.remote().unwrap_or(""),
         }
     }
 

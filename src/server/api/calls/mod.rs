@@ -15,7 +15,7 @@
 //! | [`audit_entry`] | a call's line in the audit log |
 //! | [`request_log`] | logs slow calls |
 //! | [`response_memory`] | counts large responses until they are sent |
-//! | [`writers`] | recent writes, counted by client |
+//! | [`writers`] | recent writes and lists, counted by client |
 
 mod audit_entry;
 mod call;
@@ -34,4 +34,4 @@ mod writers;
 pub(super) use call::{Call, host};
 pub(super) use hold::{ETCD_REQUEST_TIMEOUT, gives_up};
 pub use service::{EtcdService, Limits};
-pub(super) use writers::WINDOW_SECONDS;
+pub(super) use writers::{Load, WINDOW_SECONDS};

@@ -16,7 +16,10 @@ pub(in crate::api) async fn diagnose(
     let reporter = reporter.ok_or_else(|| Status::unavailable("this member is stopping"))?;
     let json = timeout_at(call.deadline.at, reporter.diagnosis()).await;
     let json = json.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))?;
-    Ok(DiagnoseResponse { json })
+    Ok(DiagnoseResponse {
+        json,
+        is_saturated: call.is_saturated(),
+    })
 }
 
 pub(in crate::api) async fn bundle(

@@ -1,6 +1,6 @@
 //! `quorate.v1.Insight`: reads for browsing and undo that etcd's API can't answer cheaply.
 
-use crate::api::calls::{Call, WINDOW_SECONDS};
+use crate::api::calls::{Call, Load, WINDOW_SECONDS};
 use crate::api::messages::convert::{key_value, key_values};
 use crate::api::messages::status;
 use crate::api::messages::validate::Invalid;
@@ -18,6 +18,7 @@ const LIMIT_MAX: u32 = 1000;
 /// The default size of a mass deletion.
 const DELETED_KEYS_MIN: u64 = 100;
 const WRITERS_MAX: usize = 20;
+const HEAVIEST_MAX: usize = 5;
 
 fn limit(asked: u32) -> usize {
     let limit = match asked {
@@ -268,15 +269,23 @@ pub(in crate::api) fn writers(
     call: Call,
     _request: wire::WritersRequest,
 ) -> std::future::Ready<Result<wire::WritersResponse, Status>> {
-    let writer = |((address, user), writes)| wire::Writer {
+    let writer = |((address, user), usage): ((String, String), Load)| wire::Writer {
         address,
         user,
-        writes,
+        writes: usage.writes,
+        written_bytes: usage.written_bytes,
+        lists: usage.lists,
+        listed_bytes: usage.listed_bytes,
     };
-    let busiest = call.busiest_writers(WRITERS_MAX);
+    let busiest = call.busiest_clients(WRITERS_MAX, |it| it.writes);
+    let heaviest = match call.is_saturated() {
+        true => call.busiest_clients(HEAVIEST_MAX, Load::cost),
+        false => Vec::new(),
+    };
     std::future::ready(Ok(wire::WritersResponse {
         seconds: WINDOW_SECONDS,
         writers: busiest.into_iter().map(writer).collect(),
+        heaviest: heaviest.into_iter().map(writer).collect(),
     }))
 }
 

@@ -22,6 +22,7 @@ pub(in crate::api) async fn range(
     if !serializable && call.node().replica.is_learner() {
         return Err(status::not_for_learners());
     }
+    let is_list = !request.range_end.is_empty();
     let query = convert::range_query(request).map_err(status::invalid)?;
     // A list is encoded in pieces, also by the gateway.
     let limits = ReadLimits {
@@ -35,6 +36,15 @@ pub(in crate::api) async fn range(
     let answer = match read.await {
         Ok(((revision, result), reservation)) => {
             call.info.memory.keep(reservation);
+            if is_list {
+                call.count_list(
+                    result
+                        .kvs
+                        .iter()
+                        .map(|it| it.key.len() + it.value.len())
+                        .sum(),
+                );
+            }
             let header = header::at(call.node(), revision);
             Ok(convert::range_response(header, result))
         }
@@ -96,6 +106,7 @@ pub(in crate::api) async fn txn(call: Call, request: TxnRequest) -> Result<TxnRe
         }
         Err(error) => Err(status::failed(error, call.deadline)),
     };
+    call.count_list(answer.as_ref().map_or(0, prost::Message::encoded_len));
     request_log::read(&call, Read::Txn, &answer, |answer| {
         let counts = answer.responses.iter().map(|response| {
             let range = match &response.response {

@@ -57,7 +57,12 @@ pub(in crate::api) async fn revoke(
     let revoked = call
         .node()
         .leases
-        .revoke(&call.caller, request.id, call.deadline.at)
+        .revoke(
+            call.remote().unwrap_or(""),
+            &call.caller,
+            request.id,
+            call.deadline.at,
+        )
         .await;
     let reply = revoked.map_err(|error| status::failed(error, call.deadline))?;
     match reply.result.map_err(status::refused)? {

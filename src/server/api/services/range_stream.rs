@@ -43,6 +43,13 @@ pub(in crate::api) async fn range_stream(
             .reads
             .range(&call.caller, query, serializable, call.read_limits(2));
         let ((revision, result), reservation) = read.await.map_err(failed)?;
+        call.count_list(
+            result
+                .kvs
+                .iter()
+                .map(|it| it.key.len() + it.value.len())
+                .sum(),
+        );
         call.audit_allowed();
         let message = RangeStreamResponse {
             range_response: Some(convert::range_response(header::at(node, revision), result)),
@@ -54,13 +61,23 @@ pub(in crate::api) async fn range_stream(
         drop(reservation);
         return Ok(());
     }
-    let begun = call
-        .node()
-        .reads
-        .range_stream(&call.caller, query, serializable, deadline.at);
+    let begun = call.node().reads.range_stream(
+        call.remote().unwrap_or(""),
+        &call.caller,
+        query,
+        serializable,
+        deadline.at,
+    );
     let mut range = begun.await.map_err(failed)?;
     while let Some((piece, reservation)) = range.next_piece().await.map_err(failed)? {
         call.audit_allowed();
+        call.count_list(
+            piece
+                .kvs
+                .iter()
+                .map(|it| it.key.len() + it.value.len())
+                .sum(),
+        );
         let is_last = piece.end.is_some();
         let header = || header::at(call.node(), range.revision());
         let message = convert::range_piece(piece, header);

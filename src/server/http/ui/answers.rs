@@ -237,7 +237,10 @@ impl PageRequest<'_> {
         let writers: Vec<_> = writers
             .map(|it| json!({"address": it.address, "user": it.user, "writes": it.writes}))
             .collect();
-        Ok(json!({"seconds": answer.seconds, "writers": writers}))
+        let heaviest = Vec::from_iter(answer.heaviest.iter().map(|it| {
+            json!({"address": it.address, "user": it.user, "written": it.written_bytes, "listed": it.listed_bytes})
+}));
+        Ok(json!({"seconds": answer.seconds, "writers": writers, "heaviest": heaviest}))
     }
 
     /// The values of some keys at a revision. Keys that didn't exist then are omitted.

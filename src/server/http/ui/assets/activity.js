@@ -60,7 +60,10 @@ function activity() {
   }
   async function loadWriters() {
     if (!isLive()) return put(writers);
-    /** @type {{seconds: number, writers: {address: string, user: string, writes: number}[]}} */
+    /**
+     * @type {{seconds: number, writers: {address: string, user: string, writes: number}[],
+     *   heaviest?: {address: string, user: string, written: number, listed: number}[]}}
+     */
     const found = await look("writers");
     const rate = (/** @type {number} */ count) => count / Math.max(1, found.seconds);
     const row = (/** @type {typeof found.writers[number]} */ { address, user, writes: count }) =>
@@ -69,14 +72,19 @@ function activity() {
         el("td", user && `${user} at `, el("code", address)),
         el("td", { class: "number" }, `${rate(count) < 10 ? rate(count).toFixed(1) : grouped(rate(count))} writes/s`),
       );
-    const title = `Clients writing through ${feed.hello?.me ? nameOf(feed.hello.me) : "one of the members"}`;
-    put(
-      writers,
-      found.writers.length > 0 && [
-        el("h3", { class: "apart" }, title),
-        el("table", { "aria-label": title }, el("tbody", found.writers.slice(0, 5).map(row))),
-      ],
+    const heavy = (found.heaviest ?? []).map(({ address, user, written, listed }) =>
+      el(
+        "tr",
+        el("td", user && `${user} at `, el("code", address)),
+        el("td", { class: "number" }, `writes ${bytes(Math.round(rate(written)))}/s`),
+        el("td", { class: "number" }, `lists ${bytes(Math.round(rate(listed)))}/s`),
+      ),
     );
+    const member = feed.hello?.me ? nameOf(feed.hello.me) : "one of the members";
+    const title = heavy.length ? `Busiest clients while ${member} is saturated` : `Clients writing through ${member}`;
+    const rows = heavy.length ? heavy : found.writers.slice(0, 5).map(row);
+    const table = el("table", { "aria-label": title }, el("tbody", rows));
+    put(writers, rows.length > 0 && [el("h3", { class: "apart" }, title), table]);
   }
   const stops = [poll(loadDeletions), poll(loadWriters)];
 

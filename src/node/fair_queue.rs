@@ -5,9 +5,21 @@
 //! that no flow starves.
 
 use std::collections::{BTreeMap, VecDeque};
+use xxhash_rust::xxh3::xxh3_64;
 
 /// The cost that a flow can spend in one turn.
 pub(super) const QUANTUM: usize = 32 << 10;
+/// The flow whose items are never shed.
+pub(super) const PROTECTED: u64 = u64::MAX;
+
+/// A user, an address and a connection.
+pub(super) type Flow = [u64; 3];
+
+pub(super) fn flow(user: &str, remote: &str) -> Flow {
+    let address = remote.rsplit_once(':').map_or(remote, |(host, _)| host);
+    // The shift keeps clients out of the protected flow.
+    [user, address, remote].map(|it| xxh3_64(it.as_bytes()) >> 1)
+}
 
 pub(super) struct FairQueue<T> {
     /// Only the innermost flows have items, each with its cost.
@@ -111,18 +123,36 @@ impl<T> FairQueue<T> {
         }
     }
 
+    /// Adds a cost that was unknown when the item was queued. Only flows that still have items pay it.
+    pub(super) fn charge(&mut self, path: &[u64], cost: usize) {
+        if let Some((id, inner)) = path.split_first()
+            && let Some(flow) = self.flows.get_mut(id)
+        {
+            flow.spent += cost;
+            flow.charge(inner, cost);
+        }
+    }
+
+    /// The `size` without the protected flow.
+    pub(super) fn sheddable(&self, size: fn(&Self) -> usize) -> usize {
+        size(self) - self.flows.get(&PROTECTED).map_or(0, size)
+    }
+
     /// Takes the newest item of a flow that has at least an even share by `size`. Prefers the flow at `path`.
     pub(super) fn shed(&mut self, path: &[u64], size: fn(&Self) -> usize) -> Option<(usize, T)> {
         let (cost, item) = match path.split_first() {
             None => self.items.pop_back()?,
             Some((preferred, inner)) => {
-                let share = size(self).div_ceil(self.flows.len().max(1));
+                let count = self.flows.len() - usize::from(self.flows.contains_key(&PROTECTED));
+                let share = self.sheddable(size).div_ceil(count.max(1));
                 let mut flows = self
                     .flows
                     .get_key_value(preferred)
                     .into_iter()
                     .chain(&self.flows);
-                let id = *flows.find(|(_, flow)| size(flow) >= share)?.0;
+                let id = *flows
+                    .find(|(id, flow)| **id != PROTECTED && size(flow) >= share)?
+                    .0;
                 let flow = self.flows.get_mut(&id)?;
                 let shed = flow.shed(inner, size)?;
                 if flow.len == 0 {
@@ -192,5 +222,18 @@ mod tests {
             assert_eq!(queue.pop(usize::MAX).unwrap().1, "flood");
         }
         assert_eq!((queue.len(), queue.cost(), queue.flows.len()), (0, 0, 0));
+    }
+
+    #[test]
+    fn flow_that_was_charged_afterward_waits() {
+        let mut queue = FairQueue::default();
+        for id in [1, 2, 2, 2] {
+            queue.push(&[id], QUANTUM, id);
+        }
+        queue.charge(&[1], 9 * QUANTUM);
+        assert_eq!(
+            [(); 4].map(|()| queue.pop(usize::MAX).unwrap().1),
+            [2, 2, 2, 1]
+        );
     }
 }
