@@ -1,45 +1,106 @@
 //! Finds the memory limit that cgroups put on this process.
 #![allow(clippy::disallowed_methods, reason = "env is the one home of files")]
 
-use std::path::{Path, PathBuf};
+use std::ops::RangeInclusive;
+use std::path::{Component, Path, PathBuf};
 
 /// Version 1 reports a number near 2^63 if there is no limit.
 const UNLIMITED: u64 = 1 << 62;
+/// Other groups' memory counts in whole steps. A shared limit has this many.
+const STEPS: u64 = 16;
+/// Other groups never reduce a limit below this, or below two steps. The member must still be able to work.
+const FLOOR_BYTES: u64 = 64 << 20;
+/// The entries of `memory.stat` that the kernel can't reclaim without swap. The first two include tmpfs, and omit
+/// pages that an allocator has given back. Version 1 has only the first three.
+const HELD: [&str; 7] = [
+    "active_anon",
+    "inactive_anon",
+    "unevictable",
+    "slab_unreclaimable",
+    "kernel_stack",
+    "pagetables",
+    "sock",
+];
 
-/// The lowest limit of this process's cgroup and its ancestors, in bytes. Version 2 doesn't report ancestors outside a container.
+/// The lowest limit of this process's cgroup and its ancestors, in bytes. An ancestor's limit is reduced by the memory
+/// that its other groups hold. Version 2 doesn't report ancestors outside a container.
 pub fn memory_limit() -> Option<u64> {
+    memory_limit_range().map(|range| *range.end())
+}
+
+/// The earlier results of [`memory_limit`] that are still close enough, up to the current one. Keeping such a result
+/// stops the limit from flapping while other groups hover around a step.
+pub fn memory_limit_range() -> Option<RangeInclusive<u64>> {
     find_limit(|path| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned()))
 }
 
-fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<RangeInclusive<u64>> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
     let mounts = read(Path::new("/proc/self/mountinfo"))?;
-    let files = mounts
-        .lines()
-        .filter_map(|mount| limit_files(mount, &groups));
-    let limits = files.flatten().filter_map(|file| limit_in(&read(&file)?));
-    limits.filter(|limit| *limit < UNLIMITED).min()
+    let (mut low, mut high) = (UNLIMITED, UNLIMITED);
+    for (dirs, names) in mounts.lines().filter_map(|it| hierarchy(it, &groups)) {
+        let mut own = None;
+        for (level, dir) in dirs.iter().enumerate() {
+            let number = |name: &str| read(&dir.join(name))?.trim().parse::<u64>().ok();
+            // On older kernels, a version 1 group can exempt its children from its limit.
+            if level > 0 && number("memory.use_hierarchy") == Some(0) {
+                break;
+            }
+            let stat = read(&dir.join("memory.stat"));
+            // A group without the memory controller has no files, and is charged to the nearest ancestor that does.
+            let held = stat.as_deref().map(held_bytes);
+            own = own.or(held);
+            let others = held.unwrap_or(0).saturating_sub(own.unwrap_or(0));
+            // Version 1 also reports the limit of ancestors that a container hides.
+            let inherited = stat.and_then(|it| entry(&it, "hierarchical_memory_limit"));
+            let limits = names.iter().copied().filter_map(number).chain(inherited);
+            for limit in limits.filter(|limit| *limit < UNLIMITED) {
+                high = high.min(remainder(limit, others));
+                low = low.min(remainder(limit, others.saturating_add(limit / STEPS / 2)));
+            }
+        }
+    }
+    (high < UNLIMITED).then_some(low..=high)
 }
 
-/// Reads a file with one number, or version 1's `memory.stat`, which also covers the ancestors that a container hides.
-fn limit_in(text: &str) -> Option<u64> {
-    let inherited = text
-        .lines()
-        .find_map(|it| it.strip_prefix("hierarchical_memory_limit "));
-    inherited.unwrap_or(text).trim().parse().ok()
+/// Rounds `others` down, so that a small neighbor such as a pod's pause container changes nothing.
+fn remainder(limit: u64, others: u64) -> u64 {
+    let step = (limit / STEPS).max(1);
+    let floor = FLOOR_BYTES.max(2 * step).min(limit);
+    limit.saturating_sub(others - others % step).max(floor)
 }
 
-/// The files that can hold this process's limits, below the mount that one line of `mountinfo` describes.
-fn limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
+/// The memory that a group and its descendants can't give back.
+fn held_bytes(stat: &str) -> u64 {
+    // In version 1, only the totals include descendants.
+    let bytes = |name: &str| entry(stat, &format!("total_{name}")).or_else(|| entry(stat, name));
+    HELD.into_iter()
+        .filter_map(bytes)
+        .fold(0, u64::saturating_add)
+}
+
+fn entry(stat: &str, name: &str) -> Option<u64> {
+    stat.lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}
+
+/// `mountinfo` escapes spaces, and the backslashes in systemd's names.
+fn unescape(path: &str) -> PathBuf {
+    path.replace("\\040", " ").replace("\\134", "\\").into()
+}
+
+/// The directories of this process's group and its ancestors, below the mount that one line of `mountinfo` describes.
+/// Also returns the names of the files that hold their limits.
+fn hierarchy(mount: &str, groups: &str) -> Option<(Vec<PathBuf>, &'static [&'static str])> {
     let (place, kind) = mount.split_once(" - ")?;
     let mut place = place.split(' ').skip(3);
-    let (root, mount_point) = (place.next()?, Path::new(place.next()?));
+    let (root, mount_point) = (unescape(place.next()?), unescape(place.next()?));
     let lists = |list: &str, name: &str| list.split(',').any(|item| item == name);
     let (controller, names) = match kind.split(' ').collect::<Vec<_>>()[..] {
         // Above `memory.high`, a process is throttled so hard that it might as well be dead.
         ["cgroup2", ..] => ("", &["memory.max", "memory.high"][..]),
         ["cgroup", _, options] if lists(options, "memory") => {
-            ("memory", &["memory.limit_in_bytes", "memory.stat"][..])
+            ("memory", &["memory.limit_in_bytes"][..])
         }
         _ => return None,
     };
@@ -47,16 +108,13 @@ fn limit_files(mount: &str, groups: &str) -> Option<Vec<PathBuf>> {
         let (controllers, group) = line.split_once(':')?.1.split_once(':')?;
         lists(controllers, controller).then_some(group)
     })?;
-    // systemd's names can contain backslashes, which only `mountinfo` escapes.
-    let group = Path::new(group)
-        .strip_prefix(root.replace("\\134", "\\"))
-        .ok()?;
-    let files = |dir| {
-        names
-            .iter()
-            .map(move |name| mount_point.join(dir).join(name))
-    };
-    Some(group.ancestors().flat_map(files).collect())
+    let group = Path::new(group).strip_prefix(root).ok()?;
+    // The process is outside its cgroup namespace, so the mount shows none of its ancestors.
+    if group.components().any(|it| it == Component::ParentDir) {
+        return None;
+    }
+    let dirs = group.ancestors().map(|dir| mount_point.join(dir));
+    Some((dirs.collect(), names))
 }
 
 #[cfg(test)]
@@ -66,6 +124,10 @@ mod tests {
     const V2: &str = "35 24 0:30 / /cg rw shared:9 - cgroup2 cgroup2 rw,nsdelegate\n";
 
     fn limit(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<u64> {
+        range(groups, mounts, files).map(|it| *it.end())
+    }
+
+    fn range(groups: &str, mounts: &str, files: &[(&str, &str)]) -> Option<RangeInclusive<u64>> {
         let own = [
             ("/proc/self/cgroup", groups),
             ("/proc/self/mountinfo", mounts),
@@ -91,6 +153,68 @@ mod tests {
         assert_eq!(limit("0::/pod/member\n", V2, &files[..2]), Some(700));
         assert_eq!(limit("0::/pod/member\n", V2, &files[..1]), None);
         assert_eq!(limit("0::/\n", V2, &[("/cg/memory.max", "9\n")]), Some(9));
+    }
+
+    /// Takes and returns MiB. These files aren't recorded: they follow the format in the kernel's `cgroup-v2.rst`.
+    fn shared(own: Option<u64>, parent: u64, others: u64) -> RangeInclusive<u64> {
+        let stat = |anon: u64, file: u64| {
+            format!("anon {anon}\nfile {file}\nsock 0\nactive_anon {anon}\ninactive_file {file}\n")
+        };
+        let own = own.map_or("max\n".to_owned(), |it| format!("{}\n", it << 20));
+        let files: [(&str, &str); 4] = [
+            ("/cg/a/b/memory.max", &own),
+            ("/cg/a/b/memory.stat", &stat(20 << 20, 0)),
+            ("/cg/a/memory.max", &format!("{}\n", parent << 20)),
+            (
+                "/cg/a/memory.stat",
+                &stat((20 + others) << 20, (parent - 20 - others) << 20),
+            ),
+        ];
+        let found = range("0::/a/b/no-controller\n", V2, &files).unwrap();
+        (found.start() >> 20)..=(found.end() >> 20)
+    }
+
+    #[test]
+    fn other_groups_reduce_a_shared_limit_in_steps_down_to_a_floor() {
+        assert_eq!(shared(None, 1024, 1), 1024..=1024);
+        assert_eq!(shared(None, 1024, 512), 512..=512);
+        assert_eq!(shared(None, 1024, 511), 512..=576);
+        assert_eq!(shared(None, 1024, 470), 576..=576);
+        assert_eq!(shared(None, 1024, 1000), 128..=128);
+        assert_eq!(shared(None, 128, 100), 64..=64);
+    }
+
+    #[test]
+    fn a_busy_parent_reduces_a_groups_own_limit_only_if_it_has_less_left() {
+        assert_eq!(shared(Some(256), 16_384, 16_000), 256..=256);
+        assert_eq!(shared(Some(256), 512, 320), 192..=192);
+    }
+
+    #[test]
+    fn a_process_outside_its_namespace_ignores_the_namespaces_limit() {
+        assert_eq!(limit("0::/../b\n", V2, &[("/cg/memory.max", "9\n")]), None);
+    }
+
+    /// The samples were recorded on Linux 7.3, from the root group and a descendant. The limit is made up.
+    #[test]
+    fn version_1_subtracts_other_groups_in_recorded_files() {
+        let mounts = include_str!("cgroup_samples/v1.mountinfo");
+        let child = include_str!("cgroup_samples/v1-child.stat");
+        let parent = include_str!("cgroup_samples/v1-root.stat");
+        assert_eq!(held_bytes(parent) - held_bytes(child), 981_196_800);
+        let files = [
+            ("/sys/fs/cgroup/memory/a/memory.stat", parent),
+            (
+                "/sys/fs/cgroup/memory/a/memory.limit_in_bytes",
+                "2147483648\n",
+            ),
+            ("/sys/fs/cgroup/memory/a/memory.use_hierarchy", "0\n"),
+            ("/sys/fs/cgroup/memory/a/b/memory.stat", child),
+        ];
+        let with = |files: &[(&str, &str)]| limit("4:memory:/a/b\n0::/\n", mounts, files);
+        assert_eq!(with(&files[..1]), None);
+        assert_eq!(with(&files[..3]), None);
+        assert_eq!(with(&[files[0], files[1], files[3]]), Some(1152 << 20));
     }
 
     #[test]

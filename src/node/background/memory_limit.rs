@@ -14,10 +14,11 @@ pub(super) async fn follow(memory: &Memory, setting: MemoryLimit, worker: Worker
     if setting != MemoryLimit::Cgroup || memory.budget().limit.is_none() {
         return;
     }
-    while let Ok(limit) = worker.run(cgroup::memory_limit).await {
+    while let Ok(range) = worker.run(cgroup::memory_limit_range).await {
         // A limit also seems to be gone while the process has no file descriptor left.
-        if let Some(bytes) = limit.and_then(|it| usize::try_from(it).ok())
-            && memory.budget().limit != Some(bytes)
+        if let (Some(range), Some(current)) = (range, memory.budget().limit)
+            && !range.contains(&(current as u64))
+            && let Ok(bytes) = usize::try_from(*range.end())
         {
             tracing::info!(bytes, "the memory limit has changed");
             memory.set_budget(Budget { limit: Some(bytes) });
