@@ -7,14 +7,18 @@
 //! Only the value is replaced, so the compression tables at both ends keep the same entries in the same order. Our
 //! table holds a shorter value, which is harmless: we evict an entry no sooner than the client does. Only an empty
 //! value is shorter than its replacement, by one byte, but clients take the empty value from the static table.
+//!
+//! The same pass labels requests with their stream, if they need a [window](super::window).
 
 use super::frames::{
-    CONTINUATION, END_HEADERS, END_STREAM, FrameHead, HEAD_BYTES, HEADERS, PAYLOAD_BYTES_MAX,
-    PREFACE,
+    CONTINUATION, DATA, END_HEADERS, END_STREAM, FrameHead, HEAD_BYTES, HEADERS, PADDED,
+    PAYLOAD_BYTES_MAX, PREFACE, ends_soon, take,
 };
 use super::hpack::{Authority, Table};
+use super::window::{Windows, stream_field};
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
 use std::ops::Range;
+use std::sync::Arc;
 
 /// A complete replacement `:authority` field that isn't added to the compression table. It consists of the name's
 /// index, the value's length, and the shortest valid value.
@@ -30,6 +34,7 @@ pub(super) struct Rewriter {
     last_frame: usize,
     table: Table,
     has_seen_request: bool,
+    pub(super) windows: Option<Arc<Windows>>,
 }
 
 impl Rewriter {
@@ -48,6 +53,7 @@ impl Rewriter {
             last_frame: 0,
             table: Table::default(),
             has_seen_request: false,
+            windows: None,
         }
     }
 
@@ -74,6 +80,9 @@ impl Rewriter {
             };
             if head.kind == HEADERS {
                 self.has_seen_request = true;
+                if self.windows.is_some() && !ends_soon(head.stream, rest) {
+                    break;
+                }
                 let mut table = self.table;
                 let block = head.fragment(rest);
                 let block = block.filter(|_| head.flags & END_HEADERS != 0);
@@ -82,9 +91,20 @@ impl Rewriter {
                     _ => break,
                 }
             }
+            self.refund_padding(head, rest.get(HEAD_BYTES).copied());
             self.skip = (HEAD_BYTES + head.length) as u64;
         }
         bytes.len() - rest.len()
+    }
+
+    /// Assumes the longest padding if its length hasn't arrived, because refunding too little would stall the stream.
+    fn refund_padding(&self, head: FrameHead, length: Option<u8>) {
+        if let Some(windows) = &self.windows
+            && head.kind == DATA
+            && head.flags & (PADDED | END_STREAM) == PADDED
+        {
+            windows.refund_padding(head.stream_id(), 1 + u32::from(length.unwrap_or(u8::MAX)));
+        }
     }
 
     /// Consumes `bytes`, and appends to `out` the bytes that are ready for the HTTP/2 library.
@@ -106,6 +126,7 @@ impl Rewriter {
         };
         let expected = match self.last_frame {
             0 if head.kind != HEADERS => {
+                self.refund_padding(head, bytes.first().copied());
                 out.append(&mut self.held);
                 self.skip = head.length as u64;
                 return;
@@ -149,7 +170,8 @@ impl Rewriter {
         let repairs = repairs(&mut self.table, &block)?;
         let held = std::mem::take(&mut self.held);
         self.last_frame = 0;
-        if repairs.is_empty() {
+        let needs_window = self.windows.is_some() && first.flags & END_STREAM == 0;
+        if repairs.is_empty() && !needs_window {
             out.extend(held);
             return Some(());
         }
@@ -160,6 +182,9 @@ impl Rewriter {
             copied = range.end;
         }
         repaired.extend_from_slice(&block[copied..]);
+        if needs_window {
+            repaired.extend(stream_field(first.stream_id()));
+        }
         write_block(first, &repaired, out);
         Some(())
     }
@@ -200,16 +225,10 @@ fn write_block(first: FrameHead, mut block: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-fn take<'a>(bytes: &mut &'a [u8], most: usize) -> &'a [u8] {
-    let (taken, rest) = bytes.split_at(most.min(bytes.len()));
-    *bytes = rest;
-    taken
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::connection::frames::{PADDED, PRIORITY, SETTINGS};
+    use crate::api::connection::frames::{PRIORITY, SETTINGS};
     use proptest::prelude::*;
     use std::time::Duration;
     use tokio::io::AsyncWriteExt;
@@ -335,6 +354,27 @@ mod tests {
         let data = frame(0, END_STREAM, 1, CODED_URL);
         let sent = [PREFACE.as_slice(), &requests(&[CODED_HOST, b"\xbe"]), &data].concat();
         assert_eq!(Rewriter::for_http2().pass(&sent), sent.len());
+    }
+
+    #[test]
+    fn only_unfinished_requests_are_labelled_and_their_padding_is_refunded() {
+        let windows = Windows::starting_at(1 << 16).unwrap();
+        let (mut rewriter, mut out) = (Rewriter::for_http2(), Vec::new());
+        rewriter.windows = Some(windows.clone());
+        let frames = |label: &[u8]| {
+            [
+                PREFACE.to_vec(),
+                frame(HEADERS, END_HEADERS, 1, BEFORE),
+                frame(HEADERS, END_HEADERS, 3, &[BEFORE, label].concat()),
+                frame(DATA, END_STREAM, 1, b"a"),
+                frame(DATA, PADDED, 3, b"\x02a\0\0"),
+            ]
+            .concat()
+        };
+        rewriter.feed(&frames(b""), &mut out);
+        assert_eq!(out, frames(&stream_field(3)));
+        let updates = windows.take_updates(std::task::Waker::noop());
+        assert_eq!(Vec::from_iter(updates), [(3, 3)]);
     }
 
     #[test]

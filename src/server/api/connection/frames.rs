@@ -6,8 +6,10 @@ pub(super) const HEAD_BYTES: usize = 9;
 /// The default limit for a frame's payload, which members don't raise.
 pub(super) const PAYLOAD_BYTES_MAX: usize = 16_384;
 
+pub(super) const DATA: u8 = 0;
 pub(super) const HEADERS: u8 = 1;
 pub(super) const SETTINGS: u8 = 4;
+pub(super) const WINDOW_UPDATE: u8 = 8;
 pub(super) const CONTINUATION: u8 = 9;
 
 pub(super) const END_STREAM: u8 = 0x1;
@@ -37,6 +39,11 @@ impl FrameHead {
         })
     }
 
+    /// The stream, without the reserved bit.
+    pub(super) fn stream_id(self) -> u32 {
+        u32::from_be_bytes(self.stream) & 0x7fff_ffff
+    }
+
     pub(super) fn write(self, out: &mut Vec<u8>) {
         let [.., a, b, c] = self.length.to_be_bytes();
         out.extend([a, b, c, self.kind, self.flags]);
@@ -60,4 +67,23 @@ impl FrameHead {
         }
         Some(payload)
     }
+}
+
+/// Whether the frame that `bytes` begins with, or one soon after it, ends this stream.
+pub(super) fn ends_soon(stream: [u8; 4], mut bytes: &[u8]) -> bool {
+    const LOOKAHEAD_FRAMES: usize = 64;
+    let heads = std::iter::from_fn(|| {
+        let head = FrameHead::parse(bytes)?;
+        take(&mut bytes, HEAD_BYTES + head.length);
+        Some(head)
+    });
+    heads.take(LOOKAHEAD_FRAMES).any(|head| {
+        head.stream == stream && matches!(head.kind, DATA | HEADERS) && head.flags & END_STREAM != 0
+    })
+}
+
+pub(super) fn take<'a>(bytes: &mut &'a [u8], most: usize) -> &'a [u8] {
+    let (taken, rest) = bytes.split_at(most.min(bytes.len()));
+    *bytes = rest;
+    taken
 }

@@ -3,11 +3,11 @@
 //! Their handler belongs to a higher layer, so it is passed in as a value ([`HttpFallback`]). Its responses are boxed.
 //! gRPC responses are not, because there can be a hundred thousand per second.
 
+use super::window::RequestBody;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, Version};
 use http_body::Body;
-use hyper::body::Incoming;
 use quorate_base::env::network::BoxFuture;
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 /// Handles plain HTTP requests. Errors are returned as responses.
 pub trait HttpFallback: Send + Sync + 'static {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>>;
+    fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>>;
 }
 
 /// The client of a connection. It is attached to each request as an extension.
@@ -37,7 +37,7 @@ pub(in crate::api) struct ForClient {
 }
 
 impl HttpFallback for ForClient {
-    fn answer(&self, mut request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+    fn answer(&self, mut request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>> {
         request.extensions_mut().insert(self.client.clone());
         self.http.answer(request)
     }

@@ -4,9 +4,16 @@ use crate::api::connection::gate::{Admission, Entrance, Gate};
 use crate::api::connection::http_fallback::{self, HttpClient};
 use crate::api::connection::protocol_detection::{self, Opening, Protocol};
 use crate::api::connection::serving_threads::ServingThreads;
+use crate::api::connection::window::{
+    LIBRARY_WINDOW_BYTES, RequestBody, STREAM_WINDOW_BYTES, Windows,
+};
+use crate::api::connection::window_writer::WindowWriter;
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
+use crate::api::grpc::upload::{WINDOW, Widen};
 use crate::api::messages::status::{Library, Unserved};
+use http::Request;
 use http_body_util::Either;
+use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -31,8 +38,6 @@ const TIMEOUTS: Timeouts = Timeouts {
 };
 /// The read buffer of an HTTP/1.1 connection. It limits the size of a request's head, and of each read of a body.
 const HTTP1_BUFFER_BYTES: usize = 64 * 1024;
-/// The flow-control window of a stream. It fits a request of the maximum size without a window update.
-const STREAM_WINDOW_BYTES: usize = 2 * 1024 * 1024;
 const CONNECTION_WINDOW_BYTES: usize = 8 * 1024 * 1024;
 /// How much of one response HTTP/2 buffers. This is hyper's default.
 const SEND_BUFFER_BYTES: usize = 400 * 1024;
@@ -162,16 +167,23 @@ async fn serve_http2(
     stop: &mut watch::Receiver<bool>,
 ) -> hyper::Result<()> {
     let (gate, host) = (&entrance.gate, entrance.host());
+    let windows = Windows::starting_at(gate.budget.per_stream(STREAM_WINDOW_BYTES));
+    opening.set_windows(windows.clone());
     let held = tokio::select! {
         biased;
         held = gate.greets(&mut opening, host) => held,
         () = stopped(stop) => return Ok(()),
     };
     let (streams_max, keepalive) = (gate.streams_max, gate.keepalive);
+    let (opening, buffer) = buffered(WindowWriter::new(opening, windows.clone()));
+    let has_own_windows = windows.is_some();
     let for_calls = entrance.clone();
-    let service = service_fn(move |request| {
+    let service = service_fn(move |mut request: Request<Incoming>| {
         let entrance = for_calls.clone();
-        async move {
+        let window = windows.as_ref().and_then(|it| it.open(&mut request));
+        let for_upload = window.clone().map(|it| it as Arc<dyn Widen>);
+        let request = request.map(|body| RequestBody { body, window });
+        WINDOW.scope(for_upload, async move {
             let port = entrance.port(&request).await;
             Ok(match port.grpc {
                 Some(service) if http_fallback::is_call(&request) => {
@@ -187,7 +199,7 @@ async fn serve_http2(
                 // Boxed, like the infrequent gRPC calls, to keep this future small.
                 _ => Box::pin(port.http.answer(request)).await.map(Either::Right),
             })
-        }
+        })
     });
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder
@@ -198,8 +210,7 @@ async fn serve_http2(
         .max_pending_accept_reset_streams(CANCELLED_MAX)
         .keep_alive_interval(keepalive.map(|it| it.interval))
         .keep_alive_timeout(keepalive.unwrap_or_default().timeout);
-    size_buffers(&mut builder, gate.budget);
-    let (opening, buffer) = buffered(opening);
+    size_buffers(&mut builder, gate.budget, has_own_windows);
     let mut connection = pin!(builder.serve_connection(TokioIo::new(opening), service));
     tokio::select! {
         ended = poll_fn(|context| buffer.turn(connection.as_mut(), context)) => return ended,
@@ -213,12 +224,21 @@ async fn serve_http2(
     poll_fn(|context| buffer.turn(connection.as_mut(), context)).await
 }
 
-fn size_buffers(builder: &mut http2::Builder<TokioExecutor>, budget: Budget) {
+fn size_buffers(
+    builder: &mut http2::Builder<TokioExecutor>,
+    budget: Budget,
+    has_own_windows: bool,
+) {
     let stream = budget.per_stream(STREAM_WINDOW_BYTES);
     let connection = match budget.limit {
         // Requests that wait for memory must not use up the window, or they would block the ones that have it.
         Some(_) => 2 * WAITING_REQUESTS_MAX * stream,
         None => CONNECTION_WINDOW_BYTES,
+    };
+    let stream = if has_own_windows {
+        LIBRARY_WINDOW_BYTES
+    } else {
+        stream
     };
     builder
         .initial_stream_window_size(u32::try_from(stream).ok())
@@ -234,7 +254,8 @@ async fn serve_http1(
     stop: &mut watch::Receiver<bool>,
     timeouts: Timeouts,
 ) -> hyper::Result<()> {
-    let service = service_fn(move |request| {
+    let service = service_fn(move |request: Request<Incoming>| {
+        let request = request.map(RequestBody::from);
         let entrance = entrance.clone();
         async move {
             let port = entrance.port(&request).await;
@@ -258,13 +279,15 @@ async fn serve_http1(
 }
 
 #[cfg(test)]
+mod distance_tests;
+
+#[cfg(test)]
 mod tests {
     use super::*;
     use crate::api::connection::gate::Port;
     use crate::api::connection::http_fallback::{HttpBody, HttpFallback};
-    use http::{Request, Response};
+    use http::Response;
     use http_body_util::Empty;
-    use hyper::body::Incoming;
     use quorate_base::env::network::BoxFuture;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 
@@ -276,7 +299,7 @@ mod tests {
     struct EmptyHandler;
 
     impl HttpFallback for EmptyHandler {
-        fn answer(&self, _request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+        fn answer(&self, _request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>> {
             Box::pin(async { Response::new(Box::pin(Empty::new()) as HttpBody) })
         }
     }

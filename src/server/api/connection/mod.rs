@@ -7,6 +7,7 @@
 //! | [`serving_threads`] | the threads that serve them |
 //! | [`protocol_detection`] | detects HTTP/1.1 or HTTP/2 from a client's first bytes |
 //! | [`authority`] | accepts any `:authority`, as etcd does |
+//! | [`window`] [`window_writer`] | flow control for requests under a memory limit |
 //! | [`frames`] [`hpack`] | the parts of HTTP/2 that we read ourselves |
 //! | [`http_fallback`] | the interface for handling plain HTTP requests |
 
@@ -18,3 +19,5 @@ pub(super) mod http_fallback;
 pub(super) mod listen;
 mod protocol_detection;
 pub(super) mod serving_threads;
+pub(super) mod window;
+mod window_writer;

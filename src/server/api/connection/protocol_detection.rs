@@ -6,9 +6,11 @@
 
 use crate::api::connection::authority::Rewriter;
 use crate::api::connection::frames::{FrameHead, PREFACE, SETTINGS};
+use crate::api::connection::window::Windows;
 use quorate_base::env::Stream;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 
@@ -71,6 +73,11 @@ pub(in crate::api) async fn detect(mut stream: Stream) -> io::Result<(Opening, P
 }
 
 impl Opening {
+    /// Call this before the first request is read.
+    pub(super) fn set_windows(&mut self, windows: Option<Arc<Windows>>) {
+        self.rewriter.windows = windows;
+    }
+
     /// Whether the settings that [`Self::first_request`] has read are those of gRPC for Go. The libraries for Java,
     /// C++, Python and .NET disable server push in their settings, and the Node library explicitly sets the default
     /// window size. The Go library does neither.

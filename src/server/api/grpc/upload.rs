@@ -2,8 +2,20 @@
 
 use super::eviction::{GRACE, time_for, too_slow};
 use quorate_base::memory::{Pool, Reservation, SMALL_BYTES, WAITING_REQUESTS_MAX};
+use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
+
+/// The flow-control window of a request.
+pub(in crate::api) trait Widen: Send + Sync {
+    /// Lets the client send the first `bytes` of the body without waiting for us to read them.
+    fn widen(&self, bytes: usize);
+}
+
+tokio::task_local! {
+    /// The window of the request that this task serves. Handlers accept any type of body, so they can't ask the body.
+    pub(in crate::api) static WINDOW: Option<Arc<dyn Widen>>;
+}
 
 /// The memory of one request, until this is dropped.
 #[derive(Default)]
@@ -33,6 +45,9 @@ impl Upload {
             return Err(Status::unknown("etcdserver: too many requests"));
         }
         Box::pin(reservation.wait_for(bytes)).await;
+        if let Ok(Some(window)) = WINDOW.try_with(Clone::clone) {
+            window.widen(bytes);
+        }
         self.due = Some(Instant::now() + GRACE + time_for(bytes));
         Ok(())
     }
