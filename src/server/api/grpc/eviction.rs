@@ -67,6 +67,8 @@ struct State {
     body: Option<BoxedBody>,
     /// The unsent part of the body's last frame.
     rest: Bytes,
+    /// Whether a slice of that frame would keep much memory or a reservation alive.
+    must_copy: bool,
     reservation: Option<Arc<Reservation>>,
     /// When the client must have taken the last chunk. `None` while it waits for the member.
     due: Option<Instant>,
@@ -83,6 +85,7 @@ impl Evictable {
         let state = Arc::new(Mutex::new(State {
             body: Some(Box::pin(body)),
             rest: Bytes::new(),
+            must_copy: true,
             reservation: Some(reservation),
             due: Some(Instant::now() + GRACE),
         }));
@@ -153,6 +156,7 @@ impl Body for Evictable {
             match body.as_mut().poll_frame(context) {
                 Poll::Ready(Some(Ok(frame))) if frame.is_data() => {
                     state.rest = frame.into_data().unwrap_or_default();
+                    state.must_copy = state.rest.len() > 4 * CHUNK_BYTES || !state.rest.is_unique();
                 }
                 other => {
                     state.due = None;
@@ -170,7 +174,12 @@ impl Body for Evictable {
             .due
             .map(|due| due.max(now - CHECK_INTERVAL) + time_for(chunk.len()));
         state.due = Some(earned.map_or(now + GRACE, |earned| earned.min(now + GRACE)));
-        Poll::Ready(Some(Ok(Frame::data(Bytes::copy_from_slice(&chunk)))))
+        let chunk = if state.must_copy {
+            Bytes::copy_from_slice(&chunk)
+        } else {
+            chunk
+        };
+        Poll::Ready(Some(Ok(Frame::data(chunk))))
     }
 
     fn size_hint(&self) -> SizeHint {
