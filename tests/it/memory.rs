@@ -8,10 +8,11 @@ use quorate::config::{Config, MemoryLimit};
 use quorate::proto::etcdserverpb::range_request::SortOrder;
 use quorate::proto::etcdserverpb::request_op::Request;
 use quorate::proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, WatchCreateRequest,
+    CompactionRequest, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest,
+    RangeRequest, RangeResponse, RequestOp, TxnRequest, WatchCreateRequest,
 };
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use quorate::proto::mvccpb::Event;
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt};
 use tonic::{Code, Status};
 
 const VALUE_BYTES: usize = 500_000;
@@ -277,7 +278,7 @@ fn keeping_values(keys: usize) -> TxnRequest {
 }
 
 #[tokio::test]
-async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
+async fn write_whose_reply_can_never_fit_is_rejected_and_changes_nothing() {
     let cluster = limited().await;
     fill(&cluster).await;
     let mut kv = cluster.kv(0).max_decoding_message_size(usize::MAX);
@@ -315,7 +316,6 @@ async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
     for outcome in [
         kv.delete_range(returning).await.map(drop),
         kv.txn(reading_back(40)).await.map(drop),
-        kv.txn(keeping_values(16)).await.map(drop),
         kv.txn(txn_of([Request::RequestTxn(delete.clone())]))
             .await
             .map(drop),
@@ -343,7 +343,7 @@ async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
         ),
         with_put(first(17), 1),
         reading_back(17),
-        keeping_values(6),
+        keeping_values(KEYS),
     ] {
         kv.txn(txn).await.unwrap();
     }
@@ -353,33 +353,136 @@ async fn write_that_can_never_fit_is_rejected_and_changes_nothing() {
 }
 
 #[tokio::test]
-async fn only_the_watcher_whose_previous_values_can_never_fit_is_cancelled() {
+async fn previous_values_beyond_the_limit_reach_every_kind_of_watcher() {
     let cluster = limited().await;
     fill(&cluster).await;
-    let open = async |request| {
-        let mut watching = Watching::open(&cluster, 0).await;
-        watching.create(request).await;
-        assert!(watching.next().await.created);
-        watching
-    };
-    let greedy = WatchCreateRequest {
-        prev_kv: true,
-        ..all()
-    };
-    let (live, mut modest) = (open(greedy.clone()).await, open(all()).await);
+    let live = [
+        watch_previous(&cluster, 0, false).await,
+        watch_previous(&cluster, 0, true).await,
+    ];
     let deleted = cluster.kv(0).delete_range(delete_before("l")).await;
-    let start_revision = deleted.unwrap().into_inner().header.unwrap().revision;
-    let late = open(WatchCreateRequest {
-        start_revision,
-        ..greedy
-    })
-    .await;
-    for mut watching in [live, late] {
-        let end = watching.next().await;
-        assert_eq!(end.compact_revision, start_revision + 1);
-        assert!(end.canceled && end.events.is_empty());
-        assert!(end.cancel_reason.contains("limit of 64 MiB"), "{end:?}");
+    let revision = deleted.unwrap().into_inner().header.unwrap().revision;
+    let check = async |mut watching| {
+        let events = one_response(&mut watching).await;
+        let sizes = events
+            .iter()
+            .map(|it| it.prev_kv.as_ref().unwrap().value.len());
+        assert!(sizes.eq([VALUE_BYTES; KEYS]));
+    };
+    join_all(live.map(&check)).await;
+    for fragment in [false, true] {
+        check(watch_previous(&cluster, revision, fragment).await).await;
     }
-    assert_eq!(modest.events(KEYS).await.len(), KEYS);
+
+    let body = format!(
+        r#"{{"create_request":{{"key":"aw==","range_end":"bA==","prev_kv":true,"start_revision":{revision}}}}}"#
+    );
+    let mut stream = cluster.connect(0).await;
+    // HTTP/1.0 has no chunks.
+    let request = format!(
+        "POST /v3/watch HTTP/1.0\r\nhost: member\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes()).await.unwrap();
+    let mut lines = tokio::io::BufReader::new(stream).lines();
+    while !lines
+        .next_line()
+        .await
+        .unwrap()
+        .unwrap()
+        .contains("created")
+    {}
+    let json: serde_json::Value =
+        serde_json::from_str(&lines.next_line().await.unwrap().unwrap()).unwrap();
+    assert_eq!(json["result"]["events"].as_array().unwrap().len(), KEYS);
+    all_is_returned(&cluster).await;
+}
+
+async fn watch_previous(cluster: &Cluster, start_revision: i64, fragment: bool) -> Watching {
+    let mut watching = Watching::open(cluster, 0).await;
+    watching
+        .create(WatchCreateRequest {
+            prev_kv: true,
+            start_revision,
+            fragment,
+            ..all()
+        })
+        .await;
+    assert!(watching.next().await.created);
+    watching
+}
+
+async fn one_response(watching: &mut Watching) -> Vec<Event> {
+    let mut events = Vec::new();
+    loop {
+        let response = watching.next().await;
+        events.extend(response.events);
+        if !response.fragment {
+            return events;
+        }
+    }
+}
+
+#[tokio::test]
+async fn keys_beyond_the_limit_are_deleted_in_one_revision() {
+    const MANY: usize = 2000;
+    let cluster = limited().await;
+    let key = |number: usize| format!("k{number:02000}");
+    for lease in [0, 7] {
+        if lease != 0 {
+            cluster
+                .lease(0)
+                .lease_grant(LeaseGrantRequest {
+                    id: lease,
+                    ttl: 600,
+                })
+                .await
+                .unwrap();
+        }
+        for first in (0..MANY).step_by(100) {
+            let put = |number| {
+                Request::RequestPut(PutRequest {
+                    key: key(number).into(),
+                    lease,
+                    ..PutRequest::default()
+                })
+            };
+            cluster
+                .kv(0)
+                .txn(txn_of((first..first + 100).map(put)))
+                .await
+                .unwrap();
+        }
+        let mut watching = watch_previous(&cluster, 0, lease == 0).await;
+        let header = match lease {
+            0 => {
+                cluster
+                    .kv(0)
+                    .delete_range(delete_before("l"))
+                    .await
+                    .unwrap()
+                    .into_inner()
+                    .header
+            }
+            id => {
+                cluster
+                    .lease(0)
+                    .lease_revoke(LeaseRevokeRequest { id })
+                    .await
+                    .unwrap()
+                    .into_inner()
+                    .header
+            }
+        };
+        let events = one_response(&mut watching).await;
+        assert_eq!(events.len(), MANY);
+        for (number, event) in events.into_iter().enumerate() {
+            assert_eq!(event.kv.unwrap().mod_revision, header.unwrap().revision);
+            assert_eq!(event.prev_kv.unwrap().key, key(number));
+        }
+        assert_eq!(list(&cluster, first(0)).await.unwrap().count, 0);
+        cluster.put(0, "small", "2").await;
+        assert_eq!(one_response(&mut watching).await.len(), 1);
+    }
     all_is_returned(&cluster).await;
 }

@@ -78,6 +78,10 @@ pub(super) fn state_dir(
     };
     if env.threads.is_inline() {
         options.engine.background = BackgroundWork::Awaited;
+        // A simulation has few keys, so only tiny steps get its batches staged.
+        if options.hash_seed.is_multiple_of(2) {
+            options.step_bytes = 1000;
+        }
     } else {
         // The disk's monitor resumes them once it knows that they fit.
         let free = env.disk.free_bytes(&data_dir.member_dir);

@@ -10,7 +10,6 @@ use quorate_base::memory::{Pool, Reservation, SMALL_BYTES};
 use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery};
 use quorate_store::mvcc::Store;
 use quorate_store::state_machine::command::{DeleteRange, Operation, Put, Txn};
-use quorate_store::state_machine::footprint::READS_PER_KEPT_VALUE;
 use quorate_store::state_machine::{Caller, Command, verdict};
 use std::cell::Cell;
 use tokio::time::timeout_at;
@@ -91,8 +90,7 @@ impl Estimate<'_> {
 
     fn put(&self, put: &Put) -> usize {
         let key = || KeyRange::from_wire(put.key.clone(), bytes::Bytes::new());
-        let times = usize::from(put.prev_kv) + usize::from(put.ignore_value) * READS_PER_KEPT_VALUE;
-        times * self.previous((times > 0).then(key))
+        self.previous(put.prev_kv.then(key))
     }
 
     fn delete(&self, delete: &DeleteRange) -> usize {

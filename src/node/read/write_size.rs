@@ -1,4 +1,4 @@
-//! Rejects a write that can never fit in this member's memory or on its disk, before it is proposed.
+//! Rejects a write whose reply can't fit in this member's memory, or whose copies don't fit on its disk, before it is proposed.
 
 use super::SpaceClaim;
 use super::api::Reads;
@@ -15,7 +15,7 @@ impl Reads {
             return true;
         }
         self.replica.memory.budget().limit.is_some()
-            && footprint::may_be_large(command)
+            && footprint::may_be_large(command, self.replica.store().level())
             && !self.replica.store().view().is_ok_and(|view| {
                 footprint::is_clearly_small(&view.with_tombstone_limit(), command)
             })

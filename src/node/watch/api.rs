@@ -23,7 +23,7 @@ impl Watches {
 
     /// Opens a stream of watchers; dropping it ends them.
     pub fn open(&self) -> WatchStream {
-        WatchStream::new(self.hub.open(), self.reads.clone())
+        WatchStream::new(&self.hub, self.reads.clone())
     }
 
     /// Waits for the first deletion of `key` at or after revision `from`, and returns its revision. Returns `None`
@@ -45,7 +45,8 @@ impl Watches {
         loop {
             match stream.next().await? {
                 Notice::Events { events, .. } => return Ok(Some(events.first_revision())),
-                Notice::Compacted { .. } | Notice::TooLarge { .. } => return Ok(None),
+                Notice::Long { events, .. } => return Ok(Some(events.first_revision())),
+                Notice::Compacted { .. } => return Ok(None),
                 Notice::Progress { .. } => {}
             }
         }

@@ -7,11 +7,14 @@
 //! |---|---|
 //! | [`api`] | [`Watches`] |
 //! | [`stream`] | the watchers of one client, as one ordered stream |
+//! | [`event_reader`] | the pieces of a response that doesn't fit in memory |
 
 mod api;
+mod event_reader;
 mod stream;
 
 pub use api::Watches;
+pub use event_reader::EventReader;
 pub use stream::WatchStream;
 
 pub(super) use stream::distribute;

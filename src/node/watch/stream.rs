@@ -1,11 +1,12 @@
 //! The watchers of one client. Notices come from the hub, or from the watch reader for watchers that are behind.
 
+use super::event_reader::EventReader;
 use crate::NodeError;
 use crate::read::{Reads, unreadable};
 use quorate_base::memory::Pool;
 use quorate_store::mvcc;
 use quorate_store::watch::catch_up::{self, Caught, Plan};
-use quorate_store::watch::{Ask, Created, Hub, Next, Notice, Refused, Stream, WatchId};
+use quorate_store::watch::{Ask, Created, Hub, LongEvents, Next, Notice, Refused, Stream, WatchId};
 use std::future::{Future, poll_fn};
 use std::io;
 use std::pin::Pin;
@@ -26,6 +27,8 @@ pub(crate) async fn distribute(hub: Arc<Hub>) {
 pub struct WatchStream {
     reads: Arc<Reads>,
     stream: Stream,
+    /// See `Limits::revision_bytes`.
+    revision_bytes: usize,
     work: Option<Work>,
     /// The notice whose previous values `work` is reading.
     incomplete: Option<Notice>,
@@ -42,15 +45,16 @@ enum Done {
     NoRoom(Plan, usize),
     /// The previous values of a notice have been read.
     Completed,
-    /// They can never fit in memory.
+    /// They must be read as they are sent.
     TooLarge,
 }
 
 impl WatchStream {
-    pub(super) fn new(stream: Stream, reads: Arc<Reads>) -> Self {
+    pub(super) fn new(hub: &Arc<Hub>, reads: Arc<Reads>) -> Self {
         Self {
             reads,
-            stream,
+            stream: hub.open(),
+            revision_bytes: hub.limits().revision_bytes,
             work: None,
             incomplete: None,
             last_step: None,
@@ -71,6 +75,11 @@ impl WatchStream {
     /// Requests a progress notice. See [`Stream::progress`].
     pub fn request_progress(&self, id: Option<WatchId>) -> bool {
         self.stream.progress(id)
+    }
+
+    /// Starts to read the events of a [`Notice::Long`].
+    pub fn read_long(&mut self, events: Arc<LongEvents>) -> EventReader<'_> {
+        EventReader::new(self.reads.clone(), events, &mut self.last_step)
     }
 
     /// Waits for the next notice. This is cancel-safe.
@@ -107,13 +116,20 @@ impl WatchStream {
         match done.map_err(|error| unreadable(&error))? {
             Done::Completed => Ok(self.incomplete.take()),
             Done::TooLarge => {
-                let Some(Notice::Events { id, revision, .. }) = self.incomplete.take() else {
+                let Some(Notice::Events {
+                    id,
+                    events,
+                    revision,
+                    ..
+                }) = self.incomplete.take()
+                else {
                     return Ok(None);
                 };
-                self.stream.cancel(id);
-                Ok(Some(Notice::TooLarge {
+                let events = Arc::new(LongEvents::Listed(events));
+                Ok(Some(Notice::Long {
                     id,
-                    next: revision + 1,
+                    events,
+                    revision,
                 }))
             }
             Done::NoRoom(plan, needed) => {
@@ -174,15 +190,9 @@ impl WatchStream {
             return Ok(Some(notice));
         }
         let (store, events) = (self.reads.replica.store(), events.clone());
-        let bytes_max = self
-            .reads
-            .replica
-            .memory
-            .budget()
-            .response_max()
-            .unwrap_or(usize::MAX);
+        let extra_bytes = self.revision_bytes;
         let read = move || {
-            let fits = catch_up::read_all_previous(&store.view()?, &events, bytes_max)?;
+            let fits = catch_up::read_all_previous(&store.view()?, &events, extra_bytes)?;
             Ok(if fits {
                 Done::Completed
             } else {

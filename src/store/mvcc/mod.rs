@@ -61,6 +61,7 @@ pub use store::meters::StoreMeters;
 pub use store::retained::Cut;
 pub use store::row::{Change, Event, Meta};
 pub use store::{CheckpointInfo, Membership, Sizes, Store, StoreOptions};
+pub use write::changes::{Committed, KeySpan};
 pub use write::overlay::PendingEvent;
 pub use write::write_txn::WriteTxn;
 pub use write::writer::Writer;

@@ -7,7 +7,7 @@ use super::{Error, admission, txn, verdict};
 use crate::auth::AuthStore;
 use crate::mvcc::hash::etcd_record::EtcdRecord;
 use crate::mvcc::{
-    self, KeyCensus, PendingEvent, RequestError, Store, StoreOptions, WriteTxn, Writer,
+    self, Committed, KeyCensus, RequestError, Store, StoreOptions, WriteTxn, Writer,
 };
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
@@ -38,7 +38,7 @@ pub enum EntryBody {
     Commands(Bytes),
 }
 
-/// Applies entries to the store. After an error, nothing from the failed batch is written, and the member must stop.
+/// Applies entries to the store. After an error, nothing from the failed batch is visible, and the member must stop.
 pub struct StateMachine {
     writer: Writer,
 }
@@ -89,15 +89,14 @@ impl StateMachine {
     pub fn apply_until(&mut self, entries: &[Entry], revision: Revision) -> Result<bool, Error> {
         for entry in entries {
             let mut commands = commands(entry)?;
-            // Only applying a command shows whether it creates a revision, so do a trial run. Dropping the transaction
-            // undoes it.
+            // Only applying a command shows whether it creates a revision, so do a trial run.
             let mut trial = self.writer.begin();
             let replies = apply_entry(&mut trial, entry, commands.clone(), |_| false)?;
             let Some(beyond) = replies.iter().position(|reply| reply.revision > revision) else {
                 trial.commit()?;
                 continue;
             };
-            drop(trial);
+            trial.discard()?;
             commands.truncate(beyond);
             let mut txn = self.writer.begin();
             apply_entry(&mut txn, entry, commands, |_| false)?;
@@ -127,7 +126,7 @@ impl StateMachine {
         &mut self,
         entries: &[Entry],
         awaited: impl Fn(usize, usize) -> bool,
-        mut publish: impl FnMut(Vec<PendingEvent>),
+        mut publish: impl FnMut(Committed),
     ) -> Result<Vec<Vec<Reply>>, Error> {
         let batches = entries.iter().map(commands);
         let batches = batches.collect::<Result<Vec<_>, Error>>()?;
@@ -141,8 +140,7 @@ impl StateMachine {
         let mut replies = Vec::with_capacity(entries.len());
         let mut txn = self.writer.begin();
         for (at, (entry, commands)) in entries.iter().zip(batches).enumerate() {
-            // Until a compaction is written, the batch must hold the small values that it makes later commands copy.
-            if txn.batch_bytes() > BATCH_BYTES || txn.has_compacted() {
+            if txn.batch_bytes() > BATCH_BYTES || txn.should_end() {
                 publish(txn.commit()?);
                 txn = self.writer.begin();
             }
@@ -361,6 +359,7 @@ pub(super) fn put_key(
     }
     let previous = txn.get(&put.key)?.ok_or(Refusal::KeyNotFound)?;
     let value = if put.ignore_value {
+        txn.count_loaded(&previous.value);
         previous.value
     } else {
         put.value

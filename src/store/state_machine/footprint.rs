@@ -1,11 +1,13 @@
 //! Measures the memory and disk space that a command would need, before it is proposed.
 //!
-//! Once a command is in the log, every member must apply it. One that doesn't fit would kill them again at every start.
+//! Once a command is in the log, nothing can be refused. Its changes are staged, so only its reply must fit in memory. But
+//! members of older releases hold the changes too, and one that doesn't fit would kill them again at every start.
 
 use super::command::{Command, DeleteRange, Operation, Txn};
 use super::txn::chosen_operations;
+use crate::mvcc::feature_level::STAGING;
 use crate::mvcc::write::write_txn::deletion_memory;
-use crate::mvcc::{Error, ReadView, RequestError, Store};
+use crate::mvcc::{Error, FeatureLevel, ReadView, RequestError, Store};
 use bytes::Bytes;
 use quorate_base::memory::Allowance;
 use quorate_base::types::{KeyRange, KeyValue, RangeEnd, RangeQuery};
@@ -21,12 +23,12 @@ const STEP_BYTES: usize = 1 << 10;
 const REPLY_COPIES: usize = 2;
 /// A put that keeps its value reads it, and has it twice in both the batch and the engine. That is as much as this many
 /// reads.
-pub const READS_PER_KEPT_VALUE: usize = 3;
+const READS_PER_KEPT_VALUE: usize = 3;
 
 /// Whether the command could handle more than a few stored pairs. Reads nothing.
-pub fn may_be_large(command: &Command) -> bool {
+pub fn may_be_large(command: &Command, level: FeatureLevel) -> bool {
     let mut pairs: i64 = 0;
-    !all_reads(command, &mut |query| {
+    !all_reads(command, level, &mut |query| {
         pairs = pairs.saturating_add(match query.range.end {
             RangeEnd::Single => 1,
             _ if query.limit > 0 => query.limit,
@@ -45,7 +47,7 @@ pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
         _ => 0,
     };
     written <= GLANCE_BYTES
-        && all_reads(command, &mut |query| {
+        && all_reads(command, view.head().level, &mut |query| {
             bytes += STEP_BYTES;
             let scanned = view.each_live(&query.range, &mut |found, value_bytes| {
                 bytes += STEP_BYTES.max(found.key.len() + value_bytes);
@@ -55,7 +57,7 @@ pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
         })
 }
 
-/// Whether the command's deletes and the pairs that it returns need more than `bytes_max`. Can take long.
+/// Whether the pairs that the command holds in memory need more than `bytes_max`. Can take long.
 pub fn exceeds(
     view: &ReadView<'_>,
     command: &Command,
@@ -84,7 +86,7 @@ pub fn exceeds(
             Operation::Range(query) => count_written(&written, query, counted),
             Operation::Txn(_) => {}
         }
-        for query in reads_of(operation) {
+        for query in reads_of(operation, view.head().level) {
             view.range_within(&query, counted)?;
         }
     }
@@ -182,6 +184,9 @@ fn count_delete(
     delete: &DeleteRange,
     counted: &mut Allowance<'_>,
 ) -> Result<(), Error> {
+    if !is_held(delete, view.head().level) {
+        return Ok(());
+    }
     view.each_live(&delete.range, &mut |found, value_bytes| {
         let bytes = deletion_memory(found.key);
         let returned = if delete.prev_kv { value_bytes } else { 0 };
@@ -191,14 +196,21 @@ fn count_delete(
     })
 }
 
-/// The stored pairs that an operation deletes, returns or writes again.
-fn reads_of(operation: &Operation) -> impl Iterator<Item = RangeQuery> {
+fn is_held(delete: &DeleteRange, level: FeatureLevel) -> bool {
+    delete.prev_kv || level < STAGING
+}
+
+/// The stored pairs that an operation holds in memory.
+fn reads_of(operation: &Operation, level: FeatureLevel) -> impl Iterator<Item = RangeQuery> {
     let (query, times) = match operation {
         Operation::Range(query) if !query.count_only => (Some(query.clone()), 1),
-        Operation::DeleteRange(delete) => (Some(RangeQuery::latest(delete.range.clone())), 1),
+        Operation::DeleteRange(delete) if is_held(delete, level) => {
+            (Some(RangeQuery::latest(delete.range.clone())), 1)
+        }
         Operation::Put(put) if put.prev_kv || put.ignore_value => (
             Some(RangeQuery::latest(KeyRange::single(put.key.clone()))),
-            usize::from(put.prev_kv) + usize::from(put.ignore_value) * READS_PER_KEPT_VALUE,
+            usize::from(put.prev_kv)
+                + usize::from(put.ignore_value && level < STAGING) * READS_PER_KEPT_VALUE,
         ),
         _ => (None, 0),
     };
@@ -206,19 +218,25 @@ fn reads_of(operation: &Operation) -> impl Iterator<Item = RangeQuery> {
 }
 
 /// Whether `test` holds for what the command reads in any branch. Stops at the first failure.
-fn all_reads(command: &Command, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
-    fn of_txn(txn: &Txn, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
+fn all_reads(
+    command: &Command,
+    level: FeatureLevel,
+    test: &mut dyn FnMut(&RangeQuery) -> bool,
+) -> bool {
+    fn of_txn(txn: &Txn, level: FeatureLevel, test: &mut dyn FnMut(&RangeQuery) -> bool) -> bool {
         txn.success
             .iter()
             .chain(&txn.failure)
             .all(|operation| match operation {
-                Operation::Txn(nested) => of_txn(nested, test),
-                _ => reads_of(operation).all(|query| test(&query)),
+                Operation::Txn(nested) => of_txn(nested, level, test),
+                _ => reads_of(operation, level).all(|query| test(&query)),
             })
     }
     match command {
-        Command::DeleteRange(delete) => test(&RangeQuery::latest(delete.range.clone())),
-        Command::Txn(txn) => of_txn(txn, test),
+        Command::DeleteRange(delete) if is_held(delete, level) => {
+            test(&RangeQuery::latest(delete.range.clone()))
+        }
+        Command::Txn(txn) => of_txn(txn, level, test),
         _ => true,
     }
 }

@@ -161,8 +161,8 @@ pub(super) fn apply(
     check(txn, &path)?;
     txn.set_savepoint();
     let result = run(txn, &path, awaited);
-    if result.is_err() {
-        txn.roll_back();
+    if let Err(RequestError::Refused(_)) = result {
+        txn.roll_back()?;
     }
     result
 }

@@ -5,7 +5,7 @@ use super::filters::{Filters, Sieve};
 use super::keys::Family;
 use super::options::{EngineOptions, FILE_BYTES, durable_only, unlogged, wait_for_flush};
 use super::rescue::SeenManifest;
-use super::view::View;
+use super::view::{Frozen, View};
 use super::{Batch, Error, format};
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, CompactOptions, DB, ErrorKind, properties};
@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 /// Invariants: no write uses the write-ahead log, because mixing logged and unlogged writes breaks the atomic flush.
 /// The history floor never decreases while the engine is open.
 pub struct Engine {
-    pub(super) db: DB,
+    pub(super) db: Arc<DB>,
     dir: PathBuf,
     filters: Arc<Filters>,
     pub(super) background: BackgroundWork,
@@ -56,7 +56,7 @@ impl Engine {
         let db = DB::open_cf_with_opts(&options.database()?, dir, families)
             .map_err(Error::engine("open"))?;
         let engine = Self {
-            db,
+            db: Arc::new(db),
             dir: dir.to_owned(),
             filters,
             background: options.background,
@@ -85,7 +85,7 @@ impl Engine {
         let db = DB::open_cf_with_opts_for_read_only(&database, dir, families, false)
             .map_err(Error::engine("open read-only"))?;
         Ok(Self {
-            db,
+            db: Arc::new(db),
             dir: dir.to_owned(),
             filters,
             background: BackgroundWork::Concurrent,
@@ -163,6 +163,15 @@ impl Engine {
     /// A view that later writes do not change.
     pub fn view(&self) -> View<'_> {
         View::at_snapshot(self)
+    }
+
+    /// Keeps the present state readable for views that are opened later.
+    pub fn freeze(&self) -> Arc<Frozen> {
+        Frozen::of(self)
+    }
+
+    pub fn view_of(&self, frozen: Arc<Frozen>) -> View<'_> {
+        View::frozen(self, frozen)
     }
 
     /// A view that always shows the latest writes, for use by the writer.

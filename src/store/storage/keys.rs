@@ -58,6 +58,9 @@ pub const CLAIM_PREFIX: &[u8] = b"claim/";
 /// `meta`: a permanent record of a removed member, under `removed/` + its ID.
 pub const REMOVED_PREFIX: &[u8] = b"removed/";
 
+/// `meta`: an empty row that exists while changes beyond the head's revision are staged.
+pub const STAGED: &[u8] = b"staged";
+
 /// `meta`: the target version, while a downgrade is in progress.
 pub const DOWNGRADE: &[u8] = b"downgrade";
 /// `meta`: how far the log has been archived, if archiving is enabled.

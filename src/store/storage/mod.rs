@@ -47,7 +47,7 @@ pub use keys::Family;
 pub use options::EngineOptions;
 pub use state_files::{StateFile, StateFileReader};
 pub use table_sums::table_sums;
-pub use view::{Bounds, Cursor, Pinned, Scan, View};
+pub use view::{Bounds, Cursor, Frozen, Pinned, Scan, View};
 
 use std::path::PathBuf;
 

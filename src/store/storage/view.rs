@@ -4,11 +4,33 @@ use super::keys::Family;
 use super::{Engine, Error};
 use rocksdb::{DBPinnableSlice, DBRawIteratorWithThreadMode, ReadOptions, Snapshot};
 use std::ops::Deref;
+use std::sync::Arc;
+
+self_cell::self_cell!(
+    /// A snapshot that several views can share.
+    pub struct Frozen {
+        owner: Arc<rocksdb::DB>,
+        #[covariant]
+        dependent: Snapshot,
+    }
+);
+
+impl Frozen {
+    pub(super) fn of(engine: &Engine) -> Arc<Self> {
+        Arc::new(Self::new(engine.db.clone(), |db| db.snapshot()))
+    }
+}
+
+enum Moment<'a> {
+    Latest,
+    Own(Snapshot<'a>),
+    Shared(Arc<Frozen>),
+}
 
 /// A consistent view of an engine.
 pub struct View<'a> {
     engine: &'a Engine,
-    snapshot: Option<Snapshot<'a>>,
+    moment: Moment<'a>,
     /// The number of consecutive tombstones that a cursor can skip before it fails. 0 means no limit.
     tombstones_max: u64,
 }
@@ -50,7 +72,7 @@ impl<'a> View<'a> {
     pub(super) fn at_snapshot(engine: &'a Engine) -> Self {
         Self {
             engine,
-            snapshot: Some(engine.db.snapshot()),
+            moment: Moment::Own(engine.db.snapshot()),
             tombstones_max: 0,
         }
     }
@@ -58,8 +80,23 @@ impl<'a> View<'a> {
     pub(super) fn latest(engine: &'a Engine) -> Self {
         Self {
             engine,
-            snapshot: None,
+            moment: Moment::Latest,
             tombstones_max: 0,
+        }
+    }
+
+    pub(super) fn frozen(engine: &'a Engine, frozen: Arc<Frozen>) -> Self {
+        Self {
+            moment: Moment::Shared(frozen),
+            ..Self::latest(engine)
+        }
+    }
+
+    fn snapshot(&self) -> Option<&Snapshot<'_>> {
+        match &self.moment {
+            Moment::Latest => None,
+            Moment::Own(snapshot) => Some(snapshot),
+            Moment::Shared(frozen) => Some(frozen.borrow_dependent()),
         }
     }
 
@@ -75,7 +112,7 @@ impl<'a> View<'a> {
 
     /// The sequence number of the newest change that this view shows.
     pub fn sequence(&self) -> u64 {
-        match &self.snapshot {
+        match self.snapshot() {
             Some(snapshot) => snapshot.sequence_number(),
             None => self.engine.sequence(),
         }
@@ -83,7 +120,7 @@ impl<'a> View<'a> {
 
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, Error> {
         let handle = self.engine.family(family);
-        let found = match &self.snapshot {
+        let found = match self.snapshot() {
             Some(snapshot) => snapshot.get_pinned_cf(&handle, key),
             None => self.engine.db.get_pinned_cf(&handle, key),
         };
@@ -100,7 +137,7 @@ impl<'a> View<'a> {
     ) -> Result<Vec<Option<Pinned<'_>>>, Error> {
         let mut options = ReadOptions::default();
         options.fill_cache(fills_cache);
-        if let Some(snapshot) = &self.snapshot {
+        if let Some(snapshot) = self.snapshot() {
             options.set_snapshot(snapshot);
         }
         let rows = self.engine.db.batched_multi_get_cf_opt(
@@ -129,7 +166,7 @@ impl<'a> View<'a> {
             options.set_iterate_upper_bound(upper);
         }
         let handle = self.engine.family(family);
-        let inner = match &self.snapshot {
+        let inner = match self.snapshot() {
             Some(snapshot) => snapshot.raw_iterator_cf_opt(&handle, options),
             None => self.engine.db.raw_iterator_cf_opt(&handle, options),
         };

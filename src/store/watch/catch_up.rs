@@ -4,6 +4,7 @@
 use super::event::{Event, Events, reserve};
 use super::interests::{Interest, Interests};
 use super::limits::Limits;
+use super::long_events::{Extent, LongEvents};
 use super::queue::Notice;
 use super::stream::WatchId;
 use crate::mvcc::{Change, Error, ReadView};
@@ -33,7 +34,7 @@ pub(super) struct Planned {
 /// The result of one step.
 #[derive(Debug)]
 pub struct Caught {
-    /// One notice per watcher that had matching events, with the watcher's serial number.
+    /// The notices of the watchers that had matching events, each with the watcher's serial number.
     pub(super) found: Vec<(u64, Notice)>,
     /// Watchers whose next revision is compacted.
     pub(super) lost: Vec<u64>,
@@ -75,6 +76,8 @@ impl Plan {
 struct Match {
     events: Vec<Arc<Event>>,
     with_previous: bool,
+    /// The last revision that had matching events, and where they are.
+    latest: Option<(Revision, Extent)>,
 }
 
 /// Executes one step of a plan.
@@ -91,31 +94,61 @@ pub fn read(view: &ReadView<'_>, plan: &Plan) -> Result<Caught, Error> {
         Some(from) if from <= until => walk.go(view, from, until)?,
         _ => until + 1,
     };
-    let lists: Vec<Option<Arc<Events>>> = walk
-        .matches
-        .into_iter()
-        .map(|it| Events::new(it.events).map(Arc::new))
-        .collect();
+    let whole_before = walk.long.unwrap_or(next);
+    let lists = Vec::from_iter(walk.matches.into_iter().map(|mut it| {
+        it.events.retain(|event| event.revision < whole_before);
+        (Events::new(it.events).map(Arc::new), it.latest)
+    }));
     let mut found = Vec::new();
     for (planned, place) in readers.iter().zip(walk.places) {
-        let Some(events) = lists.get(place).and_then(Option::as_ref) else {
+        let Some((events, latest)) = lists.get(place) else {
             continue;
         };
-        let events = match planned.next > events.first_revision() {
-            false => Arc::clone(events),
-            true => match events.since(planned.next) {
-                Some(rest) => Arc::new(rest),
-                None => continue,
-            },
-        };
-        let notice = Notice::Events {
-            id: planned.id,
-            events,
-            with_previous: planned.with_previous,
-            revision: next - 1,
-        };
-        found.push((planned.serial, notice));
+        let Planned {
+            serial,
+            id,
+            with_previous,
+            ..
+        } = **planned;
+        let events =
+            events
+                .as_ref()
+                .and_then(|events| match planned.next > events.first_revision() {
+                    false => Some(Arc::clone(events)),
+                    true => events.since(planned.next).map(Arc::new),
+                });
+        if let Some(events) = events {
+            found.push((
+                serial,
+                Notice::Events {
+                    id,
+                    events,
+                    with_previous,
+                    revision: whole_before - 1,
+                },
+            ));
+        }
+        if let Some((revision, extent)) = latest.filter(|it| it.0 >= whole_before.max(planned.next))
+        {
+            let interest = planned.interest.clone();
+            let events = Arc::new(LongEvents::Stored {
+                revision,
+                extent,
+                interest,
+                with_previous,
+            });
+            found.push((
+                serial,
+                Notice::Long {
+                    id,
+                    events,
+                    revision,
+                },
+            ));
+        }
     }
+    // A long response waits for memory, so nothing behind it may hold any.
+    found.sort_by_key(|(_, notice)| notice.events().is_none());
     Ok(Caught {
         found,
         lost: lost.iter().map(|planned| planned.serial).collect(),
@@ -132,6 +165,8 @@ struct Walk {
     /// Each watcher's index in `matches`.
     places: Vec<usize>,
     bytes: usize,
+    /// The revision that was too large to collect. It ends the step.
+    long: Option<Revision>,
 }
 
 impl Walk {
@@ -147,6 +182,7 @@ impl Walk {
                     matches.push(Match {
                         events: Vec::new(),
                         with_previous: false,
+                        latest: None,
                     });
                     matches.len() - 1
                 }
@@ -162,6 +198,7 @@ impl Walk {
             matches,
             places,
             bytes: 0,
+            long: None,
         }
     }
 
@@ -174,16 +211,20 @@ impl Walk {
     ) -> Result<Revision, Error> {
         let mut cursor = view.events(from)?;
         let (mut revisions, mut last) = (0, from - 1);
-        while let Some((revision, event)) = cursor.event()? {
+        let mut earlier_bytes = 0;
+        while let Some(((revision, sub), event)) = cursor.placed()? {
             if revision > until {
                 break;
             }
             if revision != last {
-                if revisions >= self.limits.step_revisions || self.bytes >= self.limits.step_bytes {
+                if self.long.is_some()
+                    || revisions >= self.limits.step_revisions
+                    || self.bytes >= self.limits.step_bytes
+                {
                     return Ok(revision);
                 }
                 revisions += 1;
-                last = revision;
+                (last, earlier_bytes) = (revision, self.bytes);
             }
             let is_put = matches!(event.change, Change::Put { .. });
             // Planted bug: lose the deletions that closely follow a compaction.
@@ -196,18 +237,33 @@ impl Walk {
             }
             let (mut shared, mut with_previous) = (None, false);
             let matches = &mut self.matches;
+            let is_full = self.bytes - earlier_bytes > self.limits.revision_bytes;
             self.interests.visit(event.key, is_put, |place| {
                 let place = usize::try_from(place).unwrap_or(usize::MAX);
                 let Some(it) = matches.get_mut(place) else {
                     return;
                 };
+                let before = it.latest.filter(|(at, _)| *at == revision);
+                let (first, count) = before.map_or((sub, 1), |(_, it)| (it.first, it.count + 1));
+                it.latest = Some((
+                    revision,
+                    Extent {
+                        first,
+                        last: sub,
+                        count,
+                    },
+                ));
+                if is_full {
+                    self.long = Some(revision);
+                    return;
+                }
                 let event = shared.get_or_insert_with(|| Arc::new(Event::copy(revision, &event)));
                 it.events.push(Arc::clone(event));
                 with_previous |= it.with_previous;
             });
             if let Some(event) = shared {
-                if with_previous && self.bytes <= self.limits.previous_bytes {
-                    read_previous(view, &event)?;
+                if with_previous {
+                    event.read_previous(view)?;
                 }
                 self.bytes += event.bytes();
             }
@@ -217,34 +273,20 @@ impl Walk {
     }
 }
 
-/// Loads the key-value pair that an event replaced, unless it is already loaded.
-pub fn read_previous(view: &ReadView<'_>, event: &Event) -> Result<(), Error> {
-    if event.lacks_previous() {
-        // Planted bug: use the key's current pair.
-        if planted(Canary::PrevKvOfLatest) {
-            let next = view.revision() + 1;
-            event.set_previous(view.before(&event.key, next, next)?);
-        }
-        event.set_previous(view.before(&event.key, event.revision, event.previous_revision)?);
-    }
-    Ok(())
-}
-
-/// Loads the previous pairs of all events. Returns false as soon as those of one revision exceed `bytes_max`.
+/// Loads the previous pairs of all events. Gives up and returns false once they exceed the events' own size, for which
+/// memory is reserved, by `extra_bytes`.
 pub fn read_all_previous(
     view: &ReadView<'_>,
     events: &Events,
-    bytes_max: usize,
+    extra_bytes: usize,
 ) -> Result<bool, Error> {
-    for revision in events.list().chunk_by(|a, b| a.revision == b.revision) {
-        let mut bytes = 0;
-        for event in revision {
-            read_previous(view, event)?;
-            bytes += event.previous().map_or(0, |pair| pair.value.len());
-            if bytes > bytes_max {
-                return Ok(false);
-            }
+    let mut bytes = 0;
+    for event in events.list() {
+        if bytes > events.bytes() + extra_bytes {
+            return Ok(false);
         }
+        event.read_previous(view)?;
+        bytes += event.previous().map_or(0, |pair| pair.value.len());
     }
     Ok(true)
 }

@@ -1,7 +1,8 @@
 //! The events that watchers receive.
 
-use crate::mvcc::Change;
+use crate::mvcc::{Change, Error, ReadView};
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_base::canary::{Canary, planted};
 use quorate_base::memory::{Reservation, SMALL_BYTES};
 use quorate_base::types::{KeyValue, Revision};
 use std::sync::{Arc, OnceLock};
@@ -56,6 +57,17 @@ impl Event {
         }
     }
 
+    /// A copy that doesn't share what is loaded or encoded later.
+    pub(super) fn detached(&self) -> Self {
+        Self {
+            key: self.key.clone(),
+            change: self.change.clone(),
+            previous: self.previous.clone(),
+            encoded: Default::default(),
+            ..*self
+        }
+    }
+
     pub fn is_put(&self) -> bool {
         matches!(self.change, Change::Put { .. })
     }
@@ -73,6 +85,18 @@ impl Event {
     /// Stores the previous pair. Only the first call has an effect.
     pub fn set_previous(&self, previous: Option<KeyValue>) {
         self.previous.get_or_init(|| previous);
+    }
+
+    /// Loads the key-value pair that this event replaced, unless it is already loaded.
+    pub fn read_previous(&self, view: &ReadView<'_>) -> Result<(), Error> {
+        if self.lacks_previous() {
+            let previous = match planted(Canary::PrevKvOfLatest) {
+                true => view.before(&self.key, view.revision() + 1, view.revision() + 1)?,
+                false => view.before(&self.key, self.revision, self.previous_revision)?,
+            };
+            self.set_previous(previous);
+        }
+        Ok(())
     }
 
     /// The key's pair before this revision. `None` for a creation, or if it has not been loaded.
@@ -134,6 +158,13 @@ impl Events {
 
     pub fn reservation(&self) -> Option<&Arc<Reservation>> {
         self.reservation.get()
+    }
+
+    /// Counts the events against `reservation` for as long as they live. If there is no room, returns how much they need.
+    pub fn reserve(&self, mut reservation: Reservation) -> Result<(), usize> {
+        reserve(&mut reservation, self.bytes)?;
+        self.hold(Arc::new(reservation));
+        Ok(())
     }
 
     pub(super) fn hold(&self, reservation: Arc<Reservation>) {

@@ -5,7 +5,7 @@ use super::limits::Limits;
 use super::queue::Notice;
 use super::registry::Registry;
 use super::stream::{Ask, Created, Next, Refused, Stream, WatchId};
-use crate::mvcc::PendingEvent;
+use crate::mvcc::{Committed, PendingEvent};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_base::memory::Memory;
 use quorate_base::types::Revision;
@@ -42,7 +42,7 @@ pub struct Hub {
 struct Inbox {
     /// Events up to this revision were dropped from the inbox. All events in `batches` have later revisions.
     missed: Option<Revision>,
-    batches: VecDeque<Vec<PendingEvent>>,
+    batches: VecDeque<Committed>,
     events: usize,
     bytes: usize,
     closed: bool,
@@ -52,7 +52,7 @@ struct Inbox {
 
 enum Mail {
     Missed(Revision),
-    Batch(Vec<PendingEvent>),
+    Batch(Committed),
 }
 
 impl Inbox {
@@ -61,8 +61,9 @@ impl Inbox {
             return Some(Mail::Missed(upto));
         }
         let batch = self.batches.pop_front()?;
-        self.events -= batch.len();
-        self.bytes -= bytes_of(&batch);
+        let (events, bytes) = size_of_batch(&batch);
+        self.events -= events;
+        self.bytes -= bytes;
         Some(Mail::Batch(batch))
     }
 
@@ -74,8 +75,18 @@ impl Inbox {
     }
 }
 
-fn bytes_of(batch: &[PendingEvent]) -> usize {
-    batch.iter().map(PendingEvent::bytes).sum()
+/// The number of events or spans, and their bytes.
+fn size_of_batch(batch: &Committed) -> (usize, usize) {
+    match batch {
+        Committed::Events(events) => (events.len(), events.iter().map(PendingEvent::bytes).sum()),
+        Committed::Staged { spans, .. } => (
+            spans.len(),
+            spans
+                .iter()
+                .map(|it| it.start().len() + it.end().len())
+                .sum(),
+        ),
+    }
 }
 
 impl Hub {
@@ -94,6 +105,9 @@ impl Hub {
             inbox_bytes: budget.buffer(usual.inbox_bytes),
             queue_bytes: budget.per_stream(usual.queue_bytes),
             step_bytes: budget.per_stream(usual.step_bytes),
+            revision_bytes: budget.limit.map_or(usual.revision_bytes, |_| {
+                4 * budget.per_stream(usual.step_bytes)
+            }),
             ..usual
         });
         hub.registry.lock().memory = budget.limit.map(|_| memory.clone());
@@ -102,22 +116,24 @@ impl Hub {
 
     /// Publishes the events of a batch that was just written and is visible to readers. Batches must hold whole
     /// revisions and arrive in order, exactly once. Called by the writer, and never waits for a watcher.
-    pub fn publish(&self, batch: Vec<PendingEvent>) {
+    pub fn publish(&self, batch: Committed) {
         // Pairs with the fence in `create`: either we see the new watcher, or it sees this batch's revision in the
         // store.
         fence(Ordering::SeqCst);
         if self.watchers.load(Ordering::Relaxed) == 0 {
             return;
         }
-        let Some(last) = batch.last().map(|event| event.main) else {
-            return;
+        let last = match &batch {
+            Committed::Events(events) => events.last().map(|event| event.main),
+            Committed::Staged { revision, .. } => Some(*revision),
         };
-        let bytes = bytes_of(&batch);
+        let Some(last) = last else { return };
+        let (events, bytes) = size_of_batch(&batch);
         let mut inbox = self.inbox.lock();
-        let fits = inbox.events + batch.len() <= self.limits.inbox_events
+        let fits = inbox.events + events <= self.limits.inbox_events
             && inbox.bytes + bytes <= self.limits.inbox_bytes;
         if fits || inbox.batches.is_empty() {
-            inbox.events += batch.len();
+            inbox.events += events;
             inbox.bytes += bytes;
             inbox.batches.push_back(batch);
         } else {
@@ -170,6 +186,10 @@ impl Hub {
                 None => return,
             }
         }
+    }
+
+    pub fn limits(&self) -> &Limits {
+        &self.limits
     }
 
     /// Opens a stream for one client. Dropping it cancels its watchers.
@@ -250,8 +270,13 @@ impl Hub {
 
 fn open_mail(registry: &mut Registry, mail: Mail) {
     match mail {
-        Mail::Missed(upto) => registry.missed(upto),
-        Mail::Batch(batch) => registry.distribute(&batch),
+        Mail::Missed(upto) => registry.missed(upto, |_| true),
+        Mail::Batch(Committed::Events(events)) => registry.distribute(&events),
+        Mail::Batch(Committed::Staged { revision, spans }) => {
+            registry.missed(revision, |interest| {
+                spans.iter().any(|span| interest.overlaps(span))
+            });
+        }
     }
 }
 

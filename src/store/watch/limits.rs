@@ -24,8 +24,8 @@ pub struct Limits {
     /// because it always finishes a revision.
     pub step_revisions: usize,
     pub step_bytes: usize,
-    /// Beyond this size, a step leaves the remaining previous values to its caller, who can refuse them.
-    pub previous_bytes: usize,
+    /// If one revision's events or previous values are larger, each watcher reads them as they are sent.
+    pub revision_bytes: usize,
 }
 
 impl Default for Limits {
@@ -39,7 +39,7 @@ impl Default for Limits {
             join_revisions: 1_000,
             step_revisions: 1_000,
             step_bytes: 1 << 20,
-            previous_bytes: usize::MAX,
+            revision_bytes: 64 << 20,
         }
     }
 }

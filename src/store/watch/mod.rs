@@ -23,7 +23,7 @@
 //!
 //! **Two states.** A watcher is either *synced* and gets its events from memory, or *catching up* and gets them
 //! from the store. It has to catch up if it starts in the past, if its stream's queue is full because the client
-//! isn't reading, if the inbox overflowed, or if a snapshot was installed, which changes the state without
+//! isn't reading, if the inbox overflowed, or if a snapshot or a staged batch changed its keys without
 //! publishing events.
 //!
 //! In both states, delivery continues at the watcher's `next`, the first revision that it has not been sent. `next`
@@ -42,6 +42,7 @@
 //! * [`limits`]: queue and step sizes.
 //! * [`event`]: the events that watchers receive.
 //! * [`catch_up`]: reads events from the store.
+//! * [`long_events`]: reads the events of a huge revision in pieces.
 
 pub mod catch_up;
 pub mod event;
@@ -49,6 +50,7 @@ pub mod hub;
 mod interests;
 mod intervals;
 mod limits;
+mod long_events;
 mod queue;
 mod registry;
 pub mod stream;
@@ -60,5 +62,6 @@ pub use event::{Event, Events};
 pub use hub::{Counts, Hub};
 pub use interests::Interest;
 pub use limits::Limits;
+pub use long_events::LongEvents;
 pub use queue::Notice;
 pub use stream::{Ask, Created, Next, Refused, Stream, WatchId};

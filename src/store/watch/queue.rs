@@ -2,6 +2,7 @@
 
 use super::event::Events;
 use super::limits::Limits;
+use super::long_events::LongEvents;
 use super::stream::WatchId;
 use quorate_base::types::Revision;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -29,16 +30,19 @@ pub enum Notice {
     },
     /// The watcher was cancelled, because the events it needs were removed by the compaction to `revision`.
     Compacted { id: WatchId, revision: Revision },
-    /// The watcher was cancelled, because the previous values of one revision don't fit in the memory limit.
-    /// A new watcher can start at `next`.
-    TooLarge { id: WatchId, next: Revision },
+    /// Like `Events`, but too large to be in memory at once.
+    Long {
+        id: WatchId,
+        events: Arc<LongEvents>,
+        revision: Revision,
+    },
 }
 
 impl Notice {
     /// The watcher that the notice is for, or `None` for the whole stream.
     pub fn id(&self) -> Option<WatchId> {
         match self {
-            Self::Events { id, .. } | Self::Compacted { id, .. } | Self::TooLarge { id, .. } => {
+            Self::Events { id, .. } | Self::Compacted { id, .. } | Self::Long { id, .. } => {
                 Some(*id)
             }
             Self::Progress { id, .. } => *id,
@@ -48,7 +52,7 @@ impl Notice {
     pub(super) fn events(&self) -> Option<&Arc<Events>> {
         match self {
             Self::Events { events, .. } => Some(events),
-            Self::Progress { .. } | Self::Compacted { .. } | Self::TooLarge { .. } => None,
+            Self::Progress { .. } | Self::Compacted { .. } | Self::Long { .. } => None,
         }
     }
 }

@@ -277,15 +277,16 @@ impl Registry {
         }
     }
 
-    /// Makes all watchers catch up, because the events up to `upto` were never distributed.
-    pub(super) fn missed(&mut self, upto: Revision) {
+    /// Makes the affected watchers catch up, because the events up to `upto` were never distributed.
+    pub(super) fn missed(&mut self, upto: Revision, is_affected: impl Fn(&Interest) -> bool) {
         if upto <= self.published {
             return;
         }
         let next = self.published + 1;
         let synced: Vec<u64> = self
             .groups
-            .values_mut()
+            .values()
+            .filter(|group| is_affected(&group.interest))
             .flat_map(|group| group.synced.iter().copied())
             .collect();
         for serial in synced {
@@ -473,14 +474,6 @@ impl Registry {
         for planned in waiting {
             self.sync(planned.serial, planned.next);
         }
-        // The memory limit can change.
-        if let Some(bytes) = self
-            .memory
-            .as_ref()
-            .and_then(|it| it.budget().response_max())
-        {
-            self.limits.previous_bytes = bytes;
-        }
         let queue = self.streams.get_mut(&stream)?;
         if !far.is_empty() && (near.is_empty() || queue.far_is_next) {
             queue.far_is_next = false;
@@ -501,7 +494,10 @@ impl Registry {
         for (serial, notice) in caught.found {
             // The watcher may have been cancelled during the read.
             if self.watchers.contains_key(&serial) {
-                self.events_sent += notice.events().map_or(0, |events| count(events));
+                self.events_sent += match &notice {
+                    Notice::Long { events, .. } => events.count(),
+                    notice => notice.events().map_or(0, |events| count(events)),
+                };
                 notices.push(notice);
             }
         }

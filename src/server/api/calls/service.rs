@@ -200,6 +200,11 @@ impl EtcdService {
         })
     }
 
+    /// The size of the largest response, if the member has a memory limit.
+    pub fn response_bytes_max(&self) -> Option<usize> {
+        self.inner.node.replica.memory.budget().response_max()
+    }
+
     /// Starts counting a request's memory.
     pub fn upload(&self) -> Upload {
         Upload::new(

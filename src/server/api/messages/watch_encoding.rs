@@ -102,6 +102,24 @@ fn pieces(encoded: impl ExactSizeIterator<Item = Bytes>) -> Vec<Bytes> {
     pieces
 }
 
+/// The encoded size of the events, with the previous pairs that are loaded.
+pub(in crate::api) fn length(events: &Events) -> usize {
+    let length =
+        |it: &Arc<Event>| prost::encoding::message::encoded_len(EVENTS_FIELD, &message(it, true));
+    events.list().iter().map(length).sum()
+}
+
+/// The part of a framed message that precedes `event_bytes` of events.
+pub(in crate::api) fn beginning(
+    head: &WatchResponse,
+    event_bytes: usize,
+) -> Result<Bytes, TooLong> {
+    let length = i32::try_from(head.encoded_len() + event_bytes).map_err(|_| TooLong)?;
+    Ok([&[0], &length.to_be_bytes()[..], &head.encode_to_vec()]
+        .concat()
+        .into())
+}
+
 /// Frames a message, and returns the pieces to send in order. `head` is the response without its events.
 pub(in crate::api) fn framed(
     head: &WatchResponse,

@@ -147,7 +147,7 @@ async fn next_put(
                     return Ok(Some((pair.mod_revision, pair)));
                 }
             }
-            Notice::Compacted { .. } | Notice::TooLarge { .. } => return Ok(None),
+            Notice::Compacted { .. } | Notice::Long { .. } => return Ok(None),
             Notice::Progress { .. } => {}
         }
     }
@@ -177,7 +177,7 @@ async fn send_changes(
                     }
                 }
             }
-            Notice::Compacted { .. } | Notice::TooLarge { .. } => return Ok(true),
+            Notice::Compacted { .. } | Notice::Long { .. } => return Ok(true),
             Notice::Progress { .. } => {}
         }
     }

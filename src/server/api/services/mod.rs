@@ -4,6 +4,7 @@
 //! |---|---|
 //! | [`kv`] [`watch`] [`lease`] [`auth`] [`cluster`] [`health`] | one service each |
 //! | [`range_stream`] | the streaming call of `KV` |
+//! | [`long_watch_response`] | a response of `Watch` that doesn't fit in memory |
 //! | [`maintenance`] [`downgrade`] [`hashes`] [`snapshot`] | `etcdserverpb.Maintenance` |
 //! | [`lock`] [`election`] [`lock_queue`] | two services, and the queue of keys that both use |
 //! | [`adoption`] | `quorate.adoption.v1.Adoption`, a Quorate extension |
@@ -22,6 +23,7 @@ pub(super) mod kv;
 pub(super) mod lease;
 pub(super) mod lock;
 pub(super) mod lock_queue;
+mod long_watch_response;
 pub(super) mod maintenance;
 pub(super) mod range_stream;
 pub(super) mod snapshot;

@@ -8,6 +8,7 @@
 //! exceptions, all as in etcd. The responses to a client's create and cancel requests have the store's revision. The
 //! fragments of a response share one header. The response for a compacted revision has revision 0.
 
+use super::long_watch_response::{self, Unsent};
 use crate::api::calls::Call;
 use crate::api::grpc::eviction::reserved;
 use crate::api::grpc::stream::{Gone, Messages, Replies};
@@ -21,8 +22,9 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use quorate_store::auth::{AuthStore, Refusal};
 use quorate_store::state_machine::{Caller, verdict};
-use quorate_store::watch::{Ask, Events, Interest, Notice, WatchId};
+use quorate_store::watch::{Ask, Events, Interest, LongEvents, Notice, WatchId};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, sleep_until};
 use tonic::Status;
@@ -127,7 +129,7 @@ pub(in crate::api) async fn watch(
                     Ok(false) | Err(_) => Ok(()),
                 };
                 match judged {
-                    Ok(()) => session.send_notice(notice).await.map_err(End::from),
+                    Ok(()) => session.send_notice(notice).await,
                     ended => ended,
                 }
             }
@@ -289,8 +291,8 @@ impl Session {
         self.replies.send(&answer).await
     }
 
-    async fn send_notice(&mut self, notice: Notice) -> Result<(), Gone> {
-        match notice {
+    async fn send_notice(&mut self, notice: Notice) -> Result<(), End> {
+        let sent = match notice {
             // The watcher has just lost permission, and the client already got the cancellation.
             Notice::Events { id, .. } | Notice::Progress { id: Some(id), .. }
                 if !self.watchers.contains_key(&id) =>
@@ -311,26 +313,11 @@ impl Session {
                 let answer = self.head(id.unwrap_or(NO_ID), revision);
                 self.replies.send(&answer).await
             }
-            Notice::TooLarge { id, next } => {
-                self.watchers.remove(&id);
-                let limit_mib = self.call.node().replica.memory.budget().limit.unwrap_or(0) >> 20;
-                tracing::warn!(
-                    limit_mib,
-                    "cancelled a watch whose previous values don't fit in memory"
-                );
-                let error = Status::resource_exhausted(format!(
-                    "quorate: the previous values of one revision don't fit in this member's memory limit of \
-                     {limit_mib} MiB; watch without prev_kv or from a later revision, or raise the memory limit"
-                ));
-                let answer = WatchResponse {
-                    canceled: true,
-                    cancel_reason: reason(&error),
-                    // Without this, etcd's Go client reports no error, and its users resume at the same revision forever.
-                    compact_revision: next,
-                    ..self.head(id, 0)
-                };
-                self.replies.send(&answer).await
-            }
+            Notice::Long {
+                id,
+                events,
+                revision,
+            } => return self.long_events(id, events, revision).await,
             Notice::Compacted { id, revision } => {
                 self.watchers.remove(&id);
                 let answer = WatchResponse {
@@ -340,7 +327,56 @@ impl Session {
                 };
                 self.replies.send(&answer).await
             }
-        }
+        };
+        Ok(sent?)
+    }
+
+    async fn long_events(
+        &mut self,
+        id: WatchId,
+        events: Arc<LongEvents>,
+        revision: Revision,
+    ) -> Result<(), End> {
+        let head = self.head(id, revision);
+        let Some(watcher) = self.watchers.get_mut(&id) else {
+            return Ok(());
+        };
+        (watcher.quiet, watcher.sent) = (false, revision);
+        let fragment_bytes = watcher
+            .fragment
+            .then(|| self.call.limits().receive_bytes_max());
+        let reader = self.stream.read_long(events);
+        // Boxed, so that it doesn't enlarge the future of every stream.
+        let sent = Box::pin(long_watch_response::send(
+            reader,
+            &head,
+            fragment_bytes,
+            &self.replies,
+        ));
+        let (compact_revision, cancel_reason) = match sent.await {
+            Ok(()) => return Ok(()),
+            Err(Unsent::Gone) => return Err(End::Gone),
+            Err(Unsent::Broken(error)) => {
+                return Err(End::Unserved(Status::unavailable(format!(
+                    "quorate: a response was cut short: {error}"
+                ))));
+            }
+            Err(Unsent::Compacted) => (self.call.node().replica.compact_revision(), String::new()),
+            Err(Unsent::TooLong) => {
+                let error = "quorate: the events of one revision exceed gRPC's limit of 2 GiB; watch with fragment";
+                // Without a revision, etcd's Go client reports no error, and its users resume at the same place forever.
+                (revision + 1, reason(&Status::resource_exhausted(error)))
+            }
+        };
+        self.watchers.remove(&id);
+        self.stream.cancel(id);
+        let answer = WatchResponse {
+            canceled: true,
+            compact_revision,
+            cancel_reason,
+            ..self.head(id, 0)
+        };
+        Ok(self.replies.send(&answer).await?)
     }
 
     async fn events(

@@ -1,10 +1,11 @@
 //! Calls a gRPC service in-process, as if the call had arrived over HTTP/2. The service's own validation, permissions,
 //! deadlines and audit logging therefore apply.
 
+use super::watch_parts::Splitter;
 use crate::api::{EtcdService, FromGateway, HttpBody, ListedPairs, framed};
 use http::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue};
 use http::{Extensions, Method, Request, StatusCode, Uri, Version};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full};
 use prost::Message;
 use quorate_base::types::HAS_ALTERNATIVES;
 use quorate_proto::etcdserverpb::RangeResponse;
@@ -25,6 +26,7 @@ pub(super) async fn call<A: Message + Default + 'static>(
     path: &'static str,
     metadata: HeaderMap,
     question: HttpBody,
+    mut splitter: Option<Splitter>,
 ) -> Result<(Option<A>, Streaming<A>, Extensions), Status> {
     let mut call = Request::new(question);
     *call.method_mut() = Method::POST;
@@ -40,7 +42,12 @@ pub(super) async fn call<A: Message + Default + 'static>(
     }
     let (decoder, body) = (
         ProstCodec::<(), A>::default().decoder(),
-        answered.into_body(),
+        answered
+            .into_body()
+            .map_frame(move |frame| match &mut splitter {
+                Some(splitter) => frame.map_data(|data| splitter.feed(&data)),
+                None => frame,
+            }),
     );
     let mut messages =
         Streaming::new_response(decoder, body, StatusCode::OK, None, Some(usize::MAX));
@@ -59,7 +66,7 @@ pub(in crate::http) async fn ask<A: Message + Default + 'static>(
     let mut metadata = metadata(asked)?;
     // The page would rather say what is wrong than wait.
     metadata.insert(HAS_ALTERNATIVES, HeaderValue::from_static("true"));
-    let (first, rest, mut extensions) = call::<A>(service, path, metadata, question).await?;
+    let (first, rest, mut extensions) = call::<A>(service, path, metadata, question, None).await?;
     let mut first = first.ok_or_else(no_response)?;
     if let Some(ListedPairs(pairs)) = extensions.remove() {
         let range = (&mut first as &mut dyn Any).downcast_mut::<RangeResponse>();

@@ -9,6 +9,7 @@
 //! | [`methods`] | each call's message types, from the descriptors of `proto/` |
 //! | [`json`] | JSON to protobuf and back |
 //! | [`list`] | a long list as JSON, in pieces |
+//! | [`watch_parts`] | the same for a huge watch response |
 //! | [`objects`] | splits a request stream into JSON objects |
 //! | [`call`] | a call inside this process |
 //! | [`relay`] | turns HTTP requests into calls, and their responses into JSON |
@@ -21,6 +22,7 @@ mod methods;
 mod objects;
 mod refusal;
 mod relay;
+mod watch_parts;
 
 pub(super) use call::ask;
 pub use refusal::refuse;

@@ -4,7 +4,7 @@ use super::super::response;
 use super::methods::{Method, Methods};
 use super::objects::Objects;
 use super::refusal;
-use super::{call, list};
+use super::{call, list, watch_parts};
 use crate::api::{
     Encoded, EtcdService, Evictable, HttpBody, HttpClient, Kind, ListedPairs, Upload,
 };
@@ -26,6 +26,8 @@ const DISCARDED_FACTOR: usize = 4;
 const DISCARD_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A JSON request can be this many times the message size limit, to allow for base64 and field names.
 const JSON_PER_MESSAGE: usize = 2;
+/// A watch response is encoded in parts unless this many of its size would fit in memory.
+const WHOLE_WATCH_RESPONSES: usize = 16;
 /// How long the body of a unary call may take to arrive.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -101,8 +103,12 @@ impl Gateway {
             Box::pin(Full::new(frame))
         };
         let service = self.service.for_client(client.address.clone(), None);
+        let bytes_max = service
+            .response_bytes_max()
+            .filter(|_| method.rpc.names().1 == "Watch");
+        let splitter = bytes_max.map(|it| watch_parts::Splitter::new(it / WHOLE_WATCH_RESPONSES));
         let (first, messages, mut extensions) =
-            call::call(service, method.rpc.path, metadata, question).await?;
+            call::call(service, method.rpc.path, metadata, question, splitter).await?;
         let mut response = if matches!(method.rpc.kind, Kind::ServerStream | Kind::BidiStream) {
             response::streamed(response::JSON, lines(method.clone(), first, messages))
         } else {
@@ -248,10 +254,7 @@ fn lines(
 ) -> impl Stream<Item = Bytes> {
     let messages = first.map(|first| stream::iter([Ok(first)]).chain(rest));
     let lines = stream::iter(messages).flatten().map(move |message| {
-        let mut line = br#"{"result":"#.to_vec();
-        written(&method, message?.0, &mut line)?;
-        line.extend_from_slice(b"}\n");
-        Ok(line)
+        watch_parts::line(message?.0, |message, out| written(&method, message, out))
     });
     stream::unfold(Some(lines), async |lines| {
         let mut lines = lines?;

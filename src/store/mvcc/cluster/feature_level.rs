@@ -74,5 +74,8 @@ pub const ENDED_BYTES: FeatureLevel = 12;
 /// A large value is stored only in its event (`mvcc/store/large_values.rs`).
 pub const LARGE_VALUES: FeatureLevel = 13;
 
+/// A large change is written in steps (`mvcc/write/staging.rs`). Older releases wouldn't undo them after a crash.
+pub const STAGING: FeatureLevel = 13;
+
 /// The highest level that this build supports.
 pub const KNOWN: FeatureLevel = LARGE_VALUES;

@@ -61,6 +61,10 @@ impl Digest {
         self.changes = self.changes.wrapping_add(other.changes);
     }
 
+    pub fn remove_changes(&mut self, other: &Self) {
+        self.changes = self.changes.wrapping_sub(other.changes);
+    }
+
     /// Whether two states have the same live keys.
     pub fn agrees_on_live_keys(&self, other: &Self) -> bool {
         (self.live, self.keys) == (other.live, other.keys)

@@ -78,16 +78,17 @@ pub(in crate::mvcc) fn leases(view: &View<'_>) -> Result<Vec<Lease>, Error> {
     Ok(leases)
 }
 
-/// Visits the keys attached to a lease, in order, until `visit` returns false.
+/// Visits the keys attached to a lease, in order and starting at `from`, until `visit` returns false.
 pub(in crate::mvcc) fn visit_keys(
     view: &View<'_>,
     id: LeaseId,
+    from: &[u8],
     mut visit: impl FnMut(&[u8]) -> bool,
 ) -> Result<(), Error> {
     let prefix = keys::attached_prefix(id);
     // The upper bound keeps the cursor from scanning the tombstones of later leases, which can be many.
     let bounds = Bounds {
-        lower: prefix.to_vec(),
+        lower: keys::attached(id, from),
         upper: Some(keys::attached_end(id).to_vec()),
     };
     let mut rows = view.cursor(Family::Lease, bounds, Scan::Short)?;

@@ -207,7 +207,7 @@ impl<'a> ReadView<'a> {
         is_so: &mut dyn FnMut(&[u8]) -> bool,
     ) -> Result<bool, Error> {
         let mut all = true;
-        lease_rows::visit_keys(&self.view, id, |key| {
+        lease_rows::visit_keys(&self.view, id, &[], |key| {
             all = is_so(key);
             all
         })?;
@@ -217,7 +217,7 @@ impl<'a> ReadView<'a> {
     /// The keys attached to a lease, in order.
     pub fn keys_of_lease(&self, id: LeaseId) -> Result<Vec<Bytes>, Error> {
         let mut found = Vec::new();
-        lease_rows::visit_keys(&self.view, id, |key| {
+        lease_rows::visit_keys(&self.view, id, &[], |key| {
             found.push(Bytes::copy_from_slice(key));
             true
         })?;

@@ -13,7 +13,7 @@ use crate::mvcc::{
     StoreMeters, Token, TokenId, TokenRounds, UndoRetention,
 };
 use crate::storage::varint::{Input, Malformed, put_u64};
-use crate::storage::{Batch, Engine, EngineOptions, Family, View, keys};
+use crate::storage::{Batch, Engine, EngineOptions, Family, Frozen, View, keys};
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -33,6 +33,8 @@ pub struct StoreOptions {
     pub metadata_cache_bytes: usize,
     /// About how many bytes of old values one write to the engine copies into the history.
     pub copy_bytes: u64,
+    /// About how much memory a batch's deleted keys and old values can take before it is written in steps.
+    pub step_bytes: usize,
     /// The seed for hashing keys in memory. It is secret, so that clients cannot choose keys that collide. It affects
     /// neither responses nor stored rows.
     pub hash_seed: u64,
@@ -51,6 +53,7 @@ impl StoreOptions {
         self.engine.block_cache_bytes = budget.block_cache(self.engine.block_cache_bytes);
         self.engine.memtable_bytes = budget.memtable(self.engine.memtable_bytes);
         self.metadata_cache_bytes = budget.metadata_cache(self.metadata_cache_bytes);
+        self.step_bytes = budget.buffer(self.step_bytes);
         self
     }
 
@@ -71,6 +74,7 @@ impl Default for StoreOptions {
             engine: EngineOptions::default(),
             metadata_cache_bytes: 48 << 20,
             copy_bytes: 2 << 20,
+            step_bytes: 64 << 20,
             hash_seed: 0,
             meters: Arc::default(),
             auth_changed: watch::Sender::default(),
@@ -125,6 +129,8 @@ impl Floor {
 pub struct Published {
     /// The engine's sequence number right after the batch. Used to match an engine snapshot to this batch.
     pub sequence: u64,
+    /// The engine as of this batch, while it also holds steps of the next one.
+    pub frozen: Option<Arc<Frozen>>,
     pub head: Head,
     /// The count index. `None` until the live keys have been scanned ([`KeyCensus`](crate::mvcc::KeyCensus)).
     pub index: Option<CountIndex>,
@@ -204,7 +210,11 @@ impl Store {
         loop {
             let view = self.engine.view();
             let published = self.published.load();
-            if published.sequence == view.sequence() {
+            let view = match &published.frozen {
+                Some(frozen) => Some(self.engine.view_of(frozen.clone())),
+                None => Some(view).filter(|it| it.sequence() == published.sequence),
+            };
+            if let Some(view) = view {
                 let published = arc_swap::Guard::into_inner(published);
                 let hashes = &self.compaction_hashes;
                 return Ok(ReadView::new(view, published, &self.pages, hashes));
@@ -479,6 +489,14 @@ impl Store {
         };
         self.published.store(Arc::new(published));
         drop(writing);
+    }
+
+    /// Hides all further writes from readers, until the writer publishes its next batch.
+    pub(in crate::mvcc) fn freeze(&self) {
+        let _writing = self.writing.lock();
+        let mut published = Published::clone(&self.published());
+        published.frozen.get_or_insert_with(|| self.engine.freeze());
+        self.published.store(Arc::new(published));
     }
 
     /// Writes a batch that changes the result of no read.

@@ -1,9 +1,9 @@
 //! The changes that a transaction collected, and their encoding as rows.
 
-use super::overlay::{Live, Overlay, Touched};
+use super::overlay::{Live, Overlay, PendingEvent, Touched};
 use crate::auth::AuthStore;
 use crate::mvcc::cluster::alarms::Alarms;
-use crate::mvcc::hash::digest::{Digest, PendingMark};
+use crate::mvcc::hash::digest::{Digest, Mark, PendingMark};
 use crate::mvcc::leases::pending::PendingLeases;
 use crate::mvcc::read::history::is_led_to;
 use crate::mvcc::store::large_values::LargeValue;
@@ -14,13 +14,30 @@ use crate::mvcc::store::{Membership, membership_row};
 use crate::mvcc::{Archived, DowngradeTarget, Head, Members, TokenRounds};
 use crate::storage::{Batch, Engine, Family, keys};
 use bytes::Bytes;
+use quorate_base::types::Revision;
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
+
+/// The lowest and the highest of some keys.
+pub type KeySpan = RangeInclusive<Bytes>;
+
+/// What watchers need to know about a batch.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Committed {
+    Events(Vec<PendingEvent>),
+    /// Only the store has the events. They end at `revision`, and all their keys are within `spans`.
+    Staged {
+        revision: Revision,
+        spans: Vec<KeySpan>,
+    },
+}
 
 pub(super) struct Changes {
     pub(super) head: Head,
     pub(super) overlay: Overlay,
-    /// The large values that an import has set below the compacted revision, and those that it has replaced there.
+    /// The large values that an import has set below the compacted revision, and those that were replaced before
+    /// any revision could show them.
     pub(super) settled: Vec<(Bytes, Live)>,
     pub(super) replaced: Vec<Meta>,
     pub(super) membership: Option<Membership>,
@@ -30,7 +47,12 @@ pub(super) struct Changes {
     pub(super) archived: Option<Archived>,
     /// The new member information, or `None` if the batch didn't change it.
     pub(super) members: Option<Members>,
-    pub(super) marks: Vec<PendingMark>,
+    pub(super) pending_marks: Vec<PendingMark>,
+    pub(super) marks: Vec<Mark>,
+    /// The hashes of the events that have been encoded.
+    pub(super) hashed: Digest,
+    /// The keys of the steps that are already in the engine.
+    pub(super) staged: Vec<KeySpan>,
     pub(super) auth: Arc<AuthStore>,
     pub(super) tokens: TokenRounds,
     /// Changed rows of users, roles and tokens, by key. `None` deletes the row.
@@ -38,10 +60,10 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    /// Encodes the changes as a batch, preallocating `bytes`. Each key gets one `current` row however often it
-    /// changed, and keys are written in order. Also adds the events to the digest, because their encoded rows are
+    /// Encodes the changed keys as a batch, preallocating `bytes`. Each key gets one `current` row however often it
+    /// changed, and keys are written in order. Also hashes the events, because their encoded rows are
     /// available here.
-    pub(super) fn encode<'e>(&mut self, engine: &'e Engine, bytes: u64) -> Batch<'e> {
+    pub(super) fn encode_keys<'e>(&mut self, engine: &'e Engine, bytes: u64) -> Batch<'e> {
         let mut batch = engine.batch_of(usize::try_from(bytes).unwrap_or(0));
         let mut row = Vec::new();
         self.encode_settled(&mut batch);
@@ -68,7 +90,8 @@ impl Changes {
             for (number, ended) in touched.ended.iter().enumerate() {
                 let next = touched.ended.get(number + 1).map(|next| &next.meta);
                 let next = next.or(touched.now.as_ref().map(|live| &live.meta));
-                if is_led_to(ended, next) {
+                // An unfinished command could change the key again.
+                if ended.ended <= self.head.revision && is_led_to(ended, next) {
                     continue;
                 }
                 row.clear();
@@ -86,30 +109,41 @@ impl Changes {
                 );
             }
         }
-        let mut hashed = Digest::default();
-        let mut marks = self.marks.iter_mut().peekable();
+        let mut marks = self.pending_marks.drain(..).peekable();
+        let complete = |mut mark: PendingMark, hashed: &Digest| {
+            mark.head.digest.add_changes(hashed);
+            Mark::of(&mark.head)
+        };
         for (number, pending) in self.overlay.events().iter().enumerate() {
             while let Some(mark) = marks.next_if(|mark| mark.events <= number) {
-                mark.head.digest.add_changes(&hashed);
+                self.marks.extend(complete(mark, &self.hashed));
             }
             row.clear();
             put_event(&mut row, &pending.event, pending.totals);
             let key = keys::event(pending.main, pending.sub);
-            hashed.change(&key, &row);
+            self.hashed.change(&key, &row);
             batch.put(Family::Events, &key, &row);
         }
-        self.leases.encode(&mut batch);
-        for mark in marks {
-            mark.head.digest.add_changes(&hashed);
+        self.marks
+            .extend(marks.filter_map(|mark| complete(mark, &self.hashed)));
+        batch
+    }
+
+    /// Adds the rows that only a complete batch writes.
+    pub(super) fn encode_rest(&mut self, batch: &mut Batch<'_>) {
+        self.leases.encode(batch);
+        self.head.digest.add_changes(&self.hashed);
+        self.marks.extend(Mark::of(&self.head));
+        if !self.staged.is_empty() {
+            batch.delete(Family::Meta, keys::STAGED);
         }
-        self.head.digest.add_changes(&hashed);
         batch.put(Family::Meta, keys::HEAD, &self.head.encode());
         if let Some(membership) = &self.membership {
             let row = membership_row(membership);
             batch.put(Family::Meta, keys::MEMBERSHIP, &row);
         }
         if let Some(members) = &self.members {
-            members.write(&mut batch);
+            members.write(batch);
         }
         for (key, row) in &self.auth_rows {
             match row {
@@ -117,13 +151,34 @@ impl Changes {
                 None => batch.delete(Family::Meta, key),
             }
         }
-        batch
+    }
+
+    /// Notes that the overlay's events are left to the store.
+    pub(super) fn add_spans(&mut self) {
+        for revision in self.overlay.events().chunk_by(|a, b| a.main == b.main) {
+            let keys = revision.iter().map(|it| &it.event.key);
+            let copy = |key: &Bytes| Bytes::copy_from_slice(key);
+            let ends = keys.clone().min().zip(keys.max());
+            self.staged
+                .extend(ends.map(|(first, last)| copy(first)..=copy(last)));
+        }
+    }
+
+    pub(super) fn into_committed(mut self) -> Committed {
+        if self.staged.is_empty() {
+            return Committed::Events(self.overlay.into_events());
+        }
+        self.add_spans();
+        Committed::Staged {
+            revision: self.head.revision,
+            spans: self.staged,
+        }
     }
 
     /// These events only hold values. No watcher can read them.
-    fn encode_settled(&self, batch: &mut Batch<'_>) {
+    fn encode_settled(&mut self, batch: &mut Batch<'_>) {
         let mut row = Vec::new();
-        for (key, Live { meta, value, .. }) in &self.settled {
+        for (key, Live { meta, value, .. }) in &std::mem::take(&mut self.settled) {
             let event = Event {
                 key,
                 change: Change::of(meta, value),
@@ -134,7 +189,7 @@ impl Changes {
             put_event(&mut row, &event, Totals::default());
             batch.put(Family::Events, &keys::event(meta.modified, meta.sub), &row);
         }
-        for meta in &self.replaced {
+        for meta in &std::mem::take(&mut self.replaced) {
             batch.delete(Family::Meta, &LargeValue::row_key(meta));
         }
     }

@@ -5,16 +5,16 @@
 
 mod auth;
 mod compaction;
+mod leases;
 mod replay;
 
-use super::changes::Changes;
+use super::changes::{Changes, Committed};
 use super::overlay::{Live, Overlay, PendingEvent, Superseded};
 use super::writer::Writer;
 use crate::mvcc::cluster::alarms;
 use crate::mvcc::count::at_revision::CountedSource;
-use crate::mvcc::hash::digest::{MARK_EVERY, PendingMark};
-use crate::mvcc::leases::pending::{Fence, PendingLease, PendingLeases};
-use crate::mvcc::leases::rows::{self as lease_rows, lease_row};
+use crate::mvcc::hash::digest::{Digest, MARK_EVERY, PendingMark};
+use crate::mvcc::leases::pending::PendingLeases;
 use crate::mvcc::read::history::CHAINED_BYTES_MAX;
 use crate::mvcc::read::range::{check_revision_in_txn, range};
 use crate::mvcc::read::state_cursor::{self, At, Found, Source, StateCursor};
@@ -30,11 +30,10 @@ use bytes::Bytes;
 use quorate_base::canary::{Canary, in_hash_order, planted};
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{
-    KeyRange, KeyValue, Lease, LeaseId, LeaseMark, NodeId, Position, RangeEnd, RangeQuery,
-    RangeResult, Revision,
+    KeyRange, KeyValue, LeaseId, NodeId, Position, RangeEnd, RangeQuery, RangeResult, Revision,
 };
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// The size limit for one step of revoking a lease. Below [`feature_level::LARGE_DELETES`], it also limits range
 /// deletes.
@@ -73,7 +72,7 @@ impl OldVersion {
     }
 }
 
-/// The changes of one batch. Dropping the transaction discards them.
+/// The changes of one batch. If it is dropped after it has staged a step, the state must be opened again.
 pub struct WriteTxn<'w> {
     writer: &'w mut Writer,
     changes: Changes,
@@ -82,12 +81,26 @@ pub struct WriteTxn<'w> {
     /// Sizes of the current command and of the whole batch.
     command_bytes: u64,
     batch_bytes: u64,
-    saved: Option<(Head, u64, u64)>,
+    /// The memory for deleted keys and old values. Unlike the rest of the batch, the size of its entries doesn't limit that.
+    loaded_bytes: u64,
+    /// An import can't be undone from its events, so it must not be staged.
+    has_imported: bool,
+    saved: Option<Savepoint>,
     /// Number of operations in the current command, for metrics.
     operations: Cell<u32>,
     /// The number of the user who sent the command, or 0.
     author: u32,
 }
+
+struct Savepoint {
+    head: Head,
+    command_bytes: u64,
+    batch_bytes: u64,
+    staged: usize,
+}
+
+/// The keys that one step of a range delete removes, and the first key of the next step.
+type DeleteStep = (Vec<(Bytes, OldVersion)>, Option<Bytes>);
 
 fn len(bytes: &[u8]) -> u64 {
     bytes.len() as u64
@@ -106,7 +119,10 @@ impl<'w> WriteTxn<'w> {
             downgrade: writer.latest.downgrade.clone(),
             archived: writer.latest.archived,
             members: None,
+            pending_marks: Vec::new(),
             marks: Vec::new(),
+            hashed: Digest::default(),
+            staged: Vec::new(),
             auth: writer.latest.auth.clone(),
             tokens: writer.latest.tokens,
             auth_rows: BTreeMap::new(),
@@ -117,6 +133,8 @@ impl<'w> WriteTxn<'w> {
             sub: 0,
             command_bytes: 0,
             batch_bytes: 0,
+            loaded_bytes: 0,
+            has_imported: false,
             saved: None,
             operations: Cell::new(0),
             author: 0,
@@ -148,7 +166,7 @@ impl WriteTxn<'_> {
             && done.index.is_multiple_of(MARK_EVERY)
             && head.applied != self.writer.latest.head.applied
         {
-            self.changes.marks.push(PendingMark {
+            self.changes.pending_marks.push(PendingMark {
                 head: head.clone(),
                 events: self.changes.overlay.events().len(),
             });
@@ -184,23 +202,54 @@ impl WriteTxn<'_> {
 
     /// Call before the first change of a command that may have to be rolled back.
     pub fn set_savepoint(&mut self) {
-        self.saved = Some((
-            self.changes.head.clone(),
-            self.command_bytes,
-            self.batch_bytes,
-        ));
+        self.saved = Some(Savepoint {
+            head: self.changes.head.clone(),
+            command_bytes: self.command_bytes,
+            batch_bytes: self.batch_bytes,
+            staged: self.changes.staged.len(),
+        });
         self.changes.overlay.set_savepoint();
     }
 
     /// Undoes the current command's changes.
-    pub fn roll_back(&mut self) {
-        if let Some((head, command_bytes, batch_bytes)) = self.saved.take() {
-            self.changes.head = head;
-            self.command_bytes = command_bytes;
-            self.batch_bytes = batch_bytes;
-            self.changes.overlay.roll_back();
-            self.sub = 0;
+    pub fn roll_back(&mut self) -> Result<(), Error> {
+        let Some(saved) = self.saved.take() else {
+            return Ok(());
+        };
+        self.changes.overlay.roll_back();
+        if self.changes.staged.len() > saved.staged {
+            self.changes.overlay = Overlay::default();
+            let undone = self.writer.undo_after(saved.head.revision)?;
+            self.changes.hashed.remove_changes(&undone);
         }
+        self.changes.head = saved.head;
+        (self.command_bytes, self.batch_bytes, self.sub) =
+            (saved.command_bytes, saved.batch_bytes, 0);
+        Ok(())
+    }
+
+    /// Counts a stored value that the batch writes again.
+    pub fn count_loaded(&mut self, value: &[u8]) {
+        self.loaded_bytes += 2 * len(value);
+    }
+
+    /// The limit for `loaded_bytes`.
+    fn step_bytes(&self) -> u64 {
+        match self.writer.latest.head.level >= feature_level::STAGING && !self.has_imported {
+            true => self.writer.step_bytes,
+            false => u64::MAX,
+        }
+    }
+
+    /// Makes every `OldVersion` stale.
+    fn stage_if_full(&mut self) -> Result<(), Error> {
+        if self.loaded_bytes <= self.step_bytes() || self.changes.overlay.is_empty() {
+            return Ok(());
+        }
+        let store = &self.writer.store;
+        store.set_in_hand(store.in_hand() + std::mem::take(&mut self.loaded_bytes));
+        self.writer
+            .write_step(&mut self.changes, std::mem::take(&mut self.batch_bytes))
     }
 
     /// Approximate size of the batch so far.
@@ -208,13 +257,27 @@ impl WriteTxn<'_> {
         self.batch_bytes
     }
 
-    pub fn has_compacted(&self) -> bool {
-        self.changes.head.compacted != self.writer.latest.head.compacted
+    /// Whether the next entry should begin a new batch, however small this one is.
+    pub fn should_end(&self) -> bool {
+        let (now, written) = (&self.changes.head, &self.writer.latest.head);
+        // Until a compaction is written, the batch must hold the small values that it makes later commands copy.
+        now.compacted != written.compacted
+            // These would keep the next entry from being staged.
+            || now.level != written.level
+            || self.has_imported
+            // Watchers must read a staged batch from the store, so small entries should stay out of one.
+            || self.writer.is_staging
+            || self.loaded_bytes > self.writer.step_bytes / 2
     }
 
-    /// Writes and publishes the batch. Returns its events, for watchers.
-    pub fn commit(self) -> Result<Vec<PendingEvent>, Error> {
+    /// Writes and publishes the batch.
+    pub fn commit(self) -> Result<Committed, Error> {
         self.writer.commit(self.changes, self.batch_bytes)
+    }
+
+    pub fn discard(self) -> Result<(), Error> {
+        let index = self.writer.store.published().index.clone();
+        self.writer.discard_steps(index)
     }
 
     /// Adds a change that doesn't involve a user key to the digest. `row` must be identical on all members.
@@ -328,6 +391,7 @@ impl WriteTxn<'_> {
             (Some(_) | None, _) => None,
         };
         self.change(key, old, Some(self.live(meta, value)));
+        self.stage_if_full()?;
         Ok(previous)
     }
 
@@ -341,47 +405,63 @@ impl WriteTxn<'_> {
     ) -> Result<(i64, Vec<KeyValue>), RequestError> {
         let wanted = prev_kv && awaited;
         self.count(|meters| &meters.deletes);
-        let mut keys_to_delete = match &range.end {
-            RangeEnd::Single => {
-                let old = self.old(&range.start, wanted)?;
-                old.map(|old| (range.start.clone(), old))
-                    .into_iter()
-                    .collect()
+        let (mut rest, mut deleted, mut previous) = (range.clone(), 0, Vec::new());
+        loop {
+            let (mut keys, next) = match &range.end {
+                RangeEnd::Single => {
+                    let old = self.old(&range.start, wanted)?;
+                    (
+                        Vec::from_iter(old.map(|old| (range.start.clone(), old))),
+                        None,
+                    )
+                }
+                RangeEnd::Before(_) | RangeEnd::Unbounded => {
+                    self.keys_to_delete(&rest, prev_kv, wanted, deleted == 0)?
+                }
+            };
+            // Planted bug: delete in hash map order.
+            if planted(Canary::NonDeterministicApply) {
+                keys = in_hash_order(keys);
             }
-            RangeEnd::Before(_) | RangeEnd::Unbounded => {
-                self.keys_to_delete(range, prev_kv, wanted)?
+            self.changes.overlay.reserve(keys.len());
+            for (key, old) in keys {
+                if wanted && let Some(value) = &old.value {
+                    previous.push(old.meta.key_value(key.clone(), value.clone()));
+                }
+                self.change(key, Some(old), None);
+                deleted += 1;
             }
-        };
-        // Planted bug: delete in hash map order.
-        if planted(Canary::NonDeterministicApply) {
-            keys_to_delete = in_hash_order(keys_to_delete);
+            self.stage_if_full()?;
+            match next {
+                Some(next) => rest.start = next,
+                None => return Ok((deleted, previous)),
+            }
         }
-        let deleted = i64::try_from(keys_to_delete.len()).unwrap_or(i64::MAX);
-        let mut previous = Vec::with_capacity(if wanted { keys_to_delete.len() } else { 0 });
-        self.changes.overlay.reserve(keys_to_delete.len());
-        for (key, old) in keys_to_delete {
-            if wanted && let Some(value) = &old.value {
-                previous.push(old.meta.key_value(key.clone(), value.clone()));
-            }
-            self.change(key, Some(old), None);
-        }
-        Ok((deleted, previous))
     }
 
-    /// Collects the keys that a range delete removes. Fails if they exceed the limit for one command.
+    /// Collects the keys for one step of a range delete. The first step also measures the rest of the range, and fails if
+    /// it exceeds the limit for one command.
     fn keys_to_delete(
         &self,
         range: &KeyRange,
         prev_kv: bool,
         wanted: bool,
-    ) -> Result<Vec<(Bytes, OldVersion)>, RequestError> {
+        is_first: bool,
+    ) -> Result<DeleteStep, RequestError> {
         let bytes_max = delete_bytes_max(self.level());
-        let mut bytes = self.command_bytes;
-        let mut keys_to_delete = Vec::new();
+        let mut bytes = 0;
+        let (mut keys_to_delete, mut next) = (Vec::new(), None);
+        let in_hand = self.writer.store.in_hand();
         let view = self.view();
         let source = self.source(&view);
         let mut cursor = StateCursor::new(source, range, At::Latest, Scan::List)?;
         while let Some(found) = cursor.next_live()? {
+            if next.is_none() && bytes > self.step_bytes() {
+                next = Some(Bytes::copy_from_slice(found.key));
+                if !is_first {
+                    break;
+                }
+            }
             let old = match self
                 .changes
                 .overlay
@@ -389,7 +469,7 @@ impl WriteTxn<'_> {
                 .and_then(|it| it.now.as_ref())
             {
                 Some(live) => OldVersion::pending(live),
-                None => self.stored(&source, &found, wanted, bytes)?,
+                None => self.stored(&source, &found, wanted && next.is_none(), bytes)?,
             };
             // The size must not depend on `wanted`. That flag is true on at most one member, and all members must reach
             // the same decision.
@@ -397,13 +477,17 @@ impl WriteTxn<'_> {
             if prev_kv && self.level() >= feature_level::LARGE_DELETES {
                 bytes += old.value_bytes;
             }
-            if bytes > bytes_max {
+            if is_first && self.command_bytes + bytes > bytes_max {
                 return Err(Refusal::TooLarge.into());
             }
-            self.writer.store.set_in_hand(bytes);
-            keys_to_delete.push((Bytes::copy_from_slice(found.key), old));
+            if is_first {
+                self.writer.store.set_in_hand(in_hand + bytes);
+            }
+            if next.is_none() {
+                keys_to_delete.push((Bytes::copy_from_slice(found.key), old));
+            }
         }
-        Ok(keys_to_delete)
+        Ok((keys_to_delete, next))
     }
 
     /// How much deleting a version counts towards the command's limit. The same on every member.
@@ -532,6 +616,9 @@ impl WriteTxn<'_> {
         } else {
             Stored::Inline(None)
         };
+        if let Stored::Inline(Some(value)) = &stored {
+            self.count_loaded(value);
+        }
         self.batch_bytes += 2 * old.value.as_ref().map_or(0, |value| len(value));
         Superseded {
             meta: old.meta,
@@ -556,6 +643,9 @@ impl WriteTxn<'_> {
             _ => bytes,
         };
         self.batch_bytes += bytes;
+        if now.is_none() {
+            self.loaded_bytes += deletion_memory(&key);
+        }
         let ended_before = self.changes.head.ended.filter(|_| self.sub == 0);
         if let Some((ended, old)) = self.changes.head.ended.as_mut().zip(old.as_ref()) {
             // A deletion leaves a record of its own.
@@ -566,6 +656,10 @@ impl WriteTxn<'_> {
         let was = old.as_ref().map(|old| old.meta.lease);
         let previous = old.as_ref().map_or(0, |old| old.meta.modified);
         // A version that is superseded within its own revision can never be read.
+        let staged = old
+            .iter()
+            .filter(|it| it.is_large && it.meta.modified == main);
+        self.changes.replaced.extend(staged.map(|it| it.meta));
         let ended = old
             .filter(|old| old.meta.modified < main)
             .map(|old| self.supersede(old));
@@ -587,135 +681,6 @@ impl WriteTxn<'_> {
         };
         self.changes.overlay.change(pending, was, ended, now);
         self.sub += 1;
-    }
-}
-
-/// Leases.
-impl WriteTxn<'_> {
-    /// Looks up a lease, including changes made earlier in this batch.
-    pub fn lease(&self, id: LeaseId) -> Result<Option<Lease>, Error> {
-        match self.changes.leases.rows.get(&id) {
-            Some(pending) => Ok(pending.now),
-            None => lease_rows::lease(&self.view(), id),
-        }
-    }
-
-    /// Grants a lease of `ttl` seconds. The caller has already raised `ttl` to the minimum TTL.
-    pub fn grant_lease(&mut self, id: LeaseId, ttl: i64) -> Result<(), RequestError> {
-        if id == 0 {
-            return Err(Refusal::LeaseNotFound.into());
-        }
-        if self.lease(id)?.is_some() {
-            return Err(Refusal::LeaseExists.into());
-        }
-        let head = &mut self.changes.head;
-        head.live_bytes += ROW_BYTES;
-        let now = Some(Lease {
-            id,
-            ttl,
-            remaining: 0,
-            granted_at: head.applied.map_or(0, |at| at.index),
-        });
-        self.set_lease(id, PendingLease { now, is_new: true });
-        self.changes.leases.granted.push(ttl);
-        Ok(())
-    }
-
-    /// Deletes a lease and its keys, in key order and in one revision. If the keys exceed the limit for one
-    /// command, deletes as many as fit, keeps the lease and returns `false`. The caller must then revoke again.
-    pub fn revoke_lease(
-        &mut self,
-        id: LeaseId,
-        fence: Option<Fence>,
-    ) -> Result<bool, RequestError> {
-        let Some(lease) = self.lease(id)? else {
-            return Err(Refusal::LeaseNotFound.into());
-        };
-        if let Some(fence) = fence
-            && (!self.is_of(fence.term) || fence.granted_at != lease.granted_at)
-        {
-            return Err(Refusal::Fenced.into());
-        }
-        let mut bytes = 0;
-        let mut keys = self.keys_of(id)?.into_iter();
-        while bytes <= COMMAND_BYTES_MAX
-            && let Some(key) = keys.next()
-        {
-            if let Some(old) = self.old(&key, false)? {
-                bytes += 3 * key.len() as u64 + old.value_bytes + KEY_BYTES;
-                self.change(key, Some(old), None);
-                self.writer.store.set_in_hand(self.command_bytes);
-            }
-        }
-        let whole = keys.next().is_none();
-        if whole {
-            let head = &mut self.changes.head;
-            head.live_bytes = head.live_bytes.saturating_sub(ROW_BYTES);
-            let gone = PendingLease {
-                now: None,
-                is_new: false,
-            };
-            self.set_lease(id, gone);
-            self.changes.leases.revoked += 1;
-        }
-        Ok(whole)
-    }
-
-    /// Returns the live keys of a lease: either all of them, or enough to exceed what a single command can delete. The
-    /// keys that get deleted must not depend on what else this batch contains, because members batch entries
-    /// differently.
-    fn keys_of(&self, id: LeaseId) -> Result<BTreeSet<Bytes>, Error> {
-        let overlay = &self.changes.overlay;
-        let has_lease = |key: &&Bytes| {
-            let live = overlay.get(key).and_then(|touched| touched.now.as_ref());
-            live.is_some_and(|live| live.meta.lease == id)
-        };
-        let attached = self.changes.leases.attached_to(id);
-        let mut keys: BTreeSet<Bytes> = attached.filter(has_lease).cloned().collect();
-        let mut bytes = 0;
-        lease_rows::visit_keys(&self.view(), id, |key| {
-            if overlay.get(key).is_some() {
-                return true;
-            }
-            // Take one more key than fits, so that the caller sees that some remain.
-            let fits = bytes <= COMMAND_BYTES_MAX;
-            keys.insert(Bytes::copy_from_slice(key));
-            bytes += 3 * key.len() as u64 + KEY_BYTES;
-            fits
-        })?;
-        Ok(keys)
-    }
-
-    /// Records lease checkpoints: the remaining TTLs as seen by the leader of `term`. Skips leases that have since
-    /// been revoked or granted again.
-    pub fn mark_leases(&mut self, term: u64, marks: &[LeaseMark]) -> Result<(), RequestError> {
-        if !self.is_of(term) {
-            return Err(Refusal::Fenced.into());
-        }
-        for mark in marks {
-            let lease = self.lease(mark.id)?;
-            let Some(mut lease) = lease.filter(|lease| lease.granted_at == mark.granted_at) else {
-                continue;
-            };
-            lease.remaining = mark.remaining.clamp(0, lease.ttl.max(0));
-            let before = self.changes.leases.rows.get(&mark.id);
-            let is_new = before.is_some_and(|pending| pending.is_new);
-            let now = Some(lease);
-            self.set_lease(mark.id, PendingLease { now, is_new });
-        }
-        Ok(())
-    }
-
-    fn set_lease(&mut self, id: LeaseId, pending: PendingLease) {
-        let row = pending.now.as_ref().map(lease_row).unwrap_or_default();
-        self.add_to_digest(&keys::lease(id), &row);
-        self.changes.leases.rows.insert(id, pending);
-    }
-
-    /// Whether the entry being applied belongs to `term`.
-    fn is_of(&self, term: u64) -> bool {
-        let entry = self.changes.head.applied;
-        entry.is_some_and(|entry| entry.term == term)
     }
 }
 
@@ -846,7 +811,7 @@ impl WriteTxn<'_> {
     }
 }
 
-/// The memory that one command's range deletes can use. The limit depends only on the feature level, because all
+/// The size that one command's range deletes can have. The limit depends only on the feature level, because all
 /// members must reject the same commands. The error in `api/messages/status.rs` quotes it.
 fn delete_bytes_max(level: FeatureLevel) -> u64 {
     match level {

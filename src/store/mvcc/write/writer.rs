@@ -1,19 +1,18 @@
 //! The [`Writer`]: the store's only writer, owned by the apply thread.
 
-use super::changes::Changes;
+use super::changes::{Changes, Committed};
 use super::copy_ahead::copy_ahead;
 use super::key_filter::KeyFilter;
 use super::metadata_cache::{CachedVersion, MetadataCache};
-use super::overlay::PendingEvent;
+use super::overlay::Overlay;
 use super::prefetch;
 use super::write_txn::WriteTxn;
 use crate::mvcc::auth;
 use crate::mvcc::cluster::{archived, downgrade};
 use crate::mvcc::count::index::CountIndex;
-use crate::mvcc::hash::digest::Mark;
 use crate::mvcc::store::{Floor, Published, read_head, read_membership};
 use crate::mvcc::{Alarms, Error, Head, KeyCensus, Members, Membership, Store, StoreOptions};
-use crate::storage::Engine;
+use crate::storage::{Engine, Family, keys};
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
 use std::path::Path;
@@ -26,6 +25,10 @@ pub struct Writer {
     pub(super) filter: KeyFilter,
     /// See [`StoreOptions::copy_bytes`].
     pub(super) copy_bytes: u64,
+    /// See [`StoreOptions::step_bytes`].
+    pub(super) step_bytes: u64,
+    /// Whether the engine holds steps of a batch that is neither committed nor discarded.
+    pub(super) is_staging: bool,
     pub(super) membership: Option<Membership>,
     /// The most recently published batch.
     pub(in crate::mvcc) latest: Published,
@@ -47,14 +50,21 @@ impl Writer {
             0 => KeyFilter::new(seed),
             _ => KeyFilter::matching_all(seed),
         };
-        Ok(Self {
+        let is_staging = engine.latest().get(Family::Meta, keys::STAGED)?.is_some();
+        let mut writer = Self {
+            step_bytes: options.step_bytes as u64,
+            is_staging,
             store: Arc::new(Store::new(engine, latest.clone(), options)),
             cache: MetadataCache::new(options.metadata_cache_bytes, seed),
             filter,
             copy_bytes: options.copy_bytes,
             membership,
             latest,
-        })
+        };
+        // The index describes the head, not the steps.
+        let index = writer.latest.index.take();
+        writer.discard_steps(index)?;
+        Ok(writer)
     }
 
     pub fn store(&self) -> &Arc<Store> {
@@ -112,21 +122,23 @@ impl Writer {
         prefetch::prefetch(self, keys)
     }
 
-    /// Starts a transaction. Dropping it discards its changes.
+    /// Starts a transaction.
     pub fn begin(&mut self) -> WriteTxn<'_> {
+        assert!(
+            !self.is_staging,
+            "a staged batch must be committed or discarded"
+        );
         self.store.set_in_hand(0);
         WriteTxn::new(self)
     }
 
     /// Writes a transaction's changes as one batch, publishes it, and returns its events. `bytes` is the estimated
     /// size of the batch.
-    pub(super) fn commit(
-        &mut self,
-        mut changes: Changes,
-        bytes: u64,
-    ) -> Result<Vec<PendingEvent>, Error> {
+    pub(super) fn commit(&mut self, mut changes: Changes, bytes: u64) -> Result<Committed, Error> {
         copy_ahead(&self.store, &changes.overlay, self.copy_bytes)?;
-        let mut batch = changes.encode(&self.store.engine, bytes);
+        self.update_indexes(&changes.overlay)?;
+        let mut batch = changes.encode_keys(&self.store.engine, bytes);
+        changes.encode_rest(&mut batch);
         changes.alarms.put_changes(&self.latest.alarms, &mut batch);
         downgrade::put_change(&self.latest.downgrade, &changes.downgrade, &mut batch);
         archived::put_change(
@@ -134,10 +146,51 @@ impl Writer {
             changes.archived.as_ref(),
             &mut batch,
         );
-        let marks = changes.marks.iter().map(|mark| &mark.head);
-        let marks: Vec<Mark> = marks.chain([&changes.head]).filter_map(Mark::of).collect();
+        let floor = Floor::of(&changes.head);
+        if floor != *self.latest.floor {
+            self.latest.floor = Arc::new(floor);
+        }
+        let is_raised = self.latest.head.level != changes.head.level;
+        self.latest.head = changes.head.clone();
+        self.latest.alarms = std::mem::take(&mut changes.alarms);
+        self.latest.downgrade = changes.downgrade.take();
+        self.latest.archived = changes.archived;
+        let others = is_raised || !Arc::ptr_eq(&self.latest.auth, &changes.auth);
+        self.latest.auth = changes.auth.clone();
+        self.latest.tokens = changes.tokens;
+        if let Some(members) = changes.members.take() {
+            self.latest.members = Arc::new(members);
+        }
+        if changes.membership.is_some() {
+            self.membership = changes.membership.take();
+        }
+        let latest = &mut self.latest;
+        self.store.write_and_publish(batch, |sequence| {
+            latest.sequence = sequence;
+            latest.clone()
+        })?;
+        self.is_staging = false;
+        self.store.set_in_hand(0);
+        if others {
+            self.store.announce_auth();
+        }
+        self.store.lease_feed().publish(&changes.leases);
+        let meters = self.store.meters();
+        meters
+            .leases_granted
+            .add(changes.leases.granted.len() as u64);
+        for ttl in &changes.leases.granted {
+            meters.lease_ttls.observe(*ttl);
+        }
+        meters.leases_revoked.add(changes.leases.revoked);
+        self.store.add_marks(std::mem::take(&mut changes.marks));
+        self.update_cache(&changes.overlay);
+        Ok(changes.into_committed())
+    }
+
+    pub(super) fn update_indexes(&mut self, overlay: &Overlay) -> Result<(), Error> {
         let (mut created, mut deleted) = (Vec::new(), Vec::new());
-        for (key, touched) in changes.overlay.keys() {
+        for (key, touched) in overlay.keys() {
             match (touched.was_live, &touched.now) {
                 (false, Some(_)) => created.push(key),
                 (true, None) => deleted.push(key),
@@ -153,52 +206,18 @@ impl Writer {
         for key in &created {
             self.filter.add(key);
         }
-        let floor = Floor::of(&changes.head);
-        if floor != *self.latest.floor {
-            self.latest.floor = Arc::new(floor);
-        }
-        let is_raised = self.latest.head.level != changes.head.level;
-        self.latest.head = changes.head;
-        self.latest.alarms = changes.alarms;
-        self.latest.downgrade = changes.downgrade;
-        self.latest.archived = changes.archived;
-        let others = is_raised || !Arc::ptr_eq(&self.latest.auth, &changes.auth);
-        self.latest.auth = changes.auth;
-        self.latest.tokens = changes.tokens;
-        if let Some(members) = changes.members {
-            self.latest.members = Arc::new(members);
-        }
-        if changes.membership.is_some() {
-            self.membership = changes.membership;
-        }
-        let latest = &mut self.latest;
-        self.store.write_and_publish(batch, |sequence| {
-            latest.sequence = sequence;
-            latest.clone()
-        })?;
-        self.store.set_in_hand(0);
-        if others {
-            self.store.announce_auth();
-        }
-        self.store.lease_feed().publish(&changes.leases);
-        let meters = self.store.meters();
-        meters
-            .leases_granted
-            .add(changes.leases.granted.len() as u64);
-        for ttl in &changes.leases.granted {
-            meters.lease_ttls.observe(*ttl);
-        }
-        meters.leases_revoked.add(changes.leases.revoked);
-        self.store.add_marks(marks);
-        self.cache.prefetch(changes.overlay.keys().keys());
-        for (key, touched) in changes.overlay.keys() {
+        Ok(())
+    }
+
+    pub(super) fn update_cache(&mut self, overlay: &Overlay) {
+        self.cache.prefetch(overlay.keys().keys());
+        for (key, touched) in overlay.keys() {
             let now = touched.now.as_ref();
             match now.and_then(|live| CachedVersion::of(&live.meta, live.row_value())) {
                 Some(known) => self.cache.put(key, &known),
                 None => self.cache.remove(key),
             }
         }
-        Ok(changes.overlay.into_events())
     }
 }
 
@@ -212,6 +231,7 @@ fn read_latest(engine: &Engine) -> Result<(Published, Option<Membership>), Error
     }
     let latest = Published {
         sequence: engine.sequence(),
+        frozen: None,
         // Only an empty store starts with a count index. Otherwise `KeyCensus` builds the index later.
         index: (head.digest.keys == 0).then(CountIndex::empty),
         floor: Arc::new(Floor::of(&head)),

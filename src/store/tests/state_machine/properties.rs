@@ -70,6 +70,12 @@ impl TestStore {
             metadata_cache_bytes: 160,
             // One member copies every old value ahead of its batch, and the other only some.
             copy_bytes: (self.seed - 1) * 1000,
+            // The members stage their batches after every deleted key, after every third, and never.
+            step_bytes: match self.seed {
+                1 => 0,
+                2 => 1000,
+                _ => usize::MAX,
+            },
             hash_seed: self.seed,
             ..StateOptions::default()
         };
@@ -314,9 +320,9 @@ fn check_marks(members: &mut [TestStore; 2]) {
     );
 }
 
-fn run(steps: &[Step]) {
+fn run(steps: &[Step], seeds: [u64; 2]) {
     let mut model = Model::default();
-    let mut members = [TestStore::new(1), TestStore::new(2)];
+    let mut members = seeds.map(TestStore::new);
     let mut index = 0;
     for step in steps {
         let mut entries = Vec::new();
@@ -454,8 +460,8 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, max_shrink_iters: 400, ..ProptestConfig::default() })]
 
     #[test]
-    fn state_machine_matches_the_naive_model(steps in vec(step(), 1..14)) {
-        run(&steps);
+    fn state_machine_matches_the_naive_model(steps in vec(step(), 1..14), first in 1u64..3, second in 2u64..5) {
+        run(&steps, [first, second]);
     }
 
     #[test]

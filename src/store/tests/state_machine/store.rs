@@ -500,7 +500,10 @@ fn compaction_ends_its_batch() {
     let applied = machine.apply_for(
         &entries.collect::<Vec<_>>(),
         |_, _| false,
-        |events| batches.push(events.len()),
+        |committed| match committed {
+            quorate_store::mvcc::Committed::Events(events) => batches.push(events.len()),
+            staged @ quorate_store::mvcc::Committed::Staged { .. } => panic!("{staged:?}"),
+        },
     );
     assert_eq!(applied.unwrap().len(), 4);
     assert_eq!(batches, [1, 2]);

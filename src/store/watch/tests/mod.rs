@@ -26,7 +26,7 @@ const TINY: Limits = Limits {
     join_revisions: 4,
     step_revisions: 3,
     step_bytes: 2 << 10,
-    previous_bytes: usize::MAX,
+    revision_bytes: 700,
 };
 
 /// An event as the model records it.
@@ -56,10 +56,15 @@ impl World {
         let dir = tempfile::tempdir().unwrap();
         let options = StoreOptions {
             engine: EngineOptions::small(),
+            step_bytes: limits.revision_bytes,
             ..StoreOptions::default()
         };
+        let mut writer = Writer::open(dir.path(), &options).unwrap();
+        let mut txn = writer.begin();
+        txn.raise_level(crate::mvcc::feature_level::KNOWN).unwrap();
+        txn.commit().unwrap();
         Self {
-            writer: Writer::open(dir.path(), &options).unwrap(),
+            writer,
             hub: Arc::new(Hub::new(limits)),
             index: 0,
             history: Vec::new(),
@@ -74,6 +79,7 @@ impl World {
 
     /// Applies commands as one batch, and publishes their events if `publish` is set.
     fn write_all(&mut self, commands: &[Vec<Change>], publish: bool) {
+        let first = self.writer.head().revision + 1;
         let mut txn = self.writer.begin();
         for changes in commands {
             self.index += 1;
@@ -98,20 +104,24 @@ impl World {
             txn.finish_command();
         }
         let events = txn.commit().unwrap();
-        for pending in &events {
-            let key = pending.event.key.clone();
+        let view = self.writer.store().view().unwrap();
+        let mut stored = view.events(first).unwrap();
+        while let Some((revision, event)) = stored.event().unwrap() {
+            let event = Event::copy(revision, &event);
+            stored.advance().unwrap();
+            let key = event.key.clone();
             let mut earlier = self.history.iter().rev();
-            let last = earlier.find(|told| told.key == key && told.revision < pending.main);
+            let last = earlier.find(|told| told.key == key && told.revision < revision);
             let previous = last.filter(|told| told.value.is_some());
-            let (value, is_creation) = match &pending.event.change {
+            let (value, is_creation) = match &event.change {
                 row::Change::Put { value, create, .. } => {
-                    (Some(value.clone()), *create == pending.main)
+                    (Some(value.clone()), *create == revision)
                 }
                 row::Change::Delete => (None, false),
             };
             let previous = previous.filter(|_| !is_creation).map(|told| told.revision);
             self.history.push(Told {
-                revision: pending.main,
+                revision,
                 key,
                 value,
                 previous,
@@ -266,7 +276,7 @@ impl Client {
                 self.notices.push(events.bytes());
                 let view = world.writer.store().view().unwrap();
                 for event in events.list() {
-                    catch_up::read_previous(&view, event).unwrap();
+                    event.read_previous(&view).unwrap();
                     watcher.told.push(told(event));
                 }
                 let expected = watcher.expected(&world.history);
@@ -296,7 +306,11 @@ impl Client {
                     );
                 }
             }
-            Notice::TooLarge { .. } => panic!("the hub never refuses events"),
+            Notice::Long {
+                id,
+                events,
+                revision,
+            } => self.hear_long(world, *id, events, *revision),
             Notice::Compacted { id, revision } => {
                 let watcher = self.watchers.get_mut(id).unwrap();
                 assert!(!watcher.ended);
@@ -307,6 +321,34 @@ impl Client {
                 watcher.ended = true;
             }
         }
+    }
+
+    fn hear_long(&mut self, world: &World, id: WatchId, long: &LongEvents, revision: Revision) {
+        let view = world.writer.store().view().unwrap();
+        if long.is_compacted(&view) {
+            return self.cancel(id);
+        }
+        let (mut list, mut next) = (Vec::new(), Some(0));
+        while let Some(from) = next {
+            let piece;
+            (piece, next) = long.piece(&view, from, 600).unwrap();
+            assert!(piece.list().len() <= 3);
+            list.extend_from_slice(piece.list());
+        }
+        assert_eq!(list.len() as u64, long.count());
+        let (events, with_previous) = (
+            Arc::new(Events::new(list).unwrap()),
+            self.watchers[&id].with_previous,
+        );
+        self.hear(
+            world,
+            &Notice::Events {
+                id,
+                events,
+                with_previous,
+                revision,
+            },
+        );
     }
 
     /// Delivers everything that is pending.

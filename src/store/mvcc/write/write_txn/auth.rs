@@ -167,7 +167,7 @@ impl WriteTxn<'_> {
             }
         }
         let mut all = true;
-        lease_rows::visit_keys(&self.view(), id, |key| {
+        lease_rows::visit_keys(&self.view(), id, &[], |key| {
             all = overlay.get(key).is_some() || is_so(key);
             all
         })?;

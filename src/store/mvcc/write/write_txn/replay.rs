@@ -42,6 +42,7 @@ impl WriteTxn<'_> {
         key: Bytes,
         now: Option<(Meta, Bytes)>,
     ) -> Result<Option<Meta>, Error> {
+        self.has_imported = true;
         let old = self.old(&key, false)?;
         let mut now = now.map(|(meta, value)| self.live(meta, value));
         if let Some(live) = &mut now {
@@ -72,7 +73,7 @@ impl WriteTxn<'_> {
         let old = self.old(&key, false)?;
         let before = old.as_ref().map(|old| old.meta);
         let now = now.map(|(meta, value)| self.live(meta, value));
-        self.sub = sub;
+        (self.sub, self.has_imported) = (sub, true);
         self.change(key, old, now);
         Ok(before)
     }

@@ -1,0 +1,122 @@
+//! Reads a watcher's long response piece by piece, at its client's pace.
+
+use crate::NodeError;
+use crate::read::{Reads, unreadable};
+use quorate_base::memory::Pool;
+use quorate_base::types::Revision;
+use quorate_store::mvcc::{HeldView, Refusal};
+use quorate_store::watch::{Events, LongEvents};
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const PIECE_BYTES: usize = 256 << 10;
+/// A view keeps a compaction from taking the events away. But it pins disk space, so a stalled client loses it.
+const VIEW_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+pub struct EventReader<'s> {
+    reads: Arc<Reads>,
+    events: Arc<LongEvents>,
+    view: Option<Arc<HeldView>>,
+    /// The compacted revision of the first view.
+    compacted: Option<Revision>,
+    /// Closes once the client has taken the last piece.
+    last_piece: &'s mut Option<watch::Receiver<()>>,
+}
+
+impl<'s> EventReader<'s> {
+    pub(super) fn new(
+        reads: Arc<Reads>,
+        events: Arc<LongEvents>,
+        last_piece: &'s mut Option<watch::Receiver<()>>,
+    ) -> Self {
+        Self {
+            reads,
+            events,
+            view: None,
+            compacted: None,
+            last_piece,
+        }
+    }
+
+    /// Sums `size` over all pieces, without keeping any.
+    pub async fn measure(&mut self, size: fn(&Events) -> usize) -> Result<usize, NodeError> {
+        let (mut total, mut next) = (0, Some(0));
+        while let Some(from) = next {
+            let bytes;
+            (bytes, next) = self.read(from, move |piece| size(&piece)).await?;
+            total += bytes;
+        }
+        Ok(total)
+    }
+
+    /// See [`LongEvents::piece`]. Waits for memory. Fails with `Compacted` if the events are gone or have changed.
+    pub async fn piece(&mut self, from: u32) -> Result<(Events, Option<u32>), NodeError> {
+        let mut needed = None;
+        loop {
+            let mut reservation = self.reads.replica.memory.reserve_if_limited(Pool::Streams);
+            if let Some((reservation, needed)) = reservation.as_mut().zip(needed) {
+                // As a waiter, a stream could get its own slow client cut off.
+                if let Some(mut last_piece) = self.last_piece.take() {
+                    self.wait(last_piece.changed()).await.ok();
+                }
+                self.wait(reservation.wait_for(needed)).await;
+            }
+            let reserve = |piece: Events| {
+                reservation
+                    .map_or(Ok(()), |it| piece.reserve(it))
+                    .map(|()| piece)
+            };
+            match self.read(from, reserve).await? {
+                (Ok(piece), next) => {
+                    *self.last_piece = piece.reservation().map(|it| it.subscribe());
+                    return Ok((piece, next));
+                }
+                (Err(bytes), _) => needed = Some(bytes),
+            }
+        }
+    }
+
+    /// Waits for something that a client can hold up.
+    pub async fn wait<T>(&mut self, slow: impl Future<Output = T>) -> T {
+        let mut slow = pin!(slow);
+        if let Ok(done) = timeout(VIEW_IDLE_TIMEOUT, &mut slow).await {
+            return done;
+        }
+        self.view = None;
+        slow.await
+    }
+
+    async fn read<T: Send + 'static>(
+        &mut self,
+        from: u32,
+        finish: impl FnOnce(Events) -> T + Send + 'static,
+    ) -> Result<(T, Option<u32>), NodeError> {
+        let (held, events) = (self.view()?, self.events.clone());
+        let read = move || {
+            events
+                .piece(held.view(), from, PIECE_BYTES)
+                .map(|(piece, next)| (finish(piece), next))
+        };
+        let read = self.reads.watch_reader.run(read).await;
+        read.map_err(|_| NodeError::Stopped)?
+            .map_err(|error| unreadable(&error))
+    }
+
+    fn view(&mut self) -> Result<Arc<HeldView>, NodeError> {
+        if let Some(held) = &self.view {
+            return Ok(held.clone());
+        }
+        let held = HeldView::of(self.reads.replica.store()).map_err(|error| unreadable(&error))?;
+        let compacted = held.view().compacted();
+        // A compaction removes previous values too, and the response's length may already be sent.
+        let has_changed = compacted != *self.compacted.get_or_insert(compacted)
+            && compacted >= self.events.first_revision();
+        if has_changed || self.events.is_compacted(held.view()) {
+            return Err(NodeError::Refused(Refusal::Compacted));
+        }
+        Ok(self.view.insert(Arc::new(held)).clone())
+    }
+}

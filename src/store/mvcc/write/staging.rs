@@ -1,0 +1,282 @@
+//! Writes a batch in steps, because a command of a few bytes can change more keys than fit in memory.
+//!
+//! A step writes the final rows of some keys, but not the head. The writer reads them like any other row. Readers stay on
+//! a snapshot from before the first step, until the last write brings the head and publishes everything at once.
+//!
+//! A crash or a checkpoint can keep some of the steps. Their events lie beyond the head's revision and lead to the
+//! versions that they replaced, so opening the state undoes them. The same happens to a rejected transaction.
+
+use super::changes::Changes;
+use super::copy_ahead::copy_ahead;
+use super::writer::Writer;
+use crate::mvcc::Error;
+use crate::mvcc::count::index::CountIndex;
+use crate::mvcc::hash::digest::Digest;
+use crate::mvcc::read::history::superseded;
+use crate::mvcc::read::state_cursor::Source;
+use crate::mvcc::store::large_values::{LargeValue, SMALL_VALUE_BYTES_MAX};
+use crate::mvcc::store::row::{Change, Event, LiveValue, put_current, read_event};
+use crate::storage::{Batch, Bounds, Family, Scan, View, keys};
+use quorate_base::types::Revision;
+
+impl Writer {
+    /// Moves the overlay into the engine.
+    pub(super) fn write_step(&mut self, changes: &mut Changes, bytes: u64) -> Result<(), Error> {
+        self.is_staging = true;
+        self.store.freeze();
+        copy_ahead(&self.store, &changes.overlay, self.copy_bytes)?;
+        let mut batch = changes.encode_keys(&self.store.engine, bytes);
+        batch.put(Family::Meta, keys::STAGED, &[]);
+        self.store.write_unseen(batch)?;
+        changes.add_spans();
+        let overlay = std::mem::take(&mut changes.overlay);
+        self.update_cache(&overlay);
+        self.update_indexes(&overlay)
+    }
+
+    /// Returns to the last committed batch, whose count index is `index`.
+    pub(super) fn discard_steps(&mut self, index: Option<CountIndex>) -> Result<(), Error> {
+        if self.is_staging {
+            self.undo_after(self.latest.head.revision)?;
+        }
+        self.latest.index = index;
+        if !std::mem::take(&mut self.is_staging) {
+            return Ok(());
+        }
+        let mut batch = self.store.engine.batch();
+        batch.delete(Family::Meta, keys::STAGED);
+        self.store.write_and_publish(batch, |sequence| {
+            self.latest.sequence = sequence;
+            self.latest.clone()
+        })
+    }
+
+    /// Undoes the staged events after `revision`, newest first, and returns their hashes. Each goes away in the write that
+    /// undoes it, so a second crash does no harm.
+    pub(super) fn undo_after(&mut self, revision: Revision) -> Result<Digest, Error> {
+        let (engine, mut undone) = (&self.store.engine, Digest::default());
+        let (view, mut batch) = (engine.latest(), engine.batch());
+        let mut events = view.cursor(Family::Events, Bounds::default(), Scan::Short)?;
+        events.seek_back(&keys::event(Revision::MAX, u32::MAX))?;
+        while let Some((place, row)) = events.row()
+            && let Some((main, _)) = keys::split_event(place).filter(|it| it.0 > revision)
+        {
+            let (event, _) = read_event(row)?;
+            remove(place, &event, &mut batch);
+            // A version from the same revision is undone by its own event.
+            if (1..main).contains(&event.previous) {
+                revive(&view, &event, &mut batch)?;
+            }
+            undone.change(place, row);
+            self.cache.remove(event.key);
+            match (&mut self.latest.index, event.keys_added()) {
+                (Some(index), 1) => index.remove(event.key)?,
+                (Some(index), -1) => index.add(event.key),
+                _ => {}
+            }
+            if batch.bytes() as u64 >= self.copy_bytes {
+                self.store
+                    .write_unseen(std::mem::replace(&mut batch, engine.batch()))?;
+            }
+            events.retreat()?;
+        }
+        self.store.write_unseen(batch)?;
+        Ok(undone)
+    }
+}
+
+/// Removes an event, and the version that it wrote.
+fn remove(place: &[u8], event: &Event<&[u8]>, batch: &mut Batch<'_>) {
+    batch.delete(Family::Events, place);
+    if let Change::Put { lease, .. } = event.change {
+        batch.delete(Family::Current, event.key);
+        batch.delete(Family::Lease, &keys::attached(lease, event.key));
+        batch.delete(Family::Meta, &keys::of(keys::LARGE_PREFIX, place));
+    }
+}
+
+/// Makes the version that `event` replaced live again.
+fn revive(view: &View<'_>, event: &Event<&[u8]>, batch: &mut Batch<'_>) -> Result<(), Error> {
+    let (key, source) = (
+        event.key,
+        Source {
+            view,
+            overlay: None,
+            filter: None,
+        },
+    );
+    superseded(&source, key, event.previous, |meta, value| {
+        let mut live = LiveValue::Inline(value);
+        // A value from before the feature level is inline whatever its size.
+        if let Ok(bytes) = u32::try_from(value.len())
+            && u64::from(bytes) > SMALL_VALUE_BYTES_MAX
+            && view
+                .get(Family::Meta, &LargeValue::row_key(meta))?
+                .is_some()
+        {
+            live = LiveValue::Large(bytes);
+            LargeValue {
+                bytes: (key.len() + value.len()) as u64,
+                ended: 0,
+            }
+            .write(meta, batch);
+        }
+        let mut row = Vec::new();
+        put_current(&mut row, meta, live);
+        batch.put(Family::Current, key, &row);
+        if meta.lease != 0 {
+            batch.put(Family::Lease, &keys::attached(meta.lease, key), &[]);
+        }
+        batch.delete(Family::History, &keys::history(key, meta.modified));
+        Ok(())
+    })?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::mvcc::{StoreOptions, WriteTxn, feature_level};
+    use quorate_base::types::{KeyRange, RangeQuery};
+    use std::path::Path;
+
+    fn all() -> KeyRange {
+        KeyRange::prefix("k".into())
+    }
+
+    fn open(dir: &Path) -> Writer {
+        let options = StoreOptions {
+            step_bytes: 5000,
+            copy_bytes: 1000,
+            ..StoreOptions::default()
+        };
+        Writer::open(dir, &options).unwrap()
+    }
+
+    fn put_keys(txn: &mut WriteTxn<'_>, numbers: std::ops::Range<u8>) {
+        for number in numbers {
+            let value = vec![number; usize::from(number % 3) * 3000];
+            txn.put(
+                vec![b'k', number].into(),
+                value.into(),
+                i64::from(number % 2) * 7,
+                false,
+            )
+            .unwrap();
+            txn.finish_command();
+        }
+    }
+
+    /// Has values that are small and large, compacted and recent, leased and not, and from before the feature level.
+    fn filled(dir: &Path, level: u32) -> Writer {
+        let mut writer = open(dir);
+        let mut txn = writer.begin();
+        txn.grant_lease(7, 60).unwrap();
+        put_keys(&mut txn, 0..30);
+        txn.raise_level(level).unwrap();
+        put_keys(&mut txn, 30..90);
+        txn.compact(60).unwrap();
+        txn.commit().unwrap();
+        writer.store().defragment().unwrap();
+        writer
+    }
+
+    fn rows(writer: &Writer) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
+        let (view, mut rows) = (writer.store.engine.latest(), Vec::new());
+        for family in Family::ALL {
+            let mut cursor = view.cursor(family, Bounds::default(), Scan::Short).unwrap();
+            while let Some((key, row)) = cursor.row() {
+                rows.push((family, key.to_vec(), row.to_vec()));
+                cursor.advance().unwrap();
+            }
+        }
+        rows
+    }
+
+    fn change_everything(txn: &mut WriteTxn<'_>) {
+        put_keys(txn, 80..100);
+        assert!(txn.revoke_lease(7, None).unwrap());
+        txn.finish_command();
+        assert_eq!(txn.delete_range(&all(), false, false).unwrap().0, 50);
+        txn.finish_command();
+    }
+
+    #[test]
+    fn no_reader_or_checkpoint_sees_part_of_a_staged_batch() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = filled(&dir.path().join("state"), feature_level::STAGING);
+        let store = writer.store().clone();
+        let (before, hash) = (rows(&writer), store.state_hash().unwrap());
+        let mut txn = writer.begin();
+        change_everything(&mut txn);
+        assert!(
+            store
+                .engine
+                .latest()
+                .get(Family::Current, b"k\0")
+                .unwrap()
+                .is_none()
+        );
+        assert_eq!(store.state_hash().unwrap(), hash);
+        // A crash leaves the same files.
+        store.checkpoint(&dir.path().join("copy")).unwrap();
+        let early = store.view().unwrap();
+        txn.commit().unwrap();
+        assert_eq!(
+            early.range(&RangeQuery::latest(all())).unwrap().kvs.len(),
+            90
+        );
+        assert_eq!(
+            store
+                .view()
+                .unwrap()
+                .range(&RangeQuery::latest(all()))
+                .unwrap()
+                .count,
+            0
+        );
+
+        let mut copy = open(&dir.path().join("copy"));
+        assert!(rows(&copy) == before);
+        copy.step_bytes = u64::MAX;
+        let mut txn = copy.begin();
+        change_everything(&mut txn);
+        txn.commit().unwrap();
+        assert!(rows(&copy) == rows(&writer));
+    }
+
+    #[test]
+    fn discarded_and_rolled_back_steps_leave_no_trace() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = filled(dir.path(), feature_level::STAGING);
+        let before = rows(&writer);
+        let mut txn = writer.begin();
+        change_everything(&mut txn);
+        txn.discard().unwrap();
+        assert!(rows(&writer) == before);
+
+        let mut txn = writer.begin();
+        txn.set_savepoint();
+        txn.put("k".into(), vec![1; 9000].into(), 7, false).unwrap();
+        txn.delete_range(&all(), false, false).unwrap();
+        txn.roll_back().unwrap();
+        txn.finish_command();
+        txn.commit().unwrap();
+        assert!(rows(&writer) == before);
+        writer.maintain().unwrap();
+        writer
+            .latest
+            .index
+            .as_ref()
+            .unwrap()
+            .check(&writer.store.engine.latest());
+    }
+
+    #[test]
+    fn nothing_is_staged_while_an_older_release_could_open_the_state() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = filled(dir.path(), feature_level::STAGING - 1);
+        let before = rows(&writer);
+        change_everything(&mut writer.begin());
+        assert!(rows(&writer) == before);
+    }
+}
