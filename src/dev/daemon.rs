@@ -17,12 +17,12 @@ use super::site::read_body;
 use super::terminal::say;
 use anyhow::{Context as _, Result, bail, ensure};
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use quorate_base::env::Env;
 use quorate_base::env::network::BoxFuture;
 use quorate_proto::etcdserverpb::{HashKvRequest, StatusRequest};
 use quorate_rig::links::link_state::{Cut, LinkStates};
 use quorate_rig::links::topology::{Topology, node_number};
+use quorate_server::api::RequestBody;
 use quorate_server::api::{HttpBody, HttpFallback};
 use quorate_server::http::{TEXT, whole};
 use std::path::Path;
@@ -105,7 +105,7 @@ struct Control {
 }
 
 impl HttpFallback for Control {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+    fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>> {
         let control = self.clone();
         Box::pin(async move {
             match execute(&control, request).await {
@@ -116,7 +116,7 @@ impl HttpFallback for Control {
     }
 }
 
-async fn execute(control: &Control, request: Request<Incoming>) -> Result<String> {
+async fn execute(control: &Control, request: Request<RequestBody>) -> Result<String> {
     let cluster = &*control.cluster;
     let (head, body) = request.into_parts();
     let argument = String::from_utf8(read_body(body).await.map_err(anyhow::Error::msg)?)?;

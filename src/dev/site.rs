@@ -11,10 +11,10 @@ use super::storm::{self, Storm};
 use super::upstream::Upstream;
 use http::header::{HeaderName, HeaderValue, LOCATION, ORIGIN};
 use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use parking_lot::Mutex;
 use quorate_base::env::Network;
 use quorate_base::env::network::BoxFuture;
+use quorate_server::api::RequestBody;
 use quorate_server::api::{HttpBody, HttpFallback};
 use quorate_server::http::ui::assets;
 use quorate_server::http::ui::guard::{Guard, protect, refusal};
@@ -66,7 +66,7 @@ impl Site {
 }
 
 impl HttpFallback for Site {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+    fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>> {
         let inner = self.inner.clone();
         Box::pin(async move {
             let allowed = inner.guard.check_host(&request);
@@ -85,7 +85,7 @@ impl HttpFallback for Site {
 }
 
 impl Inner {
-    async fn answer(&self, mut request: Request<Incoming>) -> Response<HttpBody> {
+    async fn answer(&self, mut request: Request<RequestBody>) -> Response<HttpBody> {
         let path = request.uri().path();
         let not_allowed = |text| refusal(StatusCode::METHOD_NOT_ALLOWED, text);
         match (path, request.method()) {
@@ -116,7 +116,7 @@ impl Inner {
     }
 
     /// Forwards a request to a running member, preferring the one with the fewest cut links.
-    async fn pass(&self, request: Request<Incoming>) -> Response<HttpBody> {
+    async fn pass(&self, request: Request<RequestBody>) -> Response<HttpBody> {
         let living = self.members.lock().living().first().copied();
         let member = living.and_then(|member| self.upstream.get(member - 1));
         let Some(member) = member else {
@@ -126,7 +126,7 @@ impl Inner {
         answered.unwrap_or_else(|why| refusal(StatusCode::BAD_GATEWAY, &why))
     }
 
-    async fn inject(&self, body: Incoming) -> Response<HttpBody> {
+    async fn inject(&self, body: RequestBody) -> Response<HttpBody> {
         match self.try_inject(body).await {
             Ok(response) => whole(StatusCode::OK, JSON, response.to_string()),
             Err(error) => refusal(StatusCode::BAD_REQUEST, &format!("{error:#}")),
@@ -134,7 +134,7 @@ impl Inner {
     }
 
     /// If the request says [`LEADER`], the response names that member, so that a script can repair it later.
-    async fn try_inject(&self, body: Incoming) -> anyhow::Result<Value> {
+    async fn try_inject(&self, body: RequestBody) -> anyhow::Result<Value> {
         let body = read_body(body).await.map_err(anyhow::Error::msg)?;
         let leader = match Fault::names_leader(&body) {
             true => Some(leader::find(&self.members, &self.network).await?),
@@ -148,7 +148,7 @@ impl Inner {
         Ok(leader.map_or_else(|| json!({}), |leader| json!({LEADER: name(leader)})))
     }
 
-    async fn start_storm(&self, body: Incoming) -> Response<HttpBody> {
+    async fn start_storm(&self, body: RequestBody) -> Response<HttpBody> {
         let body = read_body(body).await;
         let seconds = body.and_then(|body| storm::read_seconds(&body));
         match seconds.map(|seconds| self.storm.start(seconds)) {
@@ -164,7 +164,7 @@ impl Inner {
     }
 }
 
-pub(super) async fn read_body(body: Incoming) -> Result<Vec<u8>, String> {
+pub(super) async fn read_body(body: RequestBody) -> Result<Vec<u8>, String> {
     let body = read(body, BODY_BYTES_MAX).await;
     body.map_err(|status| status.message().to_owned())
 }

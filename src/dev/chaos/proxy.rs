@@ -9,10 +9,10 @@ use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{HeaderMap, Method, Request, Response};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
-use hyper::body::Incoming;
 use prost::Message as _;
 use quorate_base::env::network::BoxFuture;
 use quorate_proto::etcdserverpb::LeaseGrantResponse;
+use quorate_server::api::RequestBody;
 use quorate_server::api::{HttpBody, HttpFallback};
 use quorate_server::http::refuse;
 use std::sync::Arc;
@@ -58,14 +58,14 @@ pub(crate) struct ChaosProxy {
 }
 
 impl HttpFallback for ChaosProxy {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+    fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>> {
         let proxy = self.clone();
         Box::pin(async move { proxy.pass(request).await })
     }
 }
 
 impl ChaosProxy {
-    async fn pass(&self, request: Request<Incoming>) -> Response<HttpBody> {
+    async fn pass(&self, request: Request<RequestBody>) -> Response<HttpBody> {
         let path = request.uri().path().to_owned();
         let is_among = |list: &[&str]| list.iter().any(|end| path.ends_with(end));
         let is_grpc = is_grpc(request.headers());
@@ -109,7 +109,7 @@ impl ChaosProxy {
         response
     }
 
-    async fn passed(&self, request: Request<Incoming>, is_grpc: bool) -> Response<HttpBody> {
+    async fn passed(&self, request: Request<RequestBody>, is_grpc: bool) -> Response<HttpBody> {
         let answered = self.member.pass(request).await;
         answered.unwrap_or_else(|why| refusal(&why, is_grpc))
     }

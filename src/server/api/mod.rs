@@ -33,6 +33,7 @@ pub use connection::gate::{Admission, Gate, Port};
 pub use connection::http_fallback::{HttpBody, HttpClient, HttpFallback};
 pub use connection::listen::serve;
 pub use connection::serving_threads::ServingThreads;
+pub use connection::window::RequestBody;
 pub use dispatch::RPCS;
 pub use grpc::encoded::Encoded;
 pub use grpc::eviction::Evictable;

@@ -10,10 +10,10 @@ use super::query::Query;
 use super::response;
 use super::ui::Ui;
 use super::variables;
+use crate::api::RequestBody;
 use crate::api::{EtcdService, HttpBody, HttpFallback};
 use crate::diagnosis::Monitor;
 use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use quorate_base::config::{Config, version_json};
 use quorate_base::env::network::BoxFuture;
 use quorate_node::{Node, Reporter};
@@ -123,7 +123,7 @@ impl Site {
 }
 
 impl HttpFallback for Site {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+    fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>> {
         if let Err(refusal) = paths::check_host(&request) {
             return Box::pin(std::future::ready(*refusal));
         }
@@ -171,7 +171,7 @@ impl Inner {
         metrics::text(&self.health, checks, &self.service, &self.monitor)
     }
 
-    async fn answer(&self, request: Request<Incoming>) -> Response<HttpBody> {
+    async fn answer(&self, request: Request<RequestBody>) -> Response<HttpBody> {
         let path = request.uri().path();
         // etcd 3.3 served the gateway under /v3beta.
         let path = match path.strip_prefix("/v3beta/") {
@@ -195,7 +195,7 @@ impl Inner {
         self.health_or_metrics(&request).await
     }
 
-    async fn health_or_metrics(&self, request: &Request<Incoming>) -> Response<HttpBody> {
+    async fn health_or_metrics(&self, request: &Request<RequestBody>) -> Response<HttpBody> {
         let path = request.uri().path();
         if path == "/metrics" {
             return metrics::response(self.metrics());

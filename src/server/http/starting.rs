@@ -2,10 +2,10 @@
 
 use super::query::Query;
 use super::{gateway, response, site};
+use crate::api::RequestBody;
 use crate::api::{self, HttpBody, HttpFallback};
 use http::header::CONTENT_TYPE;
 use http::{Request, Response, StatusCode};
-use hyper::body::Incoming;
 use quorate_base::env::network::BoxFuture;
 use quorate_client::NOT_SERVING;
 use tokio::sync::watch;
@@ -26,7 +26,7 @@ impl Starting {
 }
 
 impl HttpFallback for Starting {
-    fn answer(&self, request: Request<Incoming>) -> BoxFuture<'static, Response<HttpBody>> {
+    fn answer(&self, request: Request<RequestBody>) -> BoxFuture<'static, Response<HttpBody>> {
         if let Some(site) = self
             .site
             .as_ref()

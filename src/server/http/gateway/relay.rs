@@ -5,6 +5,7 @@ use super::methods::{Method, Methods};
 use super::objects::Objects;
 use super::refusal;
 use super::{call, list, watch_parts};
+use crate::api::RequestBody;
 use crate::api::{
     Encoded, EtcdService, Evictable, HttpBody, HttpClient, Kind, ListedPairs, Upload,
 };
@@ -14,7 +15,6 @@ use http::header::{CONTENT_LENGTH, HeaderName};
 use http::{Method as Verb, Request, Response, StatusCode};
 use http_body::Body;
 use http_body_util::{BodyExt, Empty, Full};
-use hyper::body::Incoming;
 use quorate_base::memory::SMALL_BYTES;
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,7 +56,7 @@ impl Gateway {
     pub(in crate::http) async fn answer(
         &self,
         path: &str,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Response<HttpBody> {
         let Some(method) = self.methods.get(path) else {
             return refusal::refuse(&Status::not_found("Not Found"));
@@ -83,7 +83,7 @@ impl Gateway {
         &self,
         method: &Method,
         client: HttpClient,
-        request: Request<Incoming>,
+        request: Request<RequestBody>,
     ) -> Result<Response<HttpBody>, Status> {
         let (head, body) = request.into_parts();
         let metadata = call::metadata(&head.headers)?;
@@ -151,12 +151,12 @@ fn written(method: &Method, message: Bytes, out: &mut Vec<u8>) -> Result<(), Sta
 
 /// Reads a whole body, up to `bytes_max`. The data is copied into one buffer, because holding on to many tiny frames
 /// would use far more memory than their payload.
-pub async fn read(body: Incoming, bytes_max: usize) -> Result<Vec<u8>, Status> {
+pub async fn read(body: RequestBody, bytes_max: usize) -> Result<Vec<u8>, Status> {
     read_counted(body, bytes_max, &mut Upload::default()).await
 }
 
 async fn read_counted(
-    mut body: Incoming,
+    mut body: RequestBody,
     bytes_max: usize,
     upload: &mut Upload,
 ) -> Result<Vec<u8>, Status> {
@@ -189,7 +189,7 @@ async fn read_counted(
 
 /// Reads the rest of a refused body, within limits. Most clients send all of it before they read the response, and
 /// closing the connection earlier would give them a broken pipe instead of the reason.
-async fn discard(mut body: Incoming, mut bytes_left: usize) {
+async fn discard(mut body: RequestBody, mut bytes_left: usize) {
     while let Ok(Some(Ok(frame))) = timeout(DISCARD_IDLE_TIMEOUT, body.frame()).await {
         match bytes_left.checked_sub(frame.data_ref().map_or(0, Bytes::len)) {
             Some(left) => bytes_left = left,
@@ -201,7 +201,7 @@ async fn discard(mut body: Incoming, mut bytes_left: usize) {
 /// A stream of requests, translated as they arrive.
 struct Requests {
     method: Method,
-    body: Incoming,
+    body: RequestBody,
     objects: Objects,
 }
 
@@ -225,7 +225,7 @@ impl Requests {
 /// The body of a streaming call. Waits for the first request, so that invalid JSON gets an HTTP error.
 async fn request_stream(
     method: Method,
-    body: Incoming,
+    body: RequestBody,
     bytes_max: usize,
 ) -> Result<HttpBody, Status> {
     let mut requests = Requests {

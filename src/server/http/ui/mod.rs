@@ -19,6 +19,7 @@ mod undo;
 
 use super::query::Query;
 use super::{gateway, response};
+use crate::api::RequestBody;
 use crate::api::{EtcdService, HttpBody, HttpClient};
 use crate::diagnosis::{TICK, frame::id_text};
 use answers::PageRequest;
@@ -29,7 +30,6 @@ use http::header::{
     AUTHORIZATION, CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_LENGTH, HeaderValue, LOCATION,
 };
 use http::{Method, Request, Response, StatusCode};
-use hyper::body::Incoming;
 use quorate_base::config::{Config, ETCD_VERSION, QUORATE_VERSION, UiMode};
 use quorate_node::Node;
 use quorate_proto::etcdserverpb::{
@@ -96,7 +96,7 @@ impl Ui {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    pub(super) async fn answer(&self, request: Request<Incoming>) -> Response<HttpBody> {
+    pub(super) async fn answer(&self, request: Request<RequestBody>) -> Response<HttpBody> {
         let mut response = match self.inner.guard.check_host(&request) {
             Err(refusal) => *refusal,
             Ok(()) => self.inner.page(request).await,
@@ -107,7 +107,7 @@ impl Ui {
 }
 
 impl Inner {
-    async fn page(&self, request: Request<Incoming>) -> Response<HttpBody> {
+    async fn page(&self, request: Request<RequestBody>) -> Response<HttpBody> {
         let (head, body) = request.into_parts();
         let request = &Request::from_parts(head, ());
         let Some(name) = request.uri().path().strip_prefix("/ui/") else {

@@ -2,6 +2,7 @@
 
 use super::super::{gateway, response};
 use super::answers::{PageRequest, decoded, text};
+use crate::api::RequestBody;
 use crate::api::{EtcdService, HttpBody};
 use crate::undo::{Cluster, Kind, Plan, Row, Tally, Written};
 use bytes::Bytes;
@@ -10,7 +11,6 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use http::Response;
 use http::header::{HeaderMap, HeaderValue};
-use hyper::body::Incoming;
 use quorate_client::ClientError;
 use quorate_proto::etcdserverpb::{TxnRequest, TxnResponse};
 use quorate_proto::quorate::{
@@ -156,7 +156,7 @@ pub(super) async fn preview(request: PageRequest<'_>) -> Result<Value, Status> {
 /// either `checked` or `error`.
 pub(super) async fn run(
     request: PageRequest<'_>,
-    body: Incoming,
+    body: RequestBody,
 ) -> Result<Response<HttpBody>, Status> {
     let mut plan = plan_of(&request)?;
     if plan.seen <= 0 {
