@@ -5,11 +5,11 @@ use crate::api::connection::http_fallback::{self, HttpClient};
 use crate::api::connection::protocol_detection::{self, Opening, Protocol};
 use crate::api::connection::serving_threads::ServingThreads;
 use crate::api::connection::window::{
-    LIBRARY_WINDOW_BYTES, RequestBody, STREAM_WINDOW_BYTES, Windows,
+    LIBRARY_WINDOW_BYTES, RequestBody, STREAM_WINDOW_BYTES, Window, Windows,
 };
 use crate::api::connection::window_writer::WindowWriter;
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
-use crate::api::grpc::upload::{WINDOW, Widen};
+use crate::api::grpc::upload::WINDOW;
 use crate::api::messages::status::{Library, Unserved};
 use http::Request;
 use http_body_util::Either;
@@ -181,7 +181,7 @@ async fn serve_http2(
     let service = service_fn(move |mut request: Request<Incoming>| {
         let entrance = for_calls.clone();
         let window = windows.as_ref().and_then(|it| it.open(&mut request));
-        let for_upload = window.clone().map(|it| it as Arc<dyn Widen>);
+        let for_upload = window.clone().map(Window::widener);
         let request = request.map(|body| RequestBody { body, window });
         WINDOW.scope(for_upload, async move {
             let port = entrance.port(&request).await;

@@ -122,11 +122,9 @@ impl Window {
             self.windows.grant(self.stream, increment);
         }
     }
-}
 
-impl Widen for Window {
-    fn widen(&self, bytes: usize) {
-        self.advance(0, bytes);
+    pub(super) fn widener(self: Arc<Self>) -> Widen {
+        Widen(Arc::new(move |bytes| self.advance(0, bytes)))
     }
 }
 

@@ -6,15 +6,13 @@ use std::sync::Arc;
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-/// The flow-control window of a request.
-pub(in crate::api) trait Widen: Send + Sync {
-    /// Lets the client send the first `bytes` of the body without waiting for us to read them.
-    fn widen(&self, bytes: usize);
-}
+/// Lets the client send this many bytes of a request's body without waiting for us to read them.
+#[derive(Clone)]
+pub(in crate::api) struct Widen(pub(in crate::api) Arc<dyn Fn(usize) + Send + Sync>);
 
 tokio::task_local! {
     /// The window of the request that this task serves. Handlers accept any type of body, so they can't ask the body.
-    pub(in crate::api) static WINDOW: Option<Arc<dyn Widen>>;
+    pub(in crate::api) static WINDOW: Option<Widen>;
 }
 
 /// The memory of one request, until this is dropped.
@@ -45,8 +43,8 @@ impl Upload {
             return Err(Status::unknown("etcdserver: too many requests"));
         }
         Box::pin(reservation.wait_for(bytes)).await;
-        if let Ok(Some(window)) = WINDOW.try_with(Clone::clone) {
-            window.widen(bytes);
+        if let Ok(Some(Widen(widen))) = WINDOW.try_with(Clone::clone) {
+            widen(bytes);
         }
         self.due = Some(Instant::now() + GRACE + time_for(bytes));
         Ok(())
