@@ -60,7 +60,14 @@ impl<T> FairQueue<T> {
         self.cost
     }
 
-    /// `path` names the flow, outermost first. All paths of a queue must have the same length.
+    /// Whether the flow at `path` has any items.
+    pub(super) fn contains(&self, path: &[u64]) -> bool {
+        path.iter()
+            .try_fold(self, |queue, id| queue.flows.get(id))
+            .is_some()
+    }
+
+    /// `path` names the flow, outermost first. No path can be the start of a longer one.
     pub(super) fn push(&mut self, path: &[u64], cost: usize, item: T) {
         (self.cost, self.len) = (self.cost + cost, self.len + 1);
         let Some((id, inner)) = path.split_first() else {

@@ -11,6 +11,8 @@ use tokio::time::Instant;
 
 pub(super) const COMMANDS_MAX: usize = 16_384;
 pub(super) const BYTES_MAX: usize = 64 << 20;
+/// Extra room for revocations from connections that have none queued.
+const REVOCATION_HEADROOM: usize = 1024;
 
 pub(super) struct Proposal {
     pub(super) caller: Caller,
@@ -53,8 +55,11 @@ impl Backlog {
         // An overloaded cluster must still be able to free resources, so revocations have their own limit.
         if is_urgent {
             let revocations = self.clients.len() - self.sheddable().0;
-            let path = [PROTECTED, flow[0], flow[1]];
-            return match revocations < COMMANDS_MAX {
+            let path = [PROTECTED, flow[0], flow[1], flow[2]];
+            let has_room = revocations < COMMANDS_MAX
+                || (revocations < COMMANDS_MAX + REVOCATION_HEADROOM
+                    && !self.clients.contains(&path));
+            return match has_room {
                 true => self.clients.push(&path, proposal.bytes, Box::new(proposal)),
                 false => proposal.reject(),
             };
@@ -104,11 +109,13 @@ mod tests {
         let revokes = Vec::from_iter((0..=COMMANDS_MAX).map(|_| admit([1; 3], revoke.clone())));
         let grants =
             Vec::from_iter((0..5).map(|_| admit([2; 3], Command::LeaseGrant { id: 1, ttl: 5 })));
-        let rejected = [revokes, grants].map(|all| {
+        // Another connection from the same address has room for one.
+        let neighbor = Vec::from_iter((0..2).map(|_| admit([1, 1, 2], revoke.clone())));
+        let rejected = [revokes, grants, neighbor].map(|all| {
             all.into_iter()
                 .filter_map(|mut it| it.try_recv().ok())
                 .count()
         });
-        assert_eq!(rejected, [1, 2]);
+        assert_eq!(rejected, [1, 2, 1]);
     }
 }

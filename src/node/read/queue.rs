@@ -3,12 +3,14 @@
 //! With a fixed timeout, a burst of lists would fail together, be retried together, and never let the queue drain.
 //!
 //! Clients share the thread's time. A read is queued with an estimate, and its client is charged afterward.
+//! A client that sends one read at a time has left the queue by then, so its next estimate is raised instead.
 
 use crate::NodeError;
 use crate::fair_queue::{FairQueue, Flow, QUANTUM};
 use parking_lot::Mutex;
 use quorate_base::env::Worker;
 use quorate_base::telemetry::metrics::Counter;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,8 +27,44 @@ const COST_PER_MICROSECOND: usize = QUANTUM / 1000;
 const CHARGED_MICROSECONDS_MAX: u128 = 1_000_000;
 /// More than the reads that can wait, because canceled ones stay queued until their turn.
 const QUEUED_MAX: usize = 32_768;
+const REMEMBERED_MAX: usize = 4096;
+const REMEMBERED_FOR: Duration = Duration::from_secs(10);
 
-type Queued = Mutex<FairQueue<(Flow, Box<dyn FnOnce() + Send>)>>;
+type Job = Box<dyn FnOnce() + Send>;
+/// A client and an estimate. The estimate keeps a client's pages apart from its lists.
+type Kind = (Flow, usize);
+
+#[derive(Default)]
+struct Queued {
+    reads: FairQueue<(Kind, Job)>,
+    /// The cost and the end of the last read of each kind, if it exceeded its estimate.
+    measured: BTreeMap<Kind, (usize, Instant)>,
+}
+
+impl Queued {
+    fn push(&mut self, kind: Kind, job: Job) {
+        // This read may be cheaper than the last one. The cap limits its wait to about two passes through the queue.
+        let average = self.reads.cost() / self.reads.len().max(1);
+        let cost = match self.measured.get(&kind) {
+            Some(&(cost, at)) if at.elapsed() < REMEMBERED_FOR => {
+                cost.min(LIST_COST.max(2 * average))
+            }
+            _ => kind.1,
+        };
+        self.reads.push(&kind.0, cost, (kind, job));
+    }
+
+    fn charge(&mut self, kind: Kind, paid: usize, cost: usize) {
+        self.reads.charge(&kind.0, cost.saturating_sub(paid));
+        self.measured.remove(&kind);
+        if cost > kind.1 {
+            if self.measured.len() >= REMEMBERED_MAX {
+                self.measured.clear();
+            }
+            self.measured.insert(kind, (cost, Instant::now()));
+        }
+    }
+}
 
 #[derive(Clone, Copy)]
 pub(super) struct Wait {
@@ -39,7 +77,7 @@ pub(super) struct Wait {
 
 pub(super) struct ReadQueue {
     worker: Worker,
-    queued: Arc<Queued>,
+    queued: Arc<Mutex<Queued>>,
     finished: Arc<Counter>,
 }
 
@@ -60,7 +98,7 @@ impl ReadQueue {
     ) -> Result<T, NodeError> {
         let finished = self.finished.clone();
         let (sender, receiver) = oneshot::channel();
-        let job: Box<dyn FnOnce() + Send> = Box::new(move || {
+        let job: Job = Box::new(move || {
             if !sender.is_closed() {
                 let outcome = read();
                 finished.increment();
@@ -68,10 +106,10 @@ impl ReadQueue {
                 sender.send(outcome).ok();
             }
         });
-        if self.queued.lock().len() >= QUEUED_MAX {
+        if self.queued.lock().reads.len() >= QUEUED_MAX {
             return Err(NodeError::TooManyRequests);
         }
-        self.queued.lock().push(&flow, cost, (flow, job));
+        self.queued.lock().push((flow, cost), job);
         // The thread picks a read only when it is free, so that a later one can overtake.
         let queued = self.queued.clone();
         self.worker.post(move || run_next(&queued));
@@ -96,15 +134,15 @@ impl ReadQueue {
     }
 }
 
-fn run_next(queued: &Queued) {
-    let Some((_, (flow, job))) = queued.lock().pop(usize::MAX) else {
+fn run_next(queued: &Mutex<Queued>) {
+    let Some((paid, (kind, job))) = queued.lock().reads.pop(usize::MAX) else {
         return;
     };
     let begun = Instant::now();
     job();
     let micros = begun.elapsed().as_micros().min(CHARGED_MICROSECONDS_MAX);
     let cost = usize::try_from(micros).unwrap_or(0) * COST_PER_MICROSECOND;
-    queued.lock().charge(&flow, cost);
+    queued.lock().charge(kind, paid, cost);
 }
 
 #[cfg(test)]
@@ -150,5 +188,52 @@ mod tests {
         let flows = (0..50).map(|it| [0, 1, it]).chain([[0, 2, 0]; 5]);
         let ends = join_all(flows.map(|it| queue.run_untimed(Instant::now, it, LIST_COST))).await;
         assert!((ends[54].unwrap() - begun).as_secs() <= 11);
+    }
+
+    const QUIET: Kind = ([0, 0, 99], PAGE_COST);
+
+    /// Runs 1,000 reads of 50 sequential listers. Each costs `cost`.
+    fn listers(cost: usize) -> Queued {
+        let mut queued = Queued::default();
+        for id in 0..50 {
+            queued.push(([0, 0, id], PAGE_COST), Box::new(|| ()));
+        }
+        for _ in 0..1000 {
+            serve(&mut queued, cost);
+        }
+        queued
+    }
+
+    /// Runs one read, which its client then repeats.
+    fn serve(queued: &mut Queued, cost: usize) -> Kind {
+        let (paid, (kind, job)) = queued.reads.pop(usize::MAX).unwrap();
+        queued.charge(kind, paid, cost);
+        queued.push(kind, job);
+        kind
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn page_overtakes_sequential_listers_even_after_a_long_list() {
+        let mut queued = listers(20 * QUANTUM);
+        queued.charge((QUIET.0, LIST_COST), LIST_COST, 1000 * QUANTUM);
+        queued.push(QUIET, Box::new(|| ()));
+        assert_eq!(serve(&mut queued, 0), QUIET);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_slow_page_delays_the_next_by_only_a_few_passes() {
+        let mut queued = listers(4 * QUANTUM);
+        queued.charge(QUIET, PAGE_COST, 1000 * QUANTUM);
+        queued.push(QUIET, Box::new(|| ()));
+        assert!((0..150).any(|_| serve(&mut queued, 4 * QUANTUM) == QUIET));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn client_with_two_queued_reads_gets_an_even_share() {
+        let mut queued = listers(20 * QUANTUM);
+        queued.push(QUIET, Box::new(|| ()));
+        queued.push(QUIET, Box::new(|| ()));
+        let turns = (0..5100).filter(|_| serve(&mut queued, 20 * QUANTUM) == QUIET);
+        assert!((90..=115).contains(&turns.count()));
     }
 }
