@@ -49,6 +49,7 @@ impl Front {
                 Gate::closed(starting(progress, None), config.max_concurrent_streams)
                     .with_keepalive(config.grpc_keepalive)
                     .with_budget(Budget::of(config, env))
+                    .with_secret(env.randomness.next_u64())
             }),
             addresses: Vec::new(),
             progress: progress.clone(),

@@ -15,7 +15,7 @@ use super::frames::{
     PAYLOAD_BYTES_MAX, PREFACE, ends_soon, take,
 };
 use super::hpack::{Authority, Table};
-use super::window::{Windows, stream_field};
+use super::window::Windows;
 use crate::api::grpc::framing::HEADER_LIST_BYTES_MAX;
 use std::ops::Range;
 use std::sync::Arc;
@@ -182,8 +182,8 @@ impl Rewriter {
             copied = range.end;
         }
         repaired.extend_from_slice(&block[copied..]);
-        if needs_window {
-            repaired.extend(stream_field(first.stream_id()));
+        if needs_window && let Some(windows) = &self.windows {
+            repaired.extend(windows.stream_field(first.stream_id()));
         }
         write_block(first, &repaired, out);
         Some(())
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn only_unfinished_requests_are_labelled_and_their_padding_is_refunded() {
-        let windows = Windows::starting_at(1 << 16).unwrap();
+        let windows = Windows::starting_at(1 << 16, 7).unwrap();
         let (mut rewriter, mut out) = (Rewriter::for_http2(), Vec::new());
         rewriter.windows = Some(windows.clone());
         let frames = |label: &[u8]| {
@@ -372,7 +372,7 @@ mod tests {
             .concat()
         };
         rewriter.feed(&frames(b""), &mut out);
-        assert_eq!(out, frames(&stream_field(3)));
+        assert_eq!(out, frames(&windows.stream_field(3)));
         let updates = windows.take_updates(std::task::Waker::noop());
         assert_eq!(Vec::from_iter(updates), [(3, 3)]);
     }

@@ -84,6 +84,7 @@ pub struct Gate {
     pub(super) streams_max: Option<u32>,
     pub(super) keepalive: Option<Keepalive>,
     pub(super) budget: Budget,
+    pub(super) secret: u64,
 }
 
 /// A client that is about to reconnect. The next connection from its host is assumed to be that client.
@@ -108,6 +109,7 @@ impl Gate {
             created: Instant::now(),
             reconnecting: Arc::default(),
             streams_max,
+            secret: 0,
             budget: Budget::default(),
             keepalive: Some(Keepalive::default()),
         }
@@ -120,6 +122,12 @@ impl Gate {
 
     pub fn with_budget(self, budget: Budget) -> Self {
         Self { budget, ..self }
+    }
+
+    /// Sets the random number that tells our internal headers from a client's. A port with a memory limit needs one.
+    #[must_use]
+    pub fn with_secret(self, secret: u64) -> Self {
+        Self { secret, ..self }
     }
 
     /// Creates a gate that is already open, for a port that is ready from the start.

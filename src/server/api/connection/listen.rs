@@ -167,7 +167,7 @@ async fn serve_http2(
     stop: &mut watch::Receiver<bool>,
 ) -> hyper::Result<()> {
     let (gate, host) = (&entrance.gate, entrance.host());
-    let windows = Windows::starting_at(gate.budget.per_stream(STREAM_WINDOW_BYTES));
+    let windows = Windows::starting_at(gate.budget.per_stream(STREAM_WINDOW_BYTES), gate.secret);
     opening.set_windows(windows.clone());
     let held = tokio::select! {
         biased;

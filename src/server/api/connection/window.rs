@@ -25,14 +25,11 @@ const STREAM_HEADER: HeaderName = HeaderName::from_static("quorate-stream");
 /// Bounds the unsent updates for a client that pads its frames and never reads.
 const PADDED_STREAMS_MAX: usize = 4096;
 
-/// [`STREAM_HEADER`] as an HPACK field that doesn't enter the compression table.
-pub(super) fn stream_field(stream: u32) -> Vec<u8> {
-    format!("\0\x0equorate-stream\x08{stream:08x}").into_bytes()
-}
-
 /// The windows of one connection.
 pub(super) struct Windows {
     pub(super) initial: u32,
+    /// Part of our [`STREAM_HEADER`], so that a client can't forge it.
+    secret: u64,
     unsent: Mutex<Unsent>,
 }
 
@@ -45,9 +42,20 @@ struct Unsent {
 
 impl Windows {
     /// Returns `None` if streams start with the widest window anyway.
-    pub(super) fn starting_at(bytes: usize) -> Option<Arc<Self>> {
+    pub(super) fn starting_at(bytes: usize, secret: u64) -> Option<Arc<Self>> {
         let (initial, unsent) = (u32::try_from(bytes).ok()?, Mutex::default());
-        (bytes < STREAM_WINDOW_BYTES).then(|| Arc::new(Self { initial, unsent }))
+        (bytes < STREAM_WINDOW_BYTES).then(|| {
+            Arc::new(Self {
+                initial,
+                secret,
+                unsent,
+            })
+        })
+    }
+
+    /// [`STREAM_HEADER`] as an HPACK field that doesn't enter the compression table.
+    pub(super) fn stream_field(&self, stream: u32) -> Vec<u8> {
+        format!("\0\x0equorate-stream\x19{:016x}-{stream:08x}", self.secret).into_bytes()
     }
 
     /// Returns `None` for a request that arrived in one piece.
@@ -58,7 +66,11 @@ impl Windows {
             .get_all(STREAM_HEADER)
             .iter()
             .next_back()?;
-        let stream = u32::from_str_radix(value.to_str().ok()?, 16).ok()?;
+        let (secret, stream) = value.to_str().ok()?.split_once('-')?;
+        if u64::from_str_radix(secret, 16) != Ok(self.secret) {
+            return None;
+        }
+        let stream = u32::from_str_radix(stream, 16).ok()?;
         request.headers_mut().remove(STREAM_HEADER);
         Some(Arc::new(Window {
             windows: self.clone(),
@@ -169,5 +181,26 @@ impl Body for RequestBody {
 
     fn size_hint(&self) -> SizeHint {
         self.body.size_hint()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_our_own_header_opens_a_window() {
+        let windows = Windows::starting_at(1 << 16, 7).unwrap();
+        let open = |value: &[u8]| {
+            let request = Request::builder().header(STREAM_HEADER, value);
+            windows
+                .open(&mut request.body(()).unwrap())
+                .map(|it| it.stream)
+        };
+        let field = windows.stream_field(3);
+        assert_eq!(usize::from(field[16]), field[17..].len());
+        assert_eq!(open(&field[17..]), Some(3));
+        assert_eq!(open(b"00000003"), None);
+        assert_eq!(open(b"0000000000000008-00000003"), None);
     }
 }

@@ -85,6 +85,8 @@ pub(super) struct WindowWriter<S> {
     stream: S,
     windows: Option<Arc<Windows>>,
     editor: Editor,
+    /// The bytes written since the last flush.
+    batch: usize,
 }
 
 impl<S: AsyncWrite + Unpin> WindowWriter<S> {
@@ -93,6 +95,7 @@ impl<S: AsyncWrite + Unpin> WindowWriter<S> {
             stream,
             windows,
             editor: Editor::default(),
+            batch: 0,
         }
     }
 
@@ -131,6 +134,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WindowWriter<S> {
             return Pin::new(&mut this.stream).poll_write(context, bytes);
         };
         let taken = take(&mut bytes, WRITE_BYTES_MAX);
+        this.batch += taken.len();
         this.editor.out.reserve(taken.len());
         this.editor.feed(taken, windows, context.waker());
         Poll::Ready(Ok(taken.len()))
@@ -154,7 +158,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WindowWriter<S> {
         if let Some(windows) = &this.windows {
             this.editor.feed(&[], windows, context.waker());
             ready!(this.poll_send(context))?;
-            this.editor.out.shrink_to(KEPT_BYTES_MAX);
+            if std::mem::take(&mut this.batch) < WRITE_BYTES_MAX / 2 {
+                this.editor.out.shrink_to(KEPT_BYTES_MAX);
+            } else {
+                // More is likely to follow. If not, the next flush shrinks the buffer before the connection goes idle.
+                context.waker().wake_by_ref();
+            }
         }
         Pin::new(&mut this.stream).poll_flush(context)
     }
@@ -168,6 +177,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WindowWriter<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::io::AsyncWriteExt;
 
     #[test]
     fn windows_are_replaced_without_splitting_a_frame_or_a_header_block() {
@@ -178,7 +188,7 @@ mod tests {
         let before = [settings(128), update(0), update(1), first.clone()].concat();
         let expected = [settings(1), update(0), first, last.clone(), update(3)].concat();
         for size in 1..=before.len() {
-            let windows = Windows::starting_at(1 << 16).unwrap();
+            let windows = Windows::starting_at(1 << 16, 7).unwrap();
             let mut editor = Editor::default();
             for piece in before.chunks(size) {
                 editor.feed(piece, &windows, Waker::noop());
@@ -189,5 +199,15 @@ mod tests {
             }
             assert_eq!(editor.out, expected, "in pieces of {size}");
         }
+    }
+
+    #[tokio::test]
+    async fn buffer_shrinks_only_after_a_small_batch() {
+        let mut writer = WindowWriter::new(tokio::io::sink(), Windows::starting_at(1 << 16, 7));
+        writer.write_all(&vec![0; WRITE_BYTES_MAX]).await.unwrap();
+        writer.flush().await.unwrap();
+        assert!(writer.editor.out.capacity() >= WRITE_BYTES_MAX);
+        writer.flush().await.unwrap();
+        assert!(writer.editor.out.capacity() <= KEPT_BYTES_MAX);
     }
 }
