@@ -10,6 +10,7 @@ const UNLIMITED: u64 = 1 << 62;
 const STEPS: u64 = 16;
 /// Other groups never reduce a limit below this, or below two steps. The member must still be able to work.
 const FLOOR_BYTES: u64 = 64 << 20;
+const V1_LIMITS: &[&str] = &["memory.limit_in_bytes"];
 /// The entries of `memory.stat` that the kernel can't reclaim without swap. The first two include tmpfs, and omit
 /// pages that an allocator has given back. Version 1 has only the first three.
 const HELD: [&str; 7] = [
@@ -23,13 +24,15 @@ const HELD: [&str; 7] = [
 ];
 
 /// The lowest limit of this process's cgroup and its ancestors, in bytes. An ancestor's limit is reduced by the memory
-/// that its other groups hold. Version 2 doesn't report ancestors outside a container.
+/// that its other groups hold, unless a lower level has a smaller limit. Version 2 doesn't report ancestors
+/// outside a container.
 pub fn memory_limit() -> Option<u64> {
     memory_limit_range().map(|range| *range.end())
 }
 
 /// The earlier results of [`memory_limit`] that are still close enough, up to the current one. Keeping such a result
-/// stops the limit from flapping while other groups hover around a step.
+/// stops the limit from flapping while other groups hover around a step. The range starts at zero if a
+/// `memory.stat` is needed but unreadable, so that the earlier result stays.
 pub fn memory_limit_range() -> Option<RangeInclusive<u64>> {
     find_limit(|path| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned()))
 }
@@ -39,25 +42,47 @@ fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<RangeInclusive<u
     let mounts = read(Path::new("/proc/self/mountinfo"))?;
     let (mut low, mut high) = (UNLIMITED, UNLIMITED);
     for (dirs, names) in mounts.lines().filter_map(|it| hierarchy(it, &groups)) {
-        let mut own = None;
+        let stat = |dir: &Path| read(&dir.join("memory.stat"));
+        let (mut own, mut smallest) = (None, UNLIMITED);
         for (level, dir) in dirs.iter().enumerate() {
             let number = |name: &str| read(&dir.join(name))?.trim().parse::<u64>().ok();
             // On older kernels, a version 1 group can exempt its children from its limit.
             if level > 0 && number("memory.use_hierarchy") == Some(0) {
                 break;
             }
-            let stat = read(&dir.join("memory.stat"));
-            // A group without the memory controller has no files, and is charged to the nearest ancestor that does.
-            let held = stat.as_deref().map(held_bytes);
-            own = own.or(held);
-            let others = held.unwrap_or(0).saturating_sub(own.unwrap_or(0));
+            let mut limits: Vec<u64> = names
+                .iter()
+                .filter_map(|name| read(&dir.join(name)))
+                .map(|text| text.trim().parse().unwrap_or(UNLIMITED))
+                .collect();
             // Version 1 also reports the limit of ancestors that a container hides.
-            let inherited = stat.and_then(|it| entry(&it, "hierarchical_memory_limit"));
-            let limits = names.iter().copied().filter_map(number).chain(inherited);
-            for limit in limits.filter(|limit| *limit < UNLIMITED) {
-                high = high.min(remainder(limit, others));
-                low = low.min(remainder(limit, others.saturating_add(limit / STEPS / 2)));
+            if names == V1_LIMITS && own.is_none() {
+                match stat(dir) {
+                    Some(text) => {
+                        limits.push(entry(&text, "hierarchical_memory_limit").unwrap_or(UNLIMITED))
+                    }
+                    None => low = 0,
+                }
             }
+            // A group without the memory controller has no files, and is charged to the nearest ancestor that does.
+            let Some(limit) = limits.into_iter().min() else {
+                continue;
+            };
+            let own_dir = *own.get_or_insert(dir);
+            if limit >= UNLIMITED || limit > smallest {
+                continue;
+            }
+            smallest = limit;
+            let others = if own_dir == dir {
+                0
+            } else if let Some((all, ours)) = stat(dir).zip(stat(own_dir)) {
+                held_bytes(&all).saturating_sub(held_bytes(&ours))
+            } else {
+                low = 0;
+                0
+            };
+            high = high.min(remainder(limit, others));
+            low = low.min(remainder(limit, others.saturating_add(limit / STEPS / 2)));
         }
     }
     (high < UNLIMITED).then_some(low..=high)
@@ -99,9 +124,7 @@ fn hierarchy(mount: &str, groups: &str) -> Option<(Vec<PathBuf>, &'static [&'sta
     let (controller, names) = match kind.split(' ').collect::<Vec<_>>()[..] {
         // Above `memory.high`, a process is throttled so hard that it might as well be dead.
         ["cgroup2", ..] => ("", &["memory.max", "memory.high"][..]),
-        ["cgroup", _, options] if lists(options, "memory") => {
-            ("memory", &["memory.limit_in_bytes"][..])
-        }
+        ["cgroup", _, options] if lists(options, "memory") => ("memory", V1_LIMITS),
         _ => return None,
     };
     let group = groups.lines().find_map(|line| {
@@ -185,9 +208,10 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_parent_reduces_a_groups_own_limit_only_if_it_has_less_left() {
+    fn a_busy_parent_does_not_reduce_a_groups_smaller_limit() {
         assert_eq!(shared(Some(256), 16_384, 16_000), 256..=256);
-        assert_eq!(shared(Some(256), 512, 320), 192..=192);
+        assert_eq!(shared(Some(256), 512, 320), 256..=256);
+        assert_eq!(shared(Some(512), 512, 320), 192..=192);
     }
 
     #[test]
@@ -230,5 +254,32 @@ mod tests {
             limit(groups, &mounts, &[("/mem/memory.stat", stat)]),
             Some(500)
         );
+    }
+
+    #[test]
+    fn unreadable_statistics_keep_the_earlier_result() {
+        for readable in ["/cg/memory.stat", "/cg/a/memory.stat"] {
+            let files = [
+                ("/cg/a/memory.max", "max\n"),
+                ("/cg/memory.max", "500\n"),
+                (readable, "active_anon 100\n"),
+            ];
+            assert_eq!(range("0::/a\n", V2, &files), Some(0..=500));
+        }
+    }
+
+    #[test]
+    fn version_2_reads_no_statistics_without_a_shared_limit() {
+        let found = find_limit(|path| {
+            assert!(!path.ends_with("memory.stat"));
+            let text = match path.to_str()? {
+                "/proc/self/cgroup" => "0::/a\n",
+                "/proc/self/mountinfo" => V2,
+                "/cg/a/memory.max" => "500\n",
+                _ => "max\n",
+            };
+            Some(text.to_owned())
+        });
+        assert_eq!(found, Some(500..=500));
     }
 }
