@@ -3,6 +3,7 @@
 use crate::api::calls::Call;
 use crate::api::calls::request_log::{self, Read};
 use crate::api::messages::{convert, header, status, validate};
+use quorate_base::memory::SMALL_BYTES;
 use quorate_base::types::Revision;
 use quorate_node::ReadLimits;
 use quorate_proto::etcdserverpb::response_op::Response;
@@ -36,24 +37,25 @@ pub(in crate::api) async fn range(
     let answer = match read.await {
         Ok(((revision, result), reservation)) => {
             call.info.memory.keep(reservation);
-            if is_list {
-                call.count_list(
-                    result
-                        .kvs
-                        .iter()
-                        .map(|it| it.key.len() + it.value.len())
-                        .sum(),
-                );
-            }
             let header = header::at(call.node(), revision);
             Ok(convert::range_response(header, result))
         }
         Err(error) => Err(status::failed(error, call.deadline)),
     };
+    if let Some(bytes) = listed_bytes(is_list, answer.as_ref().ok()) {
+        call.count_list(bytes);
+    }
     request_log::read(&call, Read::Range, &answer, |answer| {
         format!("range_response_count:{}", answer.kvs.len())
     });
     answer
+}
+
+/// The size with which a range counts as its client's usage. Failed lists count too, but small gets don't.
+fn listed_bytes(is_list: bool, response: Option<&RangeResponse>) -> Option<usize> {
+    let pairs = response.into_iter().flat_map(|it| &it.kvs);
+    let bytes: usize = pairs.map(|it| it.key.len() + it.value.len()).sum();
+    (is_list || bytes > SMALL_BYTES).then_some(bytes)
 }
 
 pub(in crate::api) async fn put(call: Call, request: PutRequest) -> Result<PutResponse, Status> {
@@ -205,4 +207,23 @@ pub(in crate::api) async fn propose(
 pub(in crate::api) fn wrong_outcome(outcome: &Outcome) -> Status {
     tracing::error!(?outcome, "unexpected outcome type for request");
     Status::internal("quorate: unexpected outcome type for this request")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_lists_and_large_gets_count_as_usage() {
+        let get = |bytes: usize| {
+            let mut response = RangeResponse::default();
+            response.kvs.resize_with(1, Default::default);
+            response.kvs[0].value = std::iter::repeat_n(0_u8, bytes).collect();
+            listed_bytes(false, Some(&response))
+        };
+        assert_eq!(get(SMALL_BYTES), None);
+        assert_eq!(get(SMALL_BYTES + 1), Some(SMALL_BYTES + 1));
+        assert_eq!(listed_bytes(true, None), Some(0));
+        assert_eq!(listed_bytes(false, None), None);
+    }
 }
