@@ -299,11 +299,11 @@ under_hard_limits() (
     QUORATE_BIN="$ROOT/scripts/lib/in-cgroup" "$OPTIMIZED_LAB" bench --peer none --rounds 1 --dir "$SMOKE_DIR" "${@:2}"
 )
 
-part memory full alone "checks that members with a hard limit of 256 MiB survive hundreds of greedy and slow clients"
+part memory full alone "checks that members with a hard limit of 256 MiB survive huge changes, and hundreds of greedy and slow clients"
 prepare_memory() { build_optimized; }
 part_memory() {
     build_release
-    under_hard_limits "$SHIPPED" --only "crowd${LONG:+,sizing}"
+    under_hard_limits "$SHIPPED" --only "crowd,huge-changes${LONG:+,sizing}"
 }
 
 part packages full alone "checks that a release packs reproducibly, is signed, and can be installed, started and removed"

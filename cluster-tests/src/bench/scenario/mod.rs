@@ -7,6 +7,7 @@ mod failover;
 mod fairness;
 mod go_client;
 mod growth;
+mod huge_changes;
 mod join;
 mod kubernetes;
 mod large_reads;
@@ -77,6 +78,8 @@ pub enum Scenario {
     Fairness,
     /// Hundreds of greedy and slow clients, on members with 256 MiB. Runs only if it is named.
     Crowd,
+    /// A million keys or 125 MB changed by one call, on members with 256 MiB. Runs only if it is named.
+    HugeChanges,
     /// The rows of the sizing table, up to 10 GB, while a member is replaced. Runs only if it is named.
     Sizing,
 }
@@ -132,6 +135,7 @@ impl Scenario {
                     | Self::Pages
                     | Self::Archive
                     | Self::Crowd
+                    | Self::HugeChanges
                     | Self::Sizing
             ),
             // The empty server stores nothing, so only the basic load scenario applies to it.
@@ -160,6 +164,7 @@ impl Scenario {
             Self::Pages => pages::measure(setup).await,
             Self::Kubernetes => kubernetes::measure(setup).await,
             Self::Crowd => crowd::measure(setup).await,
+            Self::HugeChanges => huge_changes::measure(setup).await,
             Self::Sizing => sizing::measure(setup).await,
             Self::Repair => repair::measure(setup).await,
             Self::Archive => archive::measure(setup).await,
