@@ -7,14 +7,35 @@ use quorate_base::types::Revision;
 use quorate_store::mvcc::{HeldView, Refusal};
 use quorate_store::watch::{Events, LongEvents};
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
 const PIECE_BYTES: usize = 256 << 10;
 /// A view keeps a compaction from taking the events away. But it pins disk space, so a stalled client loses it.
 const VIEW_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Keeps a view open until this is dropped, or until the timeout.
+pub(super) struct KeptView {
+    view: Weak<HeldView>,
+    _alive: oneshot::Sender<()>,
+}
+
+impl KeptView {
+    pub(super) fn new(view: HeldView) -> Self {
+        let (view, (alive, dropped)) = (Arc::new(view), oneshot::channel());
+        let kept = Self {
+            view: Arc::downgrade(&view),
+            _alive: alive,
+        };
+        tokio::spawn(async move {
+            timeout(VIEW_IDLE_TIMEOUT, dropped).await.ok();
+            drop(view);
+        });
+        kept
+    }
+}
 
 pub struct EventReader<'s> {
     reads: Arc<Reads>,
@@ -30,13 +51,15 @@ impl<'s> EventReader<'s> {
     pub(super) fn new(
         reads: Arc<Reads>,
         events: Arc<LongEvents>,
+        kept: Option<&KeptView>,
         last_piece: &'s mut Option<watch::Receiver<()>>,
     ) -> Self {
+        let view = kept.and_then(|it| it.view.upgrade());
         Self {
             reads,
             events,
-            view: None,
-            compacted: None,
+            compacted: view.as_ref().map(|it| it.view().compacted()),
+            view,
             last_piece,
         }
     }

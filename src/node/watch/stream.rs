@@ -1,10 +1,10 @@
 //! The watchers of one client. Notices come from the hub, or from the watch reader for watchers that are behind.
 
-use super::event_reader::EventReader;
+use super::event_reader::{EventReader, KeptView};
 use crate::NodeError;
 use crate::read::{Reads, unreadable};
 use quorate_base::memory::Pool;
-use quorate_store::mvcc;
+use quorate_store::mvcc::{self, HeldView};
 use quorate_store::watch::catch_up::{self, Caught, Plan};
 use quorate_store::watch::{Ask, Created, Hub, LongEvents, Next, Notice, Refused, Stream, WatchId};
 use std::future::{Future, poll_fn};
@@ -30,6 +30,8 @@ pub struct WatchStream {
     /// See `Limits::revision_bytes`.
     revision_bytes: usize,
     work: Option<Work>,
+    /// The view of the last step, if it found long events.
+    kept: Option<KeptView>,
     /// The notice whose previous values `work` is reading.
     incomplete: Option<Notice>,
     /// Closes once the client has taken the events that were last read from the store.
@@ -40,7 +42,7 @@ pub struct WatchStream {
 type Work = Pin<Box<dyn Future<Output = io::Result<Result<Done, mvcc::Error>>> + Send>>;
 
 enum Done {
-    Step(Plan, Caught),
+    Step(Plan, Caught, HeldView),
     /// The step must be read again, once this many bytes of memory are free.
     NoRoom(Plan, usize),
     /// The previous values of a notice have been read.
@@ -56,6 +58,7 @@ impl WatchStream {
             stream: hub.open(),
             revision_bytes: hub.limits().revision_bytes,
             work: None,
+            kept: None,
             incomplete: None,
             last_step: None,
         }
@@ -79,7 +82,12 @@ impl WatchStream {
 
     /// Starts to read the events of a [`Notice::Long`].
     pub fn read_long(&mut self, events: Arc<LongEvents>) -> EventReader<'_> {
-        EventReader::new(self.reads.clone(), events, &mut self.last_step)
+        EventReader::new(
+            self.reads.clone(),
+            events,
+            self.kept.as_ref(),
+            &mut self.last_step,
+        )
     }
 
     /// Waits for the next notice. This is cancel-safe.
@@ -96,6 +104,7 @@ impl WatchStream {
                 }
                 continue;
             }
+            self.kept.take_if(|_| !self.stream.has_ready());
             match poll_fn(|context| self.stream.poll_next(context)).await {
                 Next::Notice(notice) => {
                     if let Some(notice) = self.complete(notice)? {
@@ -136,7 +145,8 @@ impl WatchStream {
                 self.step(plan, Some(needed));
                 Ok(None)
             }
-            Done::Step(plan, caught) => {
+            Done::Step(plan, caught, view) => {
+                self.kept = caught.has_long_events().then(|| KeptView::new(view));
                 self.stream.caught_up(plan, caught);
                 Ok(None)
             }
@@ -156,12 +166,13 @@ impl WatchStream {
                 reservation.wait_for(needed).await;
             }
             // Load the store after the plan was made, so that it holds everything that the hub has distributed.
-            let store = reads.replica.store();
+            let held = HeldView::of(reads.replica.store());
             let read = move || {
-                let caught = catch_up::read(&store.view()?, &plan)?;
+                let held = held?;
+                let caught = catch_up::read(held.view(), &plan)?;
                 Ok(match reservation.map(|it| caught.reserve(it)) {
                     Some(Err(needed)) => Done::NoRoom(plan, needed),
-                    Some(Ok(())) | None => Done::Step(plan, caught),
+                    Some(Ok(())) | None => Done::Step(plan, caught, held),
                 })
             };
             reads.watch_reader.run(read).await

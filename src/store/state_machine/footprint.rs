@@ -188,10 +188,12 @@ fn count_delete(
         return Ok(());
     }
     view.each_live(&delete.range, &mut |found, value_bytes| {
-        let bytes = deletion_memory(found.key);
-        let returned = if delete.prev_kv { value_bytes } else { 0 };
-        // `bytes` already includes its copies.
-        counted.take(usize::try_from(bytes).unwrap_or_default() / REPLY_COPIES + returned);
+        let for_key = match view.head().level < STAGING {
+            // That already includes its copies.
+            true => usize::try_from(deletion_memory(found.key)).unwrap_or_default() / REPLY_COPIES,
+            false => size_of::<KeyValue>() / 2 * 3 + found.key.len(),
+        };
+        counted.take(for_key + if delete.prev_kv { value_bytes } else { 0 });
         !counted.can_never_fit()
     })
 }

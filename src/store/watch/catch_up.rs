@@ -7,7 +7,7 @@ use super::limits::Limits;
 use super::long_events::{Extent, LongEvents};
 use super::queue::Notice;
 use super::stream::WatchId;
-use crate::mvcc::{Change, Error, ReadView};
+use crate::mvcc::{Change, Error, EventSpan, ReadView};
 use quorate_base::canary::{Canary, LOST_REVISIONS, planted};
 use quorate_base::memory::Reservation;
 use quorate_base::types::Revision;
@@ -20,6 +20,7 @@ pub struct Plan {
     /// The last revision to read. The watchers get later events from memory. If `None`, only one step is read.
     pub(super) until: Option<Revision>,
     limits: Limits,
+    spans: Arc<Vec<EventSpan>>,
 }
 
 #[derive(Debug)]
@@ -46,6 +47,12 @@ pub struct Caught {
 }
 
 impl Caught {
+    pub fn has_long_events(&self) -> bool {
+        self.found
+            .iter()
+            .any(|(_, notice)| matches!(notice, Notice::Long { .. }))
+    }
+
     /// Counts the events against `reservation` for as long as they live. If there is no room, returns how much they need.
     pub fn reserve(&self, mut reservation: Reservation) -> Result<(), usize> {
         reserve(&mut reservation, self.bytes)?;
@@ -63,12 +70,36 @@ impl Plan {
         watchers: Vec<Planned>,
         until: Option<Revision>,
         limits: Limits,
+        spans: Arc<Vec<EventSpan>>,
     ) -> Option<Self> {
         (!watchers.is_empty()).then_some(Self {
             watchers,
             until,
             limits,
+            spans,
         })
+    }
+
+    /// The last of the events from `place` on that are known to match no watcher.
+    fn unwatched_from(&self, place: (Revision, u32)) -> Option<(Revision, u32)> {
+        let first = self
+            .spans
+            .binary_search_by_key(&place, |it| it.first)
+            .ok()?;
+        let is_unwatched = |span: &&EventSpan| {
+            span.first.0 == place.0
+                && !self
+                    .watchers
+                    .iter()
+                    .any(|it| span.may_overlap(&it.interest.range))
+        };
+        Some(
+            self.spans[first..]
+                .iter()
+                .take_while(is_unwatched)
+                .last()?
+                .last,
+        )
     }
 }
 
@@ -78,6 +109,14 @@ struct Match {
     with_previous: bool,
     /// The last revision that had matching events, and where they are.
     latest: Option<(Revision, Extent)>,
+}
+
+impl Match {
+    fn note(&mut self, revision: Revision, last: u32) {
+        let before = self.latest.filter(|(at, _)| *at == revision);
+        let (first, count) = before.map_or((last, 1), |(_, it)| (it.first, it.count + 1));
+        self.latest = Some((revision, Extent { first, last, count }));
+    }
 }
 
 /// Executes one step of a plan.
@@ -91,7 +130,7 @@ pub fn read(view: &ReadView<'_>, plan: &Plan) -> Result<Caught, Error> {
     let mut walk = Walk::new(&readers, plan.limits);
     let until = plan.until.unwrap_or(Revision::MAX).min(view.revision());
     let next = match from {
-        Some(from) if from <= until => walk.go(view, from, until)?,
+        Some(from) if from <= until => walk.go(view, plan, from, until)?,
         _ => until + 1,
     };
     let whole_before = walk.long.unwrap_or(next);
@@ -206,6 +245,7 @@ impl Walk {
     fn go(
         &mut self,
         view: &ReadView<'_>,
+        plan: &Plan,
         from: Revision,
         until: Revision,
     ) -> Result<Revision, Error> {
@@ -226,6 +266,10 @@ impl Walk {
                 revisions += 1;
                 (last, earlier_bytes) = (revision, self.bytes);
             }
+            if let Some((_, last_sub)) = plan.unwatched_from((revision, sub)) {
+                cursor = view.events_from((revision, last_sub + 1))?;
+                continue;
+            }
             let is_put = matches!(event.change, Change::Put { .. });
             // Planted bug: lose the deletions that closely follow a compaction.
             if planted(Canary::CompactionLosesDelete) && !is_put {
@@ -243,16 +287,7 @@ impl Walk {
                 let Some(it) = matches.get_mut(place) else {
                     return;
                 };
-                let before = it.latest.filter(|(at, _)| *at == revision);
-                let (first, count) = before.map_or((sub, 1), |(_, it)| (it.first, it.count + 1));
-                it.latest = Some((
-                    revision,
-                    Extent {
-                        first,
-                        last: sub,
-                        count,
-                    },
-                ));
+                it.note(revision, sub);
                 if is_full {
                     self.long = Some(revision);
                     return;

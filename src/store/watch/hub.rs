@@ -5,7 +5,7 @@ use super::limits::Limits;
 use super::queue::Notice;
 use super::registry::Registry;
 use super::stream::{Ask, Created, Next, Refused, Stream, WatchId};
-use crate::mvcc::{Committed, PendingEvent};
+use crate::mvcc::{Committed, EventSpan, PendingEvent};
 use parking_lot::{Mutex, MutexGuard};
 use quorate_base::memory::Memory;
 use quorate_base::types::Revision;
@@ -79,13 +79,7 @@ impl Inbox {
 fn size_of_batch(batch: &Committed) -> (usize, usize) {
     match batch {
         Committed::Events(events) => (events.len(), events.iter().map(PendingEvent::bytes).sum()),
-        Committed::Staged { spans, .. } => (
-            spans.len(),
-            spans
-                .iter()
-                .map(|it| it.start().len() + it.end().len())
-                .sum(),
-        ),
+        Committed::Staged { spans, .. } => (spans.len(), spans.iter().map(EventSpan::bytes).sum()),
     }
 }
 
@@ -272,11 +266,7 @@ fn open_mail(registry: &mut Registry, mail: Mail) {
     match mail {
         Mail::Missed(upto) => registry.missed(upto, |_| true),
         Mail::Batch(Committed::Events(events)) => registry.distribute(&events),
-        Mail::Batch(Committed::Staged { revision, spans }) => {
-            registry.missed(revision, |interest| {
-                spans.iter().any(|span| interest.overlaps(span))
-            });
-        }
+        Mail::Batch(Committed::Staged { revision, spans }) => registry.staged(revision, spans),
     }
 }
 

@@ -1,7 +1,6 @@
 //! Finds the groups of watchers that match a key.
 
 use super::intervals::{End, Intervals};
-use crate::mvcc::KeySpan;
 use bytes::Bytes;
 use quorate_base::types::{KeyRange, RangeEnd};
 use std::collections::HashMap;
@@ -15,10 +14,6 @@ pub struct Interest {
 }
 
 impl Interest {
-    pub(super) fn overlaps(&self, span: &KeySpan) -> bool {
-        span.contains(&self.range.start) || self.range.contains(span.start())
-    }
-
     pub(super) fn wants(&self, key: &[u8], is_put: bool) -> bool {
         (if is_put { self.puts } else { self.deletes }) && self.range.contains(key)
     }

@@ -13,13 +13,16 @@ use super::interests::{Interest, Interests};
 use super::limits::Limits;
 use super::queue::{ALL, Notice, Queue, count};
 use super::stream::{Ask, Created, Next, Refused, WatchId};
-use crate::mvcc::{Change, PendingEvent};
+use crate::mvcc::{Change, EventSpan, PendingEvent};
 use quorate_base::canary::{Canary, planted};
 use quorate_base::memory::{Memory, Pool};
 use quorate_base::types::{RangeEnd, Revision};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::task::Waker;
+
+/// Enough for the largest delete.
+const SPANS_MAX: usize = 4096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
@@ -60,6 +63,8 @@ pub(super) struct Registry {
     /// Set if the member has a memory limit.
     pub(super) memory: Option<Arc<Memory>>,
     limits: Limits,
+    /// The most recently staged events, in order.
+    spans: Arc<Vec<EventSpan>>,
     interests: Interests,
     groups: HashMap<u64, Group>,
     watchers: HashMap<u64, Watcher>,
@@ -277,6 +282,15 @@ impl Registry {
         }
     }
 
+    pub(super) fn staged(&mut self, upto: Revision, spans: Vec<EventSpan>) {
+        self.missed(upto, |interest| {
+            spans.iter().any(|it| it.may_overlap(&interest.range))
+        });
+        let known = Arc::make_mut(&mut self.spans);
+        known.extend(spans);
+        known.drain(..known.len().saturating_sub(SPANS_MAX));
+    }
+
     /// Makes the affected watchers catch up, because the events up to `upto` were never distributed.
     pub(super) fn missed(&mut self, upto: Revision, is_affected: impl Fn(&Interest) -> bool) {
         if upto <= self.published {
@@ -477,14 +491,14 @@ impl Registry {
         let queue = self.streams.get_mut(&stream)?;
         if !far.is_empty() && (near.is_empty() || queue.far_is_next) {
             queue.far_is_next = false;
-            return Plan::new(far, None, self.limits);
+            return Plan::new(far, None, self.limits, self.spans.clone());
         }
         queue.far_is_next = true;
         let until = self.published;
         for planned in &near {
             self.sync(planned.serial, until + 1);
         }
-        Plan::new(near, Some(until), self.limits)
+        Plan::new(near, Some(until), self.limits, self.spans.clone())
     }
 
     /// Processes the result of a step. Returns the notices to deliver, and the rest of the plan if more must be
@@ -529,6 +543,9 @@ impl Registry {
         for planned in &mut rest {
             planned.next = planned.next.max(caught.next);
         }
-        (notices, Plan::new(rest, Some(until), self.limits))
+        (
+            notices,
+            Plan::new(rest, Some(until), self.limits, self.spans.clone()),
+        )
     }
 }

@@ -111,6 +111,11 @@ impl Stream {
         self.hub.progress(self.number, id)
     }
 
+    /// Whether notices of the last step are still to be delivered.
+    pub fn has_ready(&self) -> bool {
+        !self.ready.is_empty()
+    }
+
     pub fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Next> {
         if let Some(notice) = self.ready.pop_front() {
             return Poll::Ready(Next::Notice(notice));

@@ -78,7 +78,7 @@ pub(in crate::api) fn refused(refusal: Refusal) -> Status {
         // etcd has no such limit, so no client expects a particular text.
         Refusal::TooLarge => (
             Code::InvalidArgument,
-            "etcdserver: request is too large: a delete is limited to 2 GiB of memory, enough for about 3.6 million \
+            "etcdserver: request is too large: a delete is limited to 2 GiB of changes, enough for about 3.6 million \
              short keys (less until all members are upgraded); delete smaller ranges",
         ),
         Refusal::NoSpace => (
@@ -495,7 +495,7 @@ mod tests {
             (
                 refused(Refusal::TooLarge),
                 InvalidArgument,
-                "request is too large: a delete is limited to 2 GiB of memory, enough for about 3.6 million \
+                "request is too large: a delete is limited to 2 GiB of changes, enough for about 3.6 million \
                  short keys (less until all members are upgraded); delete smaller ranges",
             ),
             (

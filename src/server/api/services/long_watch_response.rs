@@ -52,7 +52,7 @@ pub(super) async fn send(
         match fragment_bytes {
             Some(limit) => {
                 parts = fragments(head, &piece, limit, next.is_some())
-                    .map_err(|TooLong| Unsent::Gone)?
+                    .map_err(|TooLong| Unsent::Gone)?;
             }
             None => parts.extend_from_slice(&watch_encoding::events(&piece, true)),
         }

@@ -256,11 +256,18 @@ fn lines(
     let lines = stream::iter(messages).flatten().map(move |message| {
         watch_parts::line(message?.0, |message, out| written(&method, message, out))
     });
-    stream::unfold(Some(lines), async |lines| {
-        let mut lines = lines?;
-        Some(match lines.next().await? {
-            Ok(line) => (line.into(), Some(lines)),
-            Err(status) => (refusal::last_line(&status).into(), None),
-        })
+    stream::unfold(Some((lines, false)), async |state| {
+        let (mut lines, is_inside_line) = state?;
+        let line: Vec<u8> = match lines.next().await? {
+            Ok(line) => line,
+            Err(status) => {
+                // The unfinished line stays invalid, because half a revision must not look complete.
+                let mut last = Vec::from_iter(is_inside_line.then_some(b'\n'));
+                last.extend(Bytes::from(refusal::last_line(&status)));
+                return Some((last.into(), None));
+            }
+        };
+        let is_inside_line = !line.ends_with(b"\n");
+        Some((line.into(), Some((lines, is_inside_line))))
     })
 }

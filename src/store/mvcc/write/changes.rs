@@ -1,5 +1,6 @@
 //! The changes that a transaction collected, and their encoding as rows.
 
+use super::event_span::EventSpan;
 use super::overlay::{Live, Overlay, PendingEvent, Touched};
 use crate::auth::AuthStore;
 use crate::mvcc::cluster::alarms::Alarms;
@@ -16,20 +17,16 @@ use crate::storage::{Batch, Engine, Family, keys};
 use bytes::Bytes;
 use quorate_base::types::Revision;
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
-
-/// The lowest and the highest of some keys.
-pub type KeySpan = RangeInclusive<Bytes>;
 
 /// What watchers need to know about a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Committed {
     Events(Vec<PendingEvent>),
-    /// Only the store has the events. They end at `revision`, and all their keys are within `spans`.
+    /// Only the store has the events. They end at `revision`.
     Staged {
         revision: Revision,
-        spans: Vec<KeySpan>,
+        spans: Vec<EventSpan>,
     },
 }
 
@@ -51,8 +48,8 @@ pub(super) struct Changes {
     pub(super) marks: Vec<Mark>,
     /// The hashes of the events that have been encoded.
     pub(super) hashed: Digest,
-    /// The keys of the steps that are already in the engine.
-    pub(super) staged: Vec<KeySpan>,
+    /// The events that are already in the engine.
+    pub(super) staged: Vec<EventSpan>,
     pub(super) auth: Arc<AuthStore>,
     pub(super) tokens: TokenRounds,
     /// Changed rows of users, roles and tokens, by key. `None` deletes the row.
@@ -134,9 +131,6 @@ impl Changes {
         self.leases.encode(batch);
         self.head.digest.add_changes(&self.hashed);
         self.marks.extend(Mark::of(&self.head));
-        if !self.staged.is_empty() {
-            batch.delete(Family::Meta, keys::STAGED);
-        }
         batch.put(Family::Meta, keys::HEAD, &self.head.encode());
         if let Some(membership) = &self.membership {
             let row = membership_row(membership);
@@ -155,13 +149,7 @@ impl Changes {
 
     /// Notes that the overlay's events are left to the store.
     pub(super) fn add_spans(&mut self) {
-        for revision in self.overlay.events().chunk_by(|a, b| a.main == b.main) {
-            let keys = revision.iter().map(|it| &it.event.key);
-            let copy = |key: &Bytes| Bytes::copy_from_slice(key);
-            let ends = keys.clone().min().zip(keys.max());
-            self.staged
-                .extend(ends.map(|(first, last)| copy(first)..=copy(last)));
-        }
+        self.staged.extend(EventSpan::cover(self.overlay.events()));
     }
 
     pub(super) fn into_committed(mut self) -> Committed {

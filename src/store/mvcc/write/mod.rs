@@ -5,6 +5,7 @@
 //! * [`overlay`]: lets a batch read its own changes.
 //! * `changes`: encodes a batch as rows.
 //! * `staging`: writes a batch that doesn't fit in memory in steps, and undoes them.
+//! * `event_span`: tells watchers which keys a staged batch changed.
 //! * `copy_ahead`: writes the old values that don't fit in the batch.
 //! * [`metadata_cache`], [`key_filter`]: avoid a read for overwrites and for new keys, respectively.
 //! * `prefetch`: runs the remaining disk reads in parallel.
@@ -12,6 +13,7 @@
 
 pub(super) mod changes;
 mod copy_ahead;
+pub(super) mod event_span;
 pub mod key_filter;
 pub mod metadata_cache;
 pub mod overlay;

@@ -156,7 +156,7 @@ impl WriteTxn<'_> {
                 Ok(_) => {}
                 Err(ReplayError::State(error)) => return Err(error.into()),
                 Err(ReplayError::Damaged { .. }) => {
-                    self.roll_back();
+                    self.roll_back()?;
                     return Err(Refusal::OtherHistory.into());
                 }
             }

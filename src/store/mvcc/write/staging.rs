@@ -65,7 +65,7 @@ impl Writer {
             remove(place, &event, &mut batch);
             // A version from the same revision is undone by its own event.
             if (1..main).contains(&event.previous) {
-                revive(&view, &event, &mut batch)?;
+                revive(&view, &event, self.latest.head.compacted, &mut batch)?;
             }
             undone.change(place, row);
             self.cache.remove(event.key);
@@ -96,7 +96,12 @@ fn remove(place: &[u8], event: &Event<&[u8]>, batch: &mut Batch<'_>) {
 }
 
 /// Makes the version that `event` replaced live again.
-fn revive(view: &View<'_>, event: &Event<&[u8]>, batch: &mut Batch<'_>) -> Result<(), Error> {
+fn revive(
+    view: &View<'_>,
+    event: &Event<&[u8]>,
+    compacted: Revision,
+    batch: &mut Batch<'_>,
+) -> Result<(), Error> {
     let (key, source) = (
         event.key,
         Source {
@@ -127,7 +132,10 @@ fn revive(view: &View<'_>, event: &Event<&[u8]>, batch: &mut Batch<'_>) -> Resul
         if meta.lease != 0 {
             batch.put(Family::Lease, &keys::attached(meta.lease, key), &[]);
         }
-        batch.delete(Family::History, &keys::history(key, meta.modified));
+        // A copy stays, as if it were made ahead, so that the replay doesn't need the disk space again.
+        if live.is_large() || meta.modified > compacted {
+            batch.delete(Family::History, &keys::history(key, meta.modified));
+        }
         Ok(())
     })?
 }
@@ -135,6 +143,7 @@ fn revive(view: &View<'_>, event: &Event<&[u8]>, batch: &mut Batch<'_>) -> Resul
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mvcc::store::row::{Stored, read_history};
     use crate::mvcc::{StoreOptions, WriteTxn, feature_level};
     use quorate_base::types::{KeyRange, RangeQuery};
     use std::path::Path;
@@ -180,12 +189,15 @@ mod tests {
         writer
     }
 
+    /// All rows but the copies of compacted versions that are still live.
     fn rows(writer: &Writer) -> Vec<(Family, Vec<u8>, Vec<u8>)> {
         let (view, mut rows) = (writer.store.engine.latest(), Vec::new());
         for family in Family::ALL {
             let mut cursor = view.cursor(family, Bounds::default(), Scan::Short).unwrap();
             while let Some((key, row)) = cursor.row() {
-                rows.push((family, key.to_vec(), row.to_vec()));
+                let is_copy = family == Family::History
+                    && matches!(read_history(0, row).unwrap(), (ended, _, Stored::Inline(_)) if ended > writer.head().revision);
+                rows.extend((!is_copy).then(|| (family, key.to_vec(), row.to_vec())));
                 cursor.advance().unwrap();
             }
         }

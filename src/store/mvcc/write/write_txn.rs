@@ -219,6 +219,9 @@ impl WriteTxn<'_> {
         self.changes.overlay.roll_back();
         if self.changes.staged.len() > saved.staged {
             self.changes.overlay = Overlay::default();
+            self.changes
+                .staged
+                .retain(|it| it.first.0 <= saved.head.revision);
             let undone = self.writer.undo_after(saved.head.revision)?;
             self.changes.hashed.remove_changes(&undone);
         }

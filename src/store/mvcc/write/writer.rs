@@ -139,6 +139,9 @@ impl Writer {
         self.update_indexes(&changes.overlay)?;
         let mut batch = changes.encode_keys(&self.store.engine, bytes);
         changes.encode_rest(&mut batch);
+        if self.is_staging {
+            batch.delete(Family::Meta, keys::STAGED);
+        }
         changes.alarms.put_changes(&self.latest.alarms, &mut batch);
         downgrade::put_change(&self.latest.downgrade, &changes.downgrade, &mut batch);
         archived::put_change(

@@ -1,8 +1,9 @@
 //! Users, roles and tokens.
 
-use super::{WriteTxn, lease_rows};
+use super::WriteTxn;
 use crate::auth::{AuthStore, Change, Refusal};
 use crate::mvcc::auth::{rows, tokens};
+use crate::mvcc::leases::rows as lease_rows;
 use crate::mvcc::{Error, RequestError, Token, TokenId, feature_level};
 use crate::storage::keys;
 use quorate_base::types::LeaseId;
