@@ -117,6 +117,8 @@ pub(super) struct Inner {
     pub(super) timers: Timers,
     membership_doubts: Notify,
     election: Arc<ElectionState>,
+    /// The term at the start.
+    pub(super) stored_term: u64,
 }
 
 impl Consensus {
@@ -177,6 +179,7 @@ impl Consensus {
             timers,
             membership_doubts: Notify::new(),
             election,
+            stored_term,
         };
         let consensus = Self {
             inner: Arc::new(inner),
@@ -390,12 +393,16 @@ impl Consensus {
         self.inner.raft.metrics().borrow_watched().current_term
     }
 
-    /// Whether this member was elected in `term` and knows of no later term.
+    /// Whether this member was elected in `term`, knows of no later term, and hasn't restarted since. The vote alone doesn't
+    /// show that, and a restart can lose entries that the leader has already sent.
     pub fn leads(&self, term: u64) -> bool {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let vote = metrics.vote;
-        vote.committed && vote.leader_id.term == term && vote.leader_id.voted_for == metrics.id
+        term > self.inner.stored_term
+            && vote.committed
+            && vote.leader_id.term == term
+            && vote.leader_id.voted_for == metrics.id
     }
 
     /// Whether clients see this member as a learner. A new voter that is still catching up is a learner in Raft, but

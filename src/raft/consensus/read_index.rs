@@ -102,7 +102,10 @@ impl Consensus {
             {
                 let metrics = watched.borrow_watched();
                 let vote = metrics.vote;
-                if !vote.committed || vote.leader_id.voted_for != metrics.id {
+                if !vote.committed
+                    || vote.leader_id.term <= self.inner.stored_term
+                    || vote.leader_id.voted_for != metrics.id
+                {
                     return Err(ReadFailure::NotLeader);
                 }
                 let committed = metrics.cluster_committed.as_ref();

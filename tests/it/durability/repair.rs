@@ -65,7 +65,11 @@ fn empty_log(member: &mut Server, flags: &[&str]) {
 
 /// Three killed members, each of which has all keys in its log, and none in its state's files.
 async fn killed_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
-    let (mut members, flags) = Server::three(serve);
+    let (members, flags) = Server::three(serve);
+    (fill_and_kill(members).await, flags)
+}
+
+async fn fill_and_kill(mut members: Vec<Server>) -> Vec<Server> {
     fill(&members[0]);
     let has_copy = |it| fs::metadata(dir(it).join("vote")).is_ok_and(|it| it.len() > 0);
     eventually("the votes' second copies", async || {
@@ -90,7 +94,7 @@ async fn killed_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
         member.signal(Signal::KILL);
     }
     members.iter_mut().for_each(Server::kill);
-    (members, flags)
+    members
 }
 
 /// Returns the exit code, the output, and how many keys the backup restores.
@@ -146,7 +150,13 @@ async fn three_damaged_logs_heal_each_other_and_can_be_rescued_together() {
 
 #[tokio::test]
 async fn member_whose_log_is_gone_waits_for_a_leader_of_the_others() {
-    let (mut members, flags) = killed_cluster().await;
+    let (mut members, mut flags) = Server::three(serve);
+    // The old leader is no proof after its restart, because it sends entries before they are on its own disk.
+    let leads = |it: &Server| it.page("/metrics").contains("\netcd_server_is_leader 1");
+    let leader = eventually("a leader", async || members.iter().position(leads)).await;
+    members.swap(1, leader);
+    flags.swap(1, leader);
+    let mut members = fill_and_kill(members).await;
     fs::remove_dir_all(dir(&members[0]).join("log")).unwrap();
     start(&mut members[0], &flags[0]);
     start(&mut members[1], &flags[1]);

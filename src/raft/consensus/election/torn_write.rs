@@ -39,6 +39,7 @@ impl Consensus {
 async fn follow_peers(weak: WeakConsensus) -> Option<()> {
     let (links, term) = weak.upgrade().map(|it| (it.links().clone(), it.term()))?;
     let (mut blocked_since, mut seen) = (None, (None, Instant::now()));
+    let mut goal = None;
     loop {
         let (limit, voters) = weak.upgrade().map(|it| {
             (
@@ -56,9 +57,10 @@ async fn follow_peers(weak: WeakConsensus) -> Option<()> {
         let log = consensus.log().state();
         let own = log.last.or(log.purged);
         blocked_since = (longest > own).then(|| blocked_since.unwrap_or_else(Instant::now));
-        // A later leader's entry settles the matter, and so does a leader that knows what it got from this member.
+        // A later leader's entry settles the matter, and so does catching up with a live leader. Hearing from it isn't
+        // enough, because it may have been elected after the power failure.
         let is_settled = own.is_some_and(|it| it.term > term)
-            || (consensus.term() == term && consensus.has_live_leader());
+            || (consensus.has_live_leader() && own >= *goal.get_or_insert(longest));
         if is_settled || blocked_since.is_some_and(|it| it.elapsed() > PATIENCE.max(4 * limit)) {
             *consensus.election().log_floor.lock() = None;
             return None;
