@@ -121,6 +121,10 @@ impl<T> FairQueue<T> {
             if flow.len == 0 {
                 round.pop_front();
                 self.flows.remove(&id);
+            } else if is_fresh && flow.spent >= QUANTUM {
+                // Otherwise the busy flows would get turns without it, and lose their debts.
+                round.pop_front();
+                self.busy.push_back(id);
             }
             self.fresh_lead = match is_fresh {
                 true => self.fresh_lead + cost,

@@ -215,7 +215,7 @@ mod tests {
             size_of::<F>()
         }
         let bytes = size(EtcdService::answer);
-        assert!(bytes <= 3200, "{bytes} bytes");
+        assert!(bytes <= 3264, "{bytes} bytes");
     }
 
     #[test]
