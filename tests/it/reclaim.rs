@@ -107,6 +107,8 @@ async fn space_of_deleted_keys_comes_back_even_after_a_restart() {
 async fn defragmentation_leaves_no_second_copy_in_the_snapshot() {
     let cluster = Cluster::started_with_snapshots(1, 50);
     fill(&cluster).await;
+    // Only the files of compacted events are rewritten.
+    compact(&cluster, cluster.put(0, "kept", "1").await).await;
     let snapshots = cluster.data_dir(0).join("member/snapshot");
     let tables = || {
         let mut sizes = BTreeMap::new();
