@@ -2,7 +2,7 @@
 
 use crate::harness::{Cluster, TIMEOUT, eventually, eventually_within};
 use quorate::proto::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest,
+    CompactionRequest, DefragmentRequest, DeleteRangeRequest, PutRequest, StatusRequest,
 };
 use rand::RngCore;
 use std::collections::BTreeMap;
@@ -108,7 +108,12 @@ async fn defragmentation_leaves_no_second_copy_in_the_snapshot() {
     let cluster = Cluster::started_with_snapshots(1, 50);
     fill(&cluster).await;
     // Only the files of compacted events are rewritten.
-    compact(&cluster, cluster.put(0, "kept", "1").await).await;
+    let status = cluster
+        .maintenance(0)
+        .status(StatusRequest {})
+        .await
+        .unwrap();
+    compact(&cluster, status.into_inner().header.unwrap().revision).await;
     let snapshots = cluster.data_dir(0).join("member/snapshot");
     let tables = || {
         let mut sizes = BTreeMap::new();
