@@ -60,7 +60,9 @@ async fn follow_peers(weak: WeakConsensus) -> Option<()> {
         // A later leader's entry settles the matter, and so does catching up with a live leader. Hearing from it isn't
         // enough, because it may have been elected after the power failure.
         let is_settled = own.is_some_and(|it| it.term > term)
-            || (consensus.has_live_leader() && own >= *goal.get_or_insert(longest));
+            || (consensus.term() == term
+                && consensus.has_live_leader()
+                && own >= *goal.get_or_insert(longest));
         if is_settled || blocked_since.is_some_and(|it| it.elapsed() > PATIENCE.max(4 * limit)) {
             *consensus.election().log_floor.lock() = None;
             return None;
