@@ -280,3 +280,34 @@ fn partly_quoted_key_in_a_shell_transaction_deletes_nothing() {
     );
     assert_eq!(out(&server, "ls"), "b\n");
 }
+
+#[test]
+fn pasted_lines_go_to_the_command_that_reads_them() {
+    let server = Server::started(&[]);
+    out(&server, "put a 1");
+    let mut shell = Terminal::run(&server, "$Q shell");
+    shell.expect(PROMPT);
+    for (text, expected, keys) in [
+        ("txn\n\nput b 1\n\ndel a\n\n", "SUCCESS", "a\nb\n"),
+        (
+            "txn\nmod(\"a\") = \"0\"\n\ndel a\n\ndel b\n\nput c 1",
+            "FAILURE",
+            "a\nc\n",
+        ),
+        ("txn\nbad\n\ndel a\n\n\n", "malformed", "a\nc\n"),
+        ("user add alice\nhunter2\nhunter2\n", "created", "a\nc\n"),
+        ("revert c --to 2\ny\n", "Continue?", "a\n"),
+    ] {
+        shell.press(&format!("\x1b[200~{text}\x1b[201~\r"));
+        shell.expect(expected);
+        shell.expect(PROMPT);
+        assert_eq!(out(&server, "ls"), keys, "{text}");
+    }
+    shell.press("txn\r");
+    shell.expect("compares:");
+    shell.press("\nbad\ndel a\n\n\n");
+    shell.expect(PROMPT);
+    shell.press("version\r");
+    shell.expect("API version");
+    assert_eq!(out(&server, "ls"), "a\n");
+}

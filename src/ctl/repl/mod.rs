@@ -50,29 +50,30 @@ async fn interact(
     ));
     while let Some(typed) = editor.read(session).await? {
         // Pasted text can have several lines.
-        for text in typed.lines() {
-            let line = line::parse(text, &session.global);
-            if line.can_be_saved(text) {
-                editor.save(text);
+        input::push_lines(&typed);
+        while let Some(text) = input::pending_line() {
+            let line = line::parse(&text, &session.global);
+            if line.can_be_saved(&text) {
+                editor.save(&text);
             }
             session.dial_log.begin_command();
             let mut interrupt = signal(SignalKind::interrupt())
                 .map_err(|error| Failure::error(error.to_string()))?;
             let done = tokio::select! {
-                done = perform(line) => done,
-                _ = interrupt.recv() => {
-                    complain("");
-                    break;
-                }
-            };
+                            done = perform(line) => done,
+                            _ = interrupt.recv() => {
+                                input::discard();
+            complain("");
+                                break;
+                            }
+                        };
             let Some(done) = done else {
                 return Ok(Done::default());
             };
-            let has_failed = done.failure.is_some();
-            report(session, done, "");
-            if has_failed {
-                break;
+            if done.failure.is_some() {
+                input::discard();
             }
+            report(session, done, "");
         }
     }
     Ok(Done::default())
