@@ -30,8 +30,9 @@ macro_rules! calls {
         impl Client {$(
             $(#[$doc])*
             pub async fn $name(&self, request: $package::$request) -> Result<$package::$response, ClientError> {
+                self.check_size(&request)?;
                 self.call(Repeat::$repeat, request, |channel, request| async move {
-                    $service(channel).$name(request).await
+                    $service(channel).max_decoding_message_size(self.response_bytes_max).$name(request).await
                 })
                 .await
             }
@@ -71,6 +72,7 @@ calls! {
     hash_kv(HashKvRequest) -> HashKvResponse, WhileUnavailable;
     move_leader(MoveLeaderRequest) -> MoveLeaderResponse, WhileUnavailable;
     defragment(DefragmentRequest) -> DefragmentResponse, UnlessSent;
+    downgrade(DowngradeRequest) -> DowngradeResponse, UnlessSent;
 }
 
 calls! {
@@ -124,8 +126,13 @@ impl Client {
     /// Like [`Self::range`], but streamed, so the member doesn't hold the whole response in memory. Retried like a
     /// write.
     pub async fn range_stream(&self, request: RangeRequest) -> Result<RangeResponse, ClientError> {
+        self.check_size(&request)?;
         self.call(Repeat::UnlessSent, request, |channel, request| async move {
-            let mut messages = kv(channel).range_stream(request).await?.into_inner();
+            let mut messages = kv(channel)
+                .max_decoding_message_size(self.response_bytes_max)
+                .range_stream(request)
+                .await?
+                .into_inner();
             let mut whole = RangeResponse::default();
             while let Some(message) = messages.message().await? {
                 let part = message.range_response.unwrap_or_default();
@@ -143,7 +150,12 @@ impl Client {
         self.call(
             Repeat::WhileUnavailable,
             LeaseLeasesRequest {},
-            |channel, request| async move { lease(channel).lease_leases(request).await },
+            |channel, request| async move {
+                lease(channel)
+                    .max_decoding_message_size(self.response_bytes_max)
+                    .lease_leases(request)
+                    .await
+            },
         )
         .await
     }
@@ -153,7 +165,12 @@ impl Client {
         self.call(
             Repeat::WhileUnavailable,
             TimesRequest {},
-            |channel, request| async move { insight(channel).times(request).await },
+            |channel, request| async move {
+                insight(channel)
+                    .max_decoding_message_size(self.response_bytes_max)
+                    .times(request)
+                    .await
+            },
         )
         .await
     }

@@ -3,6 +3,7 @@
 use super::connection::Connection;
 use super::credentials::{Credentials, Identity};
 use super::error::{ClientError, is_from_member};
+use prost::Message;
 use quorate_base::env::Network;
 use quorate_base::types::{DISK_FULL, HAS_ALTERNATIVES, NOT_SERVING};
 use std::future::Future;
@@ -41,6 +42,8 @@ pub struct Client {
     timeout: Duration,
     pub(super) credentials: Option<Credentials>,
     observer: Option<Observer>,
+    request_bytes_max: usize,
+    pub(super) response_bytes_max: usize,
 }
 
 type Observer = Box<dyn Fn(&str, &str) + Send + Sync>;
@@ -75,6 +78,8 @@ impl Client {
             timeout,
             credentials: None,
             observer: None,
+            request_bytes_max: usize::MAX,
+            response_bytes_max: usize::MAX,
         }
     }
 
@@ -91,6 +96,25 @@ impl Client {
     pub fn with_observer(mut self, observer: impl Fn(&str, &str) + Send + Sync + 'static) -> Self {
         self.observer = Some(Box::new(observer));
         self
+    }
+
+    /// Limits the size of each message in bytes, except for logins and lease renewals. 0 means no limit.
+    #[must_use]
+    pub fn with_message_limits(mut self, request: usize, response: usize) -> Self {
+        let limit = |bytes| if bytes == 0 { usize::MAX } else { bytes };
+        self.request_bytes_max = limit(request);
+        self.response_bytes_max = limit(response);
+        self
+    }
+
+    /// tonic's own limit resets the stream, which would look like a lost connection.
+    pub(super) fn check_size(&self, request: &impl Message) -> Result<(), ClientError> {
+        let (size, limit) = (request.encoded_len(), self.request_bytes_max);
+        if size <= limit {
+            return Ok(());
+        }
+        let text = format!("trying to send message larger than max ({size} vs. {limit})");
+        Err(Status::resource_exhausted(text).into())
     }
 
     pub(super) fn observe(&self, connection: &Connection, status: &Status) {

@@ -29,7 +29,11 @@ impl Client {
                 let metadata = request.metadata_mut();
                 metadata.insert(OWN_FORMAT, MetadataValue::from_static("1"));
             }
-            match maintenance(channel).snapshot(request).await {
+            match maintenance(channel)
+                .max_decoding_message_size(self.response_bytes_max)
+                .snapshot(request)
+                .await
+            {
                 Ok(response) => return Ok(response.into_inner()),
                 Err(status) if !is_from_member(&status) => connection.forget(),
                 Err(status) if status.code() == Code::Unavailable => {

@@ -131,8 +131,10 @@ impl<'c> Watch<'c> {
             let create = WatchRequest {
                 request_union: Some(RequestUnion::CreateRequest(self.request.clone())),
             };
+            self.client.check_size(&create)?;
             questions.try_send(create).unwrap_or_default();
-            let mut client_of_one = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+            let mut client_of_one =
+                WatchClient::new(channel).max_decoding_message_size(self.client.response_bytes_max);
             let request = require_leader(identity.signed(ReceiverStream::new(messages)));
             match client_of_one.watch(request).await {
                 Ok(response) => {
