@@ -140,6 +140,8 @@ pub(super) fn range_request(options: &Get) -> Result<RangeRequest, Failure> {
             )));
         }
     };
+    check_bounds("Create", options.min_create_rev, options.max_create_rev)?;
+    check_bounds("Mod", options.min_mod_rev, options.max_mod_rev)?;
     // The server returns keys in ascending order anyway, and an explicit sort would make it read the whole range.
     let is_default = order == SortOrder::Ascend && target == SortTarget::Key;
     let order = if is_default { SortOrder::None } else { order };
@@ -154,8 +156,21 @@ pub(super) fn range_request(options: &Get) -> Result<RangeRequest, Failure> {
         serializable,
         keys_only: options.keys_only,
         count_only: options.count_only,
-        ..RangeRequest::default()
+        min_create_revision: options.min_create_rev.max(0),
+        max_create_revision: options.max_create_rev.max(0),
+        min_mod_revision: options.min_mod_rev.max(0),
+        max_mod_revision: options.max_mod_rev.max(0),
     })
+}
+
+/// Rejects a revision filter that nothing can match, in etcdctl's wording.
+fn check_bounds(kind: &str, min: i64, max: i64) -> Result<(), Failure> {
+    match max > 0 && min > max {
+        true => Err(Failure::bad_feature(format!(
+            "getMin{kind}Rev(={min}) > getMax{kind}Rev(={max})"
+        ))),
+        false => Ok(()),
+    }
 }
 
 /// Parses `--consistency`.

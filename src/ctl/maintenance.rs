@@ -1,13 +1,15 @@
-//! `defrag` and `move-leader`.
+//! `defrag`, `downgrade` and `move-leader`.
 
 use super::endpoint::endpoints;
-use super::options::Defrag;
+use super::options::{Defrag, DowngradeCommand};
 use super::outcome::{Done, Failure, complain, write_out};
 use super::print::Answer;
 use super::roster;
 use super::session::Session;
+use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::etcdserverpb::{
-    DefragmentRequest, MoveLeaderRequest, MoveLeaderResponse, StatusRequest,
+    DefragmentRequest, DowngradeRequest, DowngradeResponse, MoveLeaderRequest, MoveLeaderResponse,
+    StatusRequest,
 };
 
 /// Defragments one endpoint at a time, because an etcd member blocks while it defragments.
@@ -66,4 +68,35 @@ pub(super) async fn move_leader(session: &Session, arguments: &[String]) -> Resu
         "no leader endpoint given at [{}]",
         session.global.endpoints.join(" ")
     )))
+}
+
+pub(super) async fn downgrade(
+    session: &Session,
+    command: &DowngradeCommand,
+) -> Result<Done, Failure> {
+    let (action, version) = match command {
+        DowngradeCommand::Validate { arguments } => {
+            (DowngradeAction::Validate, target_version(arguments)?)
+        }
+        DowngradeCommand::Enable { arguments } => {
+            (DowngradeAction::Enable, target_version(arguments)?)
+        }
+        DowngradeCommand::Cancel { .. } => (DowngradeAction::Cancel, String::new()),
+    };
+    session.must_print(&Answer::Downgrade(DowngradeResponse::default(), action))?;
+    let request = DowngradeRequest {
+        action: action.into(),
+        version,
+    };
+    let response = session.client().await?.downgrade(request).await?;
+    session.print(&Answer::Downgrade(response, action))
+}
+
+fn target_version(arguments: &[String]) -> Result<String, Failure> {
+    match arguments {
+        [] => Err(Failure::bad_arguments("TARGET_VERSION not provided")),
+        [only] if only.is_empty() => Err(Failure::bad_arguments("target version not provided")),
+        [only] => Ok(only.clone()),
+        _ => Err(Failure::bad_arguments("too many arguments")),
+    }
 }

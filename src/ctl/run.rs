@@ -106,6 +106,7 @@ async fn execute(session: &Session, command: Command, flags: &str) -> Result<Don
         Command::Role { command } => users::role::run(session, &command).await,
         Command::Alarm { command } => alarm::run(session, &command).await,
         Command::Defrag(options) => maintenance::defrag(session, &options).await,
+        Command::Downgrade { command } => maintenance::downgrade(session, &command).await,
         Command::MoveLeader { arguments } => maintenance::move_leader(session, &arguments).await,
         Command::Snapshot { command } => snapshot::run(session, &command).await,
         Command::History(options) => past::history(session, &options).await,
@@ -116,6 +117,7 @@ async fn execute(session: &Session, command: Command, flags: &str) -> Result<Don
         Command::Serve(_) | Command::Data(_) => Err(elsewhere("`serve` and `data`")),
         Command::Completion { shell } => Ok(Done::text(manual::completion(shell, &own_name()))),
         Command::Manual { page } => manual::page(page.as_deref()).map(Done::text),
+        Command::Options => Ok(Done::text(options::global_help())),
         Command::Version => Ok(Done::text(format!(
             "etcdctl version: {ETCD_VERSION}\nAPI version: {ETCD_API_VERSION}\n\
              quorate version: {QUORATE_VERSION}\n"

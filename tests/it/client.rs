@@ -311,3 +311,53 @@ fn pasted_lines_go_to_the_command_that_reads_them() {
     shell.expect("API version");
     assert_eq!(out(&server, "ls"), "a\n");
 }
+
+#[test]
+fn revision_filters_and_size_limits_take_effect() {
+    let server = Server::started(&[]);
+    for line in ["put a 1", "put b 2", "put a 3"] {
+        out(&server, line);
+    }
+    for (flag, expected) in [
+        ("--min-create-rev 3", "b\n2\n"),
+        ("--max-create-rev 2", "a\n3\n"),
+        ("--min-mod-rev 4", "a\n3\n"),
+        ("--max-mod-rev 3", "b\n2\n"),
+        (
+            "--max-recv-bytes 999 --max-request-bytes 99",
+            "a\n3\nb\n2\n",
+        ),
+    ] {
+        assert_eq!(out(&server, &format!("get a z {flag}")), expected, "{flag}");
+    }
+    for (line, code, expected) in [
+        ("get a --min-mod-rev 3 --max-mod-rev 2", 4, "getMinModRev"),
+        ("put c 1 --max-request-bytes 2", 1, "(6 vs. 2)"),
+        ("get a --max-recv-bytes 2", 1, "too large"),
+        ("watch a --max-recv-bytes 2", 5, "too large"),
+    ] {
+        has(&err(&server, line, code), expected);
+    }
+    assert_eq!(out(&server, "del --range a z"), "2\n");
+    has(&out(&server, "options"), "--max-recv-bytes");
+}
+
+#[test]
+fn downgrade_is_validated_enabled_and_canceled() {
+    let server = Server::started(&[]);
+    has(&err(&server, "downgrade enable", 128), "not provided");
+    has(&err(&server, "downgrade enable 3.6 -w table", 4), "table");
+    has(
+        &out(&server, "downgrade validate 3.6 -w json"),
+        r#""version":"3.7"#,
+    );
+    has(
+        &out(&server, "downgrade enable 3.6"),
+        "Downgrade enable success",
+    );
+    has(&out(&server, "status -w json"), r#""enabled":true"#);
+    has(
+        &out(&server, "downgrade cancel"),
+        "Downgrade cancel success",
+    );
+}

@@ -30,6 +30,12 @@ pub(crate) struct Global {
     /// Timeout for short running command (excluding dial timeout; 5s by default)
     #[arg(long, global = true, value_parser = go::parse_duration)]
     pub(crate) command_timeout: Option<Duration>,
+    /// Largest request to send, in bytes (0 means no limit)
+    #[arg(long, global = true, default_value = "0")]
+    pub(crate) max_request_bytes: usize,
+    /// Largest response to accept, in bytes (0 means no limit)
+    #[arg(long, global = true, default_value = "0")]
+    pub(crate) max_recv_bytes: usize,
     /// Disable transport security for client connections; =false requires TLS for every endpoint
     #[arg(long, global = true, default_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
@@ -130,6 +136,8 @@ const VARIABLES: &[&str] = &[
     "insecure-skip-tls-verify",
     "keepalive-time",
     "keepalive-timeout",
+    "max-request-bytes",
+    "max-recv-bytes",
     "cacert",
     "cert",
     "key",

@@ -50,6 +50,22 @@ pub(crate) struct Get {
     /// Linearizable(l) or Serializable(s)
     #[arg(long, default_value = "l")]
     pub(crate) consistency: String,
+    /// Minimum create revision
+    #[arg(long, default_value = "0", allow_negative_numbers = true)]
+    #[arg(value_parser = go::parse_decimal)]
+    pub(crate) min_create_rev: i64,
+    /// Maximum create revision
+    #[arg(long, default_value = "0", allow_negative_numbers = true)]
+    #[arg(value_parser = go::parse_decimal)]
+    pub(crate) max_create_rev: i64,
+    /// Minimum modification revision
+    #[arg(long, default_value = "0", allow_negative_numbers = true)]
+    #[arg(value_parser = go::parse_decimal)]
+    pub(crate) min_mod_rev: i64,
+    /// Maximum modification revision
+    #[arg(long, default_value = "0", allow_negative_numbers = true)]
+    #[arg(value_parser = go::parse_decimal)]
+    pub(crate) max_mod_rev: i64,
     /// Use the RangeStream RPC
     #[arg(long)]
     pub(crate) stream: bool,
@@ -104,6 +120,9 @@ pub(crate) struct Del {
     /// Delete keys that are greater than or equal to the given key using byte compare
     #[arg(long)]
     pub(crate) from_key: bool,
+    /// Delete a range of keys without a warning or a delay, which is also the default
+    #[arg(long = "range")]
+    _range: bool,
     /// Return deleted key-value pairs
     #[arg(long)]
     pub(crate) prev_kv: bool,

@@ -30,6 +30,25 @@ pub(crate) struct Defrag {
     pub(crate) data_dir: String,
 }
 
+#[derive(Subcommand, Debug)]
+pub(crate) enum DowngradeCommand {
+    /// Checks whether the cluster can be downgraded
+    Validate {
+        /// <TARGET_VERSION>
+        arguments: Vec<String>,
+    },
+    /// Starts a downgrade
+    Enable {
+        /// <TARGET_VERSION>
+        arguments: Vec<String>,
+    },
+    /// Cancels the downgrade in progress
+    Cancel {
+        #[arg(hide = true)]
+        arguments: Vec<String>,
+    },
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum SnapshotFormat {
     Quorate,

@@ -28,14 +28,16 @@ pub(super) use doctor::Doctor;
 pub(super) use global::{Global, with_environment};
 pub(super) use kv::{Compaction, Del, Get, Ls, Operation, Put, Txn};
 pub(super) use lease::{Elect, LeaseCommand, Lock, Watch, WatchLine};
-pub(super) use maintenance::{AlarmCommand, CheckCommand, Defrag, SnapshotCommand, SnapshotFormat};
+pub(super) use maintenance::{
+    AlarmCommand, CheckCommand, Defrag, DowngradeCommand, SnapshotCommand, SnapshotFormat,
+};
 
 pub(super) use moment::Moment;
 pub(super) use past::{Diff, History, PastRange, Revert};
 
 use super::go;
 use clap::error::{ContextKind, ContextValue};
-use clap::{ArgAction, ArgMatches, Args, Parser, Subcommand};
+use clap::{ArgAction, ArgMatches, Args, CommandFactory, Parser, Subcommand};
 use std::ffi::OsString;
 
 #[derive(Parser, Debug)]
@@ -92,6 +94,8 @@ pub(super) enum Command {
     /// Prints out the status of endpoints (etcdctl: endpoint status)
     Status(Cluster),
     /// Says what is wrong with the cluster, and what to do next
+    // Scripts can use this abbreviation, which is also a prefix of `downgrade`.
+    #[command(alias = "do")]
     Doctor(Doctor),
     /// Membership related commands
     Member {
@@ -120,6 +124,11 @@ pub(super) enum Command {
     },
     /// Defragments the storage of the etcd members with given endpoints
     Defrag(Defrag),
+    /// Downgrade related commands
+    Downgrade {
+        #[command(subcommand)]
+        command: DowngradeCommand,
+    },
     /// Transfers leadership to another etcd cluster member
     MoveLeader {
         /// <member name or ID>
@@ -151,6 +160,8 @@ pub(super) enum Command {
     /// Prints a man page, or lists all pages
     #[command(hide = true)]
     Manual { page: Option<String> },
+    /// Lists the flags that every command takes
+    Options,
     /// Prints the version
     Version,
     /// Starts a member
@@ -193,6 +204,13 @@ pub(super) fn parse_with_matches<P: Parser>(
     let matches = matches.map_err(|error| with_suggestion(error, &command, words))?;
     let parsed = P::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     Ok((parsed, matches))
+}
+
+/// The output of `options`.
+pub(super) fn global_help() -> String {
+    let template = "The following options can be passed to any command:\n\n{options}";
+    let command = with_cobra_conventions(Options::command());
+    command.help_template(template).render_help().to_string()
 }
 
 fn with_suggestion(

@@ -1,6 +1,9 @@
 //! The arguments that etcdctl accepts and then ignores.
 
-use super::{CheckCommand, Command, EndpointCommand, LeaseCommand, MemberCommand, RoleCommand};
+use super::{
+    CheckCommand, Command, DowngradeCommand, EndpointCommand, LeaseCommand, MemberCommand,
+    RoleCommand,
+};
 use crate::go;
 use crate::outcome::{Failure, complain};
 use std::ffi::OsStr;
@@ -43,6 +46,9 @@ impl Command {
             }
             | Self::Member {
                 command: MemberCommand::List { arguments, .. },
+            }
+            | Self::Downgrade {
+                command: DowngradeCommand::Cancel { arguments },
             }
             | Self::Check {
                 command: CheckCommand::Perf { arguments, .. },

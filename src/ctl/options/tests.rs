@@ -1,5 +1,4 @@
 use super::*;
-use clap::CommandFactory;
 
 fn parse(words: &[&str], variables: &[(&str, &str)]) -> Result<Options, clap::Error> {
     let words: Vec<OsString> = words.iter().map(OsString::from).collect();
@@ -69,7 +68,7 @@ fn unknown_command_gets_a_suggestion_that_exists() {
 #[test]
 fn the_shortest_abbreviations_still_work() {
     for short in
-        "g,p,t,w,lo,le l,el,en s,st,sn sa,me l,mo,au s,u l,ro l,al l,def,hi,ch p,v".split(',')
+        "g,p,t,w,lo,le l,el,en s,st,sn sa,me l,mo,au s,u l,ro l,al l,def,do,hi,ch p,v".split(',')
     {
         assert!(line(short).is_ok(), "{short}");
     }

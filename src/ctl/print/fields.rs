@@ -63,6 +63,7 @@ pub(super) fn render(hex: bool, answer: &Answer) -> Option<String> {
         | Answer::MemberRemove(..)
         | Answer::MemberUpdate(..)
         | Answer::MemberPromote(..)
+        | Answer::Downgrade(..)
         | Answer::MoveLeader(..)
         | Answer::AuthStatus(_)
         | Answer::User(..)

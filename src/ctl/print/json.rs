@@ -35,6 +35,7 @@ pub(super) fn render(hex: bool, answer: &Answer) -> String {
         Answer::MemberUpdate(it, _) => members(hex, "MemberUpdateResponse", it),
         Answer::MemberPromote(it, _) => members(hex, "MemberPromoteResponse", it),
         Answer::Alarms(it) => reflect("AlarmResponse", it).end(),
+        Answer::Downgrade(it, _) => reflect("DowngradeResponse", it).end(),
         Answer::MoveLeader(it, ..) => with_header(it.header).end(),
         Answer::AuthStatus(it) => reflect("AuthStatusResponse", it).end(),
         Answer::User(it, _) => reflect("AuthUserGetResponse", it).end(),

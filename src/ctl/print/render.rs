@@ -67,6 +67,7 @@ fn protobuf(answer: &Answer) -> Option<Vec<u8>> {
         Answer::MemberUpdate(response, _) => response.encode_to_vec(),
         Answer::MemberPromote(response, _) => response.encode_to_vec(),
         Answer::Alarms(response) => response.encode_to_vec(),
+        Answer::Downgrade(response, _) => response.encode_to_vec(),
         Answer::MoveLeader(response, ..) => response.encode_to_vec(),
         Answer::AuthStatus(response) => response.encode_to_vec(),
         Answer::User(response, _) => response.encode_to_vec(),

@@ -61,6 +61,11 @@ pub(super) fn render(hex: bool, answer: &Answer) -> Vec<u8> {
                 out.alarm(alarm);
             }
         }
+        Answer::Downgrade(response, action) => out.line(&format!(
+            "Downgrade {} success, cluster version {}",
+            action.as_str_name().to_lowercase(),
+            response.version
+        )),
         Answer::MoveLeader(_, from, to) => {
             let (from, to) = (HexId(*from), HexId(*to));
             out.line(&format!("Leadership transferred from {from} to {to}"));

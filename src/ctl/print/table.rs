@@ -65,6 +65,7 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
         | Answer::MemberUpdate(..)
         | Answer::MemberPromote(..)
         | Answer::Alarms(_)
+        | Answer::Downgrade(..)
         | Answer::MoveLeader(..)
         | Answer::AuthStatus(_)
         | Answer::User(..)

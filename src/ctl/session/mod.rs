@@ -127,7 +127,8 @@ impl Session {
             .map(|endpoint| reach::with_scheme(&self.global, endpoint))
             .collect();
         let dial_timeout = self.global.dial_timeout;
-        let client = Client::new(&self.env.network, &endpoints, dial_timeout, timeout);
+        let client = Client::new(&self.env.network, &endpoints, dial_timeout, timeout)
+            .with_message_limits(self.global.max_request_bytes, self.global.max_recv_bytes);
         let dial_log = self.dial_log.clone();
         let client =
             client.with_observer(move |address, reason| dial_log.record_reason(address, reason));
