@@ -2,7 +2,7 @@
 
 use super::options::Cluster;
 use super::outcome::{Done, Failure};
-use super::print::{Answer, EndpointHash, EndpointHealth, EndpointStatus, Format};
+use super::print::{Answer, EndpointHash, EndpointHealth, EndpointStatus, Format, etcdctl_3_7};
 use super::session::Session;
 use super::{go, roster};
 use bytes::Bytes;
@@ -54,7 +54,7 @@ pub(super) async fn status(session: &Session, options: &Cluster) -> Result<Done,
         notes.for_each(|note| session.advise(note));
     }
     let failure = unconfirmed.or_else(|| (!stderr.is_empty()).then(Failure::silent));
-    let done = session.print(&Answer::EndpointStatus(found))?;
+    let done = print(session, &Answer::EndpointStatus(found))?;
     Ok(Done {
         stderr,
         failure,
@@ -113,12 +113,21 @@ pub(super) async fn health(session: &Session, options: &Cluster) -> Result<Done,
     }
     let is_sick = all.iter().any(|health| health.error.is_some());
     let failure = is_sick.then(|| Failure::error("unhealthy cluster"));
-    let done = session.print(&Answer::EndpointHealth(all))?;
+    let done = print(session, &Answer::EndpointHealth(all))?;
     Ok(Done {
         stderr,
         failure,
         ..done
     })
+}
+
+fn print(session: &Session, answer: &Answer) -> Result<Done, Failure> {
+    if etcdctl_3_7::is_requested()?
+        && let Some(text) = etcdctl_3_7::render(session.format, session.global.hex, answer)
+    {
+        return Ok(Done::text(text));
+    }
+    session.print(answer)
 }
 
 /// Points out a full disk, which otherwise looks like a healthy member or like a full quota.
@@ -191,7 +200,7 @@ pub(super) async fn hash_kv(
             }
         }
     }
-    let done = session.print(&Answer::EndpointHash(found))?;
+    let done = print(session, &Answer::EndpointHash(found))?;
     Ok(Done {
         stderr,
         failure,

@@ -1,7 +1,7 @@
 //! What the command-line client adds to etcdctl: the shell, `ls`, names, hints and the output for terminals.
 
 use crate::harness::eventually;
-use crate::harness::process::{BINARY, Server, command, etcd, free_port, serve};
+use crate::harness::process::{BINARY, Server, cached, command, etcd, free_port, serve};
 use crate::harness::terminal::Terminal;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
@@ -360,4 +360,40 @@ fn downgrade_is_validated_enabled_and_canceled() {
         &out(&server, "downgrade cancel"),
         "Downgrade cancel success",
     );
+}
+
+#[test]
+fn the_columns_of_3_7_are_opt_in() {
+    let server = Server::started(&[]);
+    for (version, leader) in [("", Some(4)), ("3.7", Some(8)), ("3.70", None)] {
+        let mut client = server.client();
+        client.env("QUORATE_ETCDCTL_VERSION", version);
+        let output = client.args(["endpoint", "status"]).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(text.split(", ").position(|it| it == "true"), leader);
+    }
+}
+
+#[test]
+#[ignore = "needs etcd"]
+fn the_columns_of_3_7_match_etcdctl() {
+    let server = Server::start(command(&etcd()), &["--name=old"]);
+    for name in ["status", "hashkv"] {
+        for format in ["simple", "table", "fields"] {
+            let run = |program: &Path| {
+                let mut client = command(program);
+                client.env("QUORATE_ETCDCTL_VERSION", "3.7");
+                client.env("ETCDCTL_ENDPOINTS", &server.place.endpoint);
+                let output = client
+                    .args(["endpoint", name, "-w", format])
+                    .output()
+                    .unwrap();
+                assert!(output.status.success(), "{output:?}");
+                output.stdout
+            };
+            // The status can change between two calls while etcd starts.
+            let is_same = |_| run(Path::new(BINARY)) == run(&cached("etcd-3.7.1/etcdctl"));
+            assert!((0..5).any(is_same), "{name} -w {format}");
+        }
+    }
 }

@@ -15,6 +15,7 @@ const READ_ELSEWHERE: &[&str] = &[
     "CANARIES_BIN",
     "CANARY",
     "CLUSTER_IP",
+    "ETCDCTL_VERSION",
     "IMAGE",
     "JEPSEN_HISTORIES",
     "LIMITS",

@@ -12,10 +12,11 @@ use quorate_proto::mvccpb::KeyValue;
 use std::fmt::Display;
 
 /// Returns `None` if the response has no `fields` format.
-pub(super) fn render(hex: bool, answer: &Answer) -> Option<String> {
+pub(super) fn render(hex: bool, is_3_7: bool, answer: &Answer) -> Option<String> {
     let mut out = Fields {
         text: String::new(),
         hex,
+        is_3_7,
     };
     match answer {
         Answer::Range(response, _) => out.range(response),
@@ -76,6 +77,8 @@ struct Fields {
     text: String,
     /// `--hex`: IDs are printed the way other commands accept them.
     hex: bool,
+    /// Whether to add the fields that etcdctl 3.7 prints for endpoints.
+    is_3_7: bool,
 }
 
 impl Fields {
@@ -208,6 +211,9 @@ impl Fields {
         self.header(of.hash.header.as_ref());
         self.text("Endpoint", &of.endpoint);
         self.field("Hash", of.hash.hash);
+        if self.is_3_7 {
+            self.field("HashRevision", of.hash.hash_revision);
+        }
         self.text.push('\n');
     }
 
@@ -228,7 +234,14 @@ impl Fields {
         let status = &of.status;
         self.header(status.header.as_ref());
         self.text("Version", &status.version);
+        if self.is_3_7 {
+            self.text("StorageVersion", &status.storage_version);
+        }
         self.field("DBSize", status.db_size);
+        if self.is_3_7 {
+            self.field("DBSizeInUse", status.db_size_in_use);
+            self.field("DBSizeQuota", status.db_size_quota);
+        }
         self.field("Leader", status.leader);
         self.field("IsLearner", status.is_learner);
         self.field("RaftIndex", status.raft_index);
@@ -236,6 +249,11 @@ impl Fields {
         self.field("RaftAppliedIndex", status.raft_applied_index);
         self.field("Errors", format!("[{}]", status.errors.join(" ")));
         self.text("Endpoint", &of.endpoint);
+        if self.is_3_7 {
+            let downgrade = status.downgrade_info.clone().unwrap_or_default();
+            self.text("DowngradeTargetVersion", &downgrade.target_version);
+            self.field("DowngradeEnabled", downgrade.enabled);
+        }
         self.text.push('\n');
     }
 

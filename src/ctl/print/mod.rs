@@ -2,6 +2,7 @@
 //! response as received. As in etcdctl, not every answer has every format. On a terminal, [`friendly`] is the default.
 
 mod answer;
+pub(super) mod etcdctl_3_7;
 mod fields;
 mod friendly;
 mod json;

@@ -31,7 +31,7 @@ impl Format {
 pub(crate) fn render(format: Format, hex: bool, answer: &Answer) -> Result<Vec<u8>, Failure> {
     match format {
         Format::Simple => Ok(simple::render(hex, answer)),
-        Format::Fields => fields::render(hex, answer)
+        Format::Fields => fields::render(hex, false, answer)
             .map(String::into_bytes)
             .ok_or_else(|| unsupported("fields")),
         Format::Json => Ok(json::render(hex, answer).into_bytes()),

@@ -1,9 +1,22 @@
 //! Tables with borders, for the responses that are tabular.
 
-use super::answer::{Answer, EndpointHash, EndpointStatus};
+use super::answer::{Answer, EndpointHash, EndpointHealth, EndpointStatus};
 use crate::go;
 use quorate_base::types::HexId;
 use quorate_proto::etcdserverpb::Member;
+
+pub(super) struct Borders {
+    pub(super) horizontal: &'static str,
+    pub(super) vertical: char,
+    /// The left, inner and right joints of the top, middle and bottom lines.
+    pub(super) joints: [[&'static str; 3]; 3],
+}
+
+const ASCII: Borders = Borders {
+    horizontal: "-",
+    vertical: '|',
+    joints: [["+"; 3]; 3],
+};
 
 pub(super) fn render(answer: &Answer) -> Option<String> {
     match answer {
@@ -33,19 +46,7 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
             ],
             all.iter().map(status_row).collect(),
         )),
-        Answer::EndpointHealth(all) => Some(draw(
-            ["ENDPOINT", "HEALTH", "TOOK", "ERROR"],
-            all.iter()
-                .map(|health| {
-                    [
-                        health.endpoint.clone(),
-                        health.error.is_none().to_string(),
-                        go::duration(health.took),
-                        health.error.clone().unwrap_or_default(),
-                    ]
-                })
-                .collect(),
-        )),
+        Answer::EndpointHealth(all) => Some(health(&ASCII, all)),
         Answer::EndpointHash(all) => Some(draw(
             ["ENDPOINT", "HASH"],
             all.iter().map(hash_row).collect(),
@@ -74,6 +75,22 @@ pub(super) fn render(answer: &Answer) -> Option<String> {
         | Answer::Roles(_)
         | Answer::Changed(..) => None,
     }
+}
+
+pub(super) fn health(borders: &Borders, all: &[EndpointHealth]) -> String {
+    let rows = all.iter().map(|health| {
+        [
+            health.endpoint.clone(),
+            health.error.is_none().to_string(),
+            go::duration(health.took),
+            health.error.clone().unwrap_or_default(),
+        ]
+    });
+    draw_with(
+        borders,
+        ["ENDPOINT", "HEALTH", "TOOK", "ERROR"],
+        rows.collect(),
+    )
 }
 
 /// A member's table row. The simple format prints the same columns as this function and the next two.
@@ -115,11 +132,19 @@ pub(super) fn hash_row(of: &EndpointHash) -> [String; 2] {
 }
 
 /// Draws a table with centered titles and right-aligned cells.
+pub(crate) fn draw<const COLUMNS: usize>(
+    titles: [&str; COLUMNS],
+    rows: Vec<[String; COLUMNS]>,
+) -> String {
+    draw_with(&ASCII, titles, rows)
+}
+
 #[allow(
     clippy::needless_pass_by_value,
     reason = "callers have nothing else to do with the rows"
 )]
-pub(crate) fn draw<const COLUMNS: usize>(
+pub(super) fn draw_with<const COLUMNS: usize>(
+    borders: &Borders,
     titles: [&str; COLUMNS],
     rows: Vec<[String; COLUMNS]>,
 ) -> String {
@@ -132,31 +157,29 @@ pub(crate) fn draw<const COLUMNS: usize>(
             .unwrap_or(0);
         cells.max(length(titles[column]))
     });
-    let mut rule = String::from("+");
-    for width in widths {
-        rule.push_str(&"-".repeat(width + 2));
-        rule.push('+');
-    }
-    rule.push('\n');
-    let mut text = rule.clone();
-    text.push('|');
+    let [mut text, middle, bottom] = borders.joints.map(|[left, inner, right]| {
+        let lines = widths.map(|width| borders.horizontal.repeat(width + 2));
+        format!("{left}{}{right}\n", lines.join(inner))
+    });
+    let bar = borders.vertical;
+    text.push(bar);
     for (title, width) in titles.iter().zip(widths) {
         let gap = width - length(title);
         let left = gap / 2;
         let (before, behind) = (" ".repeat(left), " ".repeat(gap - left));
-        text.push_str(&format!(" {before}{title}{behind} |"));
+        text.push_str(&format!(" {before}{title}{behind} {bar}"));
     }
     text.push('\n');
-    text.push_str(&rule);
+    text.push_str(&middle);
     for row in &rows {
-        text.push('|');
+        text.push(bar);
         for (cell, width) in row.iter().zip(widths) {
             let gap = " ".repeat(width - length(cell));
-            text.push_str(&format!(" {gap}{cell} |"));
+            text.push_str(&format!(" {gap}{cell} {bar}"));
         }
         text.push('\n');
     }
-    text.push_str(&rule);
+    text.push_str(&bottom);
     text
 }
 
