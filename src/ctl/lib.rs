@@ -47,6 +47,7 @@ mod ls;
 mod maintenance;
 mod manual;
 mod member;
+mod mirror;
 mod options;
 mod outcome;
 mod past;

@@ -8,7 +8,7 @@ use super::terminal::own_name;
 use super::usage::{self, elsewhere};
 use super::{
     adopt, alarm, check, doctor, elect, endpoint, kv, lease, lock, ls, maintenance, manual, member,
-    past, repl, shell, snapshot, txn, users, watch,
+    mirror, past, repl, shell, snapshot, txn, users, watch,
 };
 use clap::CommandFactory;
 use quorate_base::config::{ETCD_API_VERSION, ETCD_VERSION, QUORATE_VERSION};
@@ -113,6 +113,7 @@ async fn execute(session: &Session, command: Command, flags: &str) -> Result<Don
         Command::Diff(options) => past::diff(session, &options).await,
         Command::Revert(options) => past::revert(session, &options, flags).await,
         Command::Adopt(options) => Box::pin(adopt::run(session, &options)).await,
+        Command::MakeMirror(options) => Box::pin(mirror::run(session, &options)).await,
         Command::Check { command } => check::run(session, &command).await,
         Command::Serve(_) | Command::Data(_) => Err(elsewhere("`serve` and `data`")),
         Command::Completion { shell } => Ok(Done::text(manual::completion(shell, &own_name()))),

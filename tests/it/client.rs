@@ -397,3 +397,19 @@ fn the_columns_of_3_7_match_etcdctl() {
         }
     }
 }
+
+#[tokio::test]
+async fn make_mirror_copies_a_prefix_and_follows_it() {
+    let (source, copy) = (Server::started(&[]), Server::started(&["--max-txn-ops=1"]));
+    for line in ["put a/1 v", "put a/2 v", "put other v"] {
+        out(&source, line);
+    }
+    let flags = "--prefix a/ --dest-prefix b/ --max-txn-ops 1";
+    let line = format!("exec $Q make-mirror {flags} {}", copy.place.endpoint);
+    let _mirror = Terminal::run(&source, &line);
+    let holds = |keys: &str| (out(&copy, "get a z") == keys).then_some(());
+    eventually("the copy", async || holds("b/1\nv\nb/2\nv\n")).await;
+    out(&source, "del --prefix a/");
+    out(&source, "put a/3 w");
+    eventually("the changes", async || holds("b/3\nw\n")).await;
+}

@@ -31,6 +31,7 @@ impl Command {
                     r#"--hex-keys applies only to arguments. On standard input, quote a key as in "a\x00b""#.to_owned(),
                 );
             }
+            Self::MakeMirror(_) => return Err("make-mirror does not support --hex-keys".to_owned()),
             Self::Role { command } => match command {
                 RoleCommand::GrantPermission(grant) => (&mut grant.arguments, 2, ALL),
                 RoleCommand::RevokePermission(revoke) => (&mut revoke.arguments, 1, ALL),

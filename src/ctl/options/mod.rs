@@ -15,6 +15,7 @@ mod hex_keys;
 mod kv;
 mod lease;
 mod maintenance;
+mod mirror;
 pub(super) mod moment;
 mod past;
 mod surplus;
@@ -32,6 +33,7 @@ pub(super) use maintenance::{
     AlarmCommand, CheckCommand, Defrag, DowngradeCommand, SnapshotCommand, SnapshotFormat,
 };
 
+pub(super) use mirror::MakeMirror;
 pub(super) use moment::Moment;
 pub(super) use past::{Diff, History, PastRange, Revert};
 
@@ -147,6 +149,8 @@ pub(super) enum Command {
     Revert(Revert),
     /// Follows another etcd or Quorate cluster until its clients move over
     Adopt(Adopt),
+    /// Copies keys to another cluster, and keeps them up to date
+    MakeMirror(MakeMirror),
     /// Commands for checking properties of the etcd cluster
     Check {
         #[command(subcommand)]

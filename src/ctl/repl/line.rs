@@ -10,10 +10,11 @@ use std::ffi::OsString;
 /// The global flags that can differ from line to line. The others set up the connection.
 pub(super) const OUTPUT_FLAGS: [&str; 3] = ["write-out", "hex", "hex-keys"];
 /// These commands need a process of their own, mostly because they handle its signals.
-const OUTSIDE: [&str; 8] = [
+const OUTSIDE: [&str; 9] = [
     "lock",
     "elect",
     "adopt",
+    "make-mirror",
     "check",
     "shell",
     "completion",
