@@ -49,7 +49,7 @@ Usage:
   quorate archive list|verify|base     show or test the bucket of `serve --archive`, or ask for a new base
   quorate adopt --from ENDPOINTS       follow another cluster until its clients move over
   quorate make-mirror ENDPOINT         copy keys to another cluster, and keep them up to date
-  quorate check perf                   measure the cluster's performance
+  quorate check perf|datascale         measure the cluster's performance or memory use
   quorate completion bash|zsh|fish     print a shell completion script
 
 `quorate help COMMAND` shows examples and options.

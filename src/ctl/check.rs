@@ -1,9 +1,9 @@
-//! `check perf`: measures how the cluster handles a write load for one minute.
+//! `check`: puts a write load on the cluster. `perf` measures its speed for one minute, and `datascale` its memory use.
 
 use super::go;
 use super::options::CheckCommand;
 use super::outcome::{Done, Failure, write_out, write_unescaped};
-use super::session::Session;
+use super::session::{Session, metrics};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use quorate_base::types::Revision;
@@ -17,8 +17,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
-const KEY_BYTES: usize = 256;
-const VALUE_BYTES: usize = 1024;
+/// The sizes of a key and of a value.
+const PERF_BYTES: (usize, usize) = (256, 1024);
+const DATASCALE_BYTES: (usize, usize) = (512, 512);
 const SECONDS: u32 = 60;
 /// The timeout of each cleanup request after the load.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -33,39 +34,56 @@ const DEVIATION_MAX_SECONDS: f64 = 0.1;
 struct Load {
     writes_per_second: u32,
     clients: usize,
+    /// How many keys `datascale` writes.
+    keys: u32,
 }
 
 impl Load {
     fn parse(text: &str) -> Option<Self> {
-        let (writes_per_second, clients) = match text {
-            "s" | "small" => (150, 50),
-            "m" | "medium" => (1000, 200),
-            "l" | "large" => (8000, 500),
-            "xl" | "xLarge" => (15000, 1000),
+        let (writes_per_second, clients, keys) = match text {
+            "s" | "small" => (150, 50, 10_000),
+            "m" | "medium" => (1000, 200, 100_000),
+            "l" | "large" => (8000, 500, 1_000_000),
+            "xl" | "xLarge" => (15000, 1000, 3_000_000),
             _ => return None,
         };
         Some(Self {
             writes_per_second,
             clients,
+            keys,
         })
     }
 }
 
 pub(super) async fn run(session: &Session, command: &CheckCommand) -> Result<Done, Failure> {
-    let CheckCommand::Perf {
+    let (CheckCommand::Perf {
         load,
         prefix,
         auto_compact,
         auto_defrag,
         ..
-    } = command;
+    }
+    | CheckCommand::Datascale {
+        load,
+        prefix,
+        auto_compact,
+        auto_defrag,
+        ..
+    }) = command;
     let load = Load::parse(load)
         .ok_or_else(|| Failure::bad_feature(format!("unknown load option {load}")))?;
     let prefix = Bytes::copy_from_slice(prefix.as_bytes());
     must_be_empty(session, &prefix).await?;
     let clients = (0..load.clients).map(|_| session.client_of_all(&session.global.endpoints));
     let clients: Vec<Client> = clients.collect::<Result<_, _>>()?;
-    let measured = measure(session, &clients, load, &prefix).await;
+    let outcome = match command {
+        CheckCommand::Perf { .. } => Ok(measure(session, &clients, load, &prefix)
+            .await
+            .verdict(load)),
+        CheckCommand::Datascale { .. } => {
+            Box::pin(datascale(session, &clients, load, &prefix)).await
+        }
+    };
     let revision = clean(session, &prefix).await?;
     if *auto_compact {
         compact(session, revision).await?;
@@ -73,7 +91,7 @@ pub(super) async fn run(session: &Session, command: &CheckCommand) -> Result<Don
     if *auto_defrag {
         defragment(session).await?;
     }
-    let (verdict, has_passed) = measured.verdict(load);
+    let (verdict, has_passed) = outcome?;
     Ok(Done {
         stdout: verdict.into_bytes(),
         failure: (!has_passed).then(Failure::silent),
@@ -124,30 +142,64 @@ async fn measure(session: &Session, clients: &[Client], load: Load, prefix: &Byt
             if Instant::now() >= end {
                 return mine;
             }
-            write_one(session, client, prefix, &mut mine).await;
+            write_one(session, client, prefix, PERF_BYTES, &mut mine).await;
         }
     }));
     let (all, ()) = tokio::join!(writing, show_progress(start));
-    let mut measured = Measured {
-        took: start.elapsed(),
-        ..Measured::default()
-    };
-    for of_client in all {
-        measured.seconds.extend(of_client.seconds);
-        for (text, count) in of_client.errors {
-            *measured.errors.entry(text).or_default() += count;
-        }
-    }
-    measured
+    Measured::sum(all, start)
 }
 
-async fn write_one(session: &Session, client: &Client, prefix: &Bytes, measured: &mut Measured) {
+/// The report in etcdctl's format, and whether the check passed.
+async fn datascale(
+    session: &Session,
+    clients: &[Client],
+    load: Load,
+    prefix: &Bytes,
+) -> Result<(String, bool), Failure> {
+    let before = resident_bytes(session).await?;
+    let (keys, count) = (load.keys, load.clients);
+    let workload =
+        format!("{keys} key-value pairs, 1024 bytes per key-value, {count} concurrent clients");
+    write_out(format!("Start data scale check for work load [{workload}].\n").as_bytes())?;
+    let (start, next) = (Instant::now(), AtomicU32::new(0));
+    let writing = join_all(clients.iter().map(|client| async {
+        let mut mine = Measured::default();
+        // One error fails the check, and more timeouts would only delay the report.
+        while mine.errors.is_empty() && next.fetch_add(1, Ordering::Relaxed) < keys {
+            write_one(session, client, prefix, DATASCALE_BYTES, &mut mine).await;
+        }
+        mine
+    }));
+    let errors = Measured::sum(writing.await, start).error_report();
+    if !errors.is_empty() {
+        return Ok((errors, false));
+    }
+    let used = (resident_bytes(session).await? - before) / (1024.0 * 1024.0);
+    Ok((
+        format!("PASS: Approximate system memory used : {used:.2} MB.\n"),
+        true,
+    ))
+}
+
+async fn resident_bytes(session: &Session) -> Result<f64, Failure> {
+    let name = "process_resident_memory_bytes";
+    let value = metrics::read(&session.env, &session.global, name).await;
+    value.map_err(|error| Failure::error(format!("cannot read {name}: {error:#}")))
+}
+
+async fn write_one(
+    session: &Session,
+    client: &Client,
+    prefix: &Bytes,
+    (key_bytes, value_bytes): (usize, usize),
+    measured: &mut Measured,
+) {
     let mut key = prefix.to_vec();
     key.extend_from_slice(&session.env.randomness.next_u64().to_be_bytes());
-    key.resize(prefix.len() + KEY_BYTES, 0);
+    key.resize(prefix.len() + key_bytes, 0);
     let request = PutRequest {
         key: key.into(),
-        value: vec![0; VALUE_BYTES].into(),
+        value: vec![0; value_bytes].into(),
         ..PutRequest::default()
     };
     let sent = Instant::now();
@@ -219,17 +271,36 @@ async fn defragment(session: &Session) -> Result<(), Failure> {
 }
 
 impl Measured {
-    /// The report in etcdctl's format, and whether the check passed.
-    #[allow(clippy::cast_precision_loss, reason = "counts of a minute's writes")]
-    fn verdict(&self, load: Load) -> (String, bool) {
+    fn sum(all: Vec<Self>, start: Instant) -> Self {
+        let mut measured = Self {
+            took: start.elapsed(),
+            ..Self::default()
+        };
+        for of_client in all {
+            measured.seconds.extend(of_client.seconds);
+            for (text, count) in of_client.errors {
+                *measured.errors.entry(text).or_default() += count;
+            }
+        }
+        measured
+    }
+
+    fn error_report(&self) -> String {
         let mut text = String::new();
-        let mut has_passed = self.errors.is_empty();
-        if !has_passed {
+        if !self.errors.is_empty() {
             text.push_str("FAIL: too many errors\n");
         }
         for (error, count) in &self.errors {
             text.push_str(&format!("FAIL: ERROR({error}) -> {count}\n"));
         }
+        text
+    }
+
+    /// The report in etcdctl's format, and whether the check passed.
+    #[allow(clippy::cast_precision_loss, reason = "counts of a minute's writes")]
+    fn verdict(&self, load: Load) -> (String, bool) {
+        let mut text = self.error_report();
+        let mut has_passed = self.errors.is_empty();
         let count = self.seconds.len().max(1) as f64;
         let per_second = self.seconds.len() as f64 / self.took.as_secs_f64();
         let slowest = self.seconds.iter().copied().fold(0.0, f64::max);

@@ -413,3 +413,13 @@ async fn make_mirror_copies_a_prefix_and_follows_it() {
     out(&source, "put a/3 w");
     eventually("the changes", async || holds("b/3\nw\n")).await;
 }
+
+#[test]
+fn check_datascale_reports_memory_and_removes_its_keys() {
+    let server = Server::started(&[]);
+    has(
+        &out(&server, "check datascale"),
+        "PASS: Approximate system memory",
+    );
+    assert_eq!(out(&server, "ls"), "");
+}

@@ -99,4 +99,21 @@ pub(crate) enum CheckCommand {
         #[arg(long)]
         auto_defrag: bool,
     },
+    /// Check how much memory the first endpoint needs to hold a workload
+    Datascale {
+        #[arg(hide = true)]
+        arguments: Vec<String>,
+        /// The datascale check's workload model: s(small), m(medium), l(large), xl(xLarge)
+        #[arg(long, default_value = "s")]
+        load: String,
+        /// The prefix for writing the datascale check's keys
+        #[arg(long, default_value = "/etcdctl-check-datascale/")]
+        prefix: String,
+        /// Compact storage with last revision after test is finished
+        #[arg(long)]
+        auto_compact: bool,
+        /// Defragment storage after test is finished
+        #[arg(long)]
+        auto_defrag: bool,
+    },
 }

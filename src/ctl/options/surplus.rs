@@ -51,7 +51,8 @@ impl Command {
                 command: DowngradeCommand::Cancel { arguments },
             }
             | Self::Check {
-                command: CheckCommand::Perf { arguments, .. },
+                command:
+                    CheckCommand::Perf { arguments, .. } | CheckCommand::Datascale { arguments, .. },
             }
             | Self::Endpoint {
                 command:

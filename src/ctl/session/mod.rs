@@ -6,6 +6,7 @@
 
 pub(super) mod dial_log;
 pub(super) mod input;
+pub(super) mod metrics;
 pub(super) mod password;
 mod reach;
 pub(super) mod retry;

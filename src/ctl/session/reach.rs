@@ -5,7 +5,7 @@ use crate::outcome::{Failure, complain};
 use quorate_base::config::CertificateFiles;
 use quorate_base::env::network::without_security;
 use quorate_base::env::network_dns::{look_up_ahead, services};
-use quorate_base::env::{Env, Network};
+use quorate_base::env::{Env, Network, Stream};
 use quorate_base::tls::{ClientTls, ClientTlsSettings};
 use quorate_client as client;
 use std::net::SocketAddr;
@@ -86,6 +86,18 @@ pub(crate) fn secured(env: &Env, global: &Global) -> Result<Arc<dyn Network>, Fa
             .map_err(|error| Failure::bad_arguments(format!("{error:#}")))?;
     }
     Ok(tls.over(env.network.clone()))
+}
+
+/// Connects to an endpoint for HTTP/1, which TLS negotiates differently from gRPC.
+pub(crate) async fn connect_http1(
+    env: &Env,
+    global: &Global,
+    endpoint: &str,
+) -> anyhow::Result<Stream> {
+    let settings = settings(global).map_err(|it| anyhow::Error::msg(it.text))?;
+    let tls = ClientTls::for_http1(settings, env.threads.worker("tls")?);
+    let address = client::address(&with_scheme(global, endpoint)).map_err(anyhow::Error::msg)?;
+    Ok(tls.over(env.network.clone()).connect(&address).await?)
 }
 
 /// Adds a scheme to an endpoint that has none. It uses TLS if any TLS flag is set.
