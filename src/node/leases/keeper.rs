@@ -31,7 +31,7 @@ pub(super) enum Question {
 pub(super) enum LeaseStatus {
     /// There is no such lease.
     Gone,
-    /// The lease has expired and is being revoked. The caller must ask again.
+    /// The lease has expired and is being revoked, or the answer depends on unapplied entries. The caller must ask again.
     Ending,
     Alive(Left),
 }
@@ -250,6 +250,19 @@ impl Keeper {
         let renewed = received.renewals.iter().filter(renewed).count();
         self.meters.leases_renewed.add(renewed as u64);
         Ok(answers)
+    }
+
+    /// Like [`Self::answers`], while committed entries are still unapplied. Only a successful renewal doesn't depend on
+    /// them. The lease time stays stopped, because other renewals may be held up.
+    pub(super) fn early_answers(&self, received: &Received) -> Vec<LeaseStatus> {
+        let answer = |renewal: &Option<Renewal>| match *renewal {
+            Some(Renewal::Renewed { ttl, mark: None }) => {
+                self.meters.leases_renewed.increment();
+                LeaseStatus::Alive(Left { seconds: ttl, ttl })
+            }
+            _ => LeaseStatus::Ending,
+        };
+        received.renewals.iter().map(answer).collect()
     }
 
     /// Takes the work that is due in `term`: at most `revokes_max` leases to revoke and `marks_max` leases to

@@ -25,6 +25,8 @@ const QUESTIONS_MAX: usize = 16_384;
 const PEER_BATCHES_MAX: usize = 64;
 /// Pause before asking again about a lease that is being revoked.
 const ENDING_PAUSE: Duration = Duration::from_millis(20);
+/// How long a renewal waits for a delete that is being applied.
+const DELETE_PATIENCE: Duration = Duration::from_millis(100);
 
 /// An answer, and the log position that it reflects.
 type StatusAt = (LeaseStatus, Position);
@@ -119,12 +121,26 @@ impl Shared {
             self.checkpoint(received.term, marked).await.ok()?;
         }
         // The round must begin after the renewals were recorded, and must confirm the term that recorded them.
-        let at = self.barrier.wait(Instant::now() + time_limit).await.ok()?;
-        if at.term != received.term {
-            return None;
+        tokio::select! {
+            biased;
+            at = self.barrier.wait(Instant::now() + time_limit) => {
+                let at = at.ok().filter(|at| at.term == received.term)?;
+                Some((self.keeper.answers(questions, &received).ok()?, at))
+            }
+            Some(at) = self.confirm_beside_delete(), if !questions.is_empty() => {
+                (at.term == received.term).then(|| (self.keeper.early_answers(&received), at))
+            }
         }
-        let answers = self.keeper.answers(questions, &received).ok()?;
-        Some((answers, at))
+    }
+
+    /// Asks the quorum once a huge delete holds up the barrier. Clients would give up their leases before it ends.
+    async fn confirm_beside_delete(&self) -> Option<Position> {
+        loop {
+            tokio::time::sleep(DELETE_PATIENCE).await;
+            if self.consensus.store().load().in_hand() > 0 {
+                return self.consensus.read_index().await.ok();
+            }
+        }
     }
 }
 

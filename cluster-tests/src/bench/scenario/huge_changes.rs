@@ -11,17 +11,18 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
-    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest,
-    WatchCreateRequest, WatchRequest, WatchResponse,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest, PutRequest,
+    RequestOp, TxnRequest, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::time::timeout;
 use tonic::Streaming;
 
 const LIMIT: u64 = 256 << 20;
 const LEASE: i64 = 7;
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(100);
 const MANY: Keys = Keys {
     count: 1_000_000,
     value_bytes: 100,
@@ -56,8 +57,20 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         let calls = stream::iter(0..keys.count / per_call)
             .map(|call| put(&link, keys, call * per_call..(call + 1) * per_call, lease));
         calls.buffer_unordered(8).try_collect::<()>().await?;
+        let session = link
+            .lease()
+            .lease_grant(LeaseGrantRequest { id: 0, ttl: 5 })
+            .await?
+            .into_inner()
+            .id;
         let (responses, start) = (watch(&link).await?, Instant::now());
-        let made = async { make(&link, change).await.map(|()| start.elapsed()) };
+        let mut gap = Duration::ZERO;
+        let made = async {
+            tokio::select! {
+                made = make(&link, change) => made.map(|()| start.elapsed()),
+                Err(error) = keep_renewing(&link, session, &mut gap) => Err(error),
+            }
+        };
         let watched = async { timeout(4 * CLUSTER_TIMEOUT, receive(responses, keys)).await? };
         let (took, ()) = tokio::try_join!(made, watched).with_context(|| format!("{change:?}"))?;
         figures.add(
@@ -69,6 +82,15 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
             format!("{change:?}, watched"),
             Unit::Seconds,
             start.elapsed().as_secs_f64(),
+        );
+        ensure!(
+            gap < Duration::from_secs(1).max(took / 2),
+            "{change:?}: a lease renewal waited for {gap:?}"
+        );
+        figures.add(
+            format!("{change:?}, slowest renewal"),
+            Unit::Seconds,
+            gap.as_secs_f64(),
         );
         servers.wait_until_idle().await?;
         limited::check(&mut servers, LIMIT, &format!("{change:?}"), &mut figures)?;
@@ -122,10 +144,31 @@ async fn make(link: &Connection, change: Change) -> Result<()> {
                 0..LARGE.count,
                 0,
             )
-            .await?
+            .await?;
         }
     }
     Ok(())
+}
+
+/// Runs until it is dropped. `gap` gets the longest wait, including that of an unanswered renewal.
+async fn keep_renewing(link: &Connection, id: i64, gap: &mut Duration) -> Result<()> {
+    loop {
+        let sent = Instant::now();
+        let mut answers = link
+            .lease()
+            .lease_keep_alive(stream::iter([LeaseKeepAliveRequest { id }]))
+            .await?
+            .into_inner();
+        let answer = loop {
+            let answer = timeout(RENEWAL_INTERVAL, answers.message()).await;
+            *gap = sent.elapsed().max(*gap);
+            if let Ok(answer) = answer {
+                break answer?;
+            }
+        };
+        ensure!(answer.is_some_and(|it| it.ttl > 0), "the lease has ended");
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
+    }
 }
 
 async fn watch(link: &Connection) -> Result<Streaming<WatchResponse>> {
