@@ -59,7 +59,7 @@ fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<RangeInclusive<u
             if names == V1_LIMITS && own.is_none() {
                 match stat(dir) {
                     Some(text) => {
-                        limits.push(entry(&text, "hierarchical_memory_limit").unwrap_or(UNLIMITED))
+                        limits.push(entry(&text, "hierarchical_memory_limit").unwrap_or(UNLIMITED));
                     }
                     None => low = 0,
                 }

@@ -7,8 +7,22 @@ use super::turn::ReadLimits;
 use crate::NodeError;
 use quorate_raft::DiskSpace;
 use quorate_store::state_machine::{Caller, Command, footprint, verdict};
+use std::time::Duration;
+
+/// Several times what deleting a key usually takes.
+const MICROS_PER_KEY: u64 = 30;
+const DELETION_TIME_MAX: Duration = Duration::from_secs(120);
 
 impl Reads {
+    /// How much longer than the request timeout a huge delete may take.
+    pub fn deletion_time(&self, command: &Command) -> Option<Duration> {
+        if let Command::Put(_) = command {
+            return None;
+        }
+        let keys = footprint::many_deleted_keys(&self.replica.store(), command)?;
+        Some(Duration::from_micros(keys * MICROS_PER_KEY).min(DELETION_TIME_MAX))
+    }
+
     /// Whether the command needs [`Self::check_write_size`]. Small ones must not queue behind lists.
     pub fn may_be_too_large(&self, command: &Command) -> bool {
         if self.is_disk_low() && footprint::may_delete(command) {

@@ -93,6 +93,49 @@ pub fn exceeds(
     Ok(counted.can_never_fit())
 }
 
+/// Roughly how many keys the command can delete, if they are many. Reads so little that any thread can call it.
+pub fn many_deleted_keys(store: &Store, command: &Command) -> Option<u64> {
+    const MANY: u64 = 20_000;
+    const COUNTED_KEYS_OF_LEASE: u64 = 500;
+    if store.keys() < MANY {
+        return None;
+    }
+    let view = || store.view().ok().map(ReadView::with_tombstone_limit);
+    let counted = match command {
+        Command::LeaseRevoke { id, .. } => {
+            let mut keys = 0;
+            let is_few = view()?.each_key_of_lease(*id, &mut |_| {
+                keys += 1;
+                keys < COUNTED_KEYS_OF_LEASE
+            });
+            matches!(is_few, Ok(true)).then_some(keys)
+        }
+        Command::DeleteRange(delete) if delete.range.end != RangeEnd::Single => {
+            let query = RangeQuery {
+                count_only: true,
+                ..RangeQuery::latest(delete.range.clone())
+            };
+            view()
+                .filter(|_| store.is_counted())
+                .and_then(|it| Some(it.range(&query).ok()?.count.unsigned_abs()))
+        }
+        Command::Txn(txn) if deletes_range(txn) => None,
+        _ => return None,
+    };
+    Some(counted.unwrap_or(store.keys())).filter(|keys| *keys >= MANY)
+}
+
+fn deletes_range(txn: &Txn) -> bool {
+    txn.success
+        .iter()
+        .chain(&txn.failure)
+        .any(|operation| match operation {
+            Operation::Txn(nested) => deletes_range(nested),
+            Operation::DeleteRange(delete) => delete.range.end != RangeEnd::Single,
+            Operation::Put(_) | Operation::Range(_) => false,
+        })
+}
+
 /// Whether any branch of the command deletes keys. Reads nothing.
 pub fn may_delete(command: &Command) -> bool {
     fn of_txn(txn: &Txn) -> bool {

@@ -189,9 +189,14 @@ impl Call {
 
     /// Starts the server's timeout again, but keeps the client's deadline.
     pub(in crate::api) fn renewed_deadline(&self) -> Deadline {
+        self.extended_deadline(Duration::ZERO)
+    }
+
+    /// The same, with more time from the server.
+    pub(in crate::api) fn extended_deadline(&self, extra: Duration) -> Deadline {
         let now = Instant::now();
         let left = self.info.client_deadline.map(|it| it - now);
-        Deadline::new(now, left, self.limits().request_timeout)
+        Deadline::new(now, left, self.limits().request_timeout + extra)
     }
 
     /// A fresh server-side deadline for a stream's next operation.

@@ -185,6 +185,9 @@ pub(in crate::api) async fn propose(
         // The wait counts only against the client's deadline.
         deadline = call.renewed_deadline();
     }
+    if let Some(extra) = node.reads.deletion_time(&command) {
+        deadline = call.extended_deadline(extra);
+    }
     let proposed = node
         .writes
         .propose_from(

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{
     LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseStatus,
     LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
-use quorate_store::state_machine::Outcome;
+use quorate_store::state_machine::{Command, Outcome};
 use std::collections::{HashMap, VecDeque};
 use tokio::time::Instant;
 use tonic::Status;
@@ -51,9 +51,15 @@ pub(in crate::api) async fn grant(
 }
 
 pub(in crate::api) async fn revoke(
-    call: Call,
+    mut call: Call,
     request: LeaseRevokeRequest,
 ) -> Result<LeaseRevokeResponse, Status> {
+    if let Some(extra) = call.node().reads.deletion_time(&Command::LeaseRevoke {
+        id: request.id,
+        fence: None,
+    }) {
+        call.deadline = call.extended_deadline(extra);
+    }
     let revoked = call
         .node()
         .leases
