@@ -33,6 +33,15 @@ struct Held<S> {
     bytes: Vec<u8>,
     /// How many of the bytes have been sent.
     sent: usize,
+    /// How many bytes one poll can read and write.
+    allowed: (usize, usize),
+    left: (usize, usize),
+}
+
+/// Makes the task continue after the others on its thread.
+fn give_way<T>(context: &Context<'_>) -> Poll<T> {
+    context.waker().wake_by_ref();
+    Poll::Pending
 }
 
 /// Wraps a stream, and returns both handles.
@@ -41,6 +50,8 @@ pub fn buffered<S>(stream: S) -> (BufferedStream<S>, WriteBuffer<S>) {
         stream,
         bytes: Vec::new(),
         sent: 0,
+        allowed: (usize::MAX, usize::MAX),
+        left: (usize::MAX, usize::MAX),
     }));
     (BufferedStream(Arc::clone(&held)), WriteBuffer(held))
 }
@@ -65,13 +76,19 @@ impl<S: AsyncWrite + Unpin> Held<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        if self.left.1 == 0 {
+            return give_way(context);
+        }
         let length = slices.iter().map(|slice| slice.len()).sum();
         if self.bytes.len() + length > HELD_BYTES_MAX {
             ready!(self.poll_send(context))?;
         }
         if length > HELD_BYTES_MAX {
-            return Pin::new(&mut self.stream).poll_write_vectored(context, slices);
+            let sent = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, slices))?;
+            self.left.1 = self.left.1.saturating_sub(sent);
+            return Poll::Ready(Ok(sent));
         }
+        self.left.1 = self.left.1.saturating_sub(length);
         for slice in slices {
             self.bytes.extend_from_slice(slice);
         }
@@ -80,6 +97,12 @@ impl<S: AsyncWrite + Unpin> Held<S> {
 }
 
 impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
+    /// Ends each turn after about this many bytes. tokio interrupts a task only after 128 reads or writes, by which time it
+    /// can have started thousands of calls.
+    pub fn limit_turns(&self, read_bytes: usize, written_bytes: usize) {
+        self.0.lock().allowed = (read_bytes, written_bytes);
+    }
+
     /// Polls the connection, then sends what it wrote. Call this instead of polling the connection directly.
     pub fn turn<C: Future>(
         &self,
@@ -90,6 +113,7 @@ impl<S: AsyncWrite + Unpin> WriteBuffer<S> {
         // If this is pending, the task is woken when the stream is writable. The connection sees any error when it next
         // reads.
         let mut held = self.0.lock();
+        held.left = held.allowed;
         let _sent = held.poll_send(context);
         // Only now, because a large message would otherwise grow the buffer again for each of its parts.
         if held.bytes.is_empty() {
@@ -105,7 +129,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for BufferedStream<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.0.lock().stream).poll_read(context, buffer)
+        let (mut held, before) = (self.0.lock(), buffer.filled().len());
+        if held.left.0 == 0 {
+            return give_way(context);
+        }
+        let read = Pin::new(&mut held.stream).poll_read(context, buffer);
+        held.left.0 = held.left.0.saturating_sub(buffer.filled().len() - before);
+        read
     }
 }
 

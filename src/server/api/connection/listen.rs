@@ -39,6 +39,9 @@ const TIMEOUTS: Timeouts = Timeouts {
 /// The read buffer of an HTTP/1.1 connection. It limits the size of a request's head, and of each read of a body.
 const HTTP1_BUFFER_BYTES: usize = 64 * 1024;
 const CONNECTION_WINDOW_BYTES: usize = 8 * 1024 * 1024;
+/// A busy connection lets the others on its thread run after this much, which is about fifty small calls.
+const TURN_READ_BYTES: usize = 16 * 1024;
+const TURN_WRITTEN_BYTES: usize = 128 * 1024;
 /// How much of one response HTTP/2 buffers. This is hyper's default.
 const SEND_BUFFER_BYTES: usize = 400 * 1024;
 /// How many requests a client can cancel before this member has accepted them. Exceeding this is treated as an attack
@@ -176,6 +179,7 @@ async fn serve_http2(
     };
     let (streams_max, keepalive) = (gate.streams_max, gate.keepalive);
     let (opening, buffer) = buffered(WindowWriter::new(opening, windows.clone()));
+    buffer.limit_turns(TURN_READ_BYTES, TURN_WRITTEN_BYTES);
     let has_own_windows = windows.is_some();
     let for_calls = entrance.clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
