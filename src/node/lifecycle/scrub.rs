@@ -22,6 +22,8 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 const BYTES_PER_SECOND: u32 = 4 << 20;
+/// A sync of the log can have to wait for one read.
+const PIECE_BYTES: usize = 128 << 10;
 /// A member that restarts every day must get its turn too.
 const FIRST_PASS_AFTER: Duration = Duration::from_secs(600);
 /// Leaves the disk idle for a moment, however short the interval is.
@@ -258,7 +260,7 @@ impl Scrubber {
         while let Some(mut reader) = next.take() {
             let (piece, reader) = self
                 .worker
-                .run(move || (reader.next_piece(), reader))
+                .run(move || (reader.next_piece_of(PIECE_BYTES), reader))
                 .await?;
             if let Some(bytes) = piece?.map(|it| it.len()) {
                 pace(bytes as u64).await;

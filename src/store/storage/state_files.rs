@@ -82,6 +82,10 @@ impl StateFile {
 impl StateFileReader {
     /// Reads from the disk itself, not from the page cache. The pieces are verified only once this returns `None`. Blocks.
     pub fn next_piece(&mut self) -> io::Result<Option<Vec<u8>>> {
+        self.next_piece_of(PIECE_BYTES)
+    }
+
+    pub fn next_piece_of(&mut self, bytes: usize) -> io::Result<Option<Vec<u8>>> {
         let StateFile { path, sum } = &self.file;
         if self.at == self.bytes {
             return match sum.is_none_or(|sum| u64::from(sum) == self.digest.finalize()) {
@@ -89,8 +93,8 @@ impl StateFileReader {
                 false => Err(damaged(path, "is damaged")),
             };
         }
-        let left = usize::try_from(self.bytes - self.at).unwrap_or(PIECE_BYTES);
-        let piece = self.open.read_uncached_at(left.min(PIECE_BYTES), self.at);
+        let left = usize::try_from(self.bytes - self.at).unwrap_or(bytes);
+        let piece = self.open.read_uncached_at(left.min(bytes), self.at);
         let piece = piece.map_err(naming(path))?;
         self.digest.update(&piece);
         self.at += piece.len() as u64;

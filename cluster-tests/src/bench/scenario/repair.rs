@@ -9,7 +9,7 @@ use anyhow::{Context as _, Result, ensure};
 use quorate_rig::damage::Part;
 use std::time::Instant;
 
-const TURNS: usize = 7;
+const TURNS: usize = 15;
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
