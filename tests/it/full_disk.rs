@@ -372,7 +372,7 @@ async fn nearly_full_cluster_reads_deletes_and_compacts_through_changes_of_leade
     let (disks, places) = SmallDisk::three("400m");
     let (mut members, flags) = Server::three_at(places, patient);
     // These writes stay in the memtables, and need more than the space that is left.
-    assert_eq!(load(&members[0], 1).await, [""; 0]);
+    assert_eq!(load(&members[0], 2).await, [""; 0]);
     for member in &members {
         member.run(&["get", "caught-up"]);
         has_ballast(member, 64 << 20).await;
@@ -469,7 +469,7 @@ async fn lagging_member_spends_its_ballast_when_the_quorum_needs_it() {
     let (mut members, flags) = Server::three_at(places, patient);
     let late = members.iter().position(follows).unwrap();
     let (other, third) = ((late + 1) % 3, (late + 2) % 3);
-    assert_eq!(load(&members[late], 1).await, [""; 0]);
+    assert_eq!(load(&members[late], 2).await, [""; 0]);
     has_ballast(&members[late], 64 << 20).await;
     defragment(&members[late]).await;
     members[late].kill();
