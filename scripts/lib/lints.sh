@@ -22,12 +22,12 @@ lint_dependencies() {
         die "quorate-client must build without RocksDB and openraft"
     fi
     all="$(dependencies --workspace)"
-    for crate in . cluster-tests src/*/; do
+    for crate in . cluster-tests src/*/ tools/*/; do
         grep -qs '^quorate-features' "$crate/Cargo.toml" || continue
         own="$(dependencies --manifest-path "$crate/Cargo.toml")"
         different="$(LC_ALL=C comm -13 <(printf '%s\n' "$all") <(printf '%s\n' "$own"))"
         [ -z "$different" ] || die "testing only $crate would compile these again, with fewer features. Give them the" \
-            "features that \`cargo tree --workspace --format '{p} {f}'\` shows, in src/features/Cargo.toml:"$'\n'"$different"
+            "features that \`cargo tree --workspace --format '{p} {f}'\` shows, in tools/features/Cargo.toml:"$'\n'"$different"
     done
 }
 

@@ -13,6 +13,7 @@ const PLACES: &[&str] = &[
     "cluster-tests/",
     "docs/",
     "packaging/",
+    "tools/",
 ];
 
 /// The paragraphs of a page, without its code blocks.
@@ -72,7 +73,7 @@ fn paths_in(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn paths_in_comments_exist() {
     let top = top();
-    let directories = ["src", "proto", "tests/it", "cluster-tests"];
+    let directories = ["src", "proto", "tests/it", "cluster-tests", "tools"];
     let mut wrong = Vec::new();
     for file in directories.iter().flat_map(|it| sources(&top.join(it))) {
         let text = fs::read_to_string(&file).unwrap();

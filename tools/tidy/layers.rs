@@ -90,7 +90,7 @@ fn io_and_system_apis_are_used_only_in_their_designated_modules() {
 #[test]
 fn only_two_files_in_the_test_harness_allow_unsafe_code() {
     let lint = concat!("unsafe", "_code");
-    let directories = ["cluster-tests", "proto", "src", "tests/it"];
+    let directories = ["cluster-tests", "proto", "src", "tests/it", "tools"];
     let mut allowing: Vec<_> = directories
         .iter()
         .flat_map(|directory| sources(&top().join(directory)))
