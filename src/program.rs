@@ -4,7 +4,7 @@ use quorate_base::config::{self, Start};
 use quorate_base::env::process::exit_with_parent;
 use quorate_base::env::{Env, user};
 use quorate_base::{canary, commit, telemetry};
-use quorate_container::{self as container, MemberSettings, Script};
+use quorate_bitnami::{self as container, MemberSettings, Script};
 use quorate_ctl as ctl;
 use quorate_dev as dev;
 use quorate_node::data_dir::Contents;

@@ -18,7 +18,7 @@
 //! | [`command`] [`signals`] | running the user's command and cleaning up after it; signal handling |
 //! | [`chaos`] | failures for clients, repeatable with a seed |
 //!
-//! The child processes and the proxies come from [`quorate_rig`].
+//! The child processes and the proxies come from [`quorate_fault_injection`].
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
 
 mod chaos;

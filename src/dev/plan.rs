@@ -2,7 +2,7 @@
 
 use super::places::{Places, name};
 use anyhow::{Context as _, Result};
-use quorate_rig::process::Process;
+use quorate_fault_injection::process::Process;
 use std::path::{Path, PathBuf};
 
 /// The subcommand that starts a member. `quorate::program` handles it.

@@ -23,4 +23,4 @@ pub mod proxies;
 pub mod store;
 pub mod throttle;
 
-pub use quorate_rig::links::{link_state, topology};
+pub use quorate_fault_injection::links::{link_state, topology};

@@ -9,9 +9,9 @@ use super::link_state::LinkStates;
 use super::process::Process;
 use super::program::Program;
 use anyhow::Result;
-use quorate_rig::links::diallers::Diallers;
-use quorate_rig::links::network_conditions::NetworkConditions;
-use quorate_rig::links::proxy::{Origin, Proxy, Target};
+use quorate_fault_injection::links::diallers::Diallers;
+use quorate_fault_injection::links::network_conditions::NetworkConditions;
+use quorate_fault_injection::links::proxy::{Origin, Proxy, Target};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -3,7 +3,7 @@
 //! Unlike a kernel quota, this stops the process at the end of its share even if it slept, so its timers are late too.
 //! That models an overloaded machine rather than a slow one.
 
-use quorate_rig::process_handle::ProcessHandle;
+use quorate_fault_injection::process_handle::ProcessHandle;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep};

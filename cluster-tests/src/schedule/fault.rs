@@ -4,7 +4,7 @@
 //! chained (Omni-Paxos), dangling (Howard and Abraham), and swizzle (FoundationDB). Deaf and mute are one-way cuts.
 
 use crate::cluster::link_state::{Cut, LinkState};
-pub use quorate_rig::damage::{Damage as Corruption, Part as Store};
+pub use quorate_fault_injection::damage::{Damage as Corruption, Part as Store};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

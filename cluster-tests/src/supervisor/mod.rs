@@ -17,7 +17,7 @@ use crate::schedule::fault::DiskFault;
 use anyhow::{Context as _, Result};
 use calls::{Call, Effect};
 use parking_lot::Mutex;
-use quorate_rig::process::{Process, Spawner};
+use quorate_fault_injection::process::{Process, Spawner};
 use rand::rngs::StdRng;
 use seccomp::Listener;
 use std::fmt;

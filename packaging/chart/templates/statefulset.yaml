@@ -102,7 +102,7 @@ spec:
           lifecycle:
             {{- . | nindent 12 }}
           {{- end }}
-          # The variables of Bitnami's image: src/container/ in the source reads them.
+          # The variables of Bitnami's image: src/bitnami/ in the source reads them.
           env:
             - name: MY_POD_NAME
               valueFrom:

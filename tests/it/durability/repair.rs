@@ -2,7 +2,7 @@
 
 use crate::harness::eventually;
 use crate::harness::process::{Place, Server, serve};
-use quorate_rig::damage::{Damage, Part};
+use quorate_fault_injection::damage::{Damage, Part};
 use rustix::process::Signal;
 use std::fs;
 use std::path::{Path, PathBuf};

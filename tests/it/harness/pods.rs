@@ -16,7 +16,7 @@ use quorate::env::{Env, Worker};
 use quorate::proto::peer::peer_client::PeerClient;
 use quorate::proto::peer::{InspectRequest, InspectResponse};
 use quorate::tls::{Callers, SecureListener, ServerTls};
-use quorate_container as container;
+use quorate_bitnami as container;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;

@@ -13,9 +13,9 @@ use crate::cluster::process::{self, Process};
 use crate::metrics::metric;
 use crate::wait::until_ok;
 use anyhow::{Context as _, Result, ensure};
-use quorate_rig::links::link_state::{Cut, LinkState, LinkStates};
-use quorate_rig::links::network_conditions::NetworkConditions;
-use quorate_rig::links::proxy::{Origin, Proxy, Target};
+use quorate_fault_injection::links::link_state::{Cut, LinkState, LinkStates};
+use quorate_fault_injection::links::network_conditions::NetworkConditions;
+use quorate_fault_injection::links::proxy::{Origin, Proxy, Target};
 use std::path::Path;
 use tokio::net::TcpStream;
 

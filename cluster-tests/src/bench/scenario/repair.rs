@@ -6,7 +6,7 @@ use crate::bench::setup::{Running, Setup};
 use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::metrics::metric;
 use anyhow::{Context as _, Result, ensure};
-use quorate_rig::damage::Part;
+use quorate_fault_injection::damage::Part;
 use std::time::Instant;
 
 const TURNS: usize = 15;

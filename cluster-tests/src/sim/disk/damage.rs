@@ -3,8 +3,8 @@
 use super::syncs::unseen;
 use super::{MEMBER, SimDisk};
 use quorate::env::Disk;
-pub use quorate_rig::damage::{Damage, Part};
-use quorate_rig::damage::{block, spot};
+pub use quorate_fault_injection::damage::{Damage, Part};
+use quorate_fault_injection::damage::{block, spot};
 use quorate_store::mvcc::Head;
 use quorate_store::storage::{BackgroundWork, Engine, EngineOptions, Family, keys};
 use rand::rngs::StdRng;
