@@ -172,7 +172,7 @@ build_cluster() {
     cargo build --locked --workspace --features quorate/canaries --bin quorate
 }
 
-OWN_CRATES=(base client container ctl dev node raft server store)
+OWN_CRATES=(base bitnami client ctl dev node raft server store)
 
 # The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more
 # load. A few optimizations are enough for our own crates, and what did not change since the last time is not compiled again.
