@@ -36,6 +36,7 @@ mod maintenance;
 mod members;
 mod memory;
 mod metrics;
+mod metrics_reference;
 mod one_way;
 mod overload;
 mod range_stream;

@@ -273,4 +273,6 @@ pub fn request_timeout(election_timeout: Duration) -> Duration {
 }
 
 #[cfg(test)]
+mod reference_tests;
+#[cfg(test)]
 mod tests;
