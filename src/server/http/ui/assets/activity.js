@@ -1,4 +1,4 @@
-// What has happened lately, and which clients are writing.
+// Recent events, and the clients that are writing.
 
 const EVENTS_SHOWN = 7;
 /** How long a mass deletion stays under the headline, in milliseconds. */
@@ -36,7 +36,7 @@ function recentEvents() {
     detail: "",
     address: undoAddress(deletion),
   }));
-  // The latest deletion keeps its place, however much has happened since.
+  // The latest deletion stays in the list, even after many newer events.
   const pinned = deletions.splice(0, 1);
   const newestFirst = (/** @type {{t: number}} */ a, /** @type {{t: number}} */ b) => b.t - a.t;
   const others = [...feed.events, ...deletions].sort(newestFirst).slice(0, EVENTS_SHOWN - pinned.length);

@@ -1,22 +1,22 @@
 "use strict";
-// What all views are made of: elements, words, keys as bytes, and dialogs. parts.rs joins the files into one script, so their
+// Helpers for all views: elements, formatting, keys and dialogs. parts.rs joins the files into one script, so their
 // top-level names are shared.
 
 /** @typedef {Node | string | number | null | undefined | false | Child[]} Child */
 /** @typedef {Record<string, any>} Attributes */
 /**
- * A key or a prefix: its bytes, each as a character, as atob() gives them. So it sorts and compares as in the store, and a
- * key that is no text is as good as any other.
+ * A key or a prefix, with one character per byte, as atob() returns it. It sorts and compares as it does in the store,
+ * and can hold binary data.
  * @typedef {string} Key
  */
 
 const SVG = "http://www.w3.org/2000/svg";
 
-// --- Elements. Text goes in as text: what a key, a value or an error says is never markup. Styles are set through the
+// --- Elements. Keys, values and errors are always inserted as text, never as markup. Styles are set through the
 // object model, which the page's content policy allows.
 
 /**
- * Attributes are a plain object, wherever it stands; all else is content.
+ * A plain object in any position sets attributes. All other arguments are children.
  * @template {Element} E
  * @param {E} made
  * @param {(Attributes | Child)[]} parts
@@ -61,7 +61,7 @@ const el = (name, ...parts) => fill(document.createElement(name), parts);
 const sv = (name, ...parts) => fill(document.createElementNS(SVG, name), parts);
 
 /**
- * In place of what was in it.
+ * Replaces an element's children.
  * @param {Element} box
  * @param {Child[]} children
  */
@@ -70,7 +70,7 @@ function put(box, ...children) {
   fill(box, children);
 }
 /**
- * Only what differs is written: a page that draws often stays cheap.
+ * Sets only the attributes that have changed, to keep frequent redraws cheap.
  * @param {Element} made
  * @param {Record<string, string | number | boolean>} attributes
  */
@@ -81,7 +81,7 @@ function set(made, attributes) {
   }
 }
 /**
- * Only if it differs: a selection stays, and a screen reader is not told twice.
+ * Sets the text only if it has changed, so that a selection survives and screen readers don't repeat it.
  * @param {Element} box
  * @param {string} text
  */
@@ -157,7 +157,7 @@ function oneTabStop(list, selector, start = 0) {
   });
 }
 
-// --- Words.
+// --- Formatting.
 
 /** Sentences that stand together. @param {(string | false)[]} sentences */
 const prose = (...sentences) => sentences.filter(Boolean).join(" ");
@@ -200,7 +200,7 @@ function lasted(ms) {
 /** @param {number} number */
 const two = (number) => String(number).padStart(2, "0");
 /**
- * The time of day where the reader is; with the day, if it is another one.
+ * The local time of day, with the date unless it is today.
  * @param {number} at
  * @param {boolean} [seconds]
  */
@@ -217,7 +217,7 @@ function clock(at, seconds = true) {
 const hex = (number, digits) => number.toString(16).padStart(digits, "0");
 const calm = () => matchMedia("(prefers-reduced-motion: reduce)").matches;
 
-// --- Keys: bytes, and what people read, type and send to each other.
+// --- Keys: conversions between bytes and the text that users read, type and share.
 
 const utf8 = new TextEncoder();
 const strict8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
@@ -231,7 +231,7 @@ function toCharacters(data) {
 /** @param {string} base64 */
 const toBytes = (base64) => Uint8Array.from(atob(base64), (one) => one.charCodeAt(0));
 /**
- * As text, or null where it is none.
+ * Decodes bytes as text. Returns null for binary data.
  * @param {Uint8Array} data
  */
 function textOf(data) {
@@ -241,12 +241,12 @@ function textOf(data) {
     return null;
   }
 }
-// What cannot be seen or typed is written as \xNN: control characters, direction marks, spaces at either end, other bytes.
+// Control characters, direction marks, spaces at either end and binary bytes are hard to see or type, so they appear as \xNN.
 const UNREADABLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]|^\p{Zs}|\p{Zs}$|\\(?=x[0-9a-f]{2})/gu;
 /** @param {Uint8Array} data */
 const escaped = (data) => Array.from(data, (one) => `\\x${hex(one, 2)}`).join("");
 /**
- * A key as one reads it. typed() gives the same bytes again.
+ * Formats a key for display. typed() converts it back to the same bytes.
  * @param {Key} key
  */
 function shown(key) {
@@ -265,7 +265,7 @@ const typed = (text) =>
     .map((part, i) => (i % 2 ? String.fromCharCode(parseInt(part.slice(2), 16)) : toCharacters(utf8.encode(part))))
     .join("");
 /**
- * A key within an address that can be sent to a colleague.
+ * Encodes a key for a link.
  * @param {Key} key
  */
 const inAddress = (key) => key.replace(/[^\w./:+=,-]/g, (one) => `%${hex(one.charCodeAt(0), 2)}`);
@@ -279,7 +279,7 @@ const fromAddress = (address) =>
     .map((part, i) => (i % 2 ? String.fromCharCode(parseInt(part.slice(1), 16)) : toCharacters(utf8.encode(part))))
     .join("");
 /**
- * The first key after all that begin so, as ranges want it; one zero byte: to the end.
+ * The range end for a prefix. A single zero byte means the end of the key space.
  * @param {Key} prefix
  * @returns {Key}
  */
@@ -288,12 +288,12 @@ function afterAll(prefix) {
   return kept ? kept.slice(0, -1) + String.fromCharCode(kept.charCodeAt(kept.length - 1) + 1) : "\0";
 }
 /**
- * Any text as one word for a POSIX shell. This function and the next follow src/ctl/shell.rs.
+ * Quotes text as one word for a POSIX shell. This function and the next follow src/ctl/shell.rs.
  * @param {string} text
  */
 const shellWord = (text) => (/^[\w./:-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);
 /**
- * The only key of a command. It is in hex unless it is safe to copy, paste and parse.
+ * Formats the key of a single-key command. It is in hex unless it is safe to copy, paste and parse.
  * @param {Key} key
  */
 function keyArgument(key) {
@@ -303,7 +303,7 @@ function keyArgument(key) {
   return `--hex-keys ${Array.from(data, (one) => hex(one, 2)).join("")}`;
 }
 
-// --- Tips, messages, questions.
+// --- Tooltips, messages and dialogs.
 
 /**
  * @param {PointerEvent} event
@@ -340,7 +340,7 @@ function told(text) {
 }
 
 /**
- * A question that says what will happen. Resolves to whether it was confirmed; without an action it only tells.
+ * Shows a dialog, and resolves to whether the user confirmed. Without an action, there is nothing to confirm.
  * @param {string} title
  * @param {Child} body
  * @param {string | null} action
@@ -406,7 +406,7 @@ function command(text) {
       await navigator.clipboard.writeText(text);
       copy.textContent = "Copied";
     } catch {
-      // Over plain HTTP from another machine a browser gives no page its clipboard.
+      // Browsers block the clipboard over plain HTTP, except on localhost.
       getSelection()?.selectAllChildren(code);
       copy.textContent = "Selected";
     }
@@ -417,7 +417,7 @@ function command(text) {
   return el("div", { class: "command" }, code, copy);
 }
 
-// --- Roles. What is down is not only another grey.
+// --- Roles. A member that is down is hatched, because another shade of grey would be hard to recognize.
 
 const patterns = () =>
   sv(

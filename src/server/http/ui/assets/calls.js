@@ -1,4 +1,4 @@
-// Requests to the server, and streams that last as long as somebody looks. Nothing else sends any.
+// All requests to the server, including the streams that stay open while the page is visible.
 
 /** @typedef {{key: Key, value: Uint8Array, create: number, mod: number, version: number, lease: string}} Pair */
 
@@ -43,7 +43,7 @@ async function dropConnections() {
 }
 
 /**
- * `within`: so many ms may an answer take; not counted is the time in which somebody logs in.
+ * `within` is the timeout in milliseconds. It excludes the time that the user takes to log in.
  * @typedef {Omit<RequestInit, "headers"> & {within?: number, headers?: Record<string, string>}} Options
  */
 /**
@@ -55,7 +55,7 @@ async function request(path, options = {}) {
   const token = feed.token;
   /** @type {Record<string, string>} */
   const headers = { ...options.headers, ...(token && { Authorization: token }) };
-  // Without this, a member that has no quorum holds the call instead of saying so.
+  // Without this, a member that has no quorum blocks the call instead of failing it.
   headers["Grpc-Metadata-Quorate-Has-Alternatives"] = "true";
   const limit = options.within ? AbortSignal.timeout(options.within) : options.signal;
   const signal = AbortSignal.any(limit ? [limit, connections.signal] : [connections.signal]);
@@ -79,7 +79,7 @@ async function request(path, options = {}) {
 }
 
 /**
- * A call of the public API, as JSON.
+ * Calls the public API through the JSON gateway.
  * @param {string} path
  * @param {object} body
  * @param {Options} [options]
@@ -88,7 +88,7 @@ async function request(path, options = {}) {
 const call = async (path, body, options = {}) =>
   (await request(`../v3/${path}`, { method: "POST", body: JSON.stringify(body), ...options })).json();
 /**
- * What only the page asks for.
+ * Calls the page's own API.
  * @param {string} path
  * @param {Record<string, string | number | string[]>} [query]
  * @param {AbortSignal} [signal]
@@ -110,7 +110,7 @@ const pairOf = (kv) =>
     lease: kv.lease && kv.lease !== "0" ? BigInt.asUintN(64, BigInt(kv.lease)).toString(16).padStart(16, "0") : "",
   });
 /**
- * A member's or lease's id as the gateway wants it.
+ * Converts a member or lease ID to the gateway's format.
  * @param {string} id
  */
 const unsigned = (id) => BigInt(`0x${id}`).toString();
@@ -118,7 +118,7 @@ const unsigned = (id) => BigInt(`0x${id}`).toString();
 const signed = (id) => BigInt.asIntN(64, BigInt(`0x${id}`)).toString();
 
 /**
- * Without a majority the member answers what it has, which may be old: `old` says so.
+ * Without a quorum, this returns the member's local data, which may be stale, and sets `old`.
  * @param {Key} key
  * @param {{end?: Key, revision?: number, limit?: number, count_only?: boolean}} [options]
  * @returns {Promise<{pairs: Pair[], count: number, old: boolean}>}
@@ -140,8 +140,8 @@ async function range(key, { end, ...options } = {}) {
   }
 }
 /**
- * All of it or nothing, and only if every key is still at the revision that was seen (0: there is none).
- * Resolves to the new revision, or null where something had changed.
+ * Writes atomically, and only if every key still has its expected revision (0 if it must not exist).
+ * Resolves to the new revision, or to null if a key has changed.
  * @param {[Key, number][]} seen
  * @param {{put?: [key: Key, value: Uint8Array, lease?: string][], remove?: Key[]}} change
  * @returns {Promise<number | null>}
@@ -184,7 +184,7 @@ async function* linesOf(response, arrived) {
       yield* parts;
     }
   } finally {
-    // Whoever reads no further leaves no connection behind.
+    // Release the connection if the caller stops reading.
     reader.cancel().catch(() => {});
   }
 }
@@ -196,11 +196,11 @@ const pause = (ms) =>
   });
 
 /**
- * Keeps a stream open while somebody can see the page: browsers allow six connections to a host, and a hidden tab
- * would hold one for nothing. `open` runs until its stream ends, and is called again then.
+ * Keeps a stream open while the page is visible. Browsers allow six connections to a host, and a hidden tab
+ * would waste one. `open` runs until its stream ends, and is then called again.
  * @param {(signal: AbortSignal) => Promise<void>} open
  * @param {(error: unknown) => void} [failed]
- * @returns {() => void} ends it for good
+ * @returns {() => void} closes the stream permanently
  */
 function whileSeen(open, failed = () => {}) {
   let [ended, running] = [false, false];

@@ -1,4 +1,4 @@
-// The last five minutes: traffic, how long writes took, and who led.
+// Charts of the last five minutes: traffic, write latency and leadership.
 
 function charts() {
   const LEFT = 44;
@@ -36,13 +36,13 @@ function charts() {
     const state = `${last?.t} ${wide} ${pointed}`;
     if (!last || !wide || state === drawn) return;
     drawn = state;
-    // A young cluster has less to show than five minutes.
+    // A new cluster has less than five minutes of history.
     const span = Math.min(SPAN, Math.max(30_000, last.t - samples[0].t));
     const start = last.t - span;
     const x = (/** @type {number} */ t) => LEFT + (Math.max(0, t - start) / span) * (wide - LEFT);
     const wanted = pointed === null ? last.t : start + pointed * span;
     const at = samples.reduce((best, one) => (Math.abs(one.t - wanted) < Math.abs(best.t - wanted) ? one : best));
-    // The newest figure is the mean of a few seconds, so that it can be read.
+    // Average the latest value over a few seconds, so that it is steady enough to read.
     const recent = pointed === null ? samples.slice(-5) : [at];
     const mean = (/** @type {(one: Sample) => number} */ of) => recent.reduce((sum, one) => sum + of(one), 0) / recent.length;
     say(numbers.writes, grouped(mean((one) => one.writes)));

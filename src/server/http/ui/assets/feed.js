@@ -1,8 +1,8 @@
-// What the server tells of the cluster, a frame after the other, and what can be read from that.
+// The server's stream of frames, each with the cluster's state at one moment, and the values derived from them.
 
 /** @typedef {{id: string, name: string, learner: boolean, peer: string[], client: string[]}} Member */
 /**
- * What a member was at a moment. `same`: up to here its log is the leader's; `own`: entries behind that the leader lacks.
+ * A member's state in one frame. Its log matches the leader's up to `same`. `own` counts later entries that the leader lacks.
  * @typedef {{id: string, role: string, term: number, same: number, own: number, answers: number | null, silent: number,
  *   disk: number | null, slow: boolean, full: boolean, stalled: number, free?: number, size?: number, version?: string,
  *   started?: number}} State
@@ -29,12 +29,12 @@
  *   tick: number, members: Member[], frames: Frame[], events: Happened[]}} Hello
  */
 /**
- * What the charts show of a moment.
+ * One data point in the charts.
  * @typedef {{t: number, writes: number, reads: number, p50: number | null, p99: number | null,
  *   roles: Map<string, string>}} Sample
  */
 
-/** How long the charts look back. */
+/** The time span of the charts. */
 const SPAN = 300_000;
 
 const feed = {
@@ -57,9 +57,9 @@ const feed = {
   times: [],
   /** When the stream last delivered anything. This is wall-clock time, because the other clock can stop during sleep. */
   heard: Date.now(),
-  /** What the server said when it refused the stream. */
+  /** The server's error, if it rejected the stream. */
   refusal: "",
-  /** The server's clock less this page's. */
+  /** The server's clock minus the browser's. */
   ahead: 0,
   token: "",
   user: "",
@@ -106,7 +106,7 @@ let unreachable = false;
 /** @param {() => void} polled */
 async function pollWhileHidden(polled) {
   document.addEventListener("visibilitychange", () => {
-    // A tab that becomes visible gets a moment to reconnect. One that is hidden starts from what it knew.
+    // A tab that becomes visible gets a moment to reconnect. A tab that becomes hidden keeps its last known state.
     if (document.hidden) unreachable = Date.now() - feed.heard > DEAD;
     else if (!unreachable) feed.heard = Date.now();
   });
@@ -114,7 +114,7 @@ async function pollWhileHidden(polled) {
   for (;;) {
     await pause(HIDDEN_POLL);
     if (!document.hidden || asking) continue;
-    // The first try may only have found the connections dead.
+    // The first attempt may have failed only because the pooled connections were dead.
     unreachable = await check()
       .catch(check)
       .catch(() => true);
@@ -145,7 +145,7 @@ function take(kind, data) {
     changed();
   } else if (kind === "frame") {
     const ahead = data.t - performance.now();
-    // A frame that was long under way tells nothing about the clock.
+    // A delayed frame would distort the clock offset.
     feed.ahead = ahead > feed.ahead || feed.ahead - ahead > 5000 ? ahead : feed.ahead - (feed.ahead - ahead) / 200;
     keep(data);
   } else if (kind === "happened") {
@@ -153,14 +153,14 @@ function take(kind, data) {
   }
 }
 
-/** When the revision grew last, and in which term that was. */
+/** The time and term of the last revision increase. */
 const grown = { t: 0, term: 0, revision: 0 };
 
 /** @param {Frame} frame */
 function keep(frame) {
-  // Who is cut off may take itself for the leader still.
+  // A partitioned member may still report that it is the leader.
   for (const state of frame.of) if (state.role === "leader" && state.id !== frame.leader) state.role = "deposed";
-  // A server's clock may be set back.
+  // The server's clock can jump backward.
   while (feed.frames.length && feed.frames[feed.frames.length - 1].t >= frame.t) feed.frames.pop();
   while (feed.samples.length && feed.samples[feed.samples.length - 1].t >= frame.t) feed.samples.pop();
   feed.frames.push(frame);
@@ -205,14 +205,14 @@ function sample(frame) {
   sampled = frame;
 }
 
-// --- What frames say.
+// --- Values derived from frames.
 
 const tick = () => feed.hello?.tick ?? 1000;
 const latest = () => /** @type {Frame | undefined} */ (feed.frames[feed.frames.length - 1]);
-/** The time at the server. */
+/** The current time on the server's clock. */
 const now = () => performance.now() + feed.ahead;
 /**
- * The last frame that is not after `t`; the first, if all are.
+ * Finds the last frame at or before `t`, or the first frame if all are later.
  * @param {number} t
  */
 function frameIndex(t) {
@@ -227,7 +227,7 @@ function frameIndex(t) {
 /** @param {number} t */
 const frameAt = (t) => feed.frames[frameIndex(t)];
 /**
- * A number that grows, as it was at a moment between two frames.
+ * Interpolates a counter between the two frames around `t`.
  * @param {number} t
  * @param {(frame: Frame) => number} of
  */
@@ -244,7 +244,7 @@ const majority = () => Math.floor(voters().length / 2) + 1;
 /** @param {State} state */
 const runs = (state) => !["silent", "starting", "killed", "paused"].includes(state.role);
 /**
- * Whether two members hear each other.
+ * Whether two members can reach each other.
  * @param {Frame} frame
  * @param {State} a
  * @param {State} b
@@ -254,7 +254,7 @@ const linked = (frame, a, b) =>
 /** @param {Frame} frame */
 const leaderOf = (frame) => frame.of.find((state) => state.id === frame.leader && runs(state));
 /**
- * Whether a member is one that the leader does not hear.
+ * Whether the leader has lost contact with a member.
  * @param {Frame} frame
  * @param {State} state
  */
@@ -263,7 +263,7 @@ function unheard(frame, state) {
   return !runs(state) || (leader !== undefined && state !== leader && !linked(frame, leader, state));
 }
 /**
- * How many members with a vote hear `state`, itself counted.
+ * The number of voting members that can reach `state`, including itself.
  * @param {Frame} frame
  * @param {State} state
  */
@@ -273,7 +273,7 @@ const votesAround = (frame, state) =>
     return other && runs(other) && (other === state || linked(frame, state, other));
   }).length;
 /**
- * Whether somebody leads whom a majority hears.
+ * Whether there is a leader that a majority can reach.
  * @param {Frame} frame
  */
 function serves(frame) {
@@ -281,7 +281,7 @@ function serves(frame) {
   return leader !== undefined && votesAround(frame, leader) >= majority();
 }
 
-// --- When a revision was, which only members' own notes tell.
+// --- The times of revisions, which each member records locally.
 
 /** The revisions that were written while the member was down or behind, as (after, until]. @type {[number, number][]} */
 let untimed = [];
@@ -299,7 +299,7 @@ async function loadTimes() {
   }
 }
 /**
- * Null where nobody noted it.
+ * The time of a revision, or null if it wasn't recorded.
  * @param {number} revision
  */
 function whenOf(revision) {
@@ -324,7 +324,7 @@ function clockOf(revision) {
   return at === null || isUntimed(revision) ? "" : clock(at);
 }
 /**
- * Where the reader would look for a revision: at a time of day, as far as it is known, and by its number.
+ * Labels a revision with its time of day, if known, and its number.
  * @param {number} revision
  */
 const moment = (revision) => [clockOf(revision), `revision ${grouped(revision)}`].filter(Boolean).join(", ");

@@ -1,4 +1,4 @@
-// A point in the past, what has changed since, and undoing that.
+// The History view: choose a point in the past, see the changes since then, and undo them.
 
 /** Longer lists are cut off, with a count of the rest. */
 const ROWS = 200;
@@ -54,7 +54,7 @@ function leaseNotices(plan, preview) {
   ];
 }
 /**
- * The result of an undo. It is green only if all announced keys were written, and none differs against the user's wishes.
+ * The result of an undo. It is green only if all announced keys were written, and no key differs unexpectedly.
  * @param {Scope} scope
  * @param {Plan} plan
  * @param {Undone} done
@@ -214,7 +214,7 @@ function historyView(box, address) {
     );
   }
 
-  // --- What differs between the two moments.
+  // --- The differences between the two revisions.
 
   let [asked, comparing] = [0, Promise.resolve()];
   /** @param {number} turn */
@@ -401,7 +401,7 @@ function historyView(box, address) {
     if (past.closed) return told(undoneNotice(scope, plan, done).textContent);
     await start();
     move(past.steps.length, past.steps.length);
-    // What follows stands in place of a comparison.
+    // Discard any pending comparison, so that it can't replace this result.
     asked++;
     const { pairs, count } = await range(scope.key, { end: scope.end, limit: 20 });
     const shownNow = pairTable(pairs, scope.all ? scope.key : "", count);
@@ -433,7 +433,7 @@ function historyView(box, address) {
 }
 
 /**
- * The field that says what a view is about, and its button.
+ * The input field for a view's key or prefix, and its button.
  * @param {Scope} scope
  * @param {string} view
  * @param {string} label

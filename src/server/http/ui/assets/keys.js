@@ -1,9 +1,9 @@
-// What a folder holds, and one key: to read, to edit against the revision that was seen, to delete.
+// The Keys view: list a folder, and read, edit or delete a key. Saving fails if the key has changed meanwhile.
 
 /** @type {ViewOf} */
 function keysView(box, address) {
   let chosen = "";
-  /** Ends the search for deletions in the folder that was chosen before. */
+  /** Cancels the search for deletions in the previously selected folder. */
   let search = new AbortController();
   const value = el("section", { class: "value", "aria-label": "Value" });
   const tree = keyTree((key, folder) => {
@@ -16,7 +16,7 @@ function keysView(box, address) {
   });
   const total = el("span");
   let going = Promise.resolve();
-  /** One at a time, so that the last one wins. */
+  /** Selections load one at a time, so that the last one wins. */
   const go = (/** @type {Key} */ key) => (going = going.then(() => attempt(() => tree.go(key), value)));
   /** @type {ReturnType<typeof setTimeout> | undefined} */
   let typing;
@@ -24,7 +24,7 @@ function keysView(box, address) {
     clearTimeout(typing);
     if (mayLeave()) go(typed(field.value));
   };
-  /** Whether the editor holds changes. */
+  /** Whether the editor has unsaved changes. */
   let unsaved = () => false;
   const field = el("input", {
     type: "search",
@@ -217,7 +217,7 @@ function keysView(box, address) {
     );
   }
 
-  /** Ends the watch that tells an editor of others' changes. */
+  /** Cancels the watch that notifies the editor of concurrent changes. */
   let alone = () => {};
   /**
    * @param {Pair} pair
@@ -352,7 +352,7 @@ function keysView(box, address) {
 const mayBeOld = () =>
   el("div", { class: "notice" }, "A quorum didn't respond. This is the member's own copy, which may be stale.");
 /**
- * The first pairs of many, a line each.
+ * A table of the first key-value pairs in a range.
  * @param {Pair[]} pairs
  * @param {Key} prefix
  * @param {number} count

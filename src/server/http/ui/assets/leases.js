@@ -1,4 +1,4 @@
-// Who holds which lock or leads which election, and which keys go with which lease.
+// The Leases view: lock holders, election leaders, and the keys attached to each lease.
 
 /**
  * `remaining` is in seconds, as of `read`.
@@ -7,7 +7,7 @@
 /** @typedef {{key: string, lease: string, value: string, create: number}} Holder */
 /** @typedef {{name: string, election: boolean, holder: Holder, waiting: Holder[]}} Held */
 
-/** Clients renew after a third of a lease's time. Who has let more than half go by does not renew. */
+/** Clients renew after a third of the TTL. If more than half has passed, the client has stopped renewing. */
 const LATE = 0.5;
 
 /** @type {ViewOf} */
@@ -171,7 +171,7 @@ function leasesView(box) {
     found = await look("leases", { limit: 100 });
     read = performance.now();
     put(trouble);
-    // Only the time that is left changes all the time; rows stay while a finger is on them.
+    // Update the remaining time in place, so that a row isn't replaced during a click.
     const state = JSON.stringify([
       found.total,
       found.held,

@@ -1,4 +1,4 @@
-// The members' logs and the links between members, as pictures. In `quorate dev` both have buttons for faults.
+// Diagrams of the members' logs and of the links between members. In `quorate dev`, both can inject faults.
 
 /** Roles that are shown under another name. @type {Record<string, string>} */
 const ROLES = { silent: "unreachable", killed: "stopped", deposed: "stale leader" };
@@ -7,7 +7,7 @@ const roleOf = (state) => (gone() ? "unknown" : (state?.role ?? "silent"));
 /** A cell of a member's log, in pixels. */
 const CELL = 9;
 
-// --- A member: who it is, its log, how far behind, its faults.
+// --- A member's row: its name, log, lag and fault buttons.
 
 /**
  * @param {Member} member
@@ -106,7 +106,7 @@ function lag(frame, state) {
 }
 
 /**
- * Columns of `size` ms. Between two of them only the place of the whole picture changes, so that it glides at little cost.
+ * Each column covers `size` ms. Until the next column starts, the diagram is only shifted, which keeps scrolling cheap.
  * @param {number} t
  * @param {number} size
  */
@@ -116,7 +116,7 @@ function columnsAt(t, size) {
   return { newest, shift, glide: `translate(${shift.toFixed(2)} 0)` };
 }
 /**
- * How far the leader's log went by the end of each column, and whether somebody led then: what was, stays.
+ * The leader's last index at the end of each column, and whether there was a leader. Cached, because the past can't change.
  * @type {{hello: Hello | null, size: number, ends: Map<number, {head: number, led: boolean}>}}
  */
 const columns = { hello: null, size: 0, ends: new Map() };
@@ -137,8 +137,8 @@ function columnEnd(number, size) {
 }
 
 /**
- * The members' logs. One column is what all wrote in its time; a place in the log is a place in the picture, so what a
- * member lacks is simply not there. Where nothing was written under a leader, a thin line says so.
+ * Draws the members' logs. Each column shows the entries written in its interval. An entry has the same position in every
+ * row, so missing entries leave a gap. A thin line marks intervals that had a leader but no writes.
  * @param {ReturnType<typeof memberRow>[]} rows
  * @param {number} wide
  * @param {number} t
@@ -187,7 +187,7 @@ function drawLogs(rows, wide, t, size) {
         class: open ? "new" : leads ? "safe" : "kept",
       });
     });
-    // Hatched from where its log ends.
+    // Hatch the area after the end of this member's log.
     const off = !runs(state);
     const edge = off && front !== null ? front + 1 : 0;
     set(row.ground, {
@@ -202,7 +202,7 @@ function drawLogs(rows, wide, t, size) {
   }
 }
 
-/** What changed, above the column in which it did. */
+/** Labels each event above the column in which it happened. */
 function markStrip() {
   const [svg, moving] = [sv("svg", { height: 16 }), sv("g")];
   svg.append(moving);
@@ -241,14 +241,14 @@ function markStrip() {
   };
 }
 
-// --- Who talks to whom. A dot is new entries on their way; in `quorate dev` a click cuts a line.
+// --- The network diagram. Dots are entries in transit. In `quorate dev`, clicking a link cuts it.
 
-/** What members' names differ in: a picture has little room. */
+/** Member names without their common prefix, so that they fit in the diagram. */
 function shortNames() {
   const names = feed.members.map((member) => member.name || member.id);
   let same = 0;
   while (names.length > 1 && names.every((name) => name.length > same + 1 && name[same] === names[0][same])) same++;
-  // n1, n2, n3 stay whole.
+  // Short names such as n1 are kept whole.
   return names.map((name) => (name.length > 4 ? name.slice(same).slice(0, 5) : name));
 }
 /** @param {((fault: object) => void) | null} press */
@@ -346,7 +346,7 @@ function drawGraph(press) {
                   : (stands ? [0] : [0, 0.5]).map((k) => {
                       const way = (phase + k + j * 0.13) % 1;
                       const heard = states[j] && runs(/** @type {State} */ (states[j])) && !cut(state.id, member.id);
-                      // From rim to rim; a message that nobody hears ends half-way.
+                      // Dots move between the edges of the circles. A lost message stops halfway.
                       return { from: at[i], to: at[j], way: 0.17 + way * 0.66, stands, visible: heard || way < 0.42 };
                     }),
               );

@@ -1,4 +1,4 @@
-// Grow, shrink, move the leader, take a backup.
+// The Members view: add and remove members, move the leader, and take a backup.
 
 /** @type {ViewOf} */
 function membersView(box) {

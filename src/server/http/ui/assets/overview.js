@@ -72,7 +72,7 @@ function overview(box) {
   const [lately, facts] = [activity(), el("dl", { class: "facts" })];
   const archive = archiveFacts();
   const deletion = deletionNotice();
-  // In `quorate dev` no fault may push the fault buttons around.
+  // In `quorate dev`, the fault buttons must not move when a fault appears.
   put(
     box,
     head,
@@ -83,7 +83,7 @@ function overview(box) {
   );
   box.append(archive.box);
 
-  /** Four times a second. */
+  /** Runs four times a second. */
   function slowly() {
     const frame = latest();
     const found = findings(frame);
@@ -153,7 +153,7 @@ function overview(box) {
     },
     frame() {
       const last = latest();
-      // Read before anything is written: else the browser would have to lay the page out once more.
+      // Measure before changing the DOM, to avoid an extra layout pass.
       const wide = rows[0]?.svg.clientWidth;
       if (!last || !wide) return;
       let t = shownTime(last);
@@ -182,13 +182,13 @@ function overview(box) {
 /** @param {{from: number, began: number}} slow */
 const slowTime = (slow) => slow.from + (performance.now() - slow.began) / 12;
 /**
- * What is drawn lies a frame behind, so that the picture can glide from one to the next.
+ * Drawing lags by one frame, so that the animation can interpolate between frames.
  * @param {Frame} last
  */
 const shownTime = (last) => Math.min(last.t, now() - tick() - (tick() < 500 ? 40 : 150));
 
 /**
- * What is happening at a moment of the replay, in a sentence.
+ * The caption for a moment in the replay.
  * @param {number} t
  * @param {number} began when writes stopped
  */

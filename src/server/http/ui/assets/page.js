@@ -1,7 +1,7 @@
 // Addresses, the keyboard, the tab's title, and the timer that redraws the page.
 
 /**
- * What a view does while it is shown. `frame` runs on every animation frame, `slowly` four times a second. `go` opens another
+ * The callbacks of the visible view. `frame` runs on every animation frame, `slowly` four times a second. `go` opens another
  * address in the same view. `unsaved` says whether leaving would lose an edit.
  * @typedef {{frame?: () => void, slowly?: () => void, go?: (address: string) => void, key?: (key: string) => void,
  *   unsaved?: () => boolean, leave?: () => void}} View
@@ -21,7 +21,7 @@ const VIEWS = {
 // --- Changes. A read-only page shows the command instead.
 
 const writes = () => feed.hello?.mode === "write";
-/** The program as one calls it to reach this cluster. */
+/** The start of a command line that connects to this cluster. */
 function program() {
   const frame = latest();
   const asked = frame && serves(frame) ? frame.leader : feed.hello?.me;
@@ -67,7 +67,7 @@ function reasonOf(error) {
 /** @param {unknown} error */
 const failure = (error) => el("div", { class: "notice bad" }, reasonOf(error));
 /**
- * What a click or an address starts. An error is told: in its place, or else for a moment.
+ * Runs an action for a click or a navigation. Shows any error in `box`, or else as a brief message.
  * @param {() => unknown} action
  * @param {Element} [box]
  */
@@ -127,16 +127,16 @@ function header() {
   byId("logout").hidden = !feed.user;
 }
 let known = "";
-/** The members, or what the page may do, are other ones than before. */
+/** Updates the page if the members or the page's mode have changed. */
 function changed() {
-  // Their addresses, which a young member tells late, are looked up when they are needed.
+  // Ignore URLs, because a new member publishes them late. They are looked up when needed.
   const members = feed.members.map(({ id, name, learner }) => [id, name, learner]);
   const state = JSON.stringify([members, feed.hello?.mode, feed.hello?.dev]);
   if (state === known) return;
   const first = known === "";
   known = state;
   header();
-  // The other views look by themselves: who types must not lose the text.
+  // The other views update themselves. Rebuilding them would discard what the user is typing.
   if (first || current?.name === "overview") {
     current?.view.leave?.();
     current = null;
@@ -182,7 +182,7 @@ function announce() {
   put(lost, text && el("div", { class: "notice bad" }, text, el("a", { href: "#overview" }, "Details")));
 }
 
-// --- The keyboard. 1 to 6: the views. / : the field to type in. Escape: out of it.
+// --- Keyboard shortcuts. 1 to 6 select a view, / focuses the input field, and Escape leaves it.
 
 addEventListener("keydown", (event) => {
   const target = event.target instanceof Element ? event.target : null;
@@ -200,7 +200,7 @@ addEventListener("keydown", (event) => {
   } else current?.view.key?.(event.key);
 });
 
-// --- Light and dark follow the system until somebody chooses.
+// --- The theme follows the system until the user chooses one.
 
 function theme() {
   const root = document.documentElement;
@@ -208,7 +208,7 @@ function theme() {
     const kept = localStorage.getItem("quorate-theme");
     if (kept === "light" || kept === "dark") root.dataset.theme = kept;
   } catch {
-    /* no storage: as the system has it */
+    /* without storage, use the system's theme */
   }
   byId("theme").addEventListener("click", () => {
     const dark = root.dataset.theme ? root.dataset.theme === "dark" : matchMedia("(prefers-color-scheme: dark)").matches;
@@ -216,7 +216,7 @@ function theme() {
     try {
       localStorage.setItem("quorate-theme", root.dataset.theme);
     } catch {
-      /* lasts as long as the page */
+      /* without storage, the choice lasts until a reload */
     }
   });
 }
@@ -245,7 +245,7 @@ function begin() {
   let last = 0;
   const tickOfScreen = (/** @type {number} */ time) => {
     const slowly = time - last > 250;
-    // With reduced motion nothing glides: the picture changes four times a second.
+    // With reduced motion, redraw four times a second instead of animating.
     if (slowly || !calm()) current?.view.frame?.();
     if (slowly) {
       last = time;

@@ -18,7 +18,7 @@
 /** @typedef {{key: Key, all: boolean, end: Key | undefined, address: string, text: string}} Scope */
 
 /**
- * What an address or a field names: one key; with a slash or a star at the end all that begin so.
+ * Parses the scope in a link or an input field: one key, or a prefix if it ends with a slash or a star.
  * @param {string} text
  * @param {(text: string) => Key} read
  * @returns {Scope}
@@ -46,7 +46,7 @@ const scopeOfPrefix = (/** @type {Key} */ key) => ({ key, all: true });
 const momentAddress = (scope, revision) => `#history/${addressOf(scope)}@${revision}`;
 
 /**
- * Newest first. The member finds them behind any number of other changes.
+ * Loads mass deletions, newest first. The member finds them even after many later changes.
  * @param {Key} prefix
  * @param {AbortSignal} [signal]
  * @param {number} [after]
@@ -87,11 +87,11 @@ const deletionText = ({ keys, prefix, by }) =>
   prose(counted(keys, "key", "keys"), prefix && `under ${shown(prefix)}`, "deleted", by && `by ${by}`);
 
 /**
- * Where to go on among changes that are told newest first: before a revision; within one of very many changes, before a part.
+ * A cursor into the changes, newest first. It continues before a revision, or before a part of a very large revision.
  * @typedef {{before: number, part: number}} Place
  */
 /**
- * Newest first; `next` is null at the end of what is kept.
+ * Loads a page of changes, newest first. `next` is null at the end of the retained history.
  * @param {{key: Key, all: boolean}} scope
  * @param {number} limit
  * @param {Partial<Place> & {keys_only?: string}} [options]
@@ -113,7 +113,7 @@ async function changesOf({ key, all }, limit, options) {
 class Past {
   /** Where older changes go on, if there are any. @type {Place | null} */
   older = null;
-  /** What was before this revision is gone. */
+  /** The oldest revision in the retained history. */
   oldest = 0;
   /** Oldest first. @type {Step[]} */
   steps = [];
@@ -126,7 +126,7 @@ class Past {
   constructor(scope) {
     this.scope = scope;
   }
-  /** From the newest change on, again. */
+  /** Reloads, starting from the newest change. */
   async start() {
     [this.steps, this.older, this.#written] = [[], null, new Set()];
     await this.more();
@@ -218,7 +218,7 @@ async function previewOf(scope, plan, signal) {
   return preview;
 }
 /**
- * Has the member run an undo, and check its result.
+ * Asks the member to run an undo and check the result.
  * @param {Scope} scope
  * @param {Plan} plan
  * @param {{keys: number, except: Key[]}} confirmed how many keys were announced, and which were deselected

@@ -1,4 +1,4 @@
-// What takes up the space, and the buttons for a quota that runs out.
+// Space usage by prefix, and the buttons that help when the quota is nearly full.
 
 /**
  * @typedef {{keys: number, bytes: number, history_bytes: number, complete: boolean,

@@ -34,7 +34,7 @@ function stormControl() {
   return {
     start,
     leave: () => (left = true),
-    /** A sentence while a storm is on. */
+    /** The status text during a storm. */
     progress() {
       if (!storm || !isOn()) return "";
       const writes = counted(storm.acknowledged, "acknowledged write", "acknowledged writes");

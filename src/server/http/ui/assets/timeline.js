@@ -1,5 +1,5 @@
-// Changes over time as bars, with two handles: the full one is a moment, the hollow one what it is compared with. A handle
-// stands between two changes, and its place is how many steps had been made by then.
+// A bar chart of changes over time. The solid handle selects a moment, and the hollow one the moment to compare it with.
+// A handle sits between two changes. Its position is the number of steps before it.
 
 /**
  * @param {Past} past
@@ -22,7 +22,7 @@ function timeline(past, moved) {
   const second = handle("Compare with", (place) => moved(then, Math.max(place, then + 1)));
   const picture = sv("svg", { height: high, role: "img", "aria-label": "Changes over time" });
 
-  /** Whether anybody noted when the oldest step was. Else all stands by revision. */
+  /** Whether the oldest step has a recorded time. If not, the axis shows revisions. */
   const timed = () => past.steps.length > 0 && whenOf(past.steps[0].revision) !== null;
   /** @param {Step} step */
   const when = (step) => (timed() ? (whenOf(step.revision) ?? now()) : step.revision);
@@ -72,7 +72,7 @@ function timeline(past, moved) {
     );
   }
   /**
-   * Steps that would lie on each other are one bar.
+   * Merges overlapping steps into one bar.
    * @param {(place: number) => number} x
    */
   function bars(x) {

@@ -1,13 +1,13 @@
-// The keys as a tree of folders. Only rows that one sees are elements, and only folders that one opens are asked for.
+// The keys as a tree of folders. Only visible rows are rendered, and folders are loaded when they are opened.
 
 const ROW = 28;
 /**
- * A folder or a key of the tree. `children` is null until they were asked for; `skipped`: they do not start at the first.
+ * A folder or key. `children` is null until loaded. `skipped` means that the first children aren't loaded.
  * @typedef {{key: Key, name: string, folder: boolean, count: number, depth: number, open: boolean, children: Branch[] | null,
  *   more: boolean, skipped: boolean}} Branch
  */
 /**
- * A line on the screen: a branch, or what leads to the rest of a folder.
+ * A visible row: a branch, or a link that loads more of a folder.
  * @typedef {{branch: Branch, rest?: "before" | "after"}} Row
  */
 
@@ -147,7 +147,7 @@ function keyTree(picked) {
     branch.open = !branch.open;
     if (branch.open && !branch.children) await load(branch);
     list();
-    // What has only one way on is opened as far as it goes, as /registry/ is.
+    // Keep expanding while there is only one subfolder, such as /registry/.
     const only = branch.children?.length === 1 ? branch.children[0] : null;
     if (branch.open && only?.folder && !only.open) await turn(only);
   }
@@ -230,7 +230,7 @@ function keyTree(picked) {
     box: tree,
     go,
     /**
-     * After a change of what keys there are.
+     * Updates the tree after keys were created or deleted.
      * @param {Key} near
      */
     refresh(near) {

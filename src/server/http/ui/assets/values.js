@@ -1,4 +1,4 @@
-// What a value says: as JSON, text, bytes, or a Kubernetes object; and how two texts differ.
+// Shows a value as JSON, text, bytes or a Kubernetes object, and compares two texts.
 
 /** Longer values are shown in part, and offered as a file. */
 const LONG = 256 * 1024;
@@ -14,12 +14,12 @@ function isJson(text) {
   }
 }
 /**
- * A value's text, without marks that would turn the direction of what stands beside it.
+ * A value's text, without the direction marks that could reorder the text around it.
  * @param {string} text
  */
 const shownText = (text) => text.replace(/[^\P{Cf}\u00ad\u200c\u200d]/gu, "\ufffd");
 /**
- * By name, the best first; each makes its element when it is looked at.
+ * The available formats by name, best first. Each creates its element on demand.
  * @param {Uint8Array} data
  * @returns {Map<string, () => Element>}
  */
@@ -42,8 +42,8 @@ function waysToShow(data) {
   );
 }
 /**
- * With line ends and two spaces a level. Only what stands between words is touched: numbers too long for a JavaScript number
- * and names that come twice stay as they are stored.
+ * Indents JSON by two spaces per level. Only whitespace changes, so numbers that are too long for JavaScript
+ * and duplicate names appear as they are stored.
  * @param {string} text
  */
 function indented(text) {
@@ -95,7 +95,7 @@ function hexOf(data) {
 }
 
 /**
- * The fields of a protobuf message: numbers as such, the rest as bytes.
+ * The fields of a protobuf message. Varints become numbers, and other fields stay bytes.
  * @param {Uint8Array} data
  */
 function protobuf(data) {
@@ -132,7 +132,7 @@ function protobuf(data) {
   };
 }
 /**
- * Kubernetes stores protobuf behind four bytes. Type and ObjectMeta have the same fields in every object, so this needs
+ * Kubernetes stores protobuf after a four-byte prefix. Type and ObjectMeta have the same fields in every object, so this needs
  * no schema.
  * @param {Uint8Array} data
  */
@@ -200,7 +200,7 @@ function kubernetesTable(object) {
 }
 
 /**
- * Lines that went and came, with what stayed between them.
+ * Shows removed and added lines, with the unchanged lines between them.
  * @param {string} before
  * @param {string} after
  */
@@ -221,7 +221,7 @@ function diff(before, after) {
   );
 }
 /**
- * The longest common lines by a table; of very long texts all is told as changed.
+ * Finds the longest common subsequence of lines. Very long texts are reported as entirely changed.
  * @param {string[]} a
  * @param {string[]} b
  * @param {(kind: string) => (text: string) => Element} line

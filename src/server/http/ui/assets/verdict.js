@@ -1,7 +1,7 @@
 // Shows the member's diagnosis (src/server/diagnosis/), and adds the buttons for each finding.
 
 /**
- * Something that is true of the cluster. `word` is its effect, `next` what to do first, `steps` and `tools` the rest.
+ * A finding about the cluster. `word` is its effect, and `next` is the first step. `steps` and `tools` offer further ones.
  * @typedef {{level: "good" | "doubt" | "bad", word: string, headline: string, detail?: string, next?: string,
  *   steps?: string[], tools?: () => Child}} Finding
  */
@@ -23,7 +23,7 @@ const troubleOf = (frame, state) => frame.verdict.unhealthy[state.id] ?? null;
 const healthyVoters = (frame) => frame.of.filter((state) => votes(state) && !troubleOf(frame, state));
 
 /**
- * Worst first, and never empty.
+ * The findings, worst first. There is always at least one.
  * @param {Frame | undefined} frame
  * @returns {Finding[]}
  */
@@ -93,7 +93,7 @@ function connectionLost(frame) {
 }
 
 /**
- * Whether a member has come closer to the leader in the last few seconds.
+ * Whether a member's lag has shrunk in the last few seconds.
  * @param {Frame} frame
  * @param {State} state
  */

@@ -1,13 +1,13 @@
-// What is written, as it is written.
+// The Watch view: a live list of changes.
 
-/** So many lines are kept; of those that went the count remains. */
+/** The maximum number of lines. Older lines are dropped, but still counted. */
 const LINES = 1000;
 
 /**
- * Tells every change once and in order, also after a hidden tab or a lost connection. Returns what ends it.
+ * Reports every change once and in order, even after the tab was hidden or disconnected. Returns a function that cancels it.
  * @param {Key} key
  * @param {Key | undefined} end
- * @param {number} start the first revision to tell; 0: what comes from here on
+ * @param {number} start the first revision to report, or 0 for new changes only
  * @param {(changes: Change[]) => void} came
  * @param {{connected?: () => void, begun?: (revision: number) => void, missed?: (until: number) => void, failed?: (error: unknown) => void}} [hooks]
  */
@@ -136,7 +136,7 @@ function watchView(box, address) {
     },
     {
       connected: () => put(trouble),
-      // What was written just before gives an idea of what will come.
+      // Show the most recent changes for context.
       begun: (revision) =>
         attempt(async () => {
           const [{ changes }] = await Promise.all([changesOf(scope, 30, { before: revision + 1, part: 0 }), loadTimes()]);
