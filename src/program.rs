@@ -195,7 +195,7 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
     let env = Env::real();
     let log = match telemetry::start(&config, &env) {
         Ok(guard) => guard,
-        Err(error) => return fail(&format!("cannot start logging: {error:#}"), 1),
+        Err(error) => return fail_member(&format!("cannot start logging: {error:#}")),
     };
     end_on_panic();
     tracing::info!(
@@ -214,8 +214,12 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
     drop(log);
     match outcome {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) => fail(&format!("{error:#}"), 1),
+        Err(error) => fail_member(&format!("{error:#}")),
     }
+}
+
+fn fail_member(error: &str) -> ExitCode {
+    fail(&server::with_next_step(error), 1)
 }
 
 /// Aborts the process on any panic, so that its supervisor restarts it. A member that has lost a task would keep

@@ -9,6 +9,7 @@
 //! | [`telemetry`] | logs and metrics |
 //! | [`tls`] | certificates and TLS sessions |
 //! | [`sha256`] | the checksum of backups |
+//! | [`json_error`] | JSON errors without Rust type names |
 //! | [`commit`] | the commit that the program was built from |
 //! | [`canary`] | planted bugs |
 #![cfg_attr(test, allow(clippy::unwrap_used, reason = "a test may panic"))]
@@ -17,6 +18,7 @@ pub mod canary;
 pub mod commit;
 pub mod config;
 pub mod env;
+pub mod json_error;
 pub mod memory;
 pub mod sha256;
 pub mod telemetry;

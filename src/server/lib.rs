@@ -16,6 +16,7 @@
 //! |---|---|
 //! | [`mod@run`] | the process |
 //! | [`signals`] | SIGTERM and SIGINT, and the shutdown deadline |
+//! | [`next_step`] | what to do about a fatal error |
 //! | [`report`] | reports the member's status to systemd |
 //! | [`mod@serve`] | the member, step by step |
 //! | [`raft_side`] [`api_side`] | its two halves: consensus, and serving clients |
@@ -36,6 +37,7 @@ pub mod undo;
 
 mod api_side;
 mod front;
+mod next_step;
 mod ports;
 mod raft_side;
 mod report;
@@ -43,6 +45,7 @@ mod run;
 mod serve;
 mod signals;
 
+pub use next_step::with_next_step;
 pub use run::run;
 pub use run::run_with_snapshot;
 pub use serve::{serve, serve_with_snapshot};

@@ -106,7 +106,10 @@ async fn life(
     if let Err(error) = &ended
         && !error.is::<StartAgain>()
     {
-        tracing::error!("{error:#}");
+        tracing::error!(
+            "{}",
+            super::next_step::with_next_step(&format!("{error:#}"))
+        );
     }
     ended.and(served)
 }

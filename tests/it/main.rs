@@ -21,6 +21,7 @@ mod dev;
 mod doctor;
 mod durability;
 mod failover;
+mod fatal_errors;
 mod full_disk;
 mod half_broken;
 mod holding;

@@ -15,6 +15,7 @@ Each member serves these metrics at `/metrics`, on the client port and on `--lis
 [Monitoring](monitoring.md) says which to watch first, and [Compatibility](compatibility.md) lists the differences from etcd.
 
 A histogram has the series `_bucket` (with the additional label `le`), `_sum` and `_count`.
+The labels `To`, `From`, `Local` and `Remote` hold member IDs.
 ";
 
 /// Each section's title, and the prefixes of its metrics.
@@ -28,7 +29,6 @@ const SECTIONS: &[(&str, &[&str])] = &[
 /// When the metrics that a new single member lacks appear. The first matching prefix counts.
 const CONDITIONS: &[(&str, &str)] = &[
     ("etcd_debugging_server_alarms", "during an alarm"),
-    ("etcd_network_", "with peers"),
     (
         "etcd_server_healthcheck",
         "after a request for `/livez` or `/readyz`",
@@ -156,7 +156,9 @@ fn page(all: &Metrics, by_default: &Metrics) -> String {
     }));
     for (name, Metric { kind, help, labels }) in all {
         let labels = Vec::from_iter(labels.iter().map(String::as_str)).join(", ");
-        let only = match by_default.contains_key(name) {
+        // These appear at the first contact with a peer, whatever the settings.
+        let is_per_peer = name.starts_with("etcd_network_");
+        let only = match by_default.contains_key(name) || is_per_peer {
             true => String::new(),
             false => condition(name),
         };

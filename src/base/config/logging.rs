@@ -108,7 +108,8 @@ pub(super) fn rotation(
     let json: RotationJson = match text {
         "" => RotationJson::default(),
         text => serde_json::from_str(&text.to_lowercase()).map_err(|error| {
-            ConfigError::new(format!("invalid --log-rotation-config-json: {error}"))
+            let cause = crate::json_error::describe(&error);
+ConfigError::new(format!("invalid --log-rotation-config-json: {cause}; `quorate serve --help` shows an example"))
         })?,
     };
     let megabytes = if json.maxsize == 0 {

@@ -11,6 +11,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const HEAD: &str = "{\n  \"checksum\": \"";
+const NEXT_STEP: &str = "replace this member, or restore a backup if it is the only one";
 
 pub fn copy_of(path: &Path) -> PathBuf {
     path.with_extension("json.copy")
@@ -35,10 +36,18 @@ pub fn read<T: DeserializeOwned>(disk: &dyn Disk, path: &Path) -> io::Result<Opt
     match read_file(disk, path)? {
         Some(bytes) if bytes.starts_with(HEAD.as_bytes()) => Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            "neither the file nor its second copy is intact",
+            format!("neither the file nor its second copy is intact; {NEXT_STEP}"),
         )),
         left => Ok(left),
     }
+}
+
+/// Parses the bytes that [`read`] returned for `path`.
+pub fn parse<T: DeserializeOwned>(bytes: &[u8], path: &Path) -> io::Result<T> {
+    serde_json::from_slice(bytes).map_err(|error| {
+        let (path, cause) = (path.display(), crate::json_error::describe(&error));
+        io::Error::other(format!("{path} is damaged: {cause}; {NEXT_STEP}"))
+    })
 }
 
 /// Makes both copies equal to `value` and gives them a checksum. Returns whether the file itself was damaged.

@@ -9,6 +9,7 @@ use super::trust::{Rules, ServerVerifier, Trust};
 use crate::config::{Allowed, CertificateFiles, TlsProtocol, TlsSettings};
 use crate::env::network::{BoxFuture, Listener, Network, without_security};
 use crate::env::{Stream, Worker};
+use anyhow::Context;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, Connection};
 use std::io;
@@ -57,11 +58,14 @@ impl ClientTlsSettings {
         let provider = protocol::provider(&self.protocol);
         let trust = match &self.trusted_ca_file {
             _ if self.skips_verification => None,
-            Some(file) => Some(Trust::of(files.certificates(file)?, &provider)?),
+            Some(file) => Some(Trust::of_file(files, file, &provider)?),
             None => Some(Trust::of_this_machine(&provider)?),
         };
         let trust = match (trust, &self.crl_file) {
-            (Some(trust), Some(file)) => Some(trust.without(&files.revocation_lists(file)?)?),
+            (Some(trust), Some(file)) => {
+                let trust = trust.without(&files.revocation_lists(file)?);
+                Some(trust.with_context(|| format!("cannot use {}", file.display()))?)
+            }
             (trust, _) => trust,
         };
         let verifier = ServerVerifier::new(trust, Rules::of(&self.allowed)?, &provider);

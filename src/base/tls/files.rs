@@ -74,7 +74,7 @@ impl Files {
     /// All certificates in a file. Fails if there are none.
     pub(super) fn certificates(&self, path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
         let found = CertificateDer::pem_slice_iter(&self.pem(path)).collect::<Result<Vec<_>, _>>();
-        let found = found.with_context(|| format!("{} is not PEM", path.display()))?;
+        let found = found.map_err(|error| pem::malformed(path, &error))?;
         ensure!(!found.is_empty(), "no certificate in {}", path.display());
         let found: Vec<_> = found
             .into_iter()

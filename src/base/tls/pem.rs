@@ -2,6 +2,8 @@
 
 use super::certificate::{ANY_USAGE, CLIENT_USAGE, SERVER_USAGE};
 use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::Error;
+use std::path::Path;
 use x509_cert::der::asn1::{AnyRef, ObjectIdentifier};
 use x509_cert::der::{self, Decode, Reader, SliceReader, Tag, Tagged};
 
@@ -14,6 +16,18 @@ pub fn normalize(file: &[u8]) -> Vec<u8> {
         .replace(JOINED, "-----\n-----BEGIN ")
         .replace(" TRUSTED CERTIFICATE-----", " CERTIFICATE-----")
         .into_bytes()
+}
+
+/// Replaces the parser's messages, which show lines as lists of numbers.
+pub(super) fn malformed(path: &Path, error: &Error) -> anyhow::Error {
+    let cause = match error {
+        Error::MissingSectionEnd { .. } => "an END line is missing",
+        Error::IllegalSectionStart { .. } => "a BEGIN line is malformed",
+        Error::Base64Decode(_) => "a block is not valid base64",
+        _ => "a block cannot be read",
+    };
+    let path = path.display();
+    anyhow::anyhow!("{path} is not PEM: {cause}; replace the file with an intact copy")
 }
 
 pub(super) fn has_joined_blocks(file: &[u8]) -> bool {

@@ -280,12 +280,15 @@ impl Port {
         let pair = pair.context("there is no certificate for this port")?;
         let presented = protocol::presented(files, pair, &provider)?;
         let trust = match &settings.trusted_ca_file {
-            Some(file) => Some(Trust::of(files.certificates(file)?, &provider)?),
+            Some(file) => Some(Trust::of_file(files, file, &provider)?),
             None if settings.client_cert_auth => Some(Trust::of_this_machine(&provider)?),
             None => None,
         };
         let trust = match (trust, &settings.crl_file) {
-            (Some(trust), Some(file)) => Some(trust.without(&files.revocation_lists(file)?)?),
+            (Some(trust), Some(file)) => {
+                let trust = trust.without(&files.revocation_lists(file)?);
+                Some(trust.with_context(|| format!("cannot use {}", file.display()))?)
+            }
             (trust, _) => trust,
         };
         let rules = Rules::of(&settings.allowed)?;

@@ -6,6 +6,7 @@
 //! by a CA in that file.
 
 use super::certificate::{Certificate, Purpose, Signed, content_of};
+use super::files::Files;
 use super::revocation::Revoked;
 use crate::config::Allowed;
 use anyhow::{Context, ensure};
@@ -25,6 +26,7 @@ use rustls::{
     SignatureScheme,
 };
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use x509_cert::der::{Decode, Encode};
 use x509_cert::spki::SubjectPublicKeyInfoOwned;
@@ -42,7 +44,16 @@ pub(super) struct Trust {
 }
 
 impl Trust {
-    pub(super) fn of(
+    pub(super) fn of_file(
+        files: &Files,
+        path: &Path,
+        provider: &Arc<CryptoProvider>,
+    ) -> anyhow::Result<Self> {
+        Self::of(files.certificates(path)?, provider)
+            .with_context(|| format!("cannot use {}", path.display()))
+    }
+
+    fn of(
         certificates: Vec<CertificateDer<'static>>,
         provider: &Arc<CryptoProvider>,
     ) -> anyhow::Result<Self> {
@@ -54,7 +65,9 @@ impl Trust {
             if read.is_ca || read.is_version_1 {
                 roots
                     .add(certificate.clone())
-                    .context("cannot use a CA certificate")?;
+                    // The cause is only the name of a Rust variant.
+                    .ok()
+                    .context("a CA certificate is malformed or unsupported; issue it again")?;
             }
             listed.push((certificate, read));
         }

@@ -204,19 +204,29 @@ impl Private {
 
 impl Signer {
     pub(super) fn new(settings: &SignedTokens, env: &Env) -> anyhow::Result<Self> {
-        let method = Method::named(&settings.method).context(INVALID)?;
+        let method = Method::named(&settings.method)
+            .with_context(|| format!("unknown sign-method {:?}", settings.method))
+            .context(INVALID)?;
+        let unusable = |kind: &str, path: Option<&PathBuf>| {
+            let path = path.cloned().unwrap_or_default();
+            let (path, method) = (path.display(), &settings.method);
+            anyhow::anyhow!("{path} has no {kind} key for {method}; check the file and sign-method")
+                .context(INVALID)
+        };
         let private_text = read(settings.private_key.as_ref(), env.disk.as_ref())?;
         let public_text = read(settings.public_key.as_ref(), env.disk.as_ref())?;
-        let private = private_text
-            .as_deref()
-            .map(|text| method.private(text).context(INVALID));
+        let private = private_text.as_deref().map(|text| {
+            method
+                .private(text)
+                .ok_or_else(|| unusable("private", settings.private_key.as_ref()))
+        });
         let private = private.transpose()?;
         let (given, made) = match (method, &private) {
             (Method::Hmac(_), _) => (None, private_text.filter(|text| !text.is_empty())),
             (_, private) => {
-                let given = public_text
-                    .as_deref()
-                    .map(|text| public(text).context(INVALID));
+                let given = public_text.as_deref().map(|text| {
+                    public(text).ok_or_else(|| unusable("public", settings.public_key.as_ref()))
+                });
                 (given.transpose()?, private.as_ref().map(Private::public))
             }
         };
@@ -296,8 +306,13 @@ fn read(path: Option<&PathBuf>, disk: &dyn Disk) -> anyhow::Result<Option<Vec<u8
     let Some(path) = path else {
         return Ok(None);
     };
-    let text = read_file(disk, path).context(INVALID)?;
-    text.context(INVALID).map(Some)
+    let shown = path.display();
+    let text = read_file(disk, path)
+        .with_context(|| format!("cannot read {shown}"))
+        .context(INVALID)?;
+    text.with_context(|| format!("{shown} does not exist; check the path"))
+        .context(INVALID)
+        .map(Some)
 }
 
 #[cfg(test)]

@@ -135,7 +135,7 @@ impl DataDir {
         let shown = data_dir.display();
         check_owner(disk.as_ref(), data_dir, cluster, node)?;
         check_formats(&member_dir, &disk)
-            .with_context(|| format!("this version cannot read data directory {shown}"))?;
+            .with_context(|| format!("cannot use data directory {shown}"))?;
         let open = || format!("cannot create data directory {shown}");
         let lock = lock(disk.as_ref(), data_dir, &member_dir)?;
         // Check again, because another process may have written to it before we took the lock.
@@ -442,8 +442,7 @@ pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Optio
         return Ok(None);
     };
     // Check the version first, because this build may be unable to parse a newer format.
-    let version: VersionOnly =
-        serde_json::from_slice(&bytes).with_context(|| format!("{shown} is damaged"))?;
+    let version: VersionOnly = mirrored_file::parse(&bytes, &path)?;
     if version.format_version > DATA_FORMAT_VERSION {
         bail!(
             "{shown}: the data directory has format {}, newer than this version supports \
@@ -451,9 +450,7 @@ pub fn read_identity(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<Optio
             version.format_version
         );
     }
-    Ok(Some(
-        serde_json::from_slice(&bytes).with_context(|| format!("{shown} is damaged"))?,
-    ))
+    Ok(Some(mirrored_file::parse(&bytes, &path)?))
 }
 
 fn holds_something(disk: &dyn Disk, member_dir: &Path) -> anyhow::Result<bool> {

@@ -349,8 +349,11 @@ impl RaftStateMachine<TypeConfig> for Applier {
                     Ok(fresh)
                 } else {
                     Err(io::Error::other(format!(
-                        "the snapshot is labelled {expected:?} but contains {:?}",
-                        fresh.applied()
+                        "the snapshot is labelled {} but contains {}",
+                        expected.map_or_else(|| "nothing".to_owned(), |it| it.to_string()),
+                        fresh
+                            .applied()
+                            .map_or_else(|| "nothing".to_owned(), |it| it.to_string())
                     )))
                 }
             })?;

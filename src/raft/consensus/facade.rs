@@ -11,6 +11,7 @@ use super::membership;
 use super::openraft_config;
 use super::quorum_round::AskingOrder;
 use super::status::{Role, Status};
+use super::stop_reason;
 use crate::apply::applier::{Applier, SharedStore};
 use crate::apply::key_counter::KeyCounter;
 use crate::apply::proposals::{Proposals, Receipt};
@@ -25,7 +26,7 @@ use crate::type_config::{
 };
 use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::errors::{ClientWriteError, Fatal, InitializeError, RaftError};
+use openraft::errors::{ClientWriteError, InitializeError, RaftError};
 use openraft::raft::{AppendEntriesRequest, ClientWriteResult};
 use openraft::{Raft, ServerState};
 use quorate_base::env::Randomness;
@@ -160,7 +161,10 @@ impl Consensus {
             log_store,
             applier,
         );
-        let raft = raft.await.map_err(io::Error::other)?;
+        let raft = raft.await.map_err(|error| match error {
+            RaftError::Fatal(fatal) => stop_reason::io_error(&fatal),
+            RaftError::APIError(error) => io::Error::other(error),
+        })?;
         let inner = Inner {
             raft,
             log,
@@ -268,7 +272,8 @@ impl Consensus {
     pub async fn bootstrap(&self, members: BTreeMap<NodeId, MemberNode>) -> io::Result<()> {
         match self.inner.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(io::Error::other(error)),
+            Err(RaftError::Fatal(fatal)) => Err(stop_reason::io_error(&fatal)),
+            Err(RaftError::APIError(error)) => Err(io::Error::other(error)),
         }
     }
 
@@ -337,7 +342,7 @@ impl Consensus {
             .trigger()
             .transfer_leader(to)
             .await
-            .map_err(io::Error::other)
+            .map_err(|fatal| stop_reason::io_error(&fatal))
     }
 
     /// Starts building a snapshot, if none is being built.
@@ -347,7 +352,7 @@ impl Consensus {
             .trigger()
             .snapshot()
             .await
-            .map_err(io::Error::other)
+            .map_err(|fatal| stop_reason::io_error(&fatal))
     }
 
     /// Purges the log up to an index, but never past the current snapshot.
@@ -357,7 +362,7 @@ impl Consensus {
             .trigger()
             .purge_log(upto)
             .await
-            .map_err(io::Error::other)
+            .map_err(|fatal| stop_reason::io_error(&fatal))
     }
 
     /// Ends the stream of entries to a peer, so that the log can be purged past the entries in flight. The peer then
@@ -463,9 +468,7 @@ impl Consensus {
         let mut alive = self.inner.raft.server_metrics();
         while alive.changed().await.is_ok() {}
         match &self.inner.raft.metrics().borrow_watched().running_state {
-            Err(Fatal::StorageError(error)) => error.to_string(),
-            Err(Fatal::Panicked) => "consensus panicked".to_owned(),
-            Err(Fatal::Stopped) => "consensus stopped".to_owned(),
+            Err(fatal) => stop_reason::describe(fatal),
             Ok(()) => "consensus has exited".to_owned(),
         }
     }

@@ -10,6 +10,7 @@
 //! * [`disk_space`] puts a member with a full disk on standby.
 //! * [`election`] detects a failed leader. [`reports`] describes the health of each member's disk and links.
 //! * [`single_member`] lets one survivor continue alone after the quorum is lost.
+//! * [`stop_reason`] describes fatal errors.
 
 pub(super) mod disk_space;
 pub(super) mod election;
@@ -23,6 +24,7 @@ pub(super) mod read_index;
 mod reports;
 pub(super) mod single_member;
 pub(super) mod status;
+mod stop_reason;
 
 #[cfg(test)]
 mod suite_tests;

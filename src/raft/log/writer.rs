@@ -113,9 +113,8 @@ impl Writer {
             segment,
             pool,
         };
-        let path = writer.pool.path(writer.segment.header.sequence);
         writer.write_state();
-        writer.close_group().map_err(LogError::io("write", path))?;
+        writer.close_group()?;
         Ok(writer)
     }
 
@@ -274,21 +273,28 @@ impl Writer {
     }
 
     /// Marks the group's last record and writes the part of the group that is still buffered.
-    fn close_group(&mut self) -> io::Result<()> {
+    fn close_group(&mut self) -> Result<(), LogError> {
         self.link = record::close_group(&mut self.buffer[self.last_record..], self.seed);
         self.write_buffer()?;
         self.group += 1;
         Ok(())
     }
 
-    fn write_buffer(&mut self) -> io::Result<()> {
+    fn write_buffer(&mut self) -> Result<(), LogError> {
         let file = &self.segment.file;
+        let failed = |source: io::Error| LogError::Io {
+            action: "write",
+            path: self.pool.path(self.segment.header.sequence),
+            source,
+        };
         // Planted bug: the write is acknowledged without a sync.
         if planted(Canary::AcknowledgeBeforeFsync) {
-            file.write_all_at(&self.buffer, self.offset)?;
+            file.write_all_at(&self.buffer, self.offset)
+                .map_err(failed)?;
         } else {
             let begun = Instant::now();
-            file.write_durably_at(&self.buffer, self.offset)?;
+            file.write_durably_at(&self.buffer, self.offset)
+                .map_err(failed)?;
             let took = begun.elapsed();
             self.syncs.durations.observe(took);
             self.syncs.latencies.observe(took);

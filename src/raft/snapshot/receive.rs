@@ -489,8 +489,13 @@ fn check(
     let same = held.to_meta().map_err(internal)? == receiving.label.to_meta().map_err(internal)?;
     if !same {
         return Err(internal(format!(
-            "it is labelled {:?} but contains {:?}",
-            receiving.label.last, held.last
+            "it is labelled {} but contains {}",
+            receiving
+                .label
+                .last
+                .map_or_else(|| "nothing".to_owned(), |it| it.to_string()),
+            held.last
+                .map_or_else(|| "nothing".to_owned(), |it| it.to_string())
         ))
         .into());
     }

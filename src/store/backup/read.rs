@@ -178,6 +178,7 @@ impl Reader<'_> {
             return Err(damaged("manifest checksum mismatch"));
         }
         let manifest: Manifest = serde_json::from_slice(&json)
+            .map_err(|error| quorate_base::json_error::describe(&error))
             .map_err(|error| damaged(&format!("cannot parse the manifest: {error}")))?;
         let is_name = |name: &str| !name.is_empty() && !name.contains('/') && name != "..";
         if !manifest.files.iter().all(|file| is_name(&file.name)) {

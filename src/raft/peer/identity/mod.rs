@@ -261,8 +261,7 @@ impl Pins {
         {
             None => PinsFile::default(),
             Some(bytes) => {
-                let file: PinsFile = serde_json::from_slice(&bytes)
-                    .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))?;
+                let file: PinsFile = mirrored_file::parse(&bytes, &path)?;
                 if file.format_version > PINS_FORMAT_VERSION {
                     return Err(io::Error::other(format!(
                         "{} has format {}, newer than this version supports (up to {PINS_FORMAT_VERSION})",
