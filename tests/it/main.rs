@@ -29,6 +29,7 @@ mod http;
 mod kubectl_aftermath;
 mod kubectl_habits;
 mod kubectl_past;
+mod kubectl_present;
 mod kubectl_reading;
 mod lease;
 mod library;

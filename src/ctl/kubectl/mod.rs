@@ -14,6 +14,7 @@
 //! | [`patterns`] [`consumers`] | repeated changes; the workloads that use a ConfigMap, Secret or claim |
 //! | [`roots`] [`plan`] [`manifests`] [`apply`] | what a restore starts from; its report; its YAML; how to apply that |
 //! | [`volumes`] [`owners`] [`obstacles`] | what became of a claim's disk; owner references; what would make the apply fail |
+//! | [`present`] [`fields`] [`conflicts`] | what is alive now; the values that stay for its sake; what a deletion would cost |
 //! | [`helm`] | a release's records and hooks |
 //! | [`text`] | values, tables and commands for a terminal |
 
@@ -23,8 +24,10 @@ mod apply;
 mod change;
 mod changes;
 mod clock;
+mod conflicts;
 mod consumers;
 mod diff;
+mod fields;
 mod file;
 mod get;
 mod helm;
@@ -36,6 +39,7 @@ mod options;
 mod owners;
 mod patterns;
 mod plan;
+mod present;
 mod renewals;
 mod restore;
 mod roots;

@@ -105,23 +105,11 @@ fn overwrite(plan: &mut Plan, location: &Location) {
     else {
         return;
     };
-    let (old, is_replaced) = (manifest::of(found.object.clone()), found.is_replaced());
-    if manifest::cannot_replace(&old, now) {
-        let text = "exists with other values in fields that can't be changed, so the commands delete it first.";
-        plan.warn(location, text);
-        let delete = format!("kubectl delete {} --timeout=10m", arguments(location));
-        return plan.run(Stage::Delete, delete);
+    if plan.deleted.contains(location) {
+        return;
     }
+    let old = manifest::of(found.object.clone());
     let patch = without_additions(&old, &manifest::of(now.clone()));
-    if is_replaced {
-        let advice =
-            ". If kubectl reports an immutable field, delete the new object and apply again.";
-        plan.list(
-            "! Created again since, and will be overwritten: ",
-            location,
-            advice,
-        );
-    }
     match patch.map(|it| it.to_string()) {
         Some(patch) if patch.len() > PATCH_BYTES_MAX => {
             plan.warn(location, "may keep fields that were added later.");

@@ -204,9 +204,32 @@ pub(super) struct Restore {
     /// Leave out objects that exist now
     #[arg(long)]
     pub(super) missing: bool,
+    /// Also restore what could destroy something or repeat work; the report says which of these applies
+    #[arg(long, value_name = "WHAT", value_delimiter = ',')]
+    pub(super) include: Vec<Include>,
     /// How to print the objects
     #[arg(long, short, value_name = "FORMAT", default_value = "yaml")]
     pub(super) output: Format,
+}
+
+/// What a restore leaves alone by default.
+#[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(super) enum Include {
+    Fields,
+    Contents,
+    Conflicts,
+    Jobs,
+}
+
+impl Include {
+    pub(super) fn flag(self) -> &'static str {
+        match self {
+            Self::Fields => "--include=fields",
+            Self::Contents => "--include=contents",
+            Self::Conflicts => "--include=conflicts",
+            Self::Jobs => "--include=jobs",
+        }
+    }
 }
 
 /// The command without the connection flags, which man pages and completions add themselves.

@@ -89,6 +89,7 @@ pub(super) async fn link(timeline: &Timeline<'_>, plan: &mut Plan) -> Result<(),
         for reference in references {
             let owner = locate(&history, &names, &location, &reference);
             let living = owner.filter(|it| history.is_intact(it) && !plan.is_swept(it));
+            let living = living.filter(|it| !plan.deleted.contains(*it));
             let now = living.and_then(|it| history.current(it)?.ok());
             if timeline.is_live && now.is_some_and(|it| reference["uid"] == it.uid()) {
                 words.push(shell_word(&reference.to_string()));

@@ -1,8 +1,10 @@
 //! The objects that a restore brings back, and the report that it prints.
 
 use super::history::History;
+use super::options::Include;
 use super::text::{note, shell_word};
 use crate::kubernetes::location::{DEFINITIONS, NAMESPACES};
+use crate::kubernetes::progress::Progress;
 use crate::kubernetes::{Location, Object, resource};
 use crate::print::counted;
 use quorate_base::types::Revision;
@@ -22,6 +24,8 @@ pub(super) struct Found {
     pub(super) is_terminating: bool,
     /// The owner references that are safe to print.
     pub(super) owners: Vec<Value>,
+    /// The work that it would repeat if it were created again.
+    pub(super) progress: Option<Progress>,
 }
 
 impl Found {
@@ -33,6 +37,7 @@ impl Found {
             exists: false,
             is_terminating: false,
             owners: Vec::new(),
+            progress: None,
         }
     }
 
@@ -63,6 +68,9 @@ pub(super) enum Stage {
 pub(super) struct Plan {
     /// Whether objects that still exist are left out.
     pub(super) only_missing: bool,
+    pub(super) included: Vec<Include>,
+    /// Existing objects that the commands delete because of an immutable field, and their dependents.
+    pub(super) deleted: BTreeSet<Location>,
     pub(super) objects: BTreeMap<Location, Found>,
     /// Existing objects that the commands take away from an owner that is being deleted.
     pub(super) detached: BTreeMap<Location, Object>,
@@ -116,6 +124,17 @@ impl Plan {
     pub(super) fn leave_out(&mut self, location: &Location, reason: &str) {
         self.objects.remove(location);
         self.list(&format!("left out ({reason}): "), location, "");
+    }
+
+    pub(super) fn includes(&self, what: Include) -> bool {
+        self.included.contains(&what)
+    }
+
+    /// Leaves an object out, and names the flag that includes it.
+    pub(super) fn hold_back(&mut self, location: &Location, reason: &str, what: Include) {
+        self.objects.remove(location);
+        let advice = format!(". To restore anyway, add {}.", what.flag());
+        self.list(&format!("left out ({reason}): "), location, &advice);
     }
 
     pub(super) fn warn(&mut self, location: &Location, text: &str) {

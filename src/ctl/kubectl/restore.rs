@@ -2,15 +2,15 @@
 
 use super::answer::Answer;
 use super::history::History;
-use super::options::Restore;
+use super::options::{Include, Restore};
 use super::plan::{Found, Plan};
+use super::present::{self, Present, contents};
 use super::roots::{self, Roots};
 use super::timeline::Timeline;
-use super::{get, manifests, obstacles, owners, target, volumes};
+use super::{conflicts, fields, get, manifests, obstacles, owners, target, volumes};
 use crate::kubernetes::location::{DEFINITIONS, NAMESPACES};
 use crate::kubernetes::manifest::{self, CLAIMS};
-use crate::kubernetes::resource::{self, Resource};
-use crate::kubernetes::{Location, Object, Selection};
+use crate::kubernetes::{Location, Object, Selection, resource};
 use crate::outcome::Failure;
 use quorate_base::types::Revision;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,6 +36,7 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
         .await?;
     let mut plan = Plan::default();
     plan.only_missing = options.missing;
+    plan.included.clone_from(&options.include);
     let found = roots::find(timeline, &target, at, &namespaces, &mut plan).await;
     if found.is_err() {
         // The disks could be gone by the time that the user has corrected the command. If they can't be read either,
@@ -44,7 +45,11 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
         volumes::print_endangered(timeline, namespace).await.ok();
     }
     let roots = found?;
-    let living = add_contents(timeline, &mut plan, &roots, at.is_none()).await?;
+    let history = surroundings(timeline, &roots).await?;
+    let living = add_contents(timeline, &history, &mut plan, &roots, at.is_none());
+    for (location, found) in &mut plan.objects {
+        found.progress = present::work_done(timeline, &history, location, found);
+    }
     let wanted: BTreeSet<_> = plan.objects.keys().cloned().collect();
     add_prerequisites(timeline, &mut plan, &namespaces).await?;
     report_half_deleted(timeline, &mut plan, |it| {
@@ -54,9 +59,12 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
     leave_dependents_alone(&mut plan, &roots, &living);
     let is_named = |it: &Location| roots.contains_key(it) && target.is_named();
     leave_out(&mut plan, living, is_named, timeline.is_live);
+    leave_out_work(&mut plan, is_named, timeline.is_live);
     if !options.objects.show_secrets {
         hide_secrets(&mut plan);
     }
+    respect_present(timeline, &history, &mut plan, &roots).await?;
+    drop(history);
     // Another cluster has a kube-system of its own.
     let is_rebuilt = namespaces.deletion(&Location::new(NAMESPACES, "", "kube-system"));
     volumes::rebind(timeline, &mut plan, is_rebuilt.is_some()).await?;
@@ -77,21 +85,53 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
     })
 }
 
-/// Adds the requested objects (`roots`), and everything that Kubernetes deletes along with them. Returns the objects
-/// around them that are known to exist now.
-async fn add_contents(
-    timeline: &Timeline<'_>,
-    plan: &mut Plan,
+/// The history of every object that can belong to `roots`.
+async fn surroundings<'t>(
+    timeline: &'t Timeline<'_>,
     roots: &Roots,
-    is_deletion: bool,
-) -> Result<Uids, Failure> {
+) -> Result<History<'t>, Failure> {
     let earliest = roots.values().min().copied().unwrap_or(timeline.oldest());
     let scope = owners::scope(roots.keys());
     let from = match scope.namespace {
         Some(_) => earliest,
         None => prelude(timeline, earliest),
     };
-    let history = timeline.history_since(&scope, from).await?;
+    timeline.history_since(&scope, from).await
+}
+
+/// Keeps the plan from destroying what is alive now.
+async fn respect_present(
+    timeline: &Timeline<'_>,
+    history: &History<'_>,
+    plan: &mut Plan,
+    roots: &Roots,
+) -> Result<(), Failure> {
+    let has_custom =
+        (plan.objects.values()).any(|it| it.exists && it.object.built_in_kind().is_empty());
+    let folder = Selection::folder(DEFINITIONS);
+    let definitions = match has_custom {
+        true => Some(timeline.history_since(&folder, timeline.newest()).await?),
+        false => None,
+    };
+    let present = Present::new(history);
+    fields::keep(plan, &present, definitions.as_ref());
+    match timeline.is_live {
+        true => conflicts::settle(plan, &present, roots),
+        false => fields::warn_of_snapshot(plan),
+    }
+    Ok(())
+}
+
+/// Adds the requested objects (`roots`), and everything that Kubernetes deletes along with them. Returns the objects
+/// around them that are known to exist now.
+fn add_contents(
+    timeline: &Timeline<'_>,
+    history: &History<'_>,
+    plan: &mut Plan,
+    roots: &Roots,
+    is_deletion: bool,
+) -> Uids {
+    let earliest = roots.values().min().copied().unwrap_or(timeline.oldest());
     let (mut dependents, mut living) = (BTreeMap::<_, Vec<_>>::new(), Uids::new());
     let mut unreadable = Vec::new();
     for location in history.locations().filter(|it| !it.is_bookkeeping()) {
@@ -113,10 +153,10 @@ async fn add_contents(
             _ => {}
         }
     }
-    let (mut seen, mut containers) = (roots.clone(), Vec::new());
+    let (mut seen, mut containers, mut spared) = (roots.clone(), Vec::new(), Vec::new());
     let mut pending: Vec<_> = roots.iter().map(|(at, it)| (at, *it)).collect();
     while let Some((location, revision)) = pending.pop() {
-        plan.add(&history, location, revision);
+        plan.add(history, location, revision);
         let object = plan.objects.get(location).map(|it| &it.object);
         let owned = object.and_then(|it| dependents.remove(it.uid()));
         let mut below = owned.unwrap_or_default();
@@ -130,6 +170,9 @@ async fn add_contents(
             }
         }
         below.retain(|it| history.version_at(it, revision).is_some());
+        if timeline.is_live {
+            spared.extend(spare(history, plan, location, roots, &living, &mut below));
+        }
         for next in below {
             if seen.contains_key(next) {
                 continue;
@@ -140,6 +183,9 @@ async fn add_contents(
                 _ => pending.push((next, revision)),
             }
         }
+    }
+    for (location, flag) in spared.into_iter().filter(|it| !seen.contains_key(it.0)) {
+        plan.hold_back(location, "its CRD or namespace is in use", flag);
     }
     for (location, why) in unreadable {
         let was_there = |revision: &Revision| history.version_at(location, *revision).is_some();
@@ -152,9 +198,50 @@ async fn add_contents(
     for (contents, revision) in containers.iter().filter(|_| is_deletion) {
         let gone = history.locations().filter(|it| contents.contains(it));
         let gone = gone.filter(|it| !seen.contains_key(it) && !it.is_bookkeeping());
-        warn_of_prelude(timeline, plan, &history, gone, *revision);
+        warn_of_prelude(timeline, plan, history, gone, *revision);
     }
-    Ok(living)
+    living
+}
+
+/// Going back to an earlier version of a definition doesn't change its resources. The same goes for a namespace that is
+/// only in the plan because of its living owner. Removes such contents from `below`, and returns those that have changed
+/// since, each with the flag that includes it.
+fn spare<'h>(
+    history: &History<'_>,
+    plan: &Plan,
+    container: &Location,
+    roots: &Roots,
+    living: &Uids,
+    below: &mut Vec<&'h Location>,
+) -> Vec<(&'h Location, Include)> {
+    let Some(found) = plan.objects.get(container).filter(|it| it.exists) else {
+        return Vec::new();
+    };
+    let is_owned = !roots.contains_key(container)
+        && found.object.owners().any(|it| living.contains_key(it.uid));
+    let applies = container.folder == DEFINITIONS || container.folder == NAMESPACES && is_owned;
+    let is_blocked =
+        (found.now.as_ref()).is_some_and(|now| manifest::cannot_replace(&found.object, now));
+    let flag = if is_blocked {
+        Include::Conflicts
+    } else {
+        Include::Contents
+    };
+    // With --missing, the deleted contents are all that the user can have meant.
+    if !applies || plan.includes(flag) || plan.only_missing && !is_blocked {
+        return Vec::new();
+    }
+    let mut changed = Vec::new();
+    for location in std::mem::take(below) {
+        let last = history.versions(location).last();
+        if found.is_replaced() && !is_blocked && !history.is_intact(location) {
+            below.push(location);
+        } else if !location.is_bookkeeping() && last.is_some_and(|it| it.revision > found.revision)
+        {
+            changed.push((location, flag));
+        }
+    }
+    changed
 }
 
 /// A namespace, a definition or an owner that is deleted in the foreground outlives its contents. If it was already
@@ -174,15 +261,6 @@ fn report_half_deleted(
         timeline.mark_incomplete(&location, &"already half deleted at that time");
         let text = "was already being deleted, so whatever went first is missing. Pass an older snapshot with --file, or choose an earlier time.";
         plan.warn(&location, text);
-    }
-}
-
-/// What a namespace or a definition contains.
-fn contents(location: &Location, object: Option<&Object>) -> Option<Selection> {
-    match location.folder.as_str() {
-        NAMESPACES => Some(Selection::namespace(&location.name)),
-        DEFINITIONS => Some(Selection::folder(&Resource::custom(object?).folder)),
-        _ => None,
     }
 }
 
@@ -295,7 +373,8 @@ fn leave_out(
         let service = plan.objects.get(&service);
         service.is_some_and(|it| it.object.0["spec"]["selector"].is_object())
     };
-    let reason = |location: &Location, Found { object, exists, .. }: &Found| {
+    let reason = |location: &Location, found: &Found| {
+        let Found { object, exists, .. } = found;
         let controller = object.owners().find(|it| it.is_controller);
         let controller = controller.and_then(|it| controllers.get(it.uid));
         let controller =
@@ -307,8 +386,11 @@ fn leave_out(
             // The claim's volume is checked first.
             _ if location.folder == CLAIMS => return None,
             _ if *exists && is_there => "still there".to_owned(),
-            _ if manifest::is_finished(object) && !is_named(location) => {
+            (_, Some(_)) if manifest::is_finished(object) && !is_named(location) => {
                 "finished, and would run again".to_owned()
+            }
+            (_, Some(at)) if plan.objects.get(at).is_some_and(|it| it.progress.is_some()) => {
+                format!("part of {}", resource::short(at))
             }
             (_, Some(at)) if is_rollout_history(object, plan.objects.get(at)) => {
                 format!(
@@ -331,6 +413,22 @@ fn leave_out(
         .collect();
     for (location, reason) in unwanted {
         plan.leave_out(&location, &reason);
+    }
+}
+
+/// Naming a job is a request to run it, so that only gets a warning.
+fn leave_out_work(plan: &mut Plan, is_named: impl Fn(&Location) -> bool, is_live: bool) {
+    let objects = plan.objects.iter();
+    let done = objects.filter_map(|(at, it)| Some((at.clone(), it.progress?, it.exists)));
+    for (location, progress, exists) in done.collect::<Vec<_>>() {
+        let is_wanted = is_named(&location) || plan.includes(Include::Jobs);
+        match (is_wanted, exists && is_live) {
+            (true, true) => {}
+            (true, false) => plan.warn(&location, &format!("{}.", progress.text())),
+            // Its time to live could end before the apply, which would then create it again.
+            (false, true) => plan.hold_back(&location, "finished", Include::Jobs),
+            (false, false) => plan.hold_back(&location, progress.text(), Include::Jobs),
+        }
     }
 }
 

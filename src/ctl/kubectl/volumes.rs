@@ -5,6 +5,7 @@
 //! claim exists, but that claim is lost until a volume names its UID again.
 
 use super::history::History;
+use super::options::Include;
 use super::plan::{Plan, Stage};
 use super::text::{arguments, note, shell_word};
 use super::timeline::Timeline;
@@ -172,7 +173,11 @@ impl Disks<'_> {
         let pair = |(volume, claim): (Location, Location)| {
             let state = match self.claims.current(&claim) {
                 None => Claim::Gone,
-                Some(_) if !self.claims.is_intact(&claim) || plan.is_swept(&claim) => {
+                Some(_)
+                    if !self.claims.is_intact(&claim)
+                        || plan.is_swept(&claim)
+                        || plan.deleted.contains(&claim) =>
+                {
                     Claim::Terminating
                 }
                 Some(Ok(now)) if named(&now) != volume && !volume.name.is_empty() => {
@@ -251,6 +256,15 @@ impl Disks<'_> {
                 );
                 plan.warn(&pair.claim, &text);
                 plan.leave_out(&pair.claim, "still there");
+                return false;
+            }
+            // A claim without a volume holds no data yet.
+            if !other.is_empty() && !plan.includes(Include::Conflicts) {
+                let text = format!(
+                    "was created again, and may have newer data on its volume {other}. Going back to {name} would stop its pods and delete the new claim, but keep both disks."
+                );
+                plan.warn(&pair.claim, &text);
+                plan.hold_back(&pair.claim, "in use", Include::Conflicts);
                 return false;
             }
             remove_replacement(plan, &pair.claim, other);

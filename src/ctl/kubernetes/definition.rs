@@ -54,6 +54,17 @@ pub fn version_instead_of(definition: &Object, api_version: &str) -> Option<Stri
     Some(format!("{group}/{name}"))
 }
 
+/// The JSON pointer to a custom resource's replica count, if its definition names one.
+pub fn replicas_pointer(definition: &Object, api_version: &str) -> Option<String> {
+    let (_, name) = api_version.split_once('/')?;
+    let version = definition
+        .items("/spec/versions")
+        .iter()
+        .find(|it| it["name"] == name)?;
+    let path = version["subresources"]["scale"]["specReplicasPath"].as_str()?;
+    Some(path.replace('.', "/"))
+}
+
 /// The items of a list that are maps.
 pub(super) fn maps_in(list: Option<&mut Value>) -> impl Iterator<Item = &mut Map<String, Value>> {
     let items = list.and_then(Value::as_array_mut).into_iter().flatten();

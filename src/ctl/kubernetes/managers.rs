@@ -87,6 +87,48 @@ pub fn is_enough(manager: &str, entries: &[Value], manifest: &Object) -> bool {
     }
 }
 
+/// Gives the field at a JSON pointer the managers that it has in `now`. An earlier manager that no longer sends the
+/// field would otherwise remove it with its next apply.
+pub fn carry_over(old: &mut Object, now: &Object, pointer: &str) {
+    let path = format!("/fieldsV1{}", pointer.replace('/', "/f:"));
+    let identity =
+        |entry: &Value| ["manager", "operation", "subresource"].map(|name| entry[name].clone());
+    let mut entries: Vec<_> = old.items(ENTRIES).iter().cloned().map(Object).collect();
+    for entry in entries
+        .iter_mut()
+        .filter(|it| it.0.pointer(&path).is_some())
+    {
+        entry.put(&path, Value::Null);
+        // A parent that is left empty would count as owned as a whole.
+        let mut child = path.as_str();
+        while let Some((parent, _)) = child.rsplit_once('/') {
+            if entry.0.pointer(parent).is_some_and(is_whole) {
+                entry.put(parent, Value::Null);
+            }
+            child = parent;
+        }
+    }
+    for present in now.items(ENTRIES) {
+        let Some(fields) = present.pointer(&path) else {
+            continue;
+        };
+        let known = entries
+            .iter()
+            .position(|it| identity(&it.0) == identity(present));
+        let index = known.unwrap_or(entries.len());
+        if known.is_none() {
+            entries.push(Object(present.clone()));
+            entries[index].remove("", &["fieldsV1"]);
+        }
+        entries[index].put(&path, fields.clone());
+    }
+    let entries = entries.into_iter().map(|it| it.0);
+    old.put(
+        ENTRIES,
+        entries.filter(|it| it["fieldsV1"].is_object()).collect(),
+    );
+}
+
 fn owns_any(fields: &Value, value: &Value) -> bool {
     let mut children = fields.as_object().into_iter().flatten();
     children.any(|(name, child)| match name.strip_prefix("f:") {

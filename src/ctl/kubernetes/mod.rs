@@ -9,17 +9,21 @@
 //! | [`labels`] [`jsonpath`] | kubectl's label selectors and output templates |
 //! | [`difference`] [`managers`] | which fields changed, and which program changed them |
 //! | [`manifest`] [`definition`] | an object as `kubectl apply` needs it; the served form of a CustomResourceDefinition |
+//! | [`hazards`] [`pruning`] [`progress`] | what going back would cost: pods and claims; the fields of custom resources; finished work |
 
 pub mod definition;
 pub mod difference;
 pub mod encryption;
+pub mod hazards;
 pub mod jsonpath;
 pub mod labels;
 pub mod location;
 pub mod managers;
 pub mod manifest;
 pub mod object;
+pub mod progress;
 pub mod protobuf;
+pub mod pruning;
 pub mod resource;
 pub mod schema;
 pub mod stored;
@@ -28,6 +32,8 @@ pub mod yaml;
 pub use location::{Location, Selection};
 pub use object::Object;
 
+#[cfg(test)]
+mod present_tests;
 #[cfg(test)]
 mod restore_tests;
 #[cfg(test)]

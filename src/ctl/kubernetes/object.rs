@@ -2,7 +2,7 @@
 
 use super::protobuf::UNKNOWN;
 use chrono::DateTime;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// The placeholder for a secret value. It is not valid base64, so the API server rejects a manifest that contains it.
 const HIDDEN: &str = "(hidden)";
@@ -42,6 +42,20 @@ impl Object {
         if let Some(Value::Object(fields)) = self.0.pointer_mut(pointer) {
             fields.insert(name.to_owned(), value.into());
         }
+    }
+
+    /// Sets the value at a JSON pointer, and creates the maps that lead to it. Null removes the field.
+    pub fn put(&mut self, pointer: &str, value: Value) {
+        let Some((parent, name)) = pointer.rsplit_once('/') else {
+            return;
+        };
+        if value.is_null() {
+            return self.remove(parent, &[name]);
+        }
+        if self.0.pointer(parent).is_none_or(Value::is_null) {
+            self.put(parent, Value::Object(Map::new()));
+        }
+        self.set(parent, name, value);
     }
 
     /// The object's kind if it is built in, or else an empty string. A custom resource doesn't count, even if its kind
