@@ -93,6 +93,12 @@ class RoundTrip:
     def ask(self) -> None:
         arguments = f"restore {self.accident.objects} --show-secrets {SOURCES[self.accident.source]}"
         done = self.node.attempt(f"{self.plugin} --host-root {self.node.root} {arguments} > restored.yaml")
+        if "add --include=conflicts" in done.stderr:
+            # A StatefulSet has replaced the deleted claim, and only the administrator knows that the new disk is empty.
+            if any(command.startswith("kubectl delete pvc") for command in advice.commands(done.stderr)):
+                raise Fault(f"the commands delete a claim without being asked to:\n{done.stderr}")
+            arguments += " --include=conflicts"
+            done = self.node.attempt(f"{self.plugin} --host-root {self.node.root} {arguments} > restored.yaml")
         self.report = done.stderr
         say(f"kubectl past {arguments}\n{self.report}")
         if done.returncode != 0:

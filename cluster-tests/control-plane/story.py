@@ -200,7 +200,9 @@ class Story:
             expect(self.past("restore ns/shop", succeeds=False), "ns/shop", "--file")
             # A snapshot alone cannot show that a disk was destroyed later.
             expect(self.past("restore ns/shop --file before.db > /dev/null"), "pvc/cache .*--live")
-        report = self.restore("ns/shop --show-secrets" + " --file before.db --live" * from_snapshot)
+            # The job could have finished between the snapshot and the compaction.
+            expect(self.past("restore ns/shop --file before.db --live > /dev/null"), "job/migrate.*--include=jobs")
+        report = self.restore("ns/shop --show-secrets" + " --file before.db --live --include=jobs" * from_snapshot)
         expect(report, "pvc/cache gets an empty disk")
         found = self.state()
         self.node.write("expected.json", json.dumps(expected, indent=1, sort_keys=True))

@@ -361,6 +361,7 @@ prepare_past() { needs_etcd; need openssl; need python3; setup_control_plane; se
 part_past() {
     on_control_plane story etcd
     [ -z "$LONG" ] || on_control_plane story quorate
+    on_control_plane present etcd
     past_round_trips
 }
 
