@@ -8,6 +8,7 @@ use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode};
 use quorate_store::auth::AuthStore;
+use quorate_store::mvcc::Restoration;
 use quorate_store::mvcc::{
     Alarm, Alarms, DowngradeTarget, FeatureLevel, Sizes, Store, StoreMeters, feature_level,
 };
@@ -143,6 +144,16 @@ impl Replica {
     /// When the archive's current timeline began, in milliseconds since 1970.
     pub fn archive_started_ms(&self) -> Option<u64> {
         self.store().archived().map(|it| it.line.started_ms)
+    }
+
+    /// The restore that this cluster began with. Read errors are left to the scrubber.
+    pub(super) fn restoration(&self) -> Option<Restoration> {
+        Restoration::of(&self.store()).ok().flatten()
+    }
+
+    /// The restore that this cluster began with, for a day after it.
+    pub fn recent_restoration(&self) -> Option<Restoration> {
+        self.restoration().filter(|it| it.is_recent(self.unix_ms()))
     }
 
     /// The latest revision, for the headers of responses that read nothing.

@@ -9,6 +9,7 @@
 //! | [`frame`] [`frames`] [`archive`] | the cluster at one moment, and how that is built from the reports |
 //! | [`health`] | when a member counts as stalled, and a disk as slow |
 //! | [`findings`] [`verdict`] [`text`] | the rules, their result, and its wording |
+//! | [`restored`] | the notice after a restore |
 //! | [`events`] | what has happened between two frames |
 //! | [`monitor`] | the loop that runs all of this in a member |
 //! | [`journal`] [`report`] | the log lines; what `quorate doctor` gets |
@@ -22,6 +23,7 @@ mod health;
 mod journal;
 mod monitor;
 pub mod report;
+mod restored;
 mod self_check;
 mod settings;
 pub mod text;

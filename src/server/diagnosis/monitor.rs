@@ -7,6 +7,7 @@ use super::frame::Frame;
 use super::frames::{Frames, REPORT_WAIT};
 use super::journal::{Change, Journal, log_elections};
 use super::report::Report;
+use super::restored;
 use super::self_check::{Certificates, SelfCheck};
 use super::settings;
 use super::verdict::{self, KINDS};
@@ -110,6 +111,7 @@ impl Monitor {
         let mut leaders = node.replica.leader_watch();
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        restored::log(node);
         loop {
             leaders.hint();
             let is_due = tokio::select! {
@@ -127,6 +129,7 @@ impl Monitor {
             let members = frames.members();
             frame.archive = ArchiveState::of(node);
             frame.verdict = diagnose(&frame, members);
+            restored::announce(node, &mut frame.verdict);
             let events = detector.read(&frame, members);
             for event in &events {
                 self.remember(now, &event.text, &event.detail);

@@ -141,6 +141,7 @@ fn fill(
     Ok(Filled {
         contents,
         is_checked: what.is_some(),
+        as_of_ms: None,
         what,
     })
 }

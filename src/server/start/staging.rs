@@ -11,6 +11,7 @@ use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_node::NewCluster;
 use quorate_node::data_dir::{self, IDENTITY, IdentityFile, LOCK, RESTORING};
 use quorate_raft::{StateDir, bootstrap_entry};
+use quorate_store::mvcc::Restoration;
 use quorate_store::state_machine::{StateOptions, reset_cluster};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -21,6 +22,8 @@ pub struct Filled<T> {
     pub contents: [u8; 32],
     /// Whether the new state was read back and verified.
     pub is_checked: bool,
+    /// When the old cluster had this state, if the source records it.
+    pub as_of_ms: Option<u64>,
     pub what: T,
 }
 
@@ -129,13 +132,24 @@ impl Staging {
             bootstrap_entry(&new_cluster.members)?,
             StateOptions::default(),
         );
-        let head = reset_cluster(state, &options, bump_revision, &first, filled.is_checked)?;
-        self.env.disk.sync_dir(state)?;
-        self.seal(
-            new_cluster,
-            origin(&filled.contents, bump_revision),
-            etcd_log_end,
+        let origin = origin(&filled.contents, bump_revision);
+        // A takeover from etcd loses no writes.
+        let restoration = etcd_log_end.is_none().then(|| Restoration {
+            id: origin ^ new_cluster.cluster,
+            at_ms: self.env.clock.unix_ms(),
+            as_of_ms: filled.as_of_ms,
+            ..Restoration::default()
+        });
+        let head = reset_cluster(
+            state,
+            &options,
+            bump_revision,
+            &first,
+            filled.is_checked,
+            restoration,
         )?;
+        self.env.disk.sync_dir(state)?;
+        self.seal(new_cluster, origin, etcd_log_end)?;
         Ok(Made {
             revision: head.revision,
             cluster: new_cluster.cluster,

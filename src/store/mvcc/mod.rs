@@ -47,6 +47,7 @@ pub use cluster::downgrade::DowngradeTarget;
 pub use cluster::feature_level::{self, FeatureLevel};
 pub use cluster::members::{MemberAttributes, Members};
 pub use cluster::reset_cluster;
+pub use cluster::restoration::Restoration;
 pub use cluster::restored_from::RestoredFrom;
 pub use count::key_census::KeyCensus;
 pub use error::{Error, Refusal, RequestError};

@@ -68,6 +68,8 @@ pub const ARCHIVED: &[u8] = b"archived";
 /// `meta`: the place in an archive that the cluster was restored from. It starts with [`ARCHIVED`], so that a restore by
 /// a version that doesn't know this row deletes it, instead of leaving an outdated source.
 pub const RESTORED_FROM: &[u8] = b"archived-from";
+/// `meta`: the restore that the cluster began with. It starts with [`ARCHIVED`] for the same reason.
+pub const RESTORATION: &[u8] = b"archived-restoration";
 /// `meta`: an active alarm, under `alarm/` + its kind (one byte) + its member's ID. The value is empty.
 pub const ALARM_PREFIX: &[u8] = b"alarm/";
 

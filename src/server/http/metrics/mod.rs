@@ -8,6 +8,7 @@
 //! | [`server`] | leadership, proposals, reads, health, versions |
 //! | [`storage`] | the log's syncs, the store's commits, keys and revisions |
 //! | [`archive`] | how far the archive is behind, and its last proof |
+//! | [`restored`] | a restore in the last day |
 //! | [`leases`] | leases granted, revoked, renewed, expired |
 //! | [`watching`] | watchers and their events |
 //! | [`network`] | peers: bytes, round trips, failures |
@@ -22,6 +23,7 @@ mod memory;
 mod network;
 mod process;
 mod repairs;
+mod restored;
 mod server;
 mod storage;
 mod watching;
@@ -47,6 +49,7 @@ pub(super) fn text(
     storage::write(&mut page, &health.node);
     repairs::write(&mut page, &health.node);
     archive::write(&mut page, &health.node);
+    restored::write(&mut page, &health.node);
     leases::write(&mut page, &health.node);
     watching::write(&mut page, &health.node);
     network::write(&mut page, &health.node, service.meters());

@@ -262,6 +262,7 @@ pub async fn fill_reporting(
     Ok(Filled {
         contents: contents.finalize(),
         is_checked: false,
+        as_of_ms: Some(reached.point.unix_ms),
         what: reached,
     })
 }

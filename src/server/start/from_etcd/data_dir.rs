@@ -165,6 +165,7 @@ impl EtcdDataDir {
         Ok(Filled {
             contents: contents.finalize(),
             is_checked: true,
+            as_of_ms: None,
             what: Moved { imported, tail },
         })
     }

@@ -3,6 +3,7 @@
 //! * [`members`]: names, client URLs, data directories and removed IDs.
 //! * [`archived`]: how far the log is archived.
 //! * [`restored_from`]: the place in an archive that the cluster was restored from.
+//! * [`restoration`]: when it was restored, and to which moment.
 //! * [`alarms`]: members that are out of space or corrupt.
 //! * [`downgrade`]: the target of a downgrade in progress.
 //! * [`feature_level`]: the features that all members support.
@@ -14,6 +15,7 @@ pub mod downgrade;
 pub mod feature_level;
 pub mod members;
 mod reset_cluster;
+pub mod restoration;
 pub mod restored_from;
 
 pub use reset_cluster::reset_cluster;

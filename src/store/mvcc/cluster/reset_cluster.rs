@@ -1,6 +1,7 @@
 //! Turns a backup's state into the initial state of a new cluster. Data, users and roles are kept. The old
 //! cluster's members, alarms, tokens, archive progress and downgrade target are dropped.
 
+use super::restoration::Restoration;
 use super::restored_from::RestoredFrom;
 use crate::mvcc::Error;
 use crate::mvcc::Head;
@@ -37,12 +38,15 @@ const OF_THE_CLUSTER: &[&[u8]] = &[
 /// A positive `bump` raises the revision by that amount and marks all older revisions as compacted. Clients that
 /// saw the old cluster after the backup then still see revisions increase, and watchers learn that they missed
 /// events.
+///
+/// The `restoration` is stored with the backup's revision filled in.
 pub fn reset_cluster(
     dir: &Path,
     options: &StoreOptions,
     bump: Revision,
     initial_membership: &Membership,
     is_checked: bool,
+    restoration: Option<Restoration>,
 ) -> Result<Head, Error> {
     let writer = Writer::open(dir, options)?;
     if !is_checked {
@@ -75,6 +79,10 @@ pub fn reset_cluster(
         batch.put(Family::Meta, keys::RESTORED_FROM, &source.row());
     }
     drop(view);
+    if let Some(mut restoration) = restoration {
+        restoration.revision = writer.head().revision;
+        batch.put(Family::Meta, keys::RESTORATION, &restoration.encode());
+    }
     batch.put(Family::Meta, keys::HEAD, &head.encode());
     batch.put(
         Family::Meta,
@@ -138,7 +146,15 @@ mod tests {
     fn reset_keeps_the_data_and_drops_the_cluster_state() {
         let dir = tempfile::tempdir().unwrap();
         one_put(dir.path());
-        reset_cluster(dir.path(), &options(), 0, &initial_membership(), false).unwrap();
+        reset_cluster(
+            dir.path(),
+            &options(),
+            0,
+            &initial_membership(),
+            false,
+            None,
+        )
+        .unwrap();
         let mut writer = Writer::open(dir.path(), &options()).unwrap();
         assert_eq!(writer.head().applied, Some(initial_membership().0));
         assert_eq!(writer.head().revision, 2);
@@ -166,8 +182,15 @@ mod tests {
     fn revision_bump_compacts_all_older_revisions() {
         let dir = tempfile::tempdir().unwrap();
         one_put(dir.path());
-        let head =
-            reset_cluster(dir.path(), &options(), 1_000, &initial_membership(), false).unwrap();
+        let head = reset_cluster(
+            dir.path(),
+            &options(),
+            1_000,
+            &initial_membership(),
+            false,
+            None,
+        )
+        .unwrap();
         assert_eq!((head.revision, head.compacted), (1_002, 1_002));
         let mut writer = Writer::open(dir.path(), &options()).unwrap();
         let store = writer.store().clone();
