@@ -12,6 +12,7 @@ use super::invocation::{in_session, runtime};
 use super::options::{Global, Moment, parse, with_environment};
 use super::outcome::{Done, Failure};
 use super::print::counted;
+use super::restore_revision::{Asked, Chosen};
 use super::session::Session;
 use super::signal::Signals;
 use super::usage;
@@ -22,7 +23,7 @@ use quorate_base::env::Env;
 use quorate_base::telemetry::time_text;
 use quorate_base::types::Revision;
 use quorate_server::start::from_archive::{self, Reached, RestoreError};
-use quorate_server::start::restore::{Made, make};
+use quorate_server::start::restore::{Made, make_with_bump};
 use quorate_store::archive::descent::{self, Timeline};
 use quorate_store::archive::{ArchiveLine, Bucket, CLOCK_SLACK_MS, Goal, Keys, choice};
 use serde_json::json;
@@ -211,14 +212,28 @@ impl RestoreFlags {
         self.at.is_some() || self.entry.is_some() || self.access.line.is_some()
     }
 
-    /// Creates an initial member's data directory, and reports which moment was restored.
+    /// Chooses the revision for a snapshot file of the cluster whose archive is at `url`.
+    pub(super) fn revision_for_file(
+        &self,
+        url: &BucketUrl,
+        config: &Config,
+        asked: Asked,
+        restored: Revision,
+        env: &Env,
+    ) -> anyhow::Result<Chosen> {
+        let runtime = runtime()?;
+        let bucket = self.access.open(url, env)?;
+        runtime.block_on(asked.choose(&bucket, config, restored))
+    }
+
+    /// Creates an initial member's data directory, and reports which moment was restored. It also returns warnings.
     pub(super) fn restore(
         &self,
         url: &BucketUrl,
         config: &Config,
-        bump: Revision,
+        asked: Asked,
         env: &Env,
-    ) -> anyhow::Result<Made<String>> {
+    ) -> anyhow::Result<(Made<String>, String)> {
         let goal = match (self.at, self.entry) {
             (Some(Moment::Revision(revision)), _) => Goal::Revision(revision),
             (Some(Moment::Time(time)), _) => {
@@ -251,11 +266,18 @@ impl RestoreFlags {
             let fill = from_archive::fill_reporting(&bucket, line, goal, state, env, &show);
             Ok(runtime.block_on(fill)?)
         };
-        Ok(make(config, bump, env, fill)?.map(|reached| report(goal, &reached, &all, &warning)))
+        let mut chosen = Chosen::default();
+        let bump = |reached: &Reached| {
+            chosen = runtime.block_on(asked.choose(&bucket, config, reached.point.revision))?;
+            anyhow::Ok(chosen.bump)
+        };
+        let made = make_with_bump(config, bump, env, fill)?;
+        let made = made.map(|reached| report(goal, &reached, &all, &warning, &chosen.flag));
+        Ok((made, chosen.warnings))
     }
 }
 
-fn report(goal: Goal, reached: &Reached, all: &[Timeline], warning: &str) -> String {
+fn report(goal: Goal, reached: &Reached, all: &[Timeline], warning: &str, flag: &str) -> String {
     let Reached { line, point, .. } = reached;
     let mut text = match goal {
         Goal::Newest | Goal::Time(_) => format!("{goal} is revision {}", point.revision),
@@ -302,5 +324,7 @@ fn report(goal: Goal, reached: &Reached, all: &[Timeline], warning: &str) -> Str
         Goal::Revision(revision) => format!("--at {revision}"),
         _ => format!("--entry {}", point.index),
     };
-    text + &format!("restore the other members to the same state with: --line {line} {exact}\n")
+    text + &format!(
+        "restore the other members to the same state with: --line {line} {exact}{flag}\n"
+    )
 }

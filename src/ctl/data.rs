@@ -14,6 +14,7 @@ use super::options::{Global, parse};
 use super::outcome::{Done, Failure};
 use super::print::{Format, counted, draw_table};
 use super::rescue::RescueOptions;
+use super::restore_revision::{Asked, Chosen};
 use super::{terminal, usage};
 use clap::{Args, CommandFactory, Parser, Subcommand};
 use quorate_base::config::{
@@ -24,6 +25,7 @@ use quorate_base::types::HexId;
 use quorate_node::data_dir::is_etcds;
 use quorate_server::start::from_etcd::EtcdDataDir;
 use quorate_server::start::restore::{Made, Restore, hash_kv, inspect, make, restore};
+use quorate_store::archive::revisions::REVISION_MAX;
 use quorate_store::backup::Report;
 use quorate_store::backup::Summary;
 use quorate_store::backup::etcd::{HashKv, Imported};
@@ -100,13 +102,21 @@ struct RestoreOptions {
     /// Ignore the SHA-256 at the end of the backup. Its other checksums are still verified.
     #[arg(long)]
     skip_hash_check: bool,
-    /// How much to increase the latest revision after restore.
+    /// How much to increase the latest revision after restore. With an archive, 1000000000000 counts from the highest
+    /// revision that the archive knows of, so that no revision is used twice.
     #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..1 << 40))]
     bump_revision: i64,
     /// Mark all earlier revisions as compacted (required if --bump-revision > 0, disallowed
     /// otherwise).
     #[arg(long)]
     mark_compacted: bool,
+    /// Start at exactly this revision, and mark all earlier ones as compacted. It overrides --bump-revision. A restore
+    /// prints it for the other members.
+    #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(i64).range(1..REVISION_MAX))]
+    continue_at: Option<i64>,
+    /// For a snapshot file: the cluster's archive, which knows the revisions that clients have seen.
+    #[arg(long = "archive", value_name = "URL")]
+    archive_url: Option<BucketUrl>,
     /// WAL directory of the stopped etcd, if it is outside its data directory.
     #[arg(long, default_value = "", hide_default_value = true)]
     wal_dir: String,
@@ -276,6 +286,15 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
             "--at, --entry and --line need an archive, such as s3://BUCKET/PREFIX or file:///DIRECTORY",
         ));
     }
+    if options.archive_url.is_some() && (url.is_some() || is_etcd_directory) {
+        return Err(Failure::bad_arguments(
+            "--archive applies only to a snapshot file",
+        ));
+    }
+    let asked = Asked {
+        bump: options.bump_revision,
+        continue_at: options.continue_at,
+    };
     let config = member(&options)?;
     let mut progress = Progress::new();
     let mut report = |thousandths| {
@@ -283,32 +302,61 @@ fn run_restore(options: RestoreOptions, env: &Env) -> Result<Done, Failure> {
         Ok(())
     };
     let restored = if let Some(url) = url {
-        options
-            .archive
-            .restore(&url, &config, options.bump_revision, env)
+        options.archive.restore(&url, &config, asked, env)
     } else if is_etcd_directory {
         restore_etcd_directory(&options, &config, env, &mut report)
+            .map(|made| (made, String::new()))
     } else {
-        let plan = Restore {
-            config: config.clone(),
-            backup: options.file,
-            skip_hash_check: options.skip_hash_check,
-            bump_revision: options.bump_revision,
-        };
-        let restored = restore(&plan, env, &mut report);
-        restored
-            .map(|made| made.map(|imported| imported.as_ref().map_or_else(String::new, from_etcd)))
+        restore_file(options, &config, asked, env, &mut report)
     };
     progress.end();
-    let restored = restored.map_err(|error| Failure::error(format!("{error:#}")))?;
-    Ok(Done::text(format!(
+    let (restored, stderr) = restored.map_err(|error| Failure::error(format!("{error:#}")))?;
+    let text = format!(
         "restored revision {} into {}: member {} of cluster {}\n{}",
         restored.revision,
         config.data_dir.display(),
         HexId(restored.member),
         HexId(restored.cluster),
         restored.what
-    )))
+    );
+    Ok(Done {
+        stderr,
+        ..Done::text(text)
+    })
+}
+
+/// Restores a snapshot file, and returns the report and the warnings to print.
+fn restore_file(
+    options: RestoreOptions,
+    config: &Config,
+    asked: Asked,
+    env: &Env,
+    report: Report<'_>,
+) -> anyhow::Result<(Made<String>, String)> {
+    let revision = || inspect(&options.file, &env.disk).map(|summary| summary.revision);
+    let mut chosen = Chosen {
+        bump: asked.bump,
+        ..Chosen::default()
+    };
+    if let Some(url) = &options.archive_url {
+        chosen = options
+            .archive
+            .revision_for_file(url, config, asked, revision()?, env)?;
+    } else if asked.continue_at.is_some() {
+        chosen.bump = asked.literal(revision()?)?;
+    }
+    let plan = Restore {
+        config: config.clone(),
+        backup: options.file,
+        skip_hash_check: options.skip_hash_check,
+        bump_revision: chosen.bump,
+    };
+    let mut made = restore(&plan, env, report)?
+        .map(|imported| imported.as_ref().map_or_else(String::new, from_etcd));
+    if !chosen.flag.is_empty() {
+        made.what += &format!("restore the other members with:{}\n", chosen.flag);
+    }
+    Ok((made, chosen.warnings))
 }
 
 /// Restores from an etcd data directory, and returns the report to print.
@@ -318,6 +366,10 @@ fn restore_etcd_directory(
     env: &Env,
     report: Report<'_>,
 ) -> anyhow::Result<Made<String>> {
+    anyhow::ensure!(
+        options.continue_at.is_none(),
+        "--continue-at needs a snapshot file or an archive: use --bump-revision"
+    );
     let wal_dir = Some(Path::new(&options.wal_dir)).filter(|dir| !dir.as_os_str().is_empty());
     let etcd_dir = EtcdDataDir::open(
         env.disk.clone(),

@@ -54,6 +54,7 @@ mod past;
 mod print;
 mod repl;
 mod rescue;
+mod restore_revision;
 mod roster;
 mod run;
 mod session;

@@ -33,6 +33,14 @@ pub(super) async fn record(
         (None, None) if start.revision > EMPTY_REVISION => Source::Unknown,
         (None, None) => Source::Empty,
     };
+    let highest = existing.iter().map(|it| it.end.revision).max().unwrap_or(0);
+    if previous.is_none() && start.revision < highest {
+        tracing::warn!(
+            revision = start.revision,
+            archived_revision = highest,
+            "the archive has a higher revision than this new cluster, so clients of the old one may see revisions repeat"
+        );
+    }
     let cluster = replica.identity.cluster_id;
     let barrier = node.reads.barrier(Instant::now() + CONFIRM_TIMEOUT).await;
     if barrier.is_err() || !replica.consensus.leads(term) {

@@ -68,7 +68,7 @@ pub(super) async fn at_start(
     let mut report = start.reporter("restoring the snapshot");
     let restore = move || {
         let fill = |state: &Path| fill(disk.as_ref(), &file, true, members, state, &mut report);
-        let made = staging.build(&new_cluster, 0, None, fill)?;
+        let made = staging.build(&new_cluster, |_| Ok(0), None, fill)?;
         staging.install()?;
         anyhow::Ok(made.revision)
     };
@@ -92,6 +92,16 @@ pub fn make<T>(
     env: &Env,
     fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
 ) -> anyhow::Result<Made<T>> {
+    make_with_bump(config, |_| Ok(bump_revision), env, fill)
+}
+
+/// Like [`make`], for a revision bump that depends on what `fill` has restored.
+pub fn make_with_bump<T>(
+    config: &Config,
+    bump: impl FnOnce(&T) -> anyhow::Result<Revision>,
+    env: &Env,
+    fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
+) -> anyhow::Result<Made<T>> {
     let new_cluster = NewCluster::of(&InitialCluster::of(config))?;
     let (disk, data_dir) = (env.disk.as_ref(), &config.data_dir);
     let occupied = || {
@@ -109,7 +119,7 @@ pub fn make<T>(
     if is_new {
         sync_parent(disk, data_dir)?;
     }
-    let made = staging.build(&new_cluster, bump_revision, None, fill);
+    let made = staging.build(&new_cluster, bump, None, fill);
     match made {
         Ok(_) => staging.install()?,
         // Ignore errors, because a leftover empty directory is harmless.

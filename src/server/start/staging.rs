@@ -100,13 +100,14 @@ impl Staging {
     pub(super) fn build<T>(
         &self,
         new_cluster: &NewCluster,
-        bump_revision: Revision,
+        bump: impl FnOnce(&T) -> anyhow::Result<Revision>,
         etcd_log_end: Option<(u64, u64)>,
         fill: impl FnOnce(&Path) -> anyhow::Result<Filled<T>>,
     ) -> anyhow::Result<Made<T>> {
         let build = || {
             let state = self.start_over()?;
             let filled = fill(&state)?;
+            let bump_revision = bump(&filled.what)?;
             self.finish(&state, new_cluster, bump_revision, etcd_log_end, filled)
         };
         build().map_err(|error| match self.discard() {

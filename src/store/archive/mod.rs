@@ -7,6 +7,7 @@
 //! PREFIX/LINE/CHAPTER/LAST-FIRST-rREVISION-TIME    the log entries FIRST to LAST
 //! PREFIX/LINE/proof/TIME-OUTCOME.json              the result of `archive verify`
 //! PREFIX/LINE/request/REASON-ENTRY-RANDOM          a request for a new base
+//! PREFIX/revisions/REVISION-GROUP-MEMBER           the revision at which a restored cluster began
 //! ```
 //!
 //! A *timeline* is one continuous history. It has no gaps, because anything that would cause a gap starts a new
@@ -24,6 +25,7 @@
 //! | [`coverage`] [`choice`] | which points can be restored; which timeline to restore from |
 //! | [`origin`] [`descent`] [`clock`] | where a timeline came from; which timelines replace others; finding a time |
 //! | [`requests`] | asking the leader for a new base |
+//! | [`revisions`] | the revision at which a restored cluster continues |
 //! | [`retention`] | deleting old chapters |
 //!
 //! `src/node/archive/` writes the archive, and `src/server/start/from_archive/` restores it.
@@ -42,6 +44,7 @@ mod object_error;
 pub mod origin;
 pub mod requests;
 pub mod retention;
+pub mod revisions;
 mod stores;
 mod transport;
 

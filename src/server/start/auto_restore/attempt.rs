@@ -1,7 +1,7 @@
 //! One member's steps, from its first question to the installed data.
 
 use super::manual;
-use super::plan::{self, Peer, Plan, Tip};
+use super::plan::{Peer, Plan, Tip};
 use super::protocol::{self, Answer, Status};
 use super::source::{Rebuilt, Source};
 use super::workspace::Workspace;
@@ -9,7 +9,7 @@ use crate::start::{Start, stateful_set};
 use anyhow::{Context, ensure};
 use quorate_base::config::ArchiveSettings;
 use quorate_base::telemetry::time_text;
-use quorate_base::types::{ClusterId, HexId};
+use quorate_base::types::{ClusterId, HexId, Revision};
 use quorate_node::{InitialCluster, NewCluster};
 use std::time::Duration;
 use tokio::sync::watch;
@@ -265,7 +265,13 @@ impl<'a> Attempt<'a> {
     /// Stages the offered plan, or a new one if there is none.
     async fn stage(&mut self, offered: Option<Plan>, answers: &Answers) -> anyhow::Result<Step> {
         let rebuilt = self.rebuilt.as_ref().context("nothing is rebuilt")?;
-        let plan = offered.unwrap_or_else(|| self.pick(rebuilt, answers));
+        let plan = match offered {
+            Some(plan) => plan,
+            None => {
+                let bump = Box::pin(self.source.reserve(rebuilt.filled.what.point)).await?;
+                self.pick(rebuilt, answers, bump)
+            }
+        };
         ensure!(
             (&plan.tip, plan.entry) == (&rebuilt.tip, rebuilt.filled.what.point.index)
                 && (rebuilt.voters.iter()).all(|voter| voter.is_among(&plan.members)),
@@ -292,7 +298,7 @@ impl<'a> Attempt<'a> {
         Ok(Step::Again)
     }
 
-    fn pick(&self, rebuilt: &Rebuilt, answers: &Answers) -> Plan {
+    fn pick(&self, rebuilt: &Rebuilt, answers: &Answers, bump: Revision) -> Plan {
         let (config, env, point) = (self.start.config, self.start.env, rebuilt.filled.what.point);
         let mut members = vec![self.me.clone()];
         for (peer, answer) in answers {
@@ -308,7 +314,7 @@ impl<'a> Attempt<'a> {
         Plan {
             tip: rebuilt.tip.clone(),
             entry: point.index,
-            bump: plan::bump(env.clock.unix_ms().saturating_sub(point.unix_ms)),
+            bump,
             members,
             token: format!("{}-restored-{random:016x}", config.initial_cluster_token),
         }

@@ -3,11 +3,7 @@
 use super::plan::Peer;
 use crate::start::shell::shell_word;
 use quorate_base::config::{ArchiveSettings, Config};
-use quorate_base::types::Revision;
-
-/// All members must use the same bump, so it cannot depend on the time. It exceeds the bump of an automatic restore of
-/// a state up to eleven days old, because such a cluster may have served clients before it was lost too.
-const BUMP: Revision = 1_000_000_000_000;
+use quorate_store::archive::revisions::ADVISED_BUMP;
 
 /// How to restore this member by hand. The command comes last, so that it is easy to copy.
 pub(super) fn advice(
@@ -27,7 +23,7 @@ pub(super) fn advice(
         format!("--initial-advertise-peer-urls={}", me.urls.join(",")),
         format!("--initial-cluster={}", cluster.join(",")),
         format!("--initial-cluster-token={}", config.initial_cluster_token),
-        format!("--bump-revision={BUMP}"),
+        format!("--bump-revision={ADVISED_BUMP}"),
         "--mark-compacted".to_owned(),
     ];
     if let Some(file) = &config.archive_key_file {

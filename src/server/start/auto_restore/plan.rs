@@ -3,16 +3,10 @@
 use anyhow::{Context, ensure};
 use quorate_base::types::Revision;
 use quorate_node::{InitialCluster, NewCluster};
+use quorate_store::archive::revisions::{MARGIN, REVISION_MAX};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::fmt;
-
-/// The smallest revision bump. It covers the writes that the archive missed.
-const BUMP_MIN: Revision = 1_000_000_000;
-/// More revisions than any cluster creates in a millisecond.
-const REVISIONS_PER_MS: u64 = 1000;
-/// About 30 years. It keeps a wrong clock from using up the revisions.
-const AGE_MS_MAX: u64 = 1_000_000_000_000;
 
 /// A member of the old cluster, of the flags or of a plan. Only its peer URLs identify it, because its ID changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +69,7 @@ impl Plan {
             "two members have the same --name"
         );
         ensure!(
-            (BUMP_MIN..=bump(AGE_MS_MAX)).contains(&self.bump),
+            (MARGIN..REVISION_MAX).contains(&self.bump),
             "the planned revision bump is out of range"
         );
         let members = self.members.iter().cloned();
@@ -85,12 +79,6 @@ impl Plan {
             name: own.name.clone(),
         })
     }
-}
-
-/// The revision bump for a state that is `age_ms` old. It grows with the age, because an earlier restore of the same
-/// state may have served clients and been lost before it archived anything.
-pub(super) fn bump(age_ms: u64) -> Revision {
-    BUMP_MIN + (age_ms.min(AGE_MS_MAX) * REVISIONS_PER_MS).cast_signed()
 }
 
 #[cfg(test)]
@@ -110,7 +98,7 @@ mod tests {
                 end: 9,
             },
             entry: 9,
-            bump: bump(u64::MAX),
+            bump: MARGIN,
             members: vec![peer("a"), peer("b")],
             token: "one".to_owned(),
         }

@@ -9,9 +9,11 @@ use anyhow::{Context, ensure};
 use quorate_base::config::ArchiveSettings;
 use quorate_base::env::Env;
 use quorate_base::env::network::BoxFuture;
+use quorate_base::types::Revision;
 use quorate_raft::{members_of, voters_of};
 use quorate_store::archive::requests::Reason;
-use quorate_store::archive::{ArchiveLine, Bucket, Goal, Keys};
+use quorate_store::archive::revisions::Restorer;
+use quorate_store::archive::{ArchiveLine, Bucket, Goal, Keys, Point};
 use quorate_store::state_machine::{StateMachine, StateOptions};
 use quorate_store::storage::BackgroundWork;
 use std::path::{Path, PathBuf};
@@ -102,6 +104,19 @@ impl Source<'_> {
             }
         }
         Ok(tip)
+    }
+
+    /// Reserves the first revision of a cluster that is restored to `point`. Returns the bump that leads there.
+    pub(super) async fn reserve(&self, point: Point) -> anyhow::Result<Revision> {
+        let bucket = self.open()?.patient();
+        let used = Box::pin(bucket.used_revisions()).await;
+        let used = used.context("cannot read the archive")?;
+        let age_ms = self.start.env.clock.unix_ms().saturating_sub(point.unix_ms);
+        let restorer = Restorer::Automatic { age_ms };
+        let first = used.continue_at(point.revision, restorer);
+        let reserved = Box::pin(bucket.reserve(first, restorer)).await;
+        reserved.context("cannot write to the archive")?;
+        Ok(first.saturating_sub(point.revision))
     }
 
     pub(super) async fn rebuild(

@@ -181,9 +181,12 @@ impl Takeover<'_> {
         );
         let (end, mut report) = (self.server.standing().end, self.start.reporter(TASK));
         let build = move || {
-            staging.build(&new_cluster, 0, Some(end), |state| {
-                etcd_dir.fill(state, new_cluster.members.len(), &mut report)
-            })
+            staging.build(
+                &new_cluster,
+                |_| Ok(0),
+                Some(end),
+                |state| etcd_dir.fill(state, new_cluster.members.len(), &mut report),
+            )
         };
         let (revision, keys, hash_kv) = self.start.worker.run(build).await??.what.outcome();
         tracing::info!(

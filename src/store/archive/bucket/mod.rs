@@ -154,6 +154,11 @@ impl Bucket {
         self.put_with(Patience::Long, path, bytes).await
     }
 
+    /// Like [`Self::put`], but never retries for long.
+    pub(super) async fn put_briefly(&self, path: &str, bytes: Bytes) -> Result<()> {
+        self.put_with(Patience::Brief, path, bytes).await
+    }
+
     async fn put_with(&self, patience: Patience, path: &str, bytes: Bytes) -> Result<()> {
         let path = Path::from(path);
         let attempt = |store| self.put_once(store, &path, &bytes);

@@ -27,7 +27,9 @@ impl Story {
         let (source, revisions) = match self.answers.default.clone() {
             Some(source) if is_automatic => {
                 self.restore_automatically(number, &source)?;
-                let revisions = source.revision + 1..=i64::MAX;
+                // Clients have also seen the revisions of lives that never reached the bucket.
+                let seen = self.ledger.lives.iter().map(|it| it.last().revision);
+                let revisions = seen.fold(source.revision, i64::max) + 1..=i64::MAX;
                 (Some(source), revisions)
             }
             _ => match self.draw_source() {

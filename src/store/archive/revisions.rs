@@ -1,0 +1,129 @@
+//! The revision at which a restored cluster continues. Clients use revisions as fencing tokens, so none may repeat.
+//!
+//! A restored cluster can serve and be lost before it uploads anything. So the restore itself *reserves* its revision
+//! in the bucket. Reservations are tiny, and retention never deletes them.
+
+use super::bucket::{Bucket, BucketError};
+use bytes::Bytes;
+use quorate_base::types::{NodeId, Revision};
+
+/// The `--bump-revision` that we print and document. It counts from the highest revision that the archive knows of.
+pub const ADVISED_BUMP: Revision = 1_000_000_000_000;
+/// More writes than an archive can have missed.
+pub const MARGIN: Revision = 1_000_000_000;
+/// Higher revisions come from damaged names. Ignoring them leaves room to continue.
+pub const REVISION_MAX: Revision = 1 << 62;
+/// More revisions than any cluster creates in a millisecond.
+const REVISIONS_PER_MS: u64 = 1000;
+/// About 15 years. It keeps a wrong clock from using up the revisions.
+const AGE_MS_MAX: u64 = 500_000_000_000;
+const DIRECTORY: &str = "revisions";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Restorer {
+    /// One member decides for all. The restored state is `age_ms` old.
+    Automatic { age_ms: u64 },
+    /// Each member decides on its own. `group` is the same for those that restore the same state for the same cluster.
+    ByHand { group: u64, member: NodeId },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Reservation {
+    revision: Revision,
+    group: u64,
+    member: NodeId,
+}
+
+impl Reservation {
+    fn parse(name: &str) -> Option<Self> {
+        let (revision, rest) = name.split_once('-')?;
+        let (group, member) = rest.split_once('-')?;
+        Some(Self {
+            revision: revision
+                .parse::<Revision>()
+                .ok()
+                .filter(|it| *it < REVISION_MAX)?,
+            group: u64::from_str_radix(group, 16).ok()?,
+            member: u64::from_str_radix(member, 16).ok()?,
+        })
+    }
+}
+
+/// The revisions that an archive knows of.
+#[derive(Clone, Debug, Default)]
+pub struct UsedRevisions {
+    /// The highest revision in any timeline.
+    pub archived: Revision,
+    reserved: Vec<Reservation>,
+}
+
+impl UsedRevisions {
+    pub fn highest(&self) -> Revision {
+        let reserved = self.reserved.iter().map(|it| it.revision);
+        reserved.fold(self.archived, Revision::max)
+    }
+
+    /// The first revision of a cluster that is restored from a backup of the revision `restored`.
+    pub fn continue_at(&self, restored: Revision, restorer: Restorer) -> Revision {
+        let highest = self.highest().max(restored);
+        let advised = highest.saturating_add(ADVISED_BUMP);
+        match restorer {
+            // A restore by an older release, or without write access, has reserved nothing. Stay above those too.
+            Restorer::Automatic { age_ms } => {
+                let since = (age_ms.min(AGE_MS_MAX) * REVISIONS_PER_MS).cast_signed();
+                advised.saturating_add(MARGIN + since)
+            }
+            // Members share a reservation. One that comes back for a second restore may have served since its first.
+            Restorer::ByHand { group, member } => {
+                let mut newest = self.reserved.iter().filter(|it| it.revision == highest);
+                let is_open = highest > self.archived.max(restored)
+                    && newest.all(|it| it.group == group && it.member != member);
+                if is_open { highest } else { advised }
+            }
+        }
+    }
+}
+
+impl Bucket {
+    pub async fn used_revisions(&self) -> Result<UsedRevisions, BucketError> {
+        let timelines = self.timelines().await?;
+        let listed = self.list(DIRECTORY, "").await?;
+        let ends = timelines.iter().map(|it| it.end.revision);
+        Ok(UsedRevisions {
+            archived: ends.filter(|it| *it < REVISION_MAX).max().unwrap_or(0),
+            reserved: Vec::from_iter(listed.iter().filter_map(|it| Reservation::parse(it.name()))),
+        })
+    }
+
+    pub async fn reserve(&self, revision: Revision, restorer: Restorer) -> Result<(), BucketError> {
+        let (group, member) = match restorer {
+            Restorer::Automatic { .. } => (0, 0),
+            Restorer::ByHand { group, member } => (group, member),
+        };
+        let path = format!("{DIRECTORY}/{revision:020}-{group:016x}-{member:016x}");
+        let text = Bytes::from_static(
+            b"A restore has used this revision. Later ones continue above it.\n",
+        );
+        // A full or read-only bucket must not hold up a restore by hand.
+        self.put_briefly(&path, text).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sample_reservation_is_shared_only_with_the_other_members_of_its_group() {
+        let name = include_str!("../../../tests/data/origin/reservation.txt");
+        let used = UsedRevisions {
+            archived: 9,
+            reserved: vec![Reservation::parse(name.trim()).unwrap()],
+        };
+        let first = |group, member| used.continue_at(9, Restorer::ByHand { group, member });
+        assert_eq!(first(0xa, 2), ADVISED_BUMP + 9);
+        assert_eq!(first(0xa, 1), 2 * ADVISED_BUMP + 9);
+        assert_eq!(first(0xb, 2), 2 * ADVISED_BUMP + 9);
+        assert_eq!(Reservation::parse("9223372036854775807-0-0"), None);
+    }
+}
