@@ -21,6 +21,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(3600);
 #[derive(Clone)]
 pub struct Progress {
     stage: watch::Sender<String>,
+    /// The end of the stage that the log leaves out.
+    unlogged: Arc<Mutex<String>>,
     /// When this process has repaired its files.
     repairs: Arc<Mutex<Vec<Instant>>>,
     /// The members from which the next repair replaces a diverged state. After a crash, they are compared again.
@@ -36,6 +38,7 @@ impl Default for Progress {
     fn default() -> Self {
         Self {
             stage: watch::Sender::new("starting".to_owned()),
+            unlogged: Arc::default(),
             repairs: Arc::default(),
             failed_download: Arc::default(),
             lacks_copy: Arc::default(),
@@ -60,6 +63,19 @@ impl Progress {
         if *self.stage.borrow() != stage {
             self.stage.send_replace(stage);
         }
+    }
+
+    /// Keeps `advice` out of the log, where it would look like a call to action. An empty text ends that.
+    pub fn set_unlogged(&self, advice: &str) {
+        advice.clone_into(&mut self.unlogged.lock());
+    }
+
+    fn logged_stage(&self) -> String {
+        let (stage, unlogged) = (self.stage.borrow().clone(), self.unlogged.lock().clone());
+        stage
+            .strip_suffix(unlogged.as_str())
+            .unwrap_or(&stage)
+            .to_owned()
     }
 
     pub(super) fn count_repair(&self) {
@@ -121,7 +137,7 @@ impl Progress {
     pub async fn log(self) {
         sleep(LOG_AFTER).await;
         loop {
-            tracing::warn!(stage = *self.stage.borrow(), "still starting");
+            tracing::warn!(stage = self.logged_stage(), "still starting");
             sleep(LOG_EVERY).await;
         }
     }
@@ -138,6 +154,17 @@ fn pause_before(repairs_in_last_day: u32) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unlogged_advice_reaches_only_the_health_pages() {
+        let progress = Progress::default();
+        progress.set_unlogged(": act");
+        progress.set_stage_with_advice("waiting", ": act");
+        assert_eq!(progress.logged_stage(), "waiting");
+        assert_eq!(*progress.follow().borrow(), "waiting: act");
+        progress.set_unlogged("");
+        assert_eq!(progress.logged_stage(), "waiting: act");
+    }
 
     #[test]
     fn pause_doubles_after_three_repairs_up_to_an_hour() {

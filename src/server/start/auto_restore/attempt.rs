@@ -22,6 +22,8 @@ const REFRESH: Duration = Duration::from_secs(10);
 /// The pause after a failure of the bucket or the disk. It doubles up to the maximum.
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Members rarely start together, so the log suggests a restore by hand only after a wait this long.
+const ADVISE_AFTER: Duration = Duration::from_secs(15);
 
 type Answers = [(Peer, Answer)];
 
@@ -39,6 +41,8 @@ enum Step {
     /// Something has changed, so the next round needs no pause.
     Again,
     Wait(String),
+    /// Another member is doing its part. If it gets stuck, its own log says so.
+    Expect(String),
 }
 
 /// The last failure. Until `retry_at`, the member only asks the others.
@@ -105,6 +109,7 @@ impl<'a> Attempt<'a> {
         let (start, mut listed_at) = (self.start, Instant::now());
         let stage = "this member has no data: checking the other members and the archive";
         start.progress.set_stage(stage);
+        let mut stuck_since = Instant::now();
         loop {
             self.workspace.check_empty().await?;
             let (began, plan) = (Instant::now(), self.status.borrow().plan.clone());
@@ -121,7 +126,14 @@ impl<'a> Attempt<'a> {
                     self.workspace.discard().await?;
                     return Ok(outcome);
                 }
-                Ok(Step::Again) => continue,
+                Ok(Step::Again) => {
+                    stuck_since = Instant::now();
+                    continue;
+                }
+                Ok(Step::Expect(cause)) => {
+                    stuck_since = Instant::now();
+                    cause
+                }
                 Ok(Step::Wait(cause)) => cause,
                 Err(error) => self.note_failure(&error, began.elapsed()),
             };
@@ -133,6 +145,10 @@ impl<'a> Attempt<'a> {
             }
             let advice = manual::advice(start.config, self.source.archive, &self.me, &self.listed);
             let stage = format!("waiting to restore the archive: {cause}");
+            let is_stuck = self.recent_failure().is_some() || stuck_since.elapsed() >= ADVISE_AFTER;
+            start
+                .progress
+                .set_unlogged(if is_stuck { "" } else { advice.as_str() });
             start.progress.set_stage_with_advice(&stage, &advice);
             sleep(PAUSE).await;
         }
@@ -211,6 +227,8 @@ impl<'a> Attempt<'a> {
                 !self.has_seen_timelines,
                 "the archive's timelines have disappeared: restart this member if you deleted them to start empty"
             );
+            tracing::warn!(archive = %self.source.archive.url,
+"the archive is empty, so there is nothing to restore; unless this is a new cluster, stop it, check the URL or the mount, and delete the new data directories");
             return Ok(Step::Done(Outcome::FirstStart));
         }
         self.has_seen_timelines = true;
@@ -236,7 +254,7 @@ impl<'a> Attempt<'a> {
         let wait =
             awaited.map(|picker| format!("{picker} has not picked the entry yet (see its log)"));
         if let Some(wait) = wait.clone().filter(|_| !is_due) {
-            return Ok(Step::Wait(wait));
+            return Ok(Step::Expect(wait));
         }
         // Read after everyone has answered, so that no member can have written to the archive since.
         let (line, tip) = self.source.tip().await?;
@@ -257,7 +275,7 @@ impl<'a> Attempt<'a> {
             return Ok(Step::Again);
         }
         match wait {
-            Some(wait) => Ok(Step::Wait(wait)),
+            Some(wait) => Ok(Step::Expect(wait)),
             None => self.stage(offered, &answers).await,
         }
     }
@@ -356,7 +374,7 @@ impl<'a> Attempt<'a> {
                 };
             }
         }
-        Ok(late.map_or(Step::Done(Outcome::Restored(new_cluster)), Step::Wait))
+        Ok(late.map_or(Step::Done(Outcome::Restored(new_cluster)), Step::Expect))
     }
 
     async fn drop_plan(&mut self, reason: &str) -> anyhow::Result<Step> {
