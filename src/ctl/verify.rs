@@ -76,13 +76,18 @@ pub(super) async fn run(
         outcome => outcome.map_err(|damage| damage.to_string()),
     };
     let lost = lost_successor(bucket, line).await.map_err(impossible)?;
+    let left = match wanted {
+        None => left_behind(line, &all),
+        // `--line` must work even if another timeline is unreadable.
+        Some(_) => left_behind(line, &bucket.timelines().await.unwrap_or_default()),
+    };
     let saved = save(bucket, line, &outcome, cluster.is_some(), env).await;
     let unsaved = saved
         .err()
         .map(|error| format!("cannot save the outcome in the bucket: {error}"));
     Ok(match outcome {
         Ok(Proof { text, gaps }) => Done {
-            stderr: warnings(line, &gaps, &all) + lost.as_str(),
+            stderr: warnings(line, &gaps, &all) + left.as_str() + lost.as_str(),
             failure: unsaved.map(Failure::error),
             ..Done::text(format!("proven: {text}\n"))
         },
@@ -147,6 +152,23 @@ fn warnings(line: ArchiveLine, gaps: &[Gap], all: &[Timeline]) -> String {
         );
     }
     text
+}
+
+/// A warning for each older timeline that has writes which a restore or `--force-new-cluster` left behind.
+fn left_behind(line: ArchiveLine, all: &[Timeline]) -> String {
+    let current = descent::current(all);
+    let older = all.iter().take_while(|it| it.line != line).filter(|it| {
+        it.has_data()
+            && it.first_base.is_some()
+            && !current.contains(it)
+            && !descent::is_inherited(all, it.line, it.end.revision)
+    });
+    String::from_iter(older.map(|it| {
+        format!(
+            "warning: an older timeline still holds writes that the newest moment lacks: {}\n",
+            choice::described([it])
+        )
+    }))
 }
 
 /// Saves the outcome for the members to read. After a failure, it also asks for a new base.

@@ -82,6 +82,9 @@ impl InspectSource for Inspector {
         answer.disk_full = self.replica.consensus.disk_space() != DiskSpace::Enough;
         QUORATE_VERSION.clone_into(&mut answer.version);
         answer.started_ms = self.started_ms;
+        if let Some(restoration) = self.replica.restoration() {
+            answer.restoration = restoration.encode().into();
+        }
         answer.condition = self.condition();
     }
 

@@ -132,6 +132,7 @@ async fn start_consensus(
             Startup {
                 mode: start_mode,
                 archive: repair::source(&start),
+                bucket_env: start.env.clone(),
                 likely_peers: stateful_set::likely_peers(start.config),
             },
             listeners,

@@ -130,6 +130,7 @@ async fn liveness_check_fails_while_the_disk_hangs() {
         node::Startup {
             mode: StartMode::Bootstrap(NewCluster::of(&InitialCluster::of(&config)).unwrap()),
             archive: None,
+            bucket_env: env.clone(),
             likely_peers: Vec::new(),
         },
         Vec::new(),

@@ -144,6 +144,14 @@ pub(super) fn auto_restore(given: &Given) -> Result<bool, ConfigError> {
     Ok(is_on)
 }
 
+pub(super) fn keep_own_data(given: &Given) -> Vec<String> {
+    let codes = given.text_or("keep-own-data", "").split(',').map(str::trim);
+    codes
+        .filter(|code| !code.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
 /// Without an archive, `flag` would have no effect, and the operator would rely on protection that isn't there.
 fn require_url(given: &Given, flag: &str) -> Result<(), ConfigError> {
     match settings(given)? {

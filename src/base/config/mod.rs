@@ -153,6 +153,8 @@ pub struct Config {
     pub archive_key_file: Option<PathBuf>,
     /// Whether the members restore the archive on their own if all of them start without data.
     pub archive_auto_restore: bool,
+    /// The codes of the newer data that the operator has chosen to give up. A waiting member prints them.
+    pub keep_own_data: Vec<String>,
     /// Whether membership changes that would lose the quorum are rejected.
     pub strict_reconfig_check: bool,
     pub max_learners: usize,

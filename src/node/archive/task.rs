@@ -4,6 +4,7 @@ use super::archiver::{Archiver, RETRY_PAUSE, announce};
 use super::base::Upload;
 use super::sender::Sender;
 use super::{stop, takeover};
+use crate::lifecycle::ArchiveCheck;
 use crate::{Node, NodeError, Running};
 use anyhow::Context;
 use quorate_base::config::{Archive, Config};
@@ -51,11 +52,12 @@ impl ArchiveTask {
         };
         if let Some(archiver) = archiver.clone() {
             let last_call = running.last_call.subscribe();
+            let check = running.archive_check.clone();
             let work = async move {
                 tokio::select! {
                     biased;
                     _ = dropped => {}
-                    () = Box::pin(archiver.run(last_call)) => {}
+                    () = Box::pin(archiver.run(last_call, &check)) => {}
                 }
             };
             let started = env.threads.runtime("archive", Box::pin(work));
@@ -102,14 +104,14 @@ async fn end(node: &Node, time_limit: Duration) {
 
 impl Archiver {
     /// The member keeps its log and state open until this returns and drops `last_call`.
-    async fn run(self: &Arc<Self>, mut last_call: watch::Receiver<bool>) {
+    async fn run(self: &Arc<Self>, mut last_call: watch::Receiver<bool>, check: &ArchiveCheck) {
         let mut upload = Upload::default();
         let is_called = tokio::select! {
             biased;
             called = last_call.wait_for(|is_called| *is_called) => called.is_ok(),
             () = self.note_role_regularly() => false,
             () = self.check_keys_regularly() => false,
-            () = self.work(&mut upload) => false,
+            () = self.work(&mut upload, check) => false,
         };
         if is_called {
             self.note_role(true);
@@ -124,14 +126,18 @@ impl Archiver {
         }
     }
 
-    async fn work(self: &Arc<Self>, upload: &mut Upload) {
+    async fn work(self: &Arc<Self>, upload: &mut Upload, check: &ArchiveCheck) {
         // Followers probe the bucket too, so that wrong credentials are noticed before one of them becomes the leader.
         let random = self.node.replica.randomness.next_u64();
         while let Err(error) = self.bucket.probe(random).await {
             self.failed(&error.into()).await;
         }
         self.succeeded();
-        tokio::join!(self.send_while_leading(upload), self.survey_regularly());
+        let send = async {
+            check.cleared().await;
+            self.send_while_leading(upload).await;
+        };
+        tokio::join!(send, self.survey_regularly());
     }
 
     async fn send_while_leading(self: &Arc<Self>, upload: &mut Upload) {

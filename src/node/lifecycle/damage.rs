@@ -22,7 +22,8 @@ const TEXT_CHARS_MAX: usize = 200;
 #[error("{0}")]
 pub(super) struct Damaged(pub(super) String);
 
-/// The member has released its directory, and must be started again: to repair it, or because it has been repaired.
+/// The member has released its directory, and must be started again: before or after a repair, or to wait because
+/// it was superseded.
 #[derive(Debug, thiserror::Error)]
 #[error("this member must start again: {0}")]
 pub struct StartAgain(pub(super) String);

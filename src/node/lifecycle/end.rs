@@ -1,6 +1,6 @@
 //! Why a member stops, and what it does before it closes.
 
-use super::damage::Damaged;
+use super::damage::{Damaged, StartAgain};
 use super::data_dir::DataDir;
 use super::dir_watch::Loss;
 use super::join::claim_own_id;
@@ -25,6 +25,8 @@ pub(super) enum End {
     Fatal(String),
     /// Another program has deleted, replaced or truncated files.
     Lost(Loss),
+    /// A restored cluster has replaced this one.
+    Superseded,
 }
 
 impl End {
@@ -34,10 +36,18 @@ impl End {
         mut halted: mpsc::Receiver<FatalError>,
         mut stop: watch::Receiver<bool>,
         loss: impl Future<Output = Loss>,
+        superseded: impl Future<Output = ()>,
     ) -> Self {
+        let outdated = async {
+            tokio::select! {
+                biased;
+                loss = loss => Self::Lost(loss),
+                () = superseded => Self::Superseded,
+            }
+        };
         tokio::select! {
             Some(halt) = halted.recv() => Self::Halted(halt),
-            loss = loss => Self::Lost(loss),
+            end = outdated => end,
             reason = consensus.stopped() => Self::Fatal(reason),
             Err(reason) = claim_own_id(consensus, links) => Self::Fatal(reason.to_string()),
             dismissal = removal::wait_for_dismissal(consensus, links) => match dismissal {
@@ -82,6 +92,7 @@ impl End {
                  (consensus had to stop: {reason})"
             ),
             Self::Fatal(reason) => anyhow::bail!("consensus had to stop: {reason}"),
+            Self::Superseded => Err(StartAgain("its data was superseded".to_owned()).into()),
             Self::Asked | Self::Removed => closed,
         }
     }
@@ -129,7 +140,10 @@ impl End {
                     tracing::warn!(%error, "cannot mark data directory as incomplete");
                 }
             }
-            Self::Halted(FatalError::NewerFormat(_)) | Self::Duplicate(_) | Self::Fatal(_) => {}
+            Self::Halted(FatalError::NewerFormat(_))
+            | Self::Superseded
+            | Self::Duplicate(_)
+            | Self::Fatal(_) => {}
         }
     }
 }

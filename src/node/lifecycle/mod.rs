@@ -20,6 +20,7 @@
 //! | [`open_files`] | checks the limit on open files |
 //! | [`initial_check`] | `--initial-corrupt-check` |
 //! | [`force_new_cluster`] | `--force-new-cluster` |
+//! | [`newer_data`] | waits if a restored cluster or the archive has newer data |
 //! | [`end`] | why a member stops, and what it does before it closes |
 //! | [`peers`] [`peer_port`] | the connections to and from other members |
 //! | [`removal`] | how a member learns that it was removed, or is a duplicate |
@@ -40,6 +41,7 @@ mod join;
 mod lost_quorum;
 mod migration;
 mod new_cluster;
+mod newer_data;
 mod open_files;
 mod peer_port;
 mod peers;
@@ -57,6 +59,7 @@ pub use bootstrap::ClusterExists;
 pub use damage::{StartAgain, disk_advice};
 pub use join::Joining;
 pub use new_cluster::{InitialCluster, NewCluster, NewClusterFlags};
+pub(crate) use newer_data::ArchiveCheck;
 pub use progress::Progress;
 pub use run::{Running, run};
 pub use start_mode::{PodCheck, StartMode, Startup};

@@ -2,6 +2,7 @@
 
 use parking_lot::Mutex;
 use quorate_base::types::NodeId;
+use quorate_store::mvcc::Restoration;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +18,22 @@ const TEXT_CHARS_MAX: usize = 1000;
 const PROMPT_REPAIRS: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
+/// A restored cluster that has taken over the peer URLs of this member's cluster.
+pub(super) struct Successor {
+    pub restoration: Restoration,
+    /// The peer that showed it, or `None` for the archive.
+    pub peer: Option<String>,
+}
+
+impl Successor {
+    pub(super) fn in_archive(restoration: Restoration) -> Self {
+        Self {
+            restoration,
+            peer: None,
+        }
+    }
+}
+
 /// Cheap to clone; clones share the stage.
 #[derive(Clone)]
 pub struct Progress {
@@ -27,6 +44,8 @@ pub struct Progress {
     repairs: Arc<Mutex<Vec<Instant>>>,
     /// The members from which the next repair replaces a diverged state. After a crash, they are compared again.
     majority: Arc<Mutex<Option<BTreeSet<NodeId>>>>,
+    /// Why the member has stopped serving. Its next start must not depend on a quick answer to learn that again.
+    successor: Arc<Mutex<Option<Successor>>>,
     /// The last repair has found no intact state.
     lacks_copy: Arc<Mutex<bool>>,
     failed_download: Arc<Mutex<Option<Instant>>>,
@@ -43,6 +62,7 @@ impl Default for Progress {
             failed_download: Arc::default(),
             lacks_copy: Arc::default(),
             majority: Arc::default(),
+            successor: Arc::default(),
             archive_retry: Arc::default(),
         }
     }
@@ -106,6 +126,14 @@ impl Progress {
 
     pub(super) fn take_majority(&self) -> Option<BTreeSet<NodeId>> {
         self.majority.lock().take()
+    }
+
+    pub(super) fn set_successor(&self, successor: Successor) {
+        *self.successor.lock() = Some(successor);
+    }
+
+    pub(super) fn take_successor(&self) -> Option<Successor> {
+        self.successor.lock().take()
     }
 
     pub(super) fn is_archive_due(&self) -> bool {

@@ -5,6 +5,7 @@ use super::damage::{self, Damaged, Journal, StartAgain};
 use super::data_dir::DataDir;
 use super::dir_watch::DirWatch;
 use super::end::End;
+use super::newer_data::{ArchiveCheck, Files, Lookout};
 use super::peers::{Listening, Peers};
 use super::progress::Progress;
 use super::repair::Repair;
@@ -35,7 +36,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// The timeout of each of the two closing steps: stopping with a flush, and releasing the directory. Anything not
 /// flushed by then is replayed from the log. Together with the clients' grace period (`api`), this must be less than
@@ -49,6 +50,8 @@ const LAST_CALL_TIMEOUT: Duration = Duration::from_secs(11);
 /// How long a stopping member looks for lost files, so that a hung disk doesn't hold it up.
 const LAST_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 const STALL_BEFORE_REPAIR_MAX: Duration = Duration::from_secs(300);
+/// How often a waiting `--force-new-cluster` checks whether the other members have returned.
+const FORCE_RETRY: Duration = Duration::from_secs(1);
 const DISK_HANGS: &str = "timed out while closing: the disk is not responding";
 const STATE_IN_USE: &str =
     "timed out closing the state: it is still in use, or the disk is not responding";
@@ -71,6 +74,7 @@ pub struct Running {
     /// Becomes true after the last entry is applied, if the archive should upload the rest. The log and the state stay
     /// open until all subscribers have dropped their receivers.
     pub(crate) last_call: watch::Sender<bool>,
+    pub(crate) archive_check: ArchiveCheck,
 }
 
 /// Runs consensus on the current runtime until `stop` becomes true or a fatal error occurs. Reports the stages of
@@ -288,10 +292,11 @@ impl OpenMember {
         let (state, port) = self.open_state(data_dir, listeners, in_use, halt.clone())?;
         let (peers, locator, mut tasks) = (port.service, port.locator, port.tasks);
         let checked = Box::pin(self.check_can_vote(data_dir, &state, &locator));
-        let Some(must_force) = unless_stopped(&self.stop, checked).await else {
+        let Some(checked) = unless_stopped(&self.stop, checked).await else {
             return Ok(());
         };
-        if must_force? {
+        let (must_force, lookout) = checked?;
+        if must_force {
             force_new_cluster::apply(&self.config, data_dir, &self.log, &state.machine).await?;
         }
 
@@ -345,21 +350,16 @@ impl OpenMember {
             snapshots: snapshots.clone(),
             over: over.subscribe(),
             last_call: self.last_call.clone(),
+            archive_check: lookout.archive.clone(),
         };
         // Sending fails if the start was canceled meanwhile. That can be ignored, because `stop` reports it too.
         running.send(member).ok();
 
         let loss = DirWatch::until_loss(watch.as_ref(), &snapshots, &self.closer);
-        let end = End::wait(
-            &consensus,
-            &self.peers.links,
-            halted,
-            self.stop.clone(),
-            loss,
-        )
-        .await;
-        end.prepare(&self.config, data_dir, &consensus, &self.peers.links)
-            .await;
+        let superseded = Box::pin(lookout.until_superseded(&consensus, &self.progress));
+        let (links, stop) = (&self.peers.links, self.stop.clone());
+        let end = End::wait(&consensus, links, halted, stop, loss, superseded).await;
+        end.prepare(&self.config, data_dir, &consensus, links).await;
         hub.close();
         let closed = self.close(tasks, &consensus, end.uploads_rest()).await;
         over.send_replace(true);
@@ -435,15 +435,28 @@ impl OpenMember {
     }
 
     /// Checks that the log is complete, that no other directory has this member's ID, and, if the flags ask for it,
-    /// that the data matches the other members'. Returns whether `--force-new-cluster` must be applied.
+    /// that the data matches the other members'. Waits if the data was superseded. Returns whether
+    /// `--force-new-cluster` must be applied, and the lookout for answers that come later.
     async fn check_can_vote(
         &self,
         data_dir: &mut DataDir,
         state: &State,
         locator: &Locator,
-    ) -> anyhow::Result<bool> {
+    ) -> anyhow::Result<(bool, Lookout)> {
         let membership =
             last_membership(&self.log, &state.machine).context("cannot read the membership")?;
+        let files = Files {
+            data_dir,
+            log: &self.log,
+            machine: &state.machine,
+            membership: &membership,
+            pins: &self.peers.pins,
+        };
+        let mut lookout =
+            Lookout::start(&self.config, &self.env, &self.startup.bucket_env, &files)?;
+        lookout
+            .wait_while_superseded(&self.config, &self.progress)
+            .await;
         let located = locator.locate_self(&membership, &self.config.advertise_peer_urls);
         if let Err(duplicate) = located.await {
             anyhow::bail!("{}", duplicate.message());
@@ -455,8 +468,16 @@ impl OpenMember {
             pins: &self.peers.pins,
             pods: self.startup.mode.pod_check(),
         };
-        let must_force =
+        let mut must_force =
             force_new_cluster::is_due(&self.config, data_dir, &others, &self.progress).await?;
+        while must_force && let Some(objection) = lookout.objection_to_forcing(&self.config).await {
+            self.progress.set_stage(&objection);
+            sleep(FORCE_RETRY).await;
+            // Keep showing the objection meanwhile.
+            let unseen = Progress::default();
+            must_force =
+                force_new_cluster::is_due(&self.config, data_dir, &others, &unseen).await?;
+        }
         // A member on its own can continue with an incomplete log, because no other member counts its votes.
         if !must_force {
             self.check_log_is_complete(data_dir, &state.machine)?;
@@ -481,7 +502,7 @@ impl OpenMember {
             let store = state.machine.store().clone();
             initial_check::check(store, &members, &self.peers.links, &hasher).await?;
         }
-        Ok(must_force)
+        Ok((must_force, lookout))
     }
 
     fn check_log_is_complete(

@@ -7,8 +7,8 @@ use super::peers::Peers;
 use super::progress::Progress;
 use super::restored::FirstStart;
 use anyhow::Context;
-use quorate_base::env::Randomness;
 use quorate_base::env::network::BoxFuture;
+use quorate_base::env::{Env, Randomness};
 use quorate_base::types::{ClusterId, HexId, NodeId};
 use quorate_raft::log::{SegmentedLog, Vote};
 use quorate_raft::{ArchiveSource, Pins};
@@ -23,6 +23,8 @@ pub type PodCheck = Box<dyn Fn() -> BoxFuture<'static, Option<String>> + Send + 
 pub struct Startup {
     pub mode: StartMode,
     pub archive: Option<ArchiveSource>,
+    /// For requests to the bucket, which don't use the peer certificates.
+    pub bucket_env: Env,
     /// Peer URLs to ask if no file has the membership any more.
     pub likely_peers: Vec<String>,
 }

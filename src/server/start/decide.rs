@@ -15,8 +15,9 @@
 //! New data is assembled in [staging](super::staging) and moved into place by one rename. So even if the process is
 //! killed, one of these rows matches at the next start.
 //!
-//! [`node::run`](quorate_node::run) carries out the decision: it checks that no other directory has this member's id,
-//! then starts Raft. Clients are let in once the member is [available](quorate_node::Availability).
+//! [`node::run`](quorate_node::run) carries out the decision: it checks that no other directory has this member's id
+//! and that no restored cluster has replaced its own, then starts Raft.
+//! Clients are let in once the member is [available](quorate_node::Availability).
 //!
 //! A pod can miss a running cluster, because DNS lags behind new pods. Its attempt to bootstrap is then rejected, and
 //! it decides again ([`prepare_to_join`]).

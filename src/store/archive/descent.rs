@@ -7,6 +7,7 @@ use super::origin::{ORIGIN_VERSION, Origin, Relation, Seen, Source};
 use super::{CHAPTER_MS_MAX, CLOCK_SLACK_MS, LogName};
 use crate::mvcc::{ArchiveLine, Point};
 use quorate_base::types::{ClusterId, Revision};
+use std::collections::BTreeSet;
 
 /// Even an idle cluster writes a base every day, so a timeline with no uploads for this long has ended.
 pub(super) const ENDED_AFTER_MS: u64 = 2 * CHAPTER_MS_MAX;
@@ -200,5 +201,7 @@ pub fn origin(cluster: ClusterId, start: Point, source: Source, existing: &[Time
         start,
         source,
         seen: existing.iter().map(see).collect(),
+        restoration: None,
+        peers: BTreeSet::new(),
     }
 }

@@ -26,6 +26,7 @@
 //! | [`origin`] [`descent`] [`clock`] | where a timeline came from; which timelines replace others; finding a time |
 //! | [`requests`] | asking the leader for a new base |
 //! | [`revisions`] | the revision at which a restored cluster continues |
+//! | [`succession`] | whether a member's data was replaced by a restore, or is behind the archive |
 //! | [`retention`] | deleting old chapters |
 //!
 //! `src/node/archive/` writes the archive, and `src/server/start/from_archive/` restores it.
@@ -46,6 +47,7 @@ pub mod requests;
 pub mod retention;
 pub mod revisions;
 mod stores;
+pub mod succession;
 mod transport;
 
 pub use crate::mvcc::{ArchiveLine, Point};
@@ -60,6 +62,8 @@ pub const CLOCK_SLACK_MS: u64 = 2000;
 /// A timeline gets a new base backup at least this often, even if the cluster is idle.
 pub const CHAPTER_MS_MAX: u64 = 24 * 3600 * 1000;
 
+#[cfg(test)]
+mod sequence_tests;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]

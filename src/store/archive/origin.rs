@@ -1,9 +1,11 @@
 //! A timeline's origin: where its first state came from, and which timelines existed when it began. Origins order the
-//! timelines without any clock. They hold only names and positions, so they are never encrypted.
+//! timelines without any clock. They hold only names, positions and hashes, so they are never encrypted.
 
-use crate::mvcc::{ArchiveLine, Point, RestoredFrom};
+use crate::mvcc::{ArchiveLine, Point, Restoration, RestoredFrom};
 use quorate_base::types::{ClusterId, Revision};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
+use std::collections::BTreeSet;
+use xxhash_rust::xxh3::xxh3_64;
 
 /// Increment this only if older readers would misunderstand an origin. They ignore unknown fields.
 pub const ORIGIN_VERSION: u32 = 1;
@@ -17,6 +19,18 @@ pub struct Origin {
     pub start: Point,
     pub source: Source,
     pub seen: Vec<Seen>,
+    /// The restore that the cluster began with. Older releases don't record it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restoration: Option<Restoration>,
+    /// The [hashed](hash_peer_url) peer URLs of a restored cluster.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub peers: BTreeSet<u64>,
+}
+
+/// It ignores the scheme, because a cluster that adds or drops TLS still takes the same port.
+pub fn hash_peer_url(url: &str) -> u64 {
+    let address = url.split_once("://").map_or(url, |it| it.1);
+    xxh3_64(address.to_ascii_lowercase().as_bytes())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -16,16 +16,16 @@ const KEY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/level-9/key.t
 const BUMP: i64 = 1_000_000_000;
 
 /// Members in this process that share an archive in a directory.
-struct Site {
-    cluster: Cluster,
-    archive: Archive,
+pub(super) struct Site {
+    pub(super) cluster: Cluster,
+    pub(super) archive: Archive,
     key_file: Option<PathBuf>,
     interval: Duration,
 }
 
 impl Site {
     /// `initial` of the `size` members are in `--initial-cluster`. None is started.
-    fn new(initial: usize, size: usize) -> Self {
+    pub(super) fn new(initial: usize, size: usize) -> Self {
         let mut cluster = Cluster::new(size);
         cluster.initial_members = initial;
         let archive = Archive::in_directory();
@@ -38,7 +38,7 @@ impl Site {
     }
 
     /// Three running members, whose archive has the key `k`.
-    async fn with_data() -> Self {
+    pub(super) async fn with_data() -> Self {
         let mut site = Self::new(3, 3);
         site.start(&[0, 1, 2]);
         site.put_and_archive("k").await;
@@ -59,25 +59,25 @@ impl Site {
         }
     }
 
-    fn start_with(&mut self, number: usize, config: Config) {
+    pub(super) fn start_with(&mut self, number: usize, config: Config) {
         let config = self.with_setting(config);
         self.cluster.start_with(number, config);
     }
 
-    fn start(&mut self, numbers: &[usize]) {
+    pub(super) fn start(&mut self, numbers: &[usize]) {
         for &number in numbers {
             self.start_with(number, self.cluster.config(number));
         }
     }
 
-    fn lose(&mut self, numbers: &[usize]) {
+    pub(super) fn lose(&mut self, numbers: &[usize]) {
         for &number in numbers {
             self.cluster.stop(number);
             fs::remove_dir_all(self.cluster.data_dir(number)).unwrap();
         }
     }
 
-    async fn put_and_archive(&self, key: &str) {
+    pub(super) async fn put_and_archive(&self, key: &str) {
         self.cluster.put(0, key, "v").await;
         self.has(0, key).await;
         self.archived().await;
@@ -93,7 +93,7 @@ impl Site {
     }
 
     /// Waits until the member serves `key`. Returns its cluster ID and revision.
-    async fn has(&self, number: usize, key: &str) -> (u64, i64) {
+    pub(super) async fn has(&self, number: usize, key: &str) -> (u64, i64) {
         let range = async || self.cluster.kv(number).range(auth::get(key)).await.ok();
         let found = eventually("a read", range).await.into_inner();
         assert_eq!(found.kvs.len(), 1, "n{number} lacks {key}");
@@ -113,14 +113,16 @@ impl Site {
         page
     }
 
-    fn timelines(&self) -> BTreeSet<PathBuf> {
+    pub(super) fn timelines(&self) -> BTreeSet<PathBuf> {
         let entries = fs::read_dir(&self.archive.files).unwrap();
         let paths = entries.map(|entry| entry.unwrap().path());
-        paths.filter(|path| path.is_dir()).collect()
+        paths
+            .filter(|path| path.is_dir() && !path.ends_with("revisions"))
+            .collect()
     }
 
     /// Points the archive's URL below a file, or back at its directory.
-    fn set_readable(&mut self, is_readable: bool) {
+    pub(super) fn set_readable(&mut self, is_readable: bool) {
         fs::write(self.archive.files.join("file"), "").unwrap();
         let below = if is_readable { "" } else { "/file/below" };
         self.archive.url = format!("file://{}{below}", self.archive.files.display());

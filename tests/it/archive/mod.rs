@@ -1,5 +1,6 @@
 //! The archive, with real processes and a real S3 server. The simulation covers elections and lost responses.
 
+mod after_restore;
 mod auto_restore;
 mod bases;
 mod disaster;

@@ -1,0 +1,60 @@
+//! What a waiting member says, and the codes for `--keep-own-data`.
+
+use crate::lifecycle::progress::Successor;
+use quorate_base::config::Config;
+use quorate_store::archive::revisions::ADVISED_BUMP;
+use quorate_store::archive::succession::Shortfall;
+use quorate_store::mvcc::Restoration;
+
+pub(super) fn restore_code(restoration: Restoration) -> String {
+    format!("restore-{:x}", restoration.id)
+}
+
+pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
+    format!(
+        "archive-{:x}-{}",
+        shortfall.line.random, shortfall.archived.revision
+    )
+}
+
+/// It keeps the codes that are already set, because a member can need several.
+fn setting(config: &Config, code: String) -> String {
+    let mut codes = config.keep_own_data.clone();
+    codes.push(code);
+    match config.stateful_set {
+        Some(_) => format!("QUORATE_KEEP_OWN_DATA={}", codes.join(",")),
+        None => format!("--keep-own-data={}", codes.join(",")),
+    }
+}
+
+pub(super) fn superseded(config: &Config, successor: &Successor) -> String {
+    let rejoin = match config.stateful_set {
+        Some(_) => "delete this pod and its volume",
+        None => {
+            "move this data directory aside, and put the restored one back or replace this member"
+        }
+    };
+    format!(
+        "this member's data was superseded: {} shows that its cluster's peer URLs were taken over by a cluster that was \
+         {}. To keep the restored cluster, {rejoin}. To go back to this data and lose the restored cluster's writes, \
+         stop that cluster and restart the old members with {}",
+        successor.peer.as_deref().unwrap_or("the archive"),
+        successor.restoration,
+        setting(config, restore_code(successor.restoration))
+    )
+}
+
+pub(super) fn behind(config: &Config, shortfall: Shortfall) -> String {
+    let Shortfall {
+        line,
+        archived,
+        own,
+    } = shortfall;
+    format!(
+        "--force-new-cluster would lose writes: this member is at about revision {own}, but the archive reaches \
+         {archived}. To keep them, move this data directory aside, remove the flag, and restore the archive, either \
+         automatically or with `quorate snapshot restore URL --line {line} --bump-revision {ADVISED_BUMP} \
+         --mark-compacted`. To lose them and reuse their revisions, add {}",
+        setting(config, shortfall_code(shortfall))
+    )
+}

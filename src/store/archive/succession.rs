@@ -1,0 +1,171 @@
+//! Whether a member's data is out of date: a restored cluster has taken its place, or the archive has writes that it lacks.
+
+use super::bucket::{Bucket, BucketError};
+use super::descent::Timeline;
+use super::origin::{Origin, Source};
+use crate::mvcc::{ArchiveLine, Point, Restoration};
+use quorate_base::types::{ClusterId, Position, Revision};
+use std::collections::BTreeSet;
+
+/// How far before a member's last entry to look for an object whose name gives the revision.
+const LOOK_BACK_ENTRIES: u64 = 10_000;
+
+/// What a member's data directory says about its cluster.
+#[derive(Clone, Debug, Default)]
+pub struct OwnData {
+    pub cluster: ClusterId,
+    pub restoration: Option<Restoration>,
+    /// The last timeline that the member has heard of.
+    pub line: Option<ArchiveLine>,
+    /// All members' [hashed](super::origin::hash_peer_url) peer URLs.
+    pub peers: BTreeSet<u64>,
+}
+
+/// How far a member's data reaches, before its log is replayed.
+#[derive(Clone, Copy, Debug)]
+pub struct Reach {
+    pub last: Position,
+    pub committed: u64,
+    /// The revision of the state on disk.
+    pub revision: Revision,
+}
+
+/// The archive has writes that a member lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    pub line: ArchiveLine,
+    pub archived: Point,
+    /// The member's revision. It can be too low by one upload's writes.
+    pub own: Revision,
+}
+
+impl OwnData {
+    /// Whether `other` restored another cluster after this one began. It compares clocks, so timelines are better
+    /// evidence.
+    pub fn precedes(&self, other: Restoration) -> bool {
+        match self.restoration {
+            Some(own) => own.id != other.id && own.at_ms < other.at_ms,
+            None => self.line.is_none_or(|line| line.started_ms < other.at_ms),
+        }
+    }
+
+    /// The restore behind `origin`, if it came after this cluster and took one of its peer URLs.
+    fn challenger(&self, origin: &Origin) -> Option<Restoration> {
+        let theirs = origin.restoration?;
+        let is_own = self.restoration.is_some_and(|own| own.id == theirs.id);
+        let is_later = self.line.is_some_and(|line| origin.seen(line).is_some())
+            || (self.restoration.is_some() || self.line.is_some()) && self.precedes(theirs);
+        (!is_own && is_later && !origin.peers.is_disjoint(&self.peers)).then_some(theirs)
+    }
+
+    /// This member's timeline, and those in which its cluster has continued. `all` is in the order of descent.
+    fn timelines<'t>(&self, all: &'t [Timeline]) -> Vec<&'t Timeline> {
+        let mut lines = BTreeSet::from_iter(self.line);
+        for timeline in all {
+            if matches!(timeline.source(), Some(Source::Continued { line }) if lines.contains(&line))
+            {
+                lines.insert(timeline.line);
+            }
+        }
+        all.iter().filter(|it| lines.contains(&it.line)).collect()
+    }
+
+    /// The last restore that has taken this cluster's place. If this cluster has archived anything since, then that
+    /// restore was a drill with the same URLs, or an operator has chosen this cluster over it.
+    pub fn successor(&self, all: &[Timeline]) -> Option<Restoration> {
+        let own = self.timelines(all);
+        all.iter().rev().find_map(|timeline| {
+            let theirs = self.challenger(timeline.origin.as_ref()?)?;
+            // A later timeline of the same drill has seen more of ours, so ask the first one.
+            let first = all.iter().find(|it| {
+                restore_id(it) == Some(theirs.id) && own.iter().any(|own| it.seen(own).is_some())
+            });
+            let has_ended =
+                |own: &&Timeline| first.is_some_and(|it| it.relation_to_ended(own).is_some());
+            own.iter().all(has_ended).then_some(theirs)
+        })
+    }
+
+    /// This cluster's timeline with the most writes.
+    fn furthest<'t>(&self, all: &'t [Timeline]) -> Option<&'t Timeline> {
+        if self.line.is_some() {
+            return self
+                .timelines(all)
+                .into_iter()
+                .max_by_key(|it| it.end.revision);
+        }
+        // The member may have been down since before the archive began.
+        all.iter().rfind(|timeline| {
+            timeline
+                .origin
+                .as_ref()
+                .is_some_and(|it| it.cluster == self.cluster)
+                && restore_id(timeline) == self.restoration.map(|it| it.id)
+        })
+    }
+}
+
+fn restore_id(timeline: &Timeline) -> Option<u64> {
+    Some(timeline.origin.as_ref()?.restoration?.id)
+}
+
+impl Bucket {
+    /// Finds the [successor](OwnData::successor) among `lines`. Usually, it reads only the other timelines' origins.
+    pub async fn successor(
+        &self,
+        own: &OwnData,
+        lines: BTreeSet<ArchiveLine>,
+    ) -> Result<Option<Restoration>, BucketError> {
+        for line in lines.into_iter().rev() {
+            if Some(line) != own.line
+                && let Some(origin) = self.origin(line).await?
+                && own.challenger(&origin).is_some()
+            {
+                return Ok(own.successor(&Box::pin(self.timelines()).await?));
+            }
+        }
+        Ok(None)
+    }
+
+    pub async fn shortfall(
+        &self,
+        own: &OwnData,
+        reach: Reach,
+    ) -> Result<Option<Shortfall>, BucketError> {
+        let all = Box::pin(self.timelines()).await?;
+        let Some(timeline) = own.furthest(&all) else {
+            return Ok(None);
+        };
+        let (line, archived) = (timeline.line, timeline.end);
+        let mut index = reach.last.index;
+        if index >= archived.index {
+            // A deposed leader's log can be longer, but end in entries that were never committed.
+            let object = match timeline.last_log {
+                Some(name) => self.log(line, name).await?.ok(),
+                None => None,
+            };
+            let term = object.and_then(|it| it.entries.last().map(|entry| entry.term));
+            if term.is_none_or(|term| term <= reach.last.term) {
+                return Ok(None);
+            }
+            index = reach.committed;
+        }
+        let mut revision = reach.revision;
+        let held = all
+            .iter()
+            .find(|it| Some(it.line) == own.line)
+            .unwrap_or(timeline);
+        let chapter = held.chapters.iter().copied().rfind(|it| it.index <= index);
+        if let Some(chapter) = chapter {
+            let from = index.saturating_sub(LOOK_BACK_ENTRIES);
+            let logs = self.logs(held.line, chapter, from).await?;
+            let last = logs.iter().rfind(|it| it.end.index <= index);
+            revision = revision.max(last.map_or(chapter, |it| it.end).revision);
+        }
+        Ok((archived.revision > revision).then_some(Shortfall {
+            line,
+            archived,
+            own: revision,
+        }))
+    }
+}

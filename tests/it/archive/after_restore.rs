@@ -1,0 +1,164 @@
+//! What follows a restore: the next loss, old disks that return, and the announcement.
+
+use super::auto_restore::Site;
+use super::{Archive, QUICK, between, caught_up, metric, succeeded};
+use crate::harness::process::Server;
+use crate::harness::{eventually, http};
+use quorate::config::Config;
+use std::fs;
+
+const ADVISED: [&str; 2] = ["--bump-revision=1000000000000", "--mark-compacted"];
+
+/// Waits until `/readyz` gives this cause. Returns the page, and the configuration that overrides it.
+async fn held_back(site: &Site, number: usize, cause: &str) -> (String, Config) {
+    let page = eventually(cause, async || {
+        let page = http::get(&site.cluster, number, "/readyz").await.body;
+        page.contains(cause).then_some(page + "\n")
+    })
+    .await;
+    let config = Config {
+        keep_own_data: vec![between(&page, "--keep-own-data=", "\n").to_owned()],
+        ..site.cluster.config(number)
+    };
+    (page, config)
+}
+
+/// The members restore themselves without their volumes, and then those in `returning` are stopped and get them back.
+async fn superseded(all: &[usize], returning: &[usize]) -> Site {
+    let mut site = Site::new(all.len(), all.len());
+    site.start(all);
+    site.put_and_archive("old").await;
+    site.cluster.converged().await;
+    for &number in all {
+        site.cluster.stop(number);
+        let dir = site.cluster.data_dir(number);
+        fs::rename(&dir, dir.with_extension("old")).unwrap();
+    }
+    site.start(all);
+    site.put_and_archive("new").await;
+    site.cluster.converged().await;
+    site.lose(returning);
+    for &number in returning {
+        let dir = site.cluster.data_dir(number);
+        fs::rename(dir.with_extension("old"), &dir).unwrap();
+    }
+    site
+}
+
+#[tokio::test]
+async fn old_majority_waits_if_only_a_peer_shows_the_successor() {
+    let mut site = superseded(&[0, 1, 2], &[0, 1]).await;
+    site.set_readable(false);
+    for number in [0, 1] {
+        site.start(&[number]);
+        held_back(&site, number, "superseded: the member at").await;
+    }
+}
+
+#[tokio::test]
+async fn old_disk_waits_for_the_operator_and_needs_the_override_only_once() {
+    let mut site = superseded(&[0], &[0]).await;
+    site.start(&[0]);
+    let (_, config) = held_back(&site, 0, "superseded: the archive").await;
+    site.cluster.stop(0);
+    site.start_with(0, config);
+    site.put_and_archive("kept").await;
+    site.cluster.stop(0);
+    site.start(&[0]);
+    site.put_and_archive("later").await;
+    assert!(site.cluster.get(0, "new", false).await.is_none());
+}
+
+#[tokio::test]
+async fn restore_is_announced_and_the_old_disk_stops_when_the_bucket_returns() {
+    let (archive, flags) = (Archive::in_directory(), [QUICK, "--archive-auto-restore"]);
+    let mut member = Server::start(archive.member(), &flags);
+    member.wait_for_log("the archive is empty");
+    member.text(&["put", "k", "v"]);
+    caught_up(&member).await;
+    assert_eq!(metric(&member, "quorate_restored_revision"), Some(0.0));
+    member.kill();
+    let dir = member.place.data_dir.clone();
+    fs::rename(&dir, dir.with_extension("old")).unwrap();
+    for _ in 0..2 {
+        member.spawn_again(archive.member(), &flags);
+        member.becomes_ready();
+        member.wait_for_log("this cluster was restored from a backup");
+        assert_eq!(metric(&member, "quorate_restored_revision"), Some(2.0));
+        let doctor = member.client().arg("doctor").output().unwrap();
+        let text = String::from_utf8_lossy(&doctor.stdout);
+        assert!(
+            text.contains("from a backup of revision 2 (as of"),
+            "{text}"
+        );
+        caught_up(&member).await;
+        member.kill();
+    }
+
+    fs::remove_dir_all(&dir).unwrap();
+    fs::rename(dir.with_extension("old"), &dir).unwrap();
+    let away = archive.files.with_extension("away");
+    fs::rename(&archive.files, &away).unwrap();
+    member.spawn_again(archive.member(), &flags);
+    member.becomes_ready();
+    fs::rename(&away, &archive.files).unwrap();
+    member.wait_for_log("superseded: the archive");
+}
+
+#[tokio::test]
+async fn revisions_rise_through_restores_that_never_upload() {
+    let mut site = Site::new(1, 1);
+    site.start(&[0]);
+    site.put_and_archive("k").await;
+    site.lose(&[0]);
+    let by_hand = |site: &Site, flags: &[&str]| -> i64 {
+        let report = succeeded(site.archive.try_restore(flags));
+        between(&report, "restored revision ", " ").parse().unwrap()
+    };
+    let (first, second) = (by_hand(&site, &ADVISED), by_hand(&site, &ADVISED));
+    assert!(second > first);
+    assert_eq!(
+        by_hand(&site, &["--continue-at", &second.to_string()]),
+        second
+    );
+    let plain = site.archive.try_restore(&[]);
+    assert!(String::from_utf8_lossy(&plain.stderr).contains("the revision goes back to 2,"));
+    let before = site.timelines();
+    site.start(&[0]);
+    let (_, automatic) = site.has(0, "k").await;
+    assert!(automatic > second);
+    site.lose(&[0]);
+    for timeline in site.timelines().difference(&before) {
+        fs::remove_dir_all(timeline).unwrap();
+    }
+    assert!(by_hand(&site, &ADVISED) > automatic);
+}
+
+#[tokio::test]
+#[ignore = "slow"]
+async fn survivor_behind_the_archive_names_both_revisions_and_so_does_the_proof() {
+    let mut site = Site::with_data().await;
+    site.cluster.converged().await;
+    site.cluster.stop(2);
+    site.put_and_archive("missed").await;
+    let archived = format!("(revision {})", site.has(0, "missed").await.1);
+    site.lose(&[0, 1]);
+    let forced = |config| Config {
+        force_new_cluster: true,
+        ..config
+    };
+    site.start_with(2, forced(site.cluster.config(2)));
+    let (page, config) = held_back(&site, 2, "would lose writes").await;
+    assert!(
+        page.contains("revision 2,") && page.contains(&archived),
+        "{page}"
+    );
+    site.cluster.stop(2);
+    site.start_with(2, forced(config));
+    site.has(2, "k").await;
+    eventually("a proof that names the older timeline", async || {
+        let warning = String::from_utf8(site.archive.verify(&[]).stderr).unwrap();
+        (warning.contains("still holds writes") && warning.contains(&archived)).then_some(())
+    })
+    .await;
+}
