@@ -56,6 +56,7 @@ impl Node {
             consensus: consensus.clone(),
             clock: env.clock.clone(),
             randomness: env.randomness.clone(),
+            restoration: parking_lot::Mutex::default(),
         });
         // Batches, read rounds and all other calls to peers each get their own connections.
         let [batch_links, round_links, links] = [(); 3].map(|()| running.links.separate());

@@ -2,18 +2,19 @@
 
 use super::error::NodeError;
 use super::meters::NodeMeters;
+use parking_lot::Mutex;
 use quorate_base::env::{Clock, Randomness};
 use quorate_base::memory::Memory;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode};
 use quorate_store::auth::AuthStore;
-use quorate_store::mvcc::Restoration;
 use quorate_store::mvcc::{
-    Alarm, Alarms, DowngradeTarget, FeatureLevel, Sizes, Store, StoreMeters, feature_level,
+    Alarm, Alarms, DowngradeTarget, FeatureLevel, Restoration, Sizes, Store, StoreMeters,
+    feature_level,
 };
 use quorate_store::state_machine::Caller;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout;
@@ -33,6 +34,8 @@ pub struct Replica {
     pub(super) consensus: Consensus,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) randomness: Arc<dyn Randomness>,
+    /// Read once for each store, so that health reports never wait for the disk.
+    pub(super) restoration: Mutex<(Weak<Store>, Option<Restoration>)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,7 +151,12 @@ impl Replica {
 
     /// The restore that this cluster began with. Read errors are left to the scrubber.
     pub(super) fn restoration(&self) -> Option<Restoration> {
-        Restoration::of(&self.store()).ok().flatten()
+        let (store, mut known) = (self.store(), self.restoration.lock());
+        let current = Arc::downgrade(&store);
+        if !known.0.ptr_eq(&current) {
+            *known = (current, Restoration::of(&store).ok().flatten());
+        }
+        known.1
     }
 
     /// The restore that this cluster began with, for a day after it.
