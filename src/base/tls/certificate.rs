@@ -115,6 +115,11 @@ impl Certificate {
         *self.valid.end()
     }
 
+    /// In seconds since 1970.
+    pub(super) fn valid_from(&self) -> u64 {
+        *self.valid.start()
+    }
+
     pub(super) fn is_valid_at(&self, now: UnixTime) -> bool {
         self.valid.contains(&now.as_secs())
     }

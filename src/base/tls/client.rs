@@ -123,6 +123,11 @@ impl ClientTls {
         self.config.expiries()
     }
 
+    /// Why the files that are now on disk wouldn't work after a restart. This can read the disk.
+    pub fn error_on_disk(&self, unix_ms: u64) -> Option<String> {
+        self.config.error_on_disk(unix_ms)
+    }
+
     /// Checks that the certificate files are usable.
     pub fn check(&self) -> anyhow::Result<()> {
         self.config.current().map(|_| ())

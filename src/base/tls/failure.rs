@@ -3,6 +3,9 @@
 use rustls::{AlertDescription, CertificateError, Error};
 use std::io;
 
+/// Part of every error about a certificate that isn't valid yet.
+pub const NOT_VALID_YET: &str = "its start date is in the future";
+
 pub(super) fn of(error: &Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, describe(error))
 }
@@ -35,11 +38,11 @@ fn describe_certificate_error(error: &CertificateError) -> String {
         CertificateError::UnknownIssuer => {
             "x509: certificate signed by unknown authority".to_owned()
         }
-        CertificateError::Expired
-        | CertificateError::ExpiredContext { .. }
-        | CertificateError::NotValidYet
-        | CertificateError::NotValidYetContext { .. } => {
+        CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
             "x509: certificate has expired or is not yet valid".to_owned()
+        }
+        CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
+            format!("x509: certificate has expired or is not yet valid: {NOT_VALID_YET}")
         }
         CertificateError::BadSignature => {
 "x509: invalid signature (a different CA with the same name, or an RSA key under 2048 bits)".to_owned()

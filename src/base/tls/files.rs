@@ -19,6 +19,8 @@ pub(super) struct Files {
     followed: Vec<FollowedFile>,
     /// Filled in as the files are parsed.
     pub(super) expiries: RefCell<Expiries>,
+    /// The file with the presented certificate, and when that becomes valid.
+    pub(super) valid_from: RefCell<Option<(PathBuf, u64)>>,
 }
 
 fn expiry(certificate: &CertificateDer<'_>) -> Option<u64> {
@@ -33,6 +35,7 @@ impl Files {
         Ok(Self {
             followed: paths.iter().map(open).collect::<Result<_, _>>()?,
             expiries: RefCell::default(),
+            valid_from: RefCell::default(),
         })
     }
 
@@ -105,6 +108,8 @@ impl Files {
     ) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
         let chain = self.certificates(&files.cert)?;
         self.note_expiry(&files.cert, chain.iter().filter_map(expiry).min());
+        let leaf = chain.first().and_then(|it| Certificate::read(it).ok());
+        *self.valid_from.borrow_mut() = leaf.map(|it| (files.cert.clone(), it.valid_from()));
         let path = files.key.display();
         match PrivateKeyDer::from_pem_slice(&self.pem(&files.key)) {
             Ok(key) => Ok((chain, key)),

@@ -1,6 +1,8 @@
 //! A value that is built from files, and rebuilt when they change.
 
+use super::failure::NOT_VALID_YET;
 use super::files::{Expiries, Files};
+use crate::telemetry::time_text;
 use anyhow::Context;
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
@@ -86,6 +88,30 @@ impl<T> Live<T> {
         };
         self.renewed(followed, made);
         followed.expiries.clone()
+    }
+
+    /// Why the files wouldn't work after a restart, when there is no previous value to fall back on. This can read the
+    /// disk.
+    pub(super) fn error_on_disk(&self, unix_ms: u64) -> Option<String> {
+        let mut guard = self.files.lock();
+        let followed = guard.as_mut()?;
+        self.renewed(followed, self.made.load_full()?);
+        if followed.logged_error.is_some() {
+            match Files::open(&self.paths).and_then(|files| (self.make)(&files)) {
+                Err(error) => return Some(format!("cannot load {}: {error:#}", self.what)),
+                // A missing file has come back unchanged.
+                Ok(_) => followed.logged_error = None,
+            }
+        }
+        let (file, seconds) = followed.files.valid_from.get_mut().clone()?;
+        let from_ms = seconds.saturating_mul(1000);
+        (unix_ms < from_ms).then(|| {
+            format!(
+                "{}: {NOT_VALID_YET} ({})",
+                file.display(),
+                time_text(from_ms)
+            )
+        })
     }
 
     fn renewed(&self, followed: &mut Followed, made: Arc<T>) -> Arc<T> {

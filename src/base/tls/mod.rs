@@ -34,6 +34,8 @@ mod trust;
 pub use automatic::own_certificate;
 pub use certificate::common_name;
 pub use client::{ClientTls, ClientTlsSettings};
+#[doc(hidden)]
+pub use failure::NOT_VALID_YET;
 pub use files::Expiries;
 pub use listener::SecureListener;
 pub use server::{Callers, ServerTls};

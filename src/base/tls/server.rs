@@ -94,6 +94,11 @@ impl ServerTls {
         self.0.port.expiries()
     }
 
+    /// Why the files that are now on disk wouldn't work after a restart. This can read the disk.
+    pub fn error_on_disk(&self, unix_ms: u64) -> Option<String> {
+        self.0.port.error_on_disk(unix_ms)
+    }
+
     /// Checks that the certificate files are usable.
     pub fn check(&self) -> anyhow::Result<()> {
         self.0.port.current().map(|_| ())

@@ -138,6 +138,9 @@ impl Trust {
             self.ask_webpki(leaf, intermediates, now, purpose)?;
             return Ok(certificate);
         }
+        if now.as_secs() < certificate.valid_from() {
+            return Err(CertificateError::NotValidYet.into());
+        }
         if !certificate.is_valid_at(now) {
             return Err(CertificateError::Expired.into());
         }
