@@ -6,6 +6,7 @@
 //! | [`config`] | flags, variables and configuration files |
 //! | [`mod@env`] | the network, disk, clock, randomness and threads, as values that the simulation replaces |
 //! | [`memory`] | a member's memory budget, and the reservations against it |
+//! | [`connections`] | the limit on client connections, and who holds them |
 //! | [`telemetry`] | logs and metrics |
 //! | [`tls`] | certificates and TLS sessions |
 //! | [`sha256`] | the checksum of backups |
@@ -17,6 +18,7 @@
 pub mod canary;
 pub mod commit;
 pub mod config;
+pub mod connections;
 pub mod env;
 pub mod json_error;
 pub mod memory;

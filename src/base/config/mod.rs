@@ -10,6 +10,7 @@
 //! | [`checked`] [`error`] | validate the text, and produce a [`Config`] or a one-sentence error |
 //! | [`addresses`] | validates the URLs and the initial cluster |
 //! | [`archive`] [`auth_token`] [`browsers`] [`corruption`] [`discovery`] [`logging`] [`tls`] | validate their own flags |
+//! | [`intended_dir`] | finds the data directory in invalid settings |
 //! | [`described`] | describes the flags for man pages and completions |
 //! | [`urls`] [`go_duration`] [`go_number`] | etcd's syntax for URLs, durations and numbers |
 //! | [`paths`] [`unknown_variables`] | detect stray characters in paths, and mistyped variable names |
@@ -32,6 +33,7 @@ mod flags;
 mod given;
 mod go_duration;
 mod go_number;
+mod intended_dir;
 mod logging;
 mod paths;
 mod settings_file;
@@ -56,6 +58,8 @@ pub use flags::read_for_member;
 pub use flags::{CommandLine, Start, read};
 #[doc(hidden)]
 pub use go_duration::{duration_text, parse_duration};
+#[doc(hidden)]
+pub use intended_dir::intended_data_dir;
 pub use logging::{LogFormat, LogOutput};
 #[doc(hidden)]
 pub use settings_file::{variable_of_field, variables_of_file};

@@ -16,6 +16,7 @@
 //! | [`clock`] [`process`] | wall-clock time and randomness; the process's resource usage |
 //! | [`cgroup`] [`allocator`] | the process's memory limit; returns freed memory near it |
 //! | [`local_members`] | finds the members that run on this machine |
+//! | [`directory`] | locks and notes on a directory itself, which add no file to it |
 //! | [`supervisor`] | status notifications to systemd |
 //! | [`user`] | the user that the process runs as |
 //! | `log_file` | log files and their rotation |
@@ -32,6 +33,8 @@ mod aligned_buffer;
 pub mod allocator;
 pub mod cgroup;
 pub mod clock;
+#[doc(hidden)]
+pub mod directory;
 pub mod disk;
 mod disk_direct;
 pub mod disk_memory;
