@@ -9,6 +9,7 @@ use quorate_ctl as ctl;
 use quorate_dev as dev;
 use quorate_node::data_dir::Contents;
 use quorate_server as server;
+use quorate_server::diagnosis::runs::record_failure;
 use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::path::Path;
@@ -162,6 +163,19 @@ fn has_member(data_dir: &Path) -> bool {
     )
 }
 
+/// Like [`fail`], but also records the error for `quorate doctor --data-dir`.
+fn reject_settings(
+    arguments: &[String],
+    environment: &[(String, String)],
+    error: &str,
+    code: u8,
+) -> ExitCode {
+    if let Some(data_dir) = config::intended_data_dir(arguments, environment) {
+        record_failure(&data_dir, error, &Env::real());
+    }
+    fail(error, code)
+}
+
 fn serve(arguments: Vec<OsString>) -> ExitCode {
     server::survive_signals();
     let arguments = arguments.into_iter().map(OsString::into_string);
@@ -172,14 +186,17 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
     let mut environment = environment();
     let mut member = match MemberSettings::read(&arguments, &environment, &Env::real()) {
         Ok(member) => member,
-        Err(error) => return fail(&error, 1),
+        Err(error) => return reject_settings(&arguments, &environment, &error, 1),
     };
     if let Some(member) = &mut member {
         environment = std::mem::take(&mut member.environment);
     }
-    let command_line = match config::read_for_member(arguments, environment, &has_member) {
+    let read = config::read_for_member(arguments.clone(), environment.clone(), &has_member);
+    let command_line = match read {
         Ok(command_line) => command_line,
-        Err(error) => return fail(&error.to_string(), error.exit_code),
+        Err(error) => {
+            return reject_settings(&arguments, &environment, &error.sentence, error.exit_code);
+        }
     };
     let mut config = match command_line.start {
         Start::Serve(config) => *config,
@@ -193,7 +210,14 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         }
     }
     let env = Env::real();
-    let log = match telemetry::start(&config, &env) {
+    let log = telemetry::start(&config, &env).inspect_err(|error| {
+        record_failure(
+            &config.data_dir,
+            &format!("cannot start logging: {error:#}"),
+            &env,
+        );
+    });
+    let log = match log {
         Ok(guard) => guard,
         Err(error) => return fail_member(&format!("cannot start logging: {error:#}")),
     };

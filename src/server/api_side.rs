@@ -62,8 +62,14 @@ impl<'a> ApiSide<'a> {
         let Running { peers, .. } = running;
         let mut tasks = JoinSet::new();
         tasks.spawn(service.clone().answer_relayed(peers.relayed_calls()));
-        let monitor = Monitor::new(node.clone(), certificates, config, env)
-            .context("cannot start the diagnosis")?;
+        let monitor = Monitor::new(
+            node.clone(),
+            certificates,
+            vitals.process.clone(),
+            config,
+            env,
+        )
+        .context("cannot start the diagnosis")?;
         let site = Site::new(node.clone(), service.clone(), monitor, config)?;
         tasks.spawn(site.clone().monitor());
         Ok(Self {

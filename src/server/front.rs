@@ -4,6 +4,7 @@ use super::ports::ClientPorts;
 use crate::api::{self, Admission, EtcdService, Gate, Port, ServingThreads};
 use crate::http::{Site, Starting};
 use quorate_base::config::Config;
+use quorate_base::connections::Connections;
 use quorate_base::env::local_members::ADMIN_SOCKET;
 use quorate_base::env::{Env, Listener};
 use quorate_base::memory::Budget;
@@ -38,7 +39,9 @@ impl Front {
         config: &Config,
         env: &Env,
         progress: &Progress,
+        connections: &Connections,
     ) -> anyhow::Result<Self> {
+        connections.set_limit(ports.connections_max());
         let threads = match env.threads.cores().saturating_sub(COMMON_CORES) {
             // A single extra thread would only add a wake-up to each request.
             0 | 1 => 0,
@@ -49,6 +52,7 @@ impl Front {
                 Gate::closed(starting(progress, None), config.max_concurrent_streams)
                     .with_keepalive(config.grpc_keepalive)
                     .with_budget(Budget::of(config, env))
+                    .with_connections(connections.clone())
                     .with_secret(env.randomness.next_u64())
             }),
             addresses: Vec::new(),

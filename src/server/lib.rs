@@ -18,6 +18,8 @@
 //! | [`signals`] | SIGTERM and SIGINT, and the shutdown deadline |
 //! | [`next_step`] | what to do about a fatal error |
 //! | [`report`] | reports the member's status to systemd |
+//! | [`recording`] | keeps the record of this run up to date |
+//! | [`open_files`] | adapts the connection limit to the files that the member needs |
 //! | [`mod@serve`] | the member, step by step |
 //! | [`raft_side`] [`api_side`] | its two halves: consensus, and serving clients |
 //! | [`ports`] | its ports and their TLS settings |
@@ -38,8 +40,10 @@ pub mod undo;
 mod api_side;
 mod front;
 mod next_step;
+mod open_files;
 mod ports;
 mod raft_side;
+mod recording;
 mod report;
 mod run;
 mod serve;

@@ -30,6 +30,16 @@ pub(super) struct ClientPorts {
     pub(super) metrics: Vec<Box<dyn Listener>>,
 }
 
+impl ClientPorts {
+    /// The limit for all these ports together, because they share the process's file descriptors.
+    pub(super) fn connections_max(&self) -> usize {
+        let all = self.grpc.iter().chain(&self.http).chain(&self.metrics);
+        all.map(|it| it.connections_max())
+            .min()
+            .unwrap_or(usize::MAX)
+    }
+}
+
 /// The peer ports. They stay open when an attempt to start fails, so that a pod can make another.
 pub(super) struct PeerPorts(Vec<SharedListener>);
 

@@ -1,5 +1,6 @@
 //! Reports the member's readiness, status and liveness to the service manager.
 
+use crate::diagnosis::Process;
 use quorate_base::env::Supervisor;
 use quorate_node::{Node, Progress};
 use std::sync::Arc;
@@ -18,6 +19,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub(super) struct Vitals {
     pub(super) progress: Progress,
+    pub(super) process: Process,
     /// Set while the member is serving.
     pub(super) node: Arc<watch::Sender<Option<Arc<Node>>>>,
 }
@@ -26,6 +28,7 @@ impl Default for Vitals {
     fn default() -> Self {
         Self {
             progress: Progress::default(),
+            process: Process::default(),
             node: Arc::new(watch::Sender::new(None)),
         }
     }

@@ -1,7 +1,9 @@
 //! A member's process: signals, resource limits and the service manager.
 
+use super::recording::Recording;
 use super::report::{self, Vitals};
-use super::{serve, signals};
+use super::{open_files, serve, signals};
+use crate::diagnosis::runs::Recorder;
 use anyhow::Context;
 use quorate_base::config::Config;
 use quorate_base::env::{Env, Supervisor, process};
@@ -33,10 +35,18 @@ pub fn run_with_snapshot(config: Config, snapshot: Option<&Path>, env: Env) -> a
         let (stop, stopping) = watch::channel(false);
         let threads = env.threads.clone();
         let _listening = signals::listen(stop, threads.clone(), supervisor.clone()).await?;
-        let vitals = Vitals::default();
+        let recorder = Recorder::begin(&config.data_dir, &env);
+        let mut vitals = Vitals::default();
+        vitals.process.runs = recorder.runs();
+        let worker = threads.worker("process").context("cannot start a thread")?;
+        let connections = vitals.process.connections.clone();
+        // This task ends with the runtime.
+        tokio::spawn(open_files::follow(connections, worker.clone()));
+        let recording = Recording::start(recorder, worker, vitals.clone());
         let manager = supervisor.clone();
         let reports = manager.map(|manager| tokio::spawn(report::run(manager, vitals.clone())));
         let served = serve::member(config, snapshot, env, vitals, stopping).await;
+        recording.end(&served).await;
         if let Some(reports) = reports {
             reports.abort();
         }

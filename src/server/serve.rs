@@ -75,7 +75,8 @@ async fn life(
         peer_env,
         certificates,
     } = Ports::open(config, env).await?;
-    let front = Front::start(clients, config, env, &vitals.progress).await?;
+    let connections = &vitals.process.connections;
+    let front = Front::start(clients, config, env, &vitals.progress, connections).await?;
     let mut progress_log = JoinSet::new();
     progress_log.spawn(vitals.progress.clone().log());
 

@@ -12,6 +12,7 @@
 //! <data-dir>/member/snapshot/       checkpoints
 //! <data-dir>/member/times           timestamps of revisions (node/times)
 //! <data-dir>/member/committed       how far the log is known to be committed (commit_mark)
+//! <data-dir>/member/runs.json       how the last runs ended (server/diagnosis/runs)
 //! <data-dir>/member/admin.sock      a client port for operators, while the member runs
 //! <data-dir>/member/snap            a file that keeps etcd out
 //! <data-dir>/member.restoring/      a restore that is not finished
@@ -469,6 +470,7 @@ pub fn may_be_data(name: &str) -> bool {
     let harmless = [
         LOCK,
         "identity.json.tmp",
+        "runs.json",
         "lost+found",
         "Thumbs.db",
         "desktop.ini",

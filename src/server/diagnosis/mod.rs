@@ -5,7 +5,9 @@
 //!
 //! | file | what |
 //! |---|---|
-//! | [`self_check`] [`settings`] | what a member adds to its own report: pauses, certificates and flags |
+//! | [`self_check`] [`settings`] | what a member adds to its own report: pauses, certificates, connections and flags |
+//! | [`handshakes`] | whether new connections to the peers would work |
+//! | [`runs`] [`offline`] | how a member's last runs ended; why it isn't running |
 //! | [`frame`] [`frames`] [`archive`] | the cluster at one moment, and how that is built from the reports |
 //! | [`health`] | when a member counts as stalled, and a disk as slow |
 //! | [`findings`] [`verdict`] [`text`] | the rules, their result, and its wording |
@@ -19,11 +21,14 @@ pub mod events;
 mod findings;
 pub mod frame;
 pub mod frames;
+mod handshakes;
 mod health;
 mod journal;
 mod monitor;
+pub mod offline;
 pub mod report;
 mod restored;
+pub mod runs;
 mod self_check;
 mod settings;
 pub mod text;
@@ -31,4 +36,4 @@ pub mod verdict;
 
 pub use findings::diagnose;
 pub use monitor::{Monitor, TICK};
-pub use self_check::Certificates;
+pub use self_check::{Certificates, Process};

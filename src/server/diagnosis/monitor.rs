@@ -2,13 +2,13 @@
 
 use super::archive::ArchiveState;
 use super::events::{Event, EventDetector};
-use super::findings::{REPORT_AGE_MS_MAX, diagnose};
+use super::findings::{REPORT_AGE_MS_MAX, diagnose, not_reporting};
 use super::frame::Frame;
 use super::frames::{Frames, REPORT_WAIT};
 use super::journal::{Change, Journal, log_elections};
 use super::report::Report;
 use super::restored;
-use super::self_check::{Certificates, SelfCheck};
+use super::self_check::{Certificates, Process, SelfCheck};
 use super::settings;
 use super::verdict::{self, KINDS};
 use parking_lot::Mutex;
@@ -79,12 +79,13 @@ impl Monitor {
     pub fn new(
         node: Arc<Node>,
         certificates: Certificates,
+        process: Process,
         config: &Config,
         env: &Env,
     ) -> io::Result<Self> {
         Ok(Self {
             node,
-            own: SelfCheck::new(certificates, config, env)?,
+            own: SelfCheck::new(certificates, process, config, env)?,
             settings: settings::without_secrets(config),
             addresses: [&config.advertise_client_urls[..], &config.listen_client].concat(),
             latest: watch::Sender::default(),
@@ -98,7 +99,7 @@ impl Monitor {
     pub async fn run(&self, publish: impl Fn(&[Member], &[Event], Option<&Frame>)) {
         tokio::join!(
             self.own.follow_pauses(),
-            self.own.follow_certificates(),
+            self.own.follow_certificates(&self.node.replica),
             log_elections(&self.node.replica),
             self.sample(publish),
         );
@@ -135,7 +136,7 @@ impl Monitor {
                 self.remember(now, &event.text, &event.detail);
             }
             if node.availability.now().has_started() || started.elapsed() > STARTUP_GRACE {
-                self.log_findings(&frame);
+                self.log_findings(&frame, members);
             }
             publish(members, &events, is_due.then_some(&frame));
             let report = Report::new(&frame, members, &node.replica.identity, &self.addresses);
@@ -144,11 +145,12 @@ impl Monitor {
         }
     }
 
-    fn log_findings(&self, frame: &Frame) {
+    fn log_findings(&self, frame: &Frame, members: &[Member]) {
+        let silent = not_reporting(frame, members);
         let changes = self
             .journal
             .lock()
-            .update(&frame.verdict.findings, Instant::now());
+            .update(&frame.verdict.findings, &silent, Instant::now());
         for change in changes {
             change.log();
             match change {
@@ -174,9 +176,10 @@ impl Monitor {
     /// A [`Report`] as JSON. It counts a member as healthy only if that member answers after this call has begun, so a
     /// script that has just stopped one sees that.
     pub async fn diagnosis(&self) -> String {
-        let (now, mut updates) = (Instant::now(), self.latest.subscribe());
         // By this time, a missing report is a finding.
-        let overdue = now + Duration::from_millis(REPORT_AGE_MS_MAX);
+        let overdue = Instant::now() + Duration::from_millis(REPORT_AGE_MS_MAX);
+        self.own.refresh().await;
+        let (now, mut updates) = (Instant::now(), self.latest.subscribe());
         loop {
             self.wanted.notify_one();
             // The sender lives as long as `self`.

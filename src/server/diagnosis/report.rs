@@ -38,6 +38,8 @@ pub struct MemberRow {
     pub size_bytes: Option<u64>,
     pub free_bytes: Option<u64>,
     pub version: Option<String>,
+    /// When it started. This tells apart two processes that have the same ID.
+    pub started_ms: Option<u64>,
 }
 
 impl Report {
@@ -61,6 +63,7 @@ impl Report {
                 votes: state.evidence.votes,
                 role: (state.silent == 0).then(|| role.to_owned()),
                 revision: details.map(|_| state.evidence.revision),
+                started_ms: details.map(|it| it.started).filter(|it| *it > 0),
                 sync_p99_ms: state.disk,
                 size_bytes: details.map(|it| it.size),
                 free_bytes: details

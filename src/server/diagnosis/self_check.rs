@@ -1,21 +1,49 @@
-//! What only a member can find out about itself: whether its process is being paused, and when its certificates expire.
+//! What only a member can find out about itself: its pauses, restarts, connections and certificates.
 
-use super::settings;
+use super::runs::{self, Run};
+use super::{handshakes, settings};
 use parking_lot::Mutex;
 use quorate_base::config::Config;
-use quorate_base::env::{Env, Worker, network_dns};
+use quorate_base::connections::{Connections, Usage};
+use quorate_base::env::{Env, Network, Worker, network_dns};
 use quorate_base::tls::{ClientTls, Expiries, ServerTls};
-use quorate_proto::peer::{Condition, ExpiringCertificate};
+use quorate_node::Replica;
+use quorate_proto::peer::{
+    Condition, ConnectionHolder, ConnectionUsage, ExpiringCertificate, FailedHandshake,
+};
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::sync::{Notify, watch};
+use tokio::time::{Instant, sleep, timeout};
 
 const EXPIRY_WARNING_MS: u64 = 30 * 86_400_000;
 const CERTIFICATE_INTERVAL: Duration = Duration::from_secs(1);
+const HANDSHAKE_INTERVAL: Duration = Duration::from_secs(5);
+/// Limits the handshakes that any number of clients can cause.
+const HANDSHAKE_GAP_MIN: Duration = Duration::from_millis(200);
+/// How long a diagnosis waits for new handshakes.
+const HANDSHAKE_WAIT: Duration = Duration::from_secs(1);
 /// The process counts as paused if a sleep of this length takes more than twice as long.
 const PAUSE_STEP: Duration = Duration::from_millis(100);
 const PAUSES_KEPT: Duration = Duration::from_secs(30);
+
+/// What a member's process knows about itself.
+#[derive(Clone, Default)]
+pub struct Process {
+    pub connections: Connections,
+    /// Its last runs, including this one. Empty for a member that is embedded in another program.
+    pub runs: Vec<Run>,
+}
+
+/// What a restart would run into.
+#[derive(Default)]
+struct Rehearsal {
+    begun: Option<Instant>,
+    certificate_errors: Vec<String>,
+    failed_handshakes: Vec<FailedHandshake>,
+}
 
 /// The TLS configurations that a member uses.
 #[derive(Clone)]
@@ -25,6 +53,18 @@ pub struct Certificates {
 }
 
 impl Certificates {
+    fn errors(&self, unix_ms: u64) -> Vec<String> {
+        let of_peers = self.for_peers.as_ref().and_then(|(port, calls)| {
+            port.error_on_disk(unix_ms)
+                .or_else(|| calls.error_on_disk(unix_ms))
+        });
+        let of_clients = self
+            .for_clients
+            .as_ref()
+            .and_then(|it| it.error_on_disk(unix_ms));
+        of_peers.into_iter().chain(of_clients).collect()
+    }
+
     fn read(&self) -> Vec<ExpiringCertificate> {
         let of_clients = self.for_clients.iter().flat_map(ServerTls::expiries);
         let of_peers = self
@@ -49,16 +89,33 @@ pub(super) struct SelfCheck {
     /// `None` without TLS. The files are read on the worker, because their disk can hang.
     tls: Option<(Certificates, Worker)>,
     certificates: Mutex<Vec<ExpiringCertificate>>,
+    /// `None` unless members verify each other's certificates.
+    peer_network: Option<Arc<dyn Network>>,
+    rehearsal: watch::Sender<Rehearsal>,
+    wants_rehearsal: Notify,
+    process: Process,
     /// When each recent pause ended, and its length.
     pauses: Mutex<VecDeque<(Instant, Duration)>>,
 }
 
 impl SelfCheck {
-    pub(super) fn new(tls: Certificates, config: &Config, env: &Env) -> io::Result<Self> {
+    pub(super) fn new(
+        tls: Certificates,
+        process: Process,
+        config: &Config,
+        env: &Env,
+    ) -> io::Result<Self> {
         let has_tls = tls.for_clients.is_some() || tls.for_peers.is_some();
         let worker = has_tls.then(|| env.threads.worker("certificates"));
         Ok(Self {
             settings: settings::compared(config),
+            peer_network: tls
+                .for_peers
+                .as_ref()
+                .map(|(_, calls)| calls.over(env.network.clone())),
+            rehearsal: watch::Sender::default(),
+            wants_rehearsal: Notify::new(),
+            process,
             certificates: Mutex::new(tls.read()),
             tls: worker.transpose()?.map(|worker| (tls, worker)),
             pauses: Mutex::default(),
@@ -73,7 +130,12 @@ impl SelfCheck {
         let mut certificates = self.certificates();
         certificates.retain(|it| it.expires_ms.saturating_sub(unix_ms) < EXPIRY_WARNING_MS);
         let paused: Duration = self.pauses.lock().iter().map(|(_, length)| length).sum();
+        let rehearsal = self.rehearsal.borrow();
         Condition {
+            certificate_errors: rehearsal.certificate_errors.clone(),
+            failed_handshakes: rehearsal.failed_handshakes.clone(),
+            connections: self.process.connections.shortage().map(usage_message),
+            restarts: runs::restarts(&self.process.runs, unix_ms),
             paused_ms: u64::try_from(paused.as_millis()).unwrap_or(u64::MAX),
             certificates,
             settings: self.settings.clone(),
@@ -82,7 +144,48 @@ impl SelfCheck {
         }
     }
 
-    pub(super) async fn follow_certificates(&self) {
+    /// Checks the certificates again, so that a script that has just replaced them sees the effect.
+    pub(super) async fn refresh(&self) {
+        if self.tls.is_some() {
+            let (now, mut results) = (Instant::now(), self.rehearsal.subscribe());
+            self.wants_rehearsal.notify_one();
+            timeout(HANDSHAKE_WAIT, results.wait_for(|it| it.begun >= Some(now)))
+                .await
+                .ok();
+        }
+    }
+
+    pub(super) async fn follow_certificates(&self, replica: &Replica) {
+        tokio::join!(self.follow_expiries(), self.rehearse_restarts(replica));
+    }
+
+    async fn rehearse_restarts(&self, replica: &Replica) {
+        while let Some((tls, worker)) = &self.tls {
+            let (begun, tls, unix_ms) = (Instant::now(), tls.clone(), replica.unix_ms());
+            let errors = worker.run(move || tls.errors(unix_ms)).await;
+            let mut peers = replica.members();
+            peers.retain(|it| it.id != replica.identity.member_id);
+            let failed_handshakes = match &self.peer_network {
+                Some(network) => handshakes::failures(network.as_ref(), &peers).await,
+                None => Vec::new(),
+            };
+            let certificate_errors = errors.unwrap_or_default();
+            // A renewal that was caught halfway must clear before it is logged.
+            let pause = match certificate_errors.is_empty() && failed_handshakes.is_empty() {
+                true => HANDSHAKE_INTERVAL,
+                false => CERTIFICATE_INTERVAL,
+            };
+            self.rehearsal.send_replace(Rehearsal {
+                begun: Some(begun),
+                certificate_errors,
+                failed_handshakes,
+            });
+            sleep(HANDSHAKE_GAP_MIN).await;
+            timeout(pause, self.wants_rehearsal.notified()).await.ok();
+        }
+    }
+
+    async fn follow_expiries(&self) {
         while let Some((tls, worker)) = &self.tls {
             sleep(CERTIFICATE_INTERVAL).await;
             let tls = tls.clone();
@@ -104,5 +207,22 @@ impl SelfCheck {
                 pauses.push_back((now, late));
             }
         }
+    }
+}
+
+fn usage_message(usage: Usage) -> ConnectionUsage {
+    let holders = usage
+        .holders
+        .into_iter()
+        .map(|(host, count)| ConnectionHolder {
+            host,
+            connections: count as u64,
+        });
+    ConnectionUsage {
+        open: usage.open as u64,
+        limit: usage.limit as u64,
+        files: usage.files as u64,
+        files_max: usage.files_max as u64,
+        holders: holders.collect(),
     }
 }

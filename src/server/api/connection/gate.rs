@@ -17,6 +17,7 @@ use crate::api::calls::{ETCD_REQUEST_TIMEOUT, EtcdService, gives_up, host};
 use http::{Method, Request};
 use parking_lot::Mutex;
 use quorate_base::config::Keepalive;
+use quorate_base::connections::{Connection, Connections};
 use quorate_base::memory::Budget;
 use quorate_base::types::HAS_ALTERNATIVES;
 use std::collections::VecDeque;
@@ -85,6 +86,8 @@ pub struct Gate {
     pub(super) keepalive: Option<Keepalive>,
     pub(super) budget: Budget,
     pub(super) secret: u64,
+    /// `None` if each listener has its own limit.
+    pub(super) connections: Option<Connections>,
 }
 
 /// A client that is about to reconnect. The next connection from its host is assumed to be that client.
@@ -110,6 +113,7 @@ impl Gate {
             reconnecting: Arc::default(),
             streams_max,
             secret: 0,
+            connections: None,
             budget: Budget::default(),
             keepalive: Some(Keepalive::default()),
         }
@@ -128,6 +132,14 @@ impl Gate {
     #[must_use]
     pub fn with_secret(self, secret: u64) -> Self {
         Self { secret, ..self }
+    }
+
+    /// Makes this gate's listeners share a connection limit with others.
+    pub fn with_connections(self, connections: Connections) -> Self {
+        Self {
+            connections: Some(connections),
+            ..self
+        }
     }
 
     /// Creates a gate that is already open, for a port that is ready from the start.
@@ -196,6 +208,7 @@ impl Gate {
 /// One connection's state at the gate.
 pub(super) struct Entrance {
     pub(super) gate: Gate,
+    pub(super) connection: Arc<Connection>,
     client: HttpClient,
     open: OnceLock<Port>,
     /// The handlers used before the gate opens. They are kept between requests, because a connection's service
@@ -206,9 +219,10 @@ pub(super) struct Entrance {
 }
 
 impl Entrance {
-    pub(super) fn new(gate: Gate, client: HttpClient) -> Self {
+    pub(super) fn new(gate: Gate, connection: Arc<Connection>, client: HttpClient) -> Self {
         Self {
             gate,
+            connection,
             client,
             open: OnceLock::new(),
             early: OnceLock::new(),

@@ -1,5 +1,6 @@
 //! Accepting clients: gRPC and plain HTTP on one port.
 
+use crate::api::calls::host;
 use crate::api::connection::gate::{Admission, Entrance, Gate};
 use crate::api::connection::http_fallback::{self, HttpClient};
 use crate::api::connection::protocol_detection::{self, Opening, Protocol};
@@ -17,6 +18,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use quorate_base::connections::{Connection, Connections};
 use quorate_base::env::write_buffer::buffered;
 use quorate_base::env::{Listener, Stream};
 use quorate_base::memory::{Budget, WAITING_REQUESTS_MAX};
@@ -26,7 +28,7 @@ use std::io;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 const TIMEOUTS: Timeouts = Timeouts {
@@ -68,7 +70,7 @@ struct Timeouts {
 /// As in etcd, concurrent streams are unlimited by default, because one client's thousands of watchers and pending
 /// requests share a connection. The node's admission control and the message size limit bound the load instead.
 /// Connections are limited to the process's open file limit, minus the files that it needs itself. Further connections
-/// wait in the kernel's queue.
+/// wait, and can only run the requests that [`is_check`] lists.
 pub async fn serve(
     mut listener: Box<dyn Listener>,
     gate: Gate,
@@ -76,16 +78,20 @@ pub async fn serve(
     mut stop: watch::Receiver<bool>,
 ) {
     let mut connections = JoinSet::new();
-    let connections_max = listener.connections_max().min(Semaphore::MAX_PERMITS);
-    let slots = Arc::new(Semaphore::new(connections_max));
+    let shared = gate.connections.clone();
+    let slots = shared.unwrap_or_else(|| Connections::limited_to(listener.connections_max()));
     loop {
         tokio::select! {
             accepted = accept(listener.as_mut(), &slots) => match accepted {
-                Ok((stream, permit)) => {
+                Ok(stream) => {
+                    let slot = slots.add(host(stream.peer()));
                     let (gate, stop) = (gate.clone(), stop.clone());
                     threads.spawn(&mut connections, stream, |stream| async move {
-                        serve_connection(stream, gate, stop, TIMEOUTS).await;
-                        drop(permit);
+                        tokio::select! {
+                            biased;
+                            () = serve_connection(stream, slot.connection(), gate, stop, TIMEOUTS) => {}
+                            () = slot.evicted() => {}
+                        }
                     });
                 }
                 Err(error) => {
@@ -105,13 +111,26 @@ pub async fn serve(
 }
 
 /// Waits until the connection limit allows another connection, and accepts it.
-async fn accept(
-    listener: &mut dyn Listener,
-    slots: &Arc<Semaphore>,
-) -> io::Result<(Stream, OwnedSemaphorePermit)> {
-    let permit = slots.clone().acquire_owned().await;
-    let permit = permit.map_err(io::Error::other)?;
-    Ok((listener.accept().await?, permit))
+async fn accept(listener: &mut dyn Listener, slots: &Connections) -> io::Result<Stream> {
+    slots.wait_for_room().await;
+    listener.accept().await
+}
+
+/// Whether a request is a health check, or one that `quorate doctor` makes.
+fn is_check(path: &str) -> bool {
+    path.starts_with("/livez")
+        || path.starts_with("/readyz")
+        || matches!(
+            path,
+            "/health"
+                | "/metrics"
+                | "/version"
+                | "/grpc.health.v1.Health/Check"
+                | "/etcdserverpb.Auth/Authenticate"
+                | "/quorate.v1.Insight/Diagnose"
+                | "/quorate.v1.Insight/Bundle"
+                | "/quorate.v1.Insight/Writers"
+        )
 }
 
 async fn stopped(stop: &mut watch::Receiver<bool>) {
@@ -121,6 +140,7 @@ async fn stopped(stop: &mut watch::Receiver<bool>) {
 
 async fn serve_connection(
     stream: Stream,
+    connection: Arc<Connection>,
     gate: Gate,
     mut stop: watch::Receiver<bool>,
     timeouts: Timeouts,
@@ -139,7 +159,7 @@ async fn serve_connection(
         begun = tokio::time::timeout(timeouts.first_bytes, protocol_detection::detect(stream)) => begun,
         () = stopped(&mut stop) => return,
     };
-    let entrance = Arc::new(Entrance::new(gate, client));
+    let entrance = Arc::new(Entrance::new(gate, connection, client));
     let ended = match begun {
         Ok(Ok((opening, Protocol::Http2))) => serve_http2(opening, entrance, &mut stop).await,
         Ok(Ok((opening, Protocol::Http1))) => {
@@ -172,6 +192,15 @@ async fn serve_http2(
     let (gate, host) = (&entrance.gate, entrance.host());
     let windows = Windows::starting_at(gate.budget.per_stream(STREAM_WINDOW_BYTES), gate.secret);
     opening.set_windows(windows.clone());
+    if !entrance.connection.is_admitted() {
+        // As at a closed gate, a gRPC client that gets no SETTINGS frame uses another member.
+        tokio::select! {
+            biased;
+            () = entrance.connection.admitted() => {}
+            () = opening.first_request() => {}
+            () = stopped(stop) => return Ok(()),
+        }
+    }
     let held = tokio::select! {
         biased;
         held = gate.greets(&mut opening, host) => held,
@@ -188,6 +217,8 @@ async fn serve_http2(
         let for_upload = window.clone().map(Window::widener);
         let request = request.map(|body| RequestBody { body, window });
         WINDOW.scope(for_upload, async move {
+            let is_check = is_check(request.uri().path());
+            let _check = entrance.connection.begin_request(is_check).await;
             let port = entrance.port(&request).await;
             Ok(match port.grpc {
                 Some(service) if http_fallback::is_call(&request) => {
@@ -262,6 +293,8 @@ async fn serve_http1(
         let request = request.map(RequestBody::from);
         let entrance = entrance.clone();
         async move {
+            let is_check = is_check(request.uri().path());
+            let _check = entrance.connection.begin_request(is_check).await;
             let port = entrance.port(&request).await;
             Ok::<_, Infallible>(port.http.answer(request).await)
         }
@@ -299,6 +332,10 @@ mod tests {
     const SHORT: Duration = Duration::from_millis(50);
     const LONG: Duration = Duration::from_secs(3600);
 
+    pub(super) fn admitted() -> Arc<Connection> {
+        Connections::default().add("test").connection()
+    }
+
     /// Returns an empty response to every request.
     struct EmptyHandler;
 
@@ -319,7 +356,7 @@ mod tests {
         let server = Stream::new(server, "test".to_owned());
         let (received, ()) = tokio::join!(
             exchange(client, sent),
-            serve_connection(server, Gate::open(port), stop, timeouts)
+            serve_connection(server, admitted(), Gate::open(port), stop, timeouts)
         );
         received
     }
@@ -402,7 +439,7 @@ mod tests {
             let gate = Gate::open(port).with_keepalive(keepalive);
             let server = Stream::new(server, "test".to_owned());
             let started = tokio::time::Instant::now();
-            let served = Box::pin(serve_connection(server, gate, stop, TIMEOUTS));
+            let served = Box::pin(serve_connection(server, admitted(), gate, stop, TIMEOUTS));
             let closed = tokio::time::timeout(24 * LONG, served).await;
             assert_eq!(closed.ok().map(|()| started.elapsed().as_secs()), seconds);
         }

@@ -1,15 +1,17 @@
 //! Findings about certificates and flags.
 
-use super::cluster::{Cluster, condition, failure};
+use super::cluster::{Cluster, condition, failure, runs};
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::text::{duration_text, listed};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
 use quorate_base::telemetry::time_text;
+use quorate_base::tls::NOT_VALID_YET;
 use quorate_proto::peer::ExpiringCertificate;
 use std::collections::{BTreeMap, BTreeSet};
 
 const RENEW: &str =
     "Renew the certificate and replace its files. Members reload them without a restart.";
+const CHECK_CLOCKS: &str = "Check the clocks of the members and the CA. If they are right, issue a certificate that is valid now.";
 /// The error from a handshake with a member that presents an expired certificate.
 const EXPIRED: &str = "x509: certificate has expired";
 
@@ -78,14 +80,103 @@ pub(super) fn expired_certificate(cluster: Cluster<'_>) -> Option<Finding> {
         false => Severity::Critical,
     };
     let port = if is_for_peers { "peer" } else { "client" };
+    let is_early = owners.iter().all(|to| {
+        let mut failures = cluster.frame.of.iter().filter_map(|from| failure(from, to));
+        failures.any(|it| it.error.contains(NOT_VALID_YET))
+    });
+    let (fault, next) = match is_early {
+        true => ("isn't valid yet", CHECK_CLOCKS),
+        false => ("has expired", RENEW),
+    };
     Some(Finding {
         headline: format!(
-            "A certificate for the {port} port has expired on {}.",
+            "A certificate for the {port} port {fault} on {}.",
             cluster.names(&owners)
         ),
         evidence: evidence.join(" "),
-        next: RENEW.to_owned(),
+        next: next.to_owned(),
         ..cluster.finding(Kind::CertificateExpired, severity, &owners)
+    })
+}
+
+fn file_errors(state: &MemberState) -> &[String] {
+    condition(state)
+        .map(|it| it.certificate_errors.as_slice())
+        .unwrap_or_default()
+}
+
+pub(super) fn unusable_certificate(cluster: Cluster<'_>) -> Option<Finding> {
+    let owners = cluster.having(|it| !file_errors(it).is_empty());
+    owners.first()?;
+    let mut evidence = Vec::new();
+    for owner in &owners {
+        let name = cluster.name(owner.id);
+        evidence.extend(
+            file_errors(owner)
+                .iter()
+                .map(|it| format!("On {name}: {it}.")),
+        );
+    }
+    let names = cluster.names(&owners);
+    let (headline, next) = match evidence.iter().all(|it| it.contains(NOT_VALID_YET)) {
+        true => (
+            format!("A certificate isn't valid yet on {names}."),
+            CHECK_CLOCKS,
+        ),
+        false => (
+            format!("{names} couldn't restart with the certificate files now on disk."),
+            "Fix the files before you restart a member. Members reload them without a restart.",
+        ),
+    };
+    Some(Finding {
+        headline,
+        evidence: evidence.join(" "),
+        next: next.to_owned(),
+        ..cluster.finding(Kind::CertificateUnusable, Severity::Degraded, &owners)
+    })
+}
+
+pub(super) fn rejected_certificate(cluster: Cluster<'_>) -> Option<Finding> {
+    let has_wrong_date = |state: &MemberState| {
+        certificates(cluster, state, true).any(|it| it.is_for_peers)
+            || file_errors(state)
+                .iter()
+                .any(|it| it.contains(NOT_VALID_YET))
+    };
+    // The other members have findings that say more.
+    let candidates = cluster.having(|it| runs(it) && !has_wrong_date(it));
+    let (mut links, mut evidence) = (Vec::new(), Vec::new());
+    for from in &candidates {
+        for failed in condition(from)
+            .into_iter()
+            .flat_map(|it| &it.failed_handshakes)
+        {
+            if candidates.iter().any(|it| it.id == failed.peer) {
+                links.push([from.id, failed.peer]);
+                let (from, to) = (cluster.name(from.id), cluster.name(failed.peer));
+                evidence.push(format!("From {from} to {to}: {}.", failed.error));
+            }
+        }
+    }
+    links.first()?;
+    let mut blamed = cluster.having(|it| links.iter().all(|ends| ends.contains(&it.id)));
+    if blamed.is_empty() {
+        blamed = cluster.having(|it| links.iter().any(|ends| ends.contains(&it.id)));
+    }
+    evidence.truncate(4);
+    let next = "Don't restart a member. Check that each peer certificate names its member's address, and that its CA is in \
+                every member's --peer-trusted-ca-file. Members reload these files without a restart.";
+    Some(Finding {
+        headline: format!(
+            "Peer certificates are being rejected, so {} may not rejoin after a restart.",
+            cluster.names(&blamed)
+        ),
+        evidence: format!(
+            "Open connections keep working, but new ones fail. {}",
+            evidence.join(" ")
+        ),
+        next: next.to_owned(),
+        ..cluster.finding(Kind::CertificateRejected, Severity::Degraded, &blamed)
     })
 }
 

@@ -1,6 +1,8 @@
 //! Findings about the quorum, and about members that are down, paused or behind.
 
-use super::cluster::{Cluster, Trouble, condition, failure, runs};
+use super::cluster::{
+    Cluster, KEEP_ONE_HISTORY, Trouble, condition, failure, is_other_history, runs,
+};
 use super::damage::is_repairing;
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::text::{agreeing, duration_text};
@@ -87,8 +89,9 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
         next,
         ..cluster.finding(Kind::NoQuorum, Severity::Critical, &down)
     };
-    // Members that fail a handshake are alive. Forcing a new cluster beside them would split the cluster.
-    if missing > 0 && waited >= LONG_DOWN_MS && !is_tls(&cause) && !cluster.is_dev() {
+    let advice = rejection_advice(&errors(cluster, &cluster.having(|it| it.evidence.votes)));
+    // Members that reject a call are alive. Forcing a new cluster beside them would split the cluster.
+    if missing > 0 && waited >= LONG_DOWN_MS && advice.is_none() && !cluster.is_dev() {
         let steps = [
             "Follow these steps only if a majority is gone for good. First, save a snapshot from a surviving member.",
             "Stop the survivors. Start the one with the highest revision, using --force-new-cluster for that start \
@@ -99,16 +102,20 @@ fn no_quorum(cluster: Cluster<'_>, reachable: usize, waited: u64) -> Finding {
         finding.steps = steps.map(str::to_owned).into();
         finding.commands = vec!["snapshot save backup.db".to_owned()];
     }
-    if is_tls(&cause) {
-        CHECK_TLS.clone_into(&mut finding.next);
+    if let Some(advice) = advice {
+        advice.clone_into(&mut finding.next);
     }
     finding
 }
 
 const CHECK_TLS: &str = "Check the members' peer certificates, their CA, and their clocks.";
 
-fn is_tls(errors: &str) -> bool {
-    errors.contains("tls: ")
+/// What to do if these errors show that the other end is running.
+fn rejection_advice(errors: &str) -> Option<&'static str> {
+    match is_other_history(errors) {
+        true => Some(KEEP_ONE_HISTORY),
+        false => errors.contains("tls: ").then_some(CHECK_TLS),
+    }
 }
 
 /// One sentence for each member, with the error that calls to it get.
@@ -147,6 +154,7 @@ pub(super) fn down(cluster: Cluster<'_>) -> Option<Finding> {
         cluster.subject(&down, "is", "are"),
         cluster.peer_urls(&down),
     );
+    let check = format!("Check that {are} running and reachable at {urls}.");
     let mut finding = Finding {
         headline: match absent {
             _ if down.iter().all(|it| it.role == "starting") => format!("{are} starting."),
@@ -161,9 +169,12 @@ pub(super) fn down(cluster: Cluster<'_>) -> Option<Finding> {
                 duration_text(absent)
             ),
         },
-        next: match is_tls(&evidence) {
-            true => CHECK_TLS.to_owned(),
-            false => format!("Check that {are} running and reachable at {urls}."),
+        next: match rejection_advice(&evidence) {
+            Some(advice) => advice.to_owned(),
+            None if cluster.is_dev() => check,
+            None => format!(
+                "{check} If a member won't start, run `quorate doctor --data-dir DIR` on its machine."
+            ),
         },
         evidence,
         ..cluster.fault(Kind::MemberDown, &down)

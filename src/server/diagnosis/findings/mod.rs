@@ -6,6 +6,7 @@ mod configuration;
 mod damage;
 mod members;
 mod network;
+mod process;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -13,7 +14,7 @@ mod tests;
 use super::frame::{Frame, id_text};
 use super::text::{agreeing, latency_text};
 use super::verdict::{Finding, Health, KINDS, Kind, Severity, Verdict};
-use cluster::{Cluster, Trouble, condition};
+use cluster::{Cluster, Trouble, condition, runs};
 pub(super) use members::REPORT_AGE_MS_MAX;
 use quorate_node::Member;
 use std::cmp::Reverse;
@@ -29,6 +30,7 @@ const RULES: &[Rule] = &[
     network::large_packets_lost,
     network::no_entries,
     network::silent_name_server,
+    process::connection_limit,
     damage::repairing,
     damage::unrepaired,
     damage::repaired,
@@ -39,6 +41,8 @@ const RULES: &[Rule] = &[
     storage::hung_disk,
     storage::shortened_undo,
     configuration::expired_certificate,
+    configuration::unusable_certificate,
+    configuration::rejected_certificate,
     configuration::expiring_certificate,
     configuration::different_settings,
     archive::behind,
@@ -49,6 +53,7 @@ const MACHINE_RULES: &[Rule] = &[
     members::paused,
     members::unconfirmed,
     network::slow_link,
+    process::restarting,
     storage::slow_disk,
     storage::low_disk,
 ];
@@ -78,6 +83,13 @@ pub fn diagnose(frame: &Frame, members: &[Member]) -> Verdict {
         unhealthy: unhealthy.collect(),
         ..verdict
     }
+}
+
+/// The names of the members whose own problems can't be seen at the moment.
+pub(super) fn not_reporting(frame: &Frame, members: &[Member]) -> Vec<String> {
+    let cluster = Cluster { frame, members };
+    let silent = frame.of.iter().filter(|it| !runs(it));
+    silent.map(|it| cluster.name(it.id)).collect()
 }
 
 fn well(cluster: Cluster<'_>) -> Verdict {
@@ -121,19 +133,26 @@ fn well(cluster: Cluster<'_>) -> Verdict {
 
 fn unwell(cluster: Cluster<'_>, worst: &Finding) -> Verdict {
     let is_led = cluster.leader().is_some();
-    let is_expired = worst.kind == Kind::CertificateExpired.name();
+    let certificates = [
+        Kind::CertificateExpired,
+        Kind::CertificateUnusable,
+        Kind::CertificateRejected,
+    ];
+    let prevents_restart = certificates.iter().any(|it| worst.kind == it.name());
     let (health, status) = match worst.severity {
         Severity::Critical if is_led && !cluster.frame.alarms.is_empty() => {
             (Health::Down, "Writes are rejected")
         }
         Severity::Critical => (Health::Down, "Writes are blocked"),
         _ if !is_led => (Health::AtRisk, "Election"),
-        Severity::Degraded if cluster.spare() > 0 && !is_expired => (Health::AtRisk, "Degraded"),
+        Severity::Degraded if cluster.spare() > 0 && !prevents_restart => {
+            (Health::AtRisk, "Degraded")
+        }
         Severity::Degraded => (Health::AtRisk, "At risk"),
         Severity::Warning => (Health::AtRisk, "Needs attention"),
     };
     let (headline, detail) = match margin(cluster)
-        .filter(|_| is_led && cluster.frame.alarms.is_empty() && !is_expired)
+        .filter(|_| is_led && cluster.frame.alarms.is_empty() && !prevents_restart)
     {
         // For a member that is simply down, the remaining redundancy is the news.
         Some(margin)

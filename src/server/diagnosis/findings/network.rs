@@ -1,6 +1,9 @@
 //! Findings about the links between members that are running.
 
-use super::cluster::{Cluster, Trouble, condition, failure, link, loses_large_packets, runs};
+use super::cluster::{
+    Cluster, KEEP_ONE_HISTORY, Trouble, condition, failure, is_other_history, link,
+    loses_large_packets, runs,
+};
 use super::members::paused_ms;
 use crate::diagnosis::frame::MemberState;
 use crate::diagnosis::text::{agreeing, duration_text, listed};
@@ -47,12 +50,9 @@ fn blame<'a>(
 }
 
 fn is_between_histories((from, to): &Link<'_>) -> bool {
-    let signs = [
-        "restore mismatch",
-        "reached data directory",
-        "was restored without",
-    ];
-    failure(from, to).is_some_and(|it| signs.iter().any(|sign| it.error.contains(sign)))
+    failure(from, to).is_some_and(|it| {
+        is_other_history(&it.error) || it.error.contains("reached data directory")
+    })
 }
 
 pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
@@ -88,9 +88,11 @@ pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
         headline,
         evidence: Vec::from_iter(broken.iter().take(4).map(describe)).join(" "),
         next: match broken.iter().any(is_between_histories) {
-            true => "These members have different histories, as after a restore. Keep the side that has a leader. Stop the \
-                     others, move their data directories aside, and start them empty.".to_owned(),
-            false => format!("Check the firewalls, routes and certificates for {}.", cluster.peer_urls(&called)),
+            true => KEEP_ONE_HISTORY.to_owned(),
+            false => format!(
+                "Check the firewalls, routes and certificates for {}.",
+                cluster.peer_urls(&called)
+            ),
         },
         ..finding
     })

@@ -258,6 +258,37 @@ fn forcing_a_new_cluster_is_never_suggested_for_a_certificate_problem() {
 }
 
 #[test]
+fn member_of_another_cluster_is_not_blamed_on_the_network() {
+    for (lost, is_heard) in [(3..=3, true), (3..=3, false), (2..=3, true), (2..=3, false)] {
+        let mut frame = healthy(3);
+        frame.leaderless = NOW - 90_000;
+        for id in lost {
+            frame.lose(id, "cluster ID mismatch");
+        }
+        for link in &mut frame.report(1).links {
+            link.is_heard = is_heard;
+        }
+        let found = &frame.diagnosed().findings[0];
+        assert!(found.next.contains("different histories"), "{found:?}");
+        assert!(!found.steps.concat().contains("--force-new-cluster"));
+    }
+}
+
+#[test]
+fn certificate_that_is_not_valid_yet_is_not_called_expired() {
+    let mut frame = healthy(3);
+    let why = quorate_base::tls::NOT_VALID_YET;
+    frame.lose(
+        3,
+        &format!("tls: x509: certificate has expired or is not yet valid: {why}"),
+    );
+    assert_eq!(
+        frame.diagnosed().headline,
+        "A certificate for the peer port isn't valid yet on n3."
+    );
+}
+
+#[test]
 fn added_member_that_has_not_started_does_not_cost_the_quorum() {
     let mut frame = healthy(2);
     frame.lose(2, "refused");

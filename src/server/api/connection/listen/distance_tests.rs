@@ -1,5 +1,6 @@
 //! Counts the round trips of a distant client under a memory limit, with a paused clock.
 
+use super::tests::admitted;
 use super::{TIMEOUTS, serve_connection};
 use crate::api::connection::gate::{Gate, Port};
 use crate::api::connection::http_fallback::{HttpBody, HttpFallback};
@@ -80,7 +81,7 @@ async fn connect(memory: &Arc<Memory>, sent: Arc<AtomicUsize>) -> SendRequest<By
     tokio::spawn(async move {
         let (_keep, stop) = watch::channel(false);
         let server = Stream::new(server, "test".to_owned());
-        Box::pin(serve_connection(server, gate, stop, TIMEOUTS)).await;
+        Box::pin(serve_connection(server, admitted(), gate, stop, TIMEOUTS)).await;
     });
     let mut builder = h2::client::Builder::new();
     builder.initial_window_size(1 << 30);

@@ -1,0 +1,73 @@
+//! Opens a new TLS connection to each peer, as a restarted member would. That tests the files now on disk at both ends,
+//! under every rule that the peer applies, even if it runs an older build.
+
+use futures_util::future::join_all;
+use quorate_base::env::Network;
+use quorate_base::env::network::without_security;
+use quorate_client::address;
+use quorate_node::Member;
+use quorate_proto::peer::FailedHandshake;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{sleep, timeout};
+
+/// HTTP/2's preface and an empty SETTINGS frame. In TLS 1.3, only the response shows that the peer has accepted us.
+const GREETING: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+const TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The address check comes after the handshake, so it sends no alert.
+const CLOSED: &str = "the connection is closed after the handshake, as if the caller's address weren't in its certificate";
+
+pub(super) async fn failures(network: &dyn Network, peers: &[Member]) -> Vec<FailedHandshake> {
+    let mut checks = Vec::new();
+    for peer in peers {
+        checks.push(check(network, peer));
+    }
+    join_all(checks).await.into_iter().flatten().collect()
+}
+
+async fn check(network: &dyn Network, peer: &Member) -> Option<FailedHandshake> {
+    rejection(network, peer).await?;
+    // The peer may have been stopping, or its files may have been half replaced.
+    sleep(RETRY_PAUSE).await;
+    let error = rejection(network, peer).await?;
+    Some(FailedHandshake {
+        peer: peer.id,
+        error,
+    })
+}
+
+/// `None` if one of the peer's URLs works. Other findings cover a peer that is unreachable.
+async fn rejection(network: &dyn Network, peer: &Member) -> Option<String> {
+    let mut rejection = None;
+    for url in &peer.peer_urls {
+        let address = address(url).ok()?;
+        without_security(&address)?;
+        match timeout(TIMEOUT, greet(network, &address)).await {
+            Ok(Ok(())) => return None,
+            Ok(Err(Some(error))) => rejection = Some(error),
+            Ok(Err(None)) | Err(_) => {}
+        }
+    }
+    rejection
+}
+
+/// The error is `None` if it has nothing to do with TLS.
+async fn greet(network: &dyn Network, address: &str) -> Result<(), Option<String>> {
+    let mut stream = network
+        .connect(address)
+        .await
+        .map_err(|it| tls_error(&it))?;
+    let exchange = async {
+        stream.write_all(GREETING).await?;
+        stream.flush().await?;
+        stream.read_u8().await
+    };
+    let answer = exchange.await.map(drop);
+    answer.map_err(|it| tls_error(&it).or_else(|| Some(CLOSED.to_owned())))
+}
+
+fn tls_error(error: &io::Error) -> Option<String> {
+    Some(error.to_string()).filter(|it| it.contains("tls: "))
+}
