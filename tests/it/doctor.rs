@@ -1,7 +1,7 @@
 //! `quorate doctor` in real trouble. `scripts/test doctor` adds slow and half-broken links, disks and processes.
 
 use crate::harness::auth::{of, put};
-use crate::harness::authority::Authority;
+use crate::harness::authority::{Authority, replace};
 use crate::harness::process::{BINARY, Place, Server, command, serve};
 use crate::harness::{Cluster, eventually, eventually_within};
 use futures_util::future::join_all;
@@ -10,6 +10,8 @@ use quorate::proto::etcdserverpb::{
 };
 use quorate::proto::quorate::DiagnoseRequest;
 use serde_json::{Value, json};
+use std::io::Write;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, SystemTime};
@@ -58,6 +60,19 @@ fn enable_auth(member: &Server) {
     member.run(&["user", "add", "root:s3cret-password"]);
     member.run(&["user", "grant-role", "root", "root"]);
     member.run(&["auth", "enable"]);
+}
+
+/// Three places with TLS peer URLs, and their `--initial-cluster`.
+fn tls_places() -> ([Place; 3], String) {
+    let places = [(); 3].map(|()| {
+        let mut place = Place::new();
+        place.peer_url = place.peer_url.replace("http:", "https:");
+        place
+    });
+    let cluster = [0, 1, 2]
+        .map(|at| format!("n{at}={}", places[at].peer_url))
+        .join(",");
+    (places, cluster)
 }
 
 fn with_quick_passwords() -> Command {
@@ -184,14 +199,7 @@ async fn certificate_is_reported_before_and_after_it_expires_and_until_it_is_ren
         authority.issue_as("peer", &["127.0.0.1"], |it| it.not_after = end.into())
     };
     let files = issue(now + 29 * day);
-    let places = [(); 3].map(|()| {
-        let mut place = Place::new();
-        place.peer_url = place.peer_url.replace("http:", "https:");
-        place
-    });
-    let cluster = [0, 1, 2]
-        .map(|at| format!("n{at}={}", places[at].peer_url))
-        .join(",");
+    let (places, cluster) = tls_places();
     let program = |at: usize| {
         let mut program = serve();
         program.args(["--name", &format!("n{at}"), "--initial-cluster", &cluster]);
@@ -412,4 +420,168 @@ async fn clients_of_a_saturated_member_are_named_only_to_root() {
     };
     assert!(root.contains("  root at 127."), "{root}");
     assert!(!guest.contains("root at "), "{guest}");
+}
+
+async fn diagnosis_at(member: &Server, endpoints: &[&str]) -> (Value, i32) {
+    let mut doctor = doctor(member);
+    doctor.args(["--endpoints", &endpoints.join(",")]);
+    wait_for(doctor, |_| true).await
+}
+
+#[tokio::test]
+async fn endpoints_must_all_answer_and_belong_to_one_cluster() {
+    // The same advertised peer URL gives both the same cluster ID and member ID.
+    let unused = Place::new();
+    let flag = format!("--initial-advertise-peer-urls={}", unused.peer_url);
+    let members = [(); 2].map(|()| Server::started(&[&flag]));
+    let [a, b] = members.each_ref().map(|it| it.place.endpoint.as_str());
+    let (split, code) = diagnosis_at(&members[0], &[a, b]).await;
+    assert_eq!((code, &split["findings"][0]["kind"]), (3, &json!("split")));
+
+    let _silent = TcpListener::bind(&unused.endpoint).unwrap();
+    let (report, code) = diagnosis_at(&members[1], &[b, b, &unused.endpoint]).await;
+    assert_eq!((code, &report["cluster_id"]), (2, &split["cluster_id"]));
+    assert!(finding(&report, "endpoint-failing").is_some(), "{report}");
+}
+
+#[tokio::test]
+async fn member_without_free_connections_answers_checks_and_names_the_holder() {
+    let mut limited = command(Path::new("/bin/sh"));
+    limited.args(["-c", "ulimit -n 300; exec \"$0\" \"$@\"", BINARY, "serve"]);
+    let member = Server::start(limited, &[]);
+    let leaked = Vec::from_iter((0..200).map(|_| {
+        let mut stream = TcpStream::connect(&member.place.endpoint).unwrap();
+        // The member closes some of those that are over its limit.
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").ok();
+        stream
+    }));
+    let line = member.wait_for_log("too many client connections");
+    assert!(line.contains("127.0.0.1="), "{line}");
+    assert!(member.page("/readyz").starts_with("HTTP/1.1 200"));
+    let (report, code) = diagnosis_at(&member, &[&member.place.endpoint]).await;
+    let found = finding(&report, "connection-limit").unwrap().to_string();
+    assert!(code == 2 && found.contains("127.0.0.1 holds"), "{report}");
+    assert_eq!(finding(&report, "endpoint-failing"), None);
+    drop(leaked);
+    member.run(&["put", "k", "v"]);
+}
+
+#[tokio::test]
+async fn certificate_files_that_would_not_survive_a_restart_are_reported() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new] = ["old", "new"].map(|name| Authority::new(dir.path(), name));
+    let (places, cluster) = tls_places();
+    let members = Vec::from_iter(places.into_iter().enumerate().map(|(at, place)| {
+        let (name, mut program) = (format!("n{at}"), serve());
+        let files = old.issue(&name, &name, &["127.0.0.1"]);
+        program.arg("--peer-cert-file").arg(&files.cert);
+        program.arg("--peer-key-file").arg(&files.key);
+        program.arg("--peer-trusted-ca-file").arg(old.file());
+        Server::spawn(
+            program,
+            place,
+            &["--name", &name, "--initial-cluster", &cluster],
+        )
+    }));
+    members.iter().for_each(Server::becomes_ready);
+    let reports = async |kind: &str, words: &str| {
+        let test = |it: &Value| finding(it, kind).is_some_and(|it| it.to_string().contains(words));
+        assert_ne!(wait_for(doctor(&members[0]), test).await.1, 0);
+    };
+    let files = new.issue("n0", "n0", &["127.0.0.1"]);
+    reports("certificate-rejected", "so n0 may not rejoin").await;
+
+    let bundle = [old.file(), new.file()].map(|it| std::fs::read(it).unwrap());
+    replace(&old.file(), bundle.concat());
+    wait_for(doctor(&members[0]), |it| {
+        !it["findings"].to_string().contains("certificate-")
+    })
+    .await;
+
+    replace(&files.key, "");
+    reports("certificate-unusable", "no private key").await;
+    let tomorrow = SystemTime::now() + Duration::from_secs(86_400);
+    new.issue_as("n0", &["127.0.0.1"], |it| it.not_before = tomorrow.into());
+    reports("certificate-unusable", "isn't valid yet on n0").await;
+}
+
+#[tokio::test]
+async fn member_that_keeps_being_killed_is_reported_but_clean_restarts_are_not() {
+    let mut member = Server::started(&[]);
+    for is_killed in [false, true] {
+        for _ in 0..3 {
+            if is_killed {
+                member.kill();
+                member.spawn_again(serve(), &[]);
+            } else {
+                member.restart_with(serve(), &[]);
+            }
+            member.becomes_ready();
+        }
+        let (report, _) = wait_for(doctor(&member), |_| true).await;
+        let found = finding(&report, "member-restarting");
+        let counts_kills = found.map(|it| it.to_string().contains("3 of those"));
+        assert_eq!(counts_kills, is_killed.then_some(true), "{report}");
+    }
+}
+
+fn examine_dir(member: &Server) -> Command {
+    let mut doctor = doctor(member);
+    doctor
+        .args(["--command-timeout=1s", "--data-dir"])
+        .arg(&member.place.data_dir);
+    doctor
+}
+
+#[test]
+fn data_directory_says_why_its_member_does_not_start_and_stays_unchanged() {
+    let explains = |member: &Server, cause: &str| {
+        let mut find = Command::new("find");
+        find.arg(&member.place.data_dir)
+            .args(["-printf", "%p %s %C@\n"]);
+        let before = find.output().unwrap().stdout;
+        let output = examine_dir(member).output().unwrap();
+        assert!(
+            String::from_utf8_lossy(&output.stdout).contains(cause),
+            "{output:?}"
+        );
+        assert_eq!(output.status.code(), Some(1));
+        assert_eq!(find.output().unwrap().stdout, before);
+    };
+    let mut member = Server::started(&[]);
+    member.restart_with(serve(), &[]);
+    member.becomes_ready();
+    member.kill();
+    explains(&member, "Unavailable. The member was killed");
+    let _taken = TcpListener::bind(&member.place.endpoint).unwrap();
+    for (flag, cause) in [
+        ("--typo", "not defined: -typo"),
+        ("--peer-trusted-ca-file=/missing/ca.crt", "/missing/ca.crt"),
+        ("--name=default", "cannot listen for clients"),
+    ] {
+        member.spawn_again(serve(), &[flag]);
+        member.remaining_log();
+        explains(&member, cause);
+    }
+    let identity = member.place.data_dir.join("member/identity.json");
+    std::fs::write(identity, r#"{"format_version": 99}"#).unwrap();
+    explains(&member, "format 99");
+}
+
+#[tokio::test]
+async fn data_directory_says_what_a_first_start_is_waiting_for() {
+    let (place, absent) = (Place::new(), Place::new());
+    let flag = format!(
+        "--initial-cluster=default={},absent={}",
+        place.peer_url, absent.peer_url
+    );
+    std::fs::create_dir(&place.data_dir).unwrap();
+    let mut member = Server::spawn(serve(), place, &["--typo"]);
+    member.remaining_log();
+    assert_eq!(member.place.data_dir.read_dir().unwrap().count(), 0);
+    member.spawn_again(serve(), &[&flag]);
+    wait_for(examine_dir(&member), |it| {
+        finding(it, "starting").is_some_and(|it| it.to_string().contains("absent"))
+    })
+    .await;
 }

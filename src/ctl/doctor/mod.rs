@@ -1,8 +1,9 @@
 //! `quorate doctor`: shows the diagnosis that the members make.
 //!
 //! [`sources`] asks them, [`text`] formats the result for people, and [`bundle`] saves a bug report.
-//! [`saturation`] names the busiest clients.
+//! [`agreement`] compares their answers, and [`saturation`] names the busiest clients.
 
+mod agreement;
 mod bundle;
 mod saturation;
 mod sources;
@@ -13,12 +14,15 @@ use crate::outcome::{Done, Failure};
 use crate::print::Format;
 use crate::session::Session;
 use crate::shell::word;
+use quorate_base::tls::NOT_VALID_YET;
 use quorate_client::{ClientError, NOT_SERVING};
+use quorate_server::diagnosis::offline;
 use quorate_server::diagnosis::report::Report;
 use quorate_server::diagnosis::verdict::{Finding, Health, Kind, Severity, Verdict};
 use serde_json::json;
 use sources::Source;
 use std::cmp::Reverse;
+use std::path::Path;
 use tonic::Code;
 
 /// Exit code 1 is left for failures of the command itself.
@@ -44,9 +48,25 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
         || !session.global.has_default_endpoint()
         || flags.contains(" --endpoints ")
         || std::env::var_os("ETCDCTL_ENDPOINTS").is_some_and(|it| !it.is_empty());
-    let sources = sources::consult(session, options.data_dir.as_deref(), has_endpoints).await?;
-    let best = best_informed(&sources)?;
-    let report = match best {
+    let mut sources = match &options.data_dir {
+        Some(dir) => match sources::consult_dir(session, dir).await? {
+            Ok(sources) => sources,
+            Err(why) => return Ok(examine_dir(session, dir, &why)),
+        },
+        None => sources::consult(session, has_endpoints).await?,
+    };
+    sources::settle(session, &mut sources).await?;
+    let conflict = agreement::finding(&sources::views(&sources));
+    // Unrelated clusters can share a machine.
+    if !has_endpoints
+        && conflict
+            .as_ref()
+            .is_some_and(|it| it.kind == agreement::SPLIT)
+    {
+        return Err(several_clusters(&sources));
+    }
+    let best = best_informed(&sources);
+    let mut report = match best {
         Some((_, report)) => report.clone(),
         None => unanswered(&sources)?,
     };
@@ -57,6 +77,12 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
         None => Vec::new(),
     };
     notes.extend(saturation);
+    if best.is_some() {
+        let failing = failing_endpoints(&sources, &report).filter(|_| has_endpoints);
+        for finding in conflict.into_iter().chain(failing) {
+            add_finding(&mut report.verdict, finding);
+        }
+    }
     let mut document = json!(report);
     document["endpoint"] = json!(best.map(|(source, _)| &source.endpoint));
     document["notes"] = json!(notes);
@@ -82,37 +108,91 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
     Ok(done)
 }
 
+/// Explains why the member in `dir` doesn't answer. The exit code is 1, because that says nothing about its cluster.
+fn examine_dir(session: &Session, dir: &Path, why: &str) -> Done {
+    session.dial_log.forget_outcomes();
+    let report = unavailable(offline::examine(dir, &session.env.disk));
+    let mut document = json!(report);
+    document["endpoint"] = json!(null);
+    document["notes"] = json!([]);
+    let mut done = Done::text(match session.format {
+        Format::Json => format!("{document}\n"),
+        _ => text::render(&report, "", &[], ""),
+    });
+    done.failure = Some(Failure::error(format!(
+        "cannot reach a member in {}: {why}",
+        dir.display()
+    )));
+    done
+}
+
+fn reports(sources: &[Source]) -> impl Iterator<Item = (&Source, &Report)> {
+    sources
+        .iter()
+        .filter_map(|it| Some((it, it.report.as_ref().ok()?)))
+}
+
+fn several_clusters(sources: &[Source]) -> Failure {
+    let choices = reports(sources).map(|(source, report)| {
+        let flag = match source.data_dir() {
+            Some(dir) => format!("--data-dir {}", word(dir)),
+            None => format!("--endpoints {}", word(&source.endpoint)),
+        };
+        text::printable(&format!(
+            "  {flag}    # {} of cluster {}",
+            report.seen_by, report.cluster_id
+        ))
+    });
+    let choices = Vec::from_iter(choices).join("\n");
+    Failure::error(format!(
+        "found members of more than one cluster, so choose one:\n{choices}"
+    ))
+}
+
 /// The report of the member that hears from the most others. In a partition, that one is on the majority's side.
-fn best_informed(sources: &[Source]) -> Result<Option<(&Source, &Report)>, Failure> {
-    let reports = Vec::from_iter(
-        sources
-            .iter()
-            .filter_map(|it| Some((it, it.report.as_ref().ok()?))),
-    );
-    if reports
-        .windows(2)
-        .any(|pair| pair[0].1.cluster_id != pair[1].1.cluster_id)
-    {
-        let choices = reports.iter().map(|(source, report)| {
-            let flag = match source.data_dir() {
-                Some(dir) => format!("--data-dir {}", word(dir)),
-                None => format!("--endpoints {}", word(&source.endpoint)),
-            };
-            text::printable(&format!(
-                "  {flag}    # {} of cluster {}",
-                report.seen_by, report.cluster_id
-            ))
-        });
-        let choices = Vec::from_iter(choices).join("\n");
-        return Err(Failure::error(format!(
-            "found members of more than one cluster, so choose one:\n{choices}"
-        )));
-    }
-    Ok(reports.into_iter().min_by_key(|(_, report)| {
+fn best_informed(sources: &[Source]) -> Option<(&Source, &Report)> {
+    reports(sources).min_by_key(|(_, report)| {
         let heard = report.members.iter().filter(|it| it.revision.is_some());
         // A member that has just started hasn't yet seen the problems that take time to measure.
         Reverse((heard.count(), report.verdict.findings.len()))
-    }))
+    })
+}
+
+/// Members see only each other's peer ports, so they can't tell that a client port fails.
+fn failing_endpoints(sources: &[Source], best: &Report) -> Option<Finding> {
+    let has_learner = best.members.iter().any(|it| !it.votes);
+    let (mut endpoints, mut evidence) = (Vec::new(), Vec::new());
+    for source in sources.iter().filter(|it| it.view.is_none()) {
+        let Err(error) = &source.report else { continue };
+        let why = reason(error);
+        // A healthy learner rejects logins.
+        if !(has_learner && why.contains("not supported for learner")) {
+            endpoints.push(source.endpoint.as_str());
+            evidence.push(format!("{}: {why}.", source.endpoint));
+        }
+    }
+    let next = "Check the address and this command's TLS flags, and that clients can reach a running member there.";
+    (!endpoints.is_empty()).then(|| Finding {
+        kind: "endpoint-failing".to_owned(),
+        severity: Severity::Warning,
+        headline: format!("There is no diagnosis from {}.", endpoints.join(", ")),
+        evidence: evidence.join(" "),
+        next: next.to_owned(),
+        ..Finding::default()
+    })
+}
+
+/// Only a split ranks above the members' own findings, which usually explain the rest.
+fn add_finding(verdict: &mut Verdict, finding: Finding) {
+    let (health, status) = match verdict.health {
+        _ if finding.kind == agreement::SPLIT => (Health::Down, "Split"),
+        Health::Healthy => (Health::AtRisk, "Needs attention"),
+        Health::AtRisk | Health::Down => return verdict.findings.push(finding),
+    };
+    (verdict.health, verdict.status) = (health, status.to_owned());
+    verdict.headline.clone_from(&finding.headline);
+    verdict.detail.clear();
+    verdict.findings.insert(0, finding);
 }
 
 fn disagreement(source: &Source, best: &Report) -> Option<String> {
@@ -167,6 +247,11 @@ fn unanswered(sources: &[Source]) -> Result<Report, Failure> {
             "The members that respond are still starting.",
             "If they are waiting for other members, start those.",
         ),
+        false if evidence.contains(NOT_VALID_YET) => (
+            Kind::CertificateExpired.name(),
+            "A certificate for the client port isn't valid yet.",
+            "Check this machine's clock, and the start date of the certificate in the members' --cert-file.",
+        ),
         false if evidence.contains(EXPIRED) => (
             Kind::CertificateExpired.name(),
             "A certificate for the client port has expired.",
@@ -175,7 +260,7 @@ fn unanswered(sources: &[Source]) -> Result<Report, Failure> {
         false => (
             "no-response",
             "No member is responding at these addresses.",
-            "Name all members in --endpoints, because others may still serve. If a member has stopped, read the end of its log.",
+            "Name all members in --endpoints, because others may still serve. If a member won't start, run `quorate doctor --data-dir DIR` on its machine.",
         ),
     };
     let finding = Finding {
@@ -186,17 +271,24 @@ fn unanswered(sources: &[Source]) -> Result<Report, Failure> {
         next: next.to_owned(),
         ..Finding::default()
     };
+    Ok(unavailable(vec![finding]))
+}
+
+fn unavailable(findings: Vec<Finding>) -> Report {
     let verdict = Verdict {
         health: Health::Down,
         status: "Unavailable".to_owned(),
-        headline: headline.to_owned(),
-        findings: vec![finding],
+        headline: findings
+            .first()
+            .map(|it| it.headline.clone())
+            .unwrap_or_default(),
+        findings,
         ..Verdict::default()
     };
-    Ok(Report {
+    Report {
         verdict,
         ..Report::default()
-    })
+    }
 }
 
 /// The flags with which a suggested command reaches this member. Some commands take only one endpoint.

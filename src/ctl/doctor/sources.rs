@@ -1,22 +1,32 @@
 //! Chooses the members to ask, and asks them.
 
+use super::agreement::{View, is_unsettled};
 use crate::outcome::Failure;
 use crate::session::Session;
 use futures_util::future::join_all;
 use quorate_base::env::local_members::{ADMIN_SOCKET, admin_sockets};
 use quorate_base::env::network::without_security;
 use quorate_client::{Client, ClientError, address};
+use quorate_proto::etcdserverpb::StatusRequest;
 use quorate_proto::quorate::DiagnoseRequest;
 use quorate_server::diagnosis::report::Report;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use tonic::Status;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+/// Longer than an ordinary election.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
+const SETTLE_PAUSE: Duration = Duration::from_millis(400);
 
 /// An endpoint, and its response.
 pub(super) struct Source {
     pub(super) endpoint: String,
     pub(super) client: Client,
     pub(super) report: Result<Report, ClientError>,
+    /// A member from before `doctor` has a view, but no report.
+    pub(super) view: Option<View>,
     pub(super) is_saturated: bool,
 }
 
@@ -33,31 +43,49 @@ fn data_dir_of(endpoint: &str) -> Option<&str> {
         .or(path.strip_suffix("admin.sock"))
 }
 
+/// Asks the member that runs in `dir`. The inner error says why none answers.
+pub(super) async fn consult_dir(
+    session: &Session,
+    dir: &Path,
+) -> Result<Result<Vec<Source>, String>, Failure> {
+    let socket = dir.join(ADMIN_SOCKET);
+    Ok(Err(match session.env.disk.exists(&socket) {
+        Ok(true) => {
+            let sources = ask(session, &as_endpoints(&[socket])).await?;
+            match sources.iter().find_map(|it| it.report.as_ref().err()) {
+                Some(error) if error.is_passing() => error.to_string(),
+                _ => return Ok(Ok(sources)),
+            }
+        }
+        Ok(false) => "there is no admin socket".to_owned(),
+        Err(error) => error.to_string(),
+    }))
+}
+
+pub(super) fn views(sources: &[Source]) -> Vec<View> {
+    sources.iter().filter_map(|it| it.view.clone()).collect()
+}
+
+/// Asks the endpoints that have answered again, until they agree or it is clear that they won't.
+pub(super) async fn settle(session: &Session, sources: &mut [Source]) -> Result<(), Failure> {
+    let begun = Instant::now();
+    while is_unsettled(&views(sources)) && begun.elapsed() < SETTLE_TIMEOUT {
+        sleep(SETTLE_PAUSE).await;
+        let answered = Vec::from_iter(sources.iter_mut().filter(|it| it.view.is_some()));
+        let endpoints = Vec::from_iter(answered.iter().map(|it| it.endpoint.clone()));
+        let again = ask(session, &endpoints).await?;
+        for (old, new) in answered.into_iter().zip(again) {
+            *old = new;
+        }
+    }
+    Ok(())
+}
+
 /// `has_endpoints` says whether the user has named any. A member on this machine then counts only if it is one of them.
 pub(super) async fn consult(
     session: &Session,
-    data_dir: Option<&Path>,
     has_endpoints: bool,
 ) -> Result<Vec<Source>, Failure> {
-    if let Some(dir) = data_dir {
-        let socket = dir.join(ADMIN_SOCKET);
-        let why = match session.env.disk.exists(&socket) {
-            Ok(true) => {
-                let sources = ask(session, &as_endpoints(&[socket])).await?;
-                match sources.iter().find_map(|it| it.report.as_ref().err()) {
-                    Some(error) if error.is_passing() => error.to_string(),
-                    _ => return Ok(sources),
-                }
-            }
-            Ok(false) => "there is no admin socket".to_owned(),
-            Err(error) => error.to_string(),
-        };
-        session.dial_log.forget_outcomes();
-        return Err(Failure::error(format!(
-            "cannot reach a member in {}: {why}. Read the end of its log, and ask the other members with --endpoints",
-            dir.display()
-        )));
-    }
     let endpoints = &session.global.endpoints;
     let is_answered = |sources: &[Source]| sources.iter().any(|it| it.report.is_ok());
     let is_named = |it: &Source| {
@@ -109,7 +137,7 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
         let response = client.diagnose(DiagnoseRequest {}).await;
         let is_saturated = response.as_ref().is_ok_and(|it| it.is_saturated);
         let report = response.and_then(|response| {
-            serde_json::from_str(&response.json)
+            serde_json::from_str::<Report>(&response.json)
                 .map_err(|error| Status::data_loss(format!("unreadable diagnosis: {error}")).into())
         });
         let cause = address(endpoint)
@@ -119,7 +147,16 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
             Some(cause) if error.is_passing() => Status::unavailable(cause).into(),
             _ => error,
         });
+        let view = match &report {
+            Ok(report) => Some(View::of_report(endpoint, report)),
+            Err(ClientError::Status(status)) if status.code() == Code::Unimplemented => {
+                let status = client.status(StatusRequest {}).await;
+                status.ok().map(|it| View::of_status(endpoint, &it))
+            }
+            Err(_) => None,
+        };
         Ok(Source {
+            view,
             endpoint: endpoint.clone(),
             client,
             report,

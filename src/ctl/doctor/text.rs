@@ -40,9 +40,15 @@ pub(super) fn render(report: &Report, endpoint: &str, notes: &[String], flags: &
             report.seen_by, report.cluster_id, report.time, report.term
         ));
     }
+    let is_new = |note: &&String| {
+        !verdict
+            .findings
+            .iter()
+            .any(|it| it.evidence.contains(note.as_str()))
+    };
     lines
         .iter()
-        .chain(notes)
+        .chain(notes.iter().filter(is_new))
         .map(|line| printable(line) + "\n")
         .collect()
 }

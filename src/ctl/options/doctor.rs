@@ -11,7 +11,7 @@ pub(crate) struct Doctor {
     /// Also save a bug report to this new JSON file. It has no keys, values or secrets
     #[arg(long, value_name = "FILE")]
     pub(crate) bundle: Option<PathBuf>,
-    /// Ask the member that runs in this data directory
+    /// Ask the member in this data directory, or find out why it isn't running
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
 }
