@@ -6,8 +6,9 @@ make_debs() {
     mkdir -p "$work/debian/source"
     cp -R packaging/debian/. "$work/debian/"
     cp -R "$STAGE/$NAME" "$work/files"
-    cp docs/{backup,guarantees,monitoring,moving-from-etcd,operations,security,undo,upgrades}.md \
-        packaging/chart/files/archive-rules.yaml "$work/files/"
+    mkdir "$work/manual"
+    cp docs/*.md "$work/manual/"
+    cp packaging/chart/files/archive-rules.yaml "$work/files/"
     # Not by its own name, which Debian has for a file of another form.
     cp CHANGELOG.md "$work/files/releases.md"
     printf '3.0 (native)\n' > "$work/debian/source/format"

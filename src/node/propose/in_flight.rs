@@ -6,7 +6,7 @@ use tokio::task::{JoinError, JoinSet};
 
 /// Maximum number of batches in flight from a follower to the leader. More than one is allowed because commands that
 /// wait behind an unanswered batch miss the leader's next entry. With 64 callers, an entry holds 21 commands at a limit
-/// of one, and 27 at a limit of four (`docs/performance.md`).
+/// of one, and 27 at a limit of four (`docs/decisions.md`).
 const FORWARDS_AT_ONCE: usize = 4;
 const OVERTAKERS_MAX: usize = 2;
 /// Maximum number of batches that can wait for former leaders before new batches are held back.

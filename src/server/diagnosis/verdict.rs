@@ -9,7 +9,7 @@ macro_rules! kinds {
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum Kind { $($kind),* }
 
-        /// The name of each [`Kind`]. `docs/operations.md` has an entry for each.
+        /// The name of each [`Kind`]. `docs/troubleshooting.md` has an entry for each.
         pub const KINDS: &[&str] = &[$($name),*];
     };
 }

@@ -353,7 +353,7 @@ fn compaction_is_suggested_only_if_it_frees_space() {
 
 #[test]
 fn manual_has_an_entry_for_every_kind() {
-    let manual = include_str!("../../../../docs/operations.md");
+    let manual = include_str!("../../../../docs/troubleshooting.md");
     for kind in KINDS {
         assert!(manual.contains(&format!("\n| `{kind}` |")), "{kind}");
     }
