@@ -90,6 +90,13 @@ part disks ci alone "tests full disks, odd file systems and the directory's migr
 prepare_disks() { need strace; setup_released 5583af4; }
 part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4; }
 
+part manual ci shared "runs the commands of the tutorial and the Fix pages as printed"
+prepare_manual() { need curl; need openssl; PATH="$PATH:/usr/sbin" need ip iproute2; }
+part_manual() {
+    unshare --map-root-user --net --mount --pid --fork --mount-proc true || skip "user namespaces are not available"
+    "$ROOT/scripts/lib/manual"
+}
+
 part stories ci shared "replays the partition scenarios in cluster-tests/golden"
 part_stories() { "$LAB" script cluster-tests/golden/*.script; }
 
