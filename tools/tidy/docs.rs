@@ -24,7 +24,7 @@ fn paragraphs(page: &str) -> Vec<String> {
 }
 
 /// A heading's link anchor, as GitHub generates it.
-fn anchor(heading: &str) -> String {
+pub(crate) fn anchor(heading: &str) -> String {
     let kept = |c: &char| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_');
     let text = heading.trim().to_lowercase();
     text.chars()
@@ -43,7 +43,7 @@ fn has_heading(page: &Path, name: &str) -> bool {
 }
 
 /// The error for a broken link on `page`. External links are not checked.
-fn broken(page: &Path, link: &str) -> Option<String> {
+pub(crate) fn broken(page: &Path, link: &str) -> Option<String> {
     if link.contains("://") {
         return None;
     }

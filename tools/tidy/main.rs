@@ -8,4 +8,5 @@
 mod cycles;
 mod docs;
 mod layers;
+mod manual;
 mod source;
