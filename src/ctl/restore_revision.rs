@@ -67,7 +67,7 @@ impl Asked {
             Ok(_) => {}
             Err(error) => {
                 chosen.warnings =
-                    format!("warning: cannot check whether the revision goes back: {error}\n")
+                    format!("warning: cannot check whether the revision goes back: {error}\n");
             }
         }
         if is_advised || self.continue_at.is_some() {
