@@ -84,6 +84,7 @@ impl InspectSource for Inspector {
         answer.started_ms = self.started_ms;
         if let Some(restoration) = self.replica.restoration() {
             answer.restoration = restoration.encode().into();
+            answer.restored_peers = self.replica.peer_hashes();
         }
         answer.condition = self.condition();
     }

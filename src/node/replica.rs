@@ -8,6 +8,7 @@ use quorate_base::memory::Memory;
 use quorate_base::types::{ClusterId, NodeId, Revision};
 use quorate_raft::log::SegmentedLog;
 use quorate_raft::{self as raft, Consensus, LeaderWatch, Member, MemberNode};
+use quorate_store::archive::origin::hash_peer_url;
 use quorate_store::auth::AuthStore;
 use quorate_store::mvcc::{
     Alarm, Alarms, DowngradeTarget, FeatureLevel, Restoration, Sizes, Store, StoreMeters,
@@ -106,6 +107,12 @@ impl Replica {
     /// All members, sorted by id.
     pub fn members(&self) -> Vec<Member> {
         self.consensus.members()
+    }
+
+    /// All members' hashed peer URLs.
+    pub(super) fn peer_hashes(&self) -> Vec<u64> {
+        let urls = self.members().into_iter().flat_map(|it| it.peer_urls);
+        urls.map(|url| hash_peer_url(&url)).collect()
     }
 
     /// The other members, and how to call them.

@@ -3,7 +3,7 @@
 use super::archiver::Archiver;
 use super::unannounced;
 use quorate_store::archive::descent::{self, EMPTY_REVISION, Timeline};
-use quorate_store::archive::origin::{Source, hash_peer_url};
+use quorate_store::archive::origin::Source;
 use quorate_store::archive::requests::Reason;
 use quorate_store::archive::{ArchiveLine, Point, names};
 use quorate_store::mvcc::RestoredFrom;
@@ -59,8 +59,7 @@ pub(super) async fn record(
     let mut origin = descent::origin(cluster, start, source, &existing);
     origin.restoration = replica.restoration();
     if origin.restoration.is_some() {
-        let urls = replica.members().into_iter().flat_map(|it| it.peer_urls);
-        origin.peers = urls.map(|url| hash_peer_url(&url)).collect();
+        origin.peers.extend(replica.peer_hashes());
     }
     let bytes = origin.encode()?;
     bucket.put(&names::origin(line), bytes.into()).await?;

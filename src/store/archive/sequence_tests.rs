@@ -122,7 +122,7 @@ impl World {
                 id: self.now_ms,
                 at_ms: self.now_ms,
                 revision,
-                as_of_ms: None,
+                ..Restoration::default()
             }),
             peers: BTreeSet::from([u64::from(kind == Kind::DrillElsewhere)]),
             ..OwnData::default()

@@ -40,21 +40,32 @@ pub struct Shortfall {
 }
 
 impl OwnData {
-    /// Whether `other` restored another cluster after this one began. It compares clocks, so timelines are better
-    /// evidence.
+    /// Whether `other` restored another cluster after this one began. Unless one descends from the other, that depends
+    /// on clocks, so timelines are better evidence.
     pub fn precedes(&self, other: Restoration) -> bool {
         match self.restoration {
-            Some(own) => own.id != other.id && own.at_ms < other.at_ms,
-            None => self.line.is_none_or(|line| line.started_ms < other.at_ms),
+            Some(own) => own.id != other.id && own.order_ms() < other.order_ms(),
+            None => self
+                .line
+                .is_none_or(|line| line.started_ms < other.order_ms()),
         }
+    }
+
+    /// Whether a restored cluster that answers at a peer's address is the successor. It must also list one of this
+    /// cluster's URLs, because a stale DNS record can lead to any other cluster's pod.
+    pub fn yields_to(&self, other: Restoration, peers: &[u64]) -> bool {
+        self.precedes(other) && peers.iter().any(|it| self.peers.contains(it))
     }
 
     /// The restore behind `origin`, if it came after this cluster and took one of its peer URLs.
     fn challenger(&self, origin: &Origin) -> Option<Restoration> {
         let theirs = origin.restoration?;
         let is_own = self.restoration.is_some_and(|own| own.id == theirs.id);
-        let is_later = self.line.is_some_and(|line| origin.seen(line).is_some())
-            || (self.restoration.is_some() || self.line.is_some()) && self.precedes(theirs);
+        let is_later = match self.line {
+            // If this cluster has archived elsewhere until now, this bucket can't show that it kept running.
+            Some(line) => origin.seen(line).is_some(),
+            None => self.restoration.is_some() && self.precedes(theirs),
+        };
         (!is_own && is_later && !origin.peers.is_disjoint(&self.peers)).then_some(theirs)
     }
 
@@ -167,5 +178,58 @@ impl Bucket {
             archived,
             own: revision,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Its cluster has the peers 5 and 6.
+    fn restored() -> Origin {
+        Origin::decode(include_bytes!("../../../tests/data/origin/restored.json")).unwrap()
+    }
+
+    fn own(line: Option<ArchiveLine>) -> OwnData {
+        OwnData {
+            line,
+            peers: BTreeSet::from([4, 5]),
+            ..OwnData::default()
+        }
+    }
+
+    #[test]
+    fn stranger_behind_a_stale_address_is_no_successor() {
+        let theirs = restored().restoration.unwrap();
+        assert!(own(None).yields_to(theirs, &[5, 6]));
+        assert!(!own(None).yields_to(theirs, &[6, 7]));
+    }
+
+    #[test]
+    fn drill_in_another_bucket_does_not_stop_a_cluster_that_moves_there() {
+        let origin = restored();
+        let elsewhere = ArchiveLine {
+            started_ms: 1,
+            random: 1,
+        };
+        assert!(own(origin.source.parent()).challenger(&origin).is_some());
+        assert!(own(Some(elsewhere)).challenger(&origin).is_none());
+    }
+
+    #[test]
+    fn successor_with_a_slow_clock_does_not_yield_to_its_predecessor() {
+        let first = restored().restoration.unwrap();
+        let second = Restoration {
+            id: 1,
+            at_ms: 1,
+            previous_ms: Some(first.order_ms()),
+            ..first
+        };
+        let after = |it| OwnData {
+            restoration: Some(it),
+            ..own(None)
+        };
+        assert!(after(first).precedes(second));
+        assert!(!after(second).precedes(first));
     }
 }

@@ -109,7 +109,7 @@ impl Neighbors {
                 }
                 self.unconfirmed.retain(|it| it.node != neighbor.node);
             } else if let Some(restoration) = Restoration::decode(&seen.restoration)
-                && self.own.precedes(restoration)
+                && self.own.yields_to(restoration, &seen.restored_peers)
                 && (is_first || restoration.at_ms < self.started_ms.saturating_add(CLOCK_SLACK_MS))
                 && !self.given_up.contains(&restore_code(restoration))
             {

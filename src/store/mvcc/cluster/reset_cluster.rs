@@ -39,7 +39,7 @@ const OF_THE_CLUSTER: &[&[u8]] = &[
 /// saw the old cluster after the backup then still see revisions increase, and watchers learn that they missed
 /// events.
 ///
-/// The `restoration` is stored with the backup's revision filled in.
+/// The `restoration` is stored with the backup's revision and previous restore filled in.
 pub fn reset_cluster(
     dir: &Path,
     options: &StoreOptions,
@@ -81,6 +81,7 @@ pub fn reset_cluster(
     drop(view);
     if let Some(mut restoration) = restoration {
         restoration.revision = writer.head().revision;
+        restoration.previous_ms = Restoration::of(writer.store())?.map(Restoration::order_ms);
         batch.put(Family::Meta, keys::RESTORATION, &restoration.encode());
     }
     batch.put(Family::Meta, keys::HEAD, &head.encode());
@@ -176,6 +177,30 @@ mod tests {
         };
         let found = store.view().unwrap().range(&query).unwrap();
         assert_eq!(found.kvs[0].value, "v");
+    }
+
+    #[test]
+    fn restores_keep_their_order_if_the_clock_goes_back() {
+        let dir = tempfile::tempdir().unwrap();
+        one_put(dir.path());
+        let orders = [9000, 5000, 1000].map(|at_ms| {
+            let restoration = Some(Restoration {
+                at_ms,
+                ..Restoration::default()
+            });
+            reset_cluster(
+                dir.path(),
+                &options(),
+                0,
+                &initial_membership(),
+                false,
+                restoration,
+            )
+            .unwrap();
+            let writer = Writer::open(dir.path(), &options()).unwrap();
+            Restoration::of(writer.store()).unwrap().unwrap().order_ms()
+        });
+        assert_eq!(orders, [9000, 9001, 9002]);
     }
 
     #[test]

@@ -20,9 +20,18 @@ pub struct Restoration {
     pub revision: Revision,
     /// When the old cluster had that revision. A snapshot file doesn't record it.
     pub as_of_ms: Option<u64>,
+    /// The [order](Self::order_ms) of the restore that the old cluster began with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous_ms: Option<u64>,
 }
 
 impl Restoration {
+    /// A time for ordering restores. It is after everything in the backup, even if this machine's clock was behind.
+    pub fn order_ms(self) -> u64 {
+        let known = self.as_of_ms.max(self.previous_ms).unwrap_or(0);
+        self.at_ms.max(known.saturating_add(1))
+    }
+
     pub fn of(store: &Store) -> Result<Option<Self>, Error> {
         let view = store.engine.latest();
         let row = view.get(Family::Meta, keys::RESTORATION)?;
