@@ -24,7 +24,9 @@ use quorate_base::env::Env;
 use quorate_base::types::HexId;
 use quorate_node::data_dir::is_etcds;
 use quorate_server::start::from_etcd::EtcdDataDir;
-use quorate_server::start::restore::{Made, Restore, hash_kv, inspect, make, restore};
+use quorate_server::start::restore::{
+    Made, Restore, hash_kv, inspect, make, restore, restore_with_bump,
+};
 use quorate_store::archive::revisions::REVISION_MAX;
 use quorate_store::backup::Report;
 use quorate_store::backup::Summary;
@@ -333,26 +335,25 @@ fn restore_file(
     env: &Env,
     report: Report<'_>,
 ) -> anyhow::Result<(Made<String>, String)> {
-    let revision = || inspect(&options.file, &env.disk).map(|summary| summary.revision);
-    let mut chosen = Chosen {
-        bump: asked.bump,
-        ..Chosen::default()
-    };
-    if let Some(url) = &options.archive_url {
-        chosen = options
-            .archive
-            .revision_for_file(url, config, asked, revision()?, env)?;
-    } else if asked.continue_at.is_some() {
-        chosen.bump = asked.literal(revision()?)?;
-    }
     let plan = Restore {
         config: config.clone(),
         backup: options.file,
         skip_hash_check: options.skip_hash_check,
-        bump_revision: chosen.bump,
+        bump_revision: asked.bump,
     };
-    let mut made = restore(&plan, env, report)?
-        .map(|imported| imported.as_ref().map_or_else(String::new, from_etcd));
+    let (archive, mut chosen) = (&options.archive, Chosen::default());
+    let made = if let Some(url) = &options.archive_url {
+        let bump = |revision| {
+            chosen = archive.revision_for_file(url, config, asked, revision, env)?;
+            anyhow::Ok(chosen.bump)
+        };
+        restore_with_bump(&plan, bump, env, report)?
+    } else if asked.continue_at.is_some() {
+        restore_with_bump(&plan, |revision| asked.literal(revision), env, report)?
+    } else {
+        restore(&plan, env, report)?
+    };
+    let mut made = made.map(|imported| imported.as_ref().map_or_else(String::new, from_etcd));
     if !chosen.flag.is_empty() {
         made.what += &format!("restore the other members with:{}\n", chosen.flag);
     }

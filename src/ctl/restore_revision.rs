@@ -46,8 +46,9 @@ impl Asked {
             ..Chosen::default()
         };
         let cluster = NewCluster::of(&InitialCluster::of(config))?;
+        let group = cluster.cluster ^ restored.cast_unsigned();
         let restorer = Restorer::ByHand {
-            group: cluster.cluster ^ restored.cast_unsigned(),
+            group,
             member: cluster.node,
         };
         let used = Box::pin(bucket.used_revisions()).await;
@@ -60,6 +61,13 @@ impl Asked {
                 )?;
                 first = used.continue_at(restored, restorer);
                 chosen.bump = first.saturating_sub(restored);
+                // The bucket can't tell a latecomer from the first member of the next restore.
+                if let Some(earlier) = used.last_of(group).filter(|it| *it != first) {
+                    chosen.warnings = format!(
+                        "warning: this backup was restored before, so this is a new restore at a higher revision. To \
+                         join the earlier one instead, delete the new data directory and repeat with --continue-at {earlier}\n"
+                    );
+                }
             }
             Ok(used) if first < used.highest() => {
                 chosen.warnings = going_back(first, used.highest(), self.continue_at.is_some());

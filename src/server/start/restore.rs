@@ -17,6 +17,7 @@ use quorate_store::backup::{Report, Summary};
 use quorate_store::mvcc::HeldView;
 use quorate_store::mvcc::hash::hash_kv::Abandoned;
 use quorate_store::state_machine::{StateOptions, Writer};
+use std::cell::Cell;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -47,6 +48,32 @@ pub fn restore(plan: &Restore, env: &Env, report: Report<'_>) -> anyhow::Result<
             report,
         )
     })
+}
+
+/// Like [`restore`], but `bump` replaces the plan's bump. It gets the backup's revision, once the backup and the data
+/// directory have proved usable.
+pub fn restore_with_bump(
+    plan: &Restore,
+    bump: impl FnOnce(Revision) -> anyhow::Result<Revision>,
+    env: &Env,
+    report: Report<'_>,
+) -> anyhow::Result<Restored> {
+    let (disk, members) = (env.disk.as_ref(), plan.config.initial_cluster.len());
+    let revision: Cell<Revision> = Cell::new(0);
+    let read = |state: &Path| {
+        let filled = fill(
+            disk,
+            &plan.backup,
+            !plan.skip_hash_check,
+            members,
+            state,
+            report,
+        )?;
+        let writer = Writer::open(state, &StateOptions::default())?;
+        revision.set(writer.head().revision);
+        anyhow::Ok(filled)
+    };
+    make_with_bump(&plan.config, |_| bump(revision.get()), env, read)
 }
 
 /// Restores a snapshot during startup, for the Helm chart's `startFromSnapshot`.

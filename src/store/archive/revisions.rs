@@ -63,6 +63,12 @@ impl UsedRevisions {
         reserved.fold(self.archived, Revision::max)
     }
 
+    /// The revision of the last restore by hand in `group`.
+    pub fn last_of(&self, group: u64) -> Option<Revision> {
+        let own = self.reserved.iter().filter(|it| it.group == group);
+        own.map(|it| it.revision).max()
+    }
+
     /// The first revision of a cluster that is restored from a backup of the revision `restored`.
     pub fn continue_at(&self, restored: Revision, restorer: Restorer) -> Revision {
         let highest = self.highest().max(restored);

@@ -135,6 +135,33 @@ async fn revisions_rise_through_restores_that_never_upload() {
 }
 
 #[tokio::test]
+async fn snapshot_file_continues_above_the_archive_and_a_failed_attempt_reserves_nothing() {
+    let (archive, dir) = (Archive::in_directory(), tempfile::tempdir().unwrap());
+    let file = dir.path().join("backup.db").display().to_string();
+    let mut member = Server::start(archive.member(), &[QUICK]);
+    member.wait_for_log("uploaded a base to the archive");
+    member.text(&["put", "k", "saved"]);
+    member.text(&["snapshot", "save", &file]);
+    member.text(&["put", "k", "archived"]);
+    caught_up(&member).await;
+    member.kill();
+    let restore = |name: &str| {
+        let data_dir = format!("--data-dir={}", dir.path().join(name).display());
+        archive.run(
+            &["snapshot", "restore", &file, &data_dir, "--archive"],
+            &ADVISED,
+        )
+    };
+    // This directory isn't empty, because it holds the backup.
+    assert!(!restore(".").status.success());
+    let report = succeeded(restore("first"));
+    assert_eq!(between(&report, "restored revision ", " "), "1000000000003");
+    let repeat = restore("second");
+    assert!(String::from_utf8_lossy(&repeat.stderr).contains("--continue-at 1000000000003"));
+    assert!(succeeded(repeat).contains("--continue-at 2000000000003"));
+}
+
+#[tokio::test]
 #[ignore = "slow"]
 async fn survivor_behind_the_archive_names_both_revisions_and_so_does_the_proof() {
     let mut site = Site::with_data().await;
