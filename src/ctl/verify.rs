@@ -157,17 +157,23 @@ fn warnings(line: ArchiveLine, gaps: &[Gap], all: &[Timeline]) -> String {
 /// A warning for each older timeline that has writes which a restore or `--force-new-cluster` left behind.
 fn left_behind(line: ArchiveLine, all: &[Timeline]) -> String {
     let current = descent::current(all);
-    let older = all.iter().take_while(|it| it.line != line).filter(|it| {
-        it.has_data()
-            && it.first_base.is_some()
-            && !current.contains(it)
-            && !descent::is_inherited(all, it.line, it.end.revision)
-    });
-    String::from_iter(older.map(|it| {
-        format!(
-            "warning: an older timeline still holds writes that the newest moment lacks: {}\n",
+    let older = all
+        .iter()
+        .take_while(|it| it.line != line)
+        .filter(|it| it.has_data() && it.first_base.is_some() && !current.contains(it));
+    String::from_iter(older.filter_map(|it| {
+        let holds = if !descent::is_inherited(all, it.line, it.end.revision) {
+            "still holds"
+        } else if descent::was_forked(all, it.line) {
+            // Not every entry is a write.
+            "may still hold"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "warning: an older timeline {holds} writes that the newest moment lacks: {}\n",
             choice::described([it])
-        )
+        ))
     }))
 }
 

@@ -1,7 +1,7 @@
 //! Records where a new timeline comes from (`src/store/archive/origin.rs`).
 
 use super::archiver::Archiver;
-use super::unannounced;
+use super::{takeover, unannounced};
 use quorate_store::archive::descent::{self, EMPTY_REVISION, Timeline};
 use quorate_store::archive::origin::Source;
 use quorate_store::archive::requests::Reason;
@@ -43,7 +43,8 @@ pub(super) async fn record(
     }
     let cluster = replica.identity.cluster_id;
     let barrier = node.reads.barrier(Instant::now() + CONFIRM_TIMEOUT).await;
-    if barrier.is_err() || !replica.consensus.leads(term) {
+    let is_confirmed = barrier.is_ok() && replica.consensus.leads(term);
+    if !is_confirmed {
         // This member may have been deposed, and must not claim to replace a timeline that its successor has started.
         // It can't just give up, because the last member of a stopping cluster has no quorum either.
         let parent = existing.iter().find(|it| Some(it.line) == source.parent());
@@ -57,6 +58,9 @@ pub(super) async fn record(
         });
     }
     let mut origin = descent::origin(cluster, start, source, &existing);
+    if is_confirmed && let Some(parent) = existing.iter().find(|it| Some(it.line) == previous) {
+        origin.forked = Box::pin(lacks_end_of(archiver, parent)).await;
+    }
     origin.restoration = replica.restoration();
     if origin.restoration.is_some() {
         origin.peers.extend(replica.peer_hashes());
@@ -73,4 +77,18 @@ pub(super) async fn record(
         }
     }
     Ok(())
+}
+
+/// Whether the log shows that this cluster lacks the last entries of `parent`. It only leads to a warning, so errors
+/// count as no.
+async fn lacks_end_of(archiver: &Archiver, parent: &Timeline) -> bool {
+    let Some(name) = parent.last_log else {
+        return false;
+    };
+    let Ok(Ok(object)) = archiver.bucket.log(parent.line, name).await else {
+        return false;
+    };
+    let log = archiver.node.replica.log();
+    takeover::matches(log, name, &object, u64::MAX).is_ok_and(|same| !same)
+        && takeover::reaches_back(log, name.end.index)
 }

@@ -151,6 +151,12 @@ pub fn is_inherited(all: &[Timeline], line: ArchiveLine, revision: Revision) -> 
     })
 }
 
+/// Whether a cluster continued without the last entries of `line`. Revisions don't show that once it has reused them.
+pub fn was_forked(all: &[Timeline], line: ArchiveLine) -> bool {
+    let mut origins = all.iter().filter_map(|it| it.origin.as_ref());
+    origins.any(|it| it.forked && it.source.parent() == Some(line))
+}
+
 /// Sorts timelines so that each comes after the ones that existed when it began.
 pub(super) fn sort(all: &mut [Timeline]) {
     let lines = Vec::from_iter(all.iter().map(|it| it.line));
@@ -203,5 +209,6 @@ pub fn origin(cluster: ClusterId, start: Point, source: Source, existing: &[Time
         seen: existing.iter().map(see).collect(),
         restoration: None,
         peers: BTreeSet::new(),
+        forked: false,
     }
 }

@@ -25,6 +25,9 @@ pub struct Origin {
     /// The [hashed](hash_peer_url) peer URLs of a restored cluster.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub peers: BTreeSet<u64>,
+    /// The parent ends in entries that this cluster doesn't have, as after `--force-new-cluster`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub forked: bool,
 }
 
 /// It ignores the scheme, because a cluster that adds or drops TLS still takes the same port.

@@ -215,3 +215,11 @@ fn sample_origin_of_a_restored_cluster_keeps_its_bytes() {
     );
     assert_eq!(origin.encode().unwrap(), sample);
 }
+
+#[test]
+fn sample_origin_of_a_fork_keeps_its_bytes() {
+    let sample: &[u8] = include_bytes!("../../../tests/data/origin/forked.json");
+    let origin = Origin::decode(sample).unwrap();
+    assert!(origin.forked);
+    assert_eq!(origin.encode().unwrap(), sample);
+}

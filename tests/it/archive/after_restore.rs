@@ -6,6 +6,7 @@ use crate::harness::process::Server;
 use crate::harness::{eventually, http};
 use quorate::config::Config;
 use std::fs;
+use std::process::Command;
 
 const ADVISED: [&str; 2] = ["--bump-revision=1000000000000", "--mark-compacted"];
 
@@ -186,6 +187,39 @@ async fn survivor_behind_the_archive_names_both_revisions_and_so_does_the_proof(
     eventually("a proof that names the older timeline", async || {
         let warning = String::from_utf8(site.archive.verify(&[]).stderr).unwrap();
         (warning.contains("still holds writes") && warning.contains(&archived)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn proof_names_a_fork_whose_revisions_were_reused_before_the_first_upload() {
+    let mut site = Site::new(1, 1);
+    site.start(&[0]);
+    site.put_and_archive("k").await;
+    site.cluster.stop(0);
+    let dir = site.cluster.data_dir(0);
+    let old = dir.with_extension("old");
+    succeeded(
+        Command::new("cp")
+            .arg("-a")
+            .arg(&dir)
+            .arg(&old)
+            .output()
+            .unwrap(),
+    );
+    site.start(&[0]);
+    site.put_and_archive("lost").await;
+    site.lose(&[0]);
+    fs::rename(&old, &dir).unwrap();
+    // This run has no archive.
+    let config = site.cluster.config(0);
+    site.cluster.start_with(0, config);
+    site.cluster.put(0, "reused", "v").await;
+    site.cluster.stop(0);
+    site.start(&[0]);
+    eventually("a proof that names the fork", async || {
+        let warning = String::from_utf8(site.archive.verify(&[]).stderr).unwrap();
+        warning.contains("may still hold writes").then_some(())
     })
     .await;
 }
