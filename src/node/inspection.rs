@@ -29,8 +29,8 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub trait Reporter: Send + Sync {
     /// The parts of this member's condition that the node doesn't know.
     fn condition(&self) -> Condition;
-    /// A new diagnosis, as JSON.
-    fn diagnosis(&self) -> BoxFuture<'_, String>;
+    /// A new diagnosis, as JSON. It names clients only to the root role.
+    fn diagnosis(&self, is_root: bool) -> BoxFuture<'_, String>;
     /// This member's part of a bug report, as JSON.
     fn bundle_part(&self) -> String;
 }

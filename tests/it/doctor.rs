@@ -448,13 +448,17 @@ async fn endpoints_must_all_answer_and_belong_to_one_cluster() {
 async fn member_without_free_connections_answers_checks_and_names_the_holder() {
     let mut limited = command(Path::new("/bin/sh"));
     limited.args(["-c", "ulimit -n 300; exec \"$0\" \"$@\"", BINARY, "serve"]);
-    let member = Server::start(limited, &[]);
-    let leaked = Vec::from_iter((0..200).map(|_| {
-        let mut stream = TcpStream::connect(&member.place.endpoint).unwrap();
-        // The member closes some of those that are over its limit.
-        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").ok();
-        stream
-    }));
+    let member = Server::start(limited, &["--bcrypt-cost=4"]);
+    member.run(&["user", "add", "guest:password"]);
+    let leak = || {
+        Vec::from_iter((0..200).map(|_| {
+            let mut stream = TcpStream::connect(&member.place.endpoint).unwrap();
+            // The member closes some of those that are over its limit.
+            stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").ok();
+            stream
+        }))
+    };
+    let leaked = leak();
     let line = member.wait_for_log("too many client connections");
     assert!(line.contains("127.0.0.1="), "{line}");
     assert!(member.page("/readyz").starts_with("HTTP/1.1 200"));
@@ -463,7 +467,21 @@ async fn member_without_free_connections_answers_checks_and_names_the_holder() {
     assert!(code == 2 && found.contains("127.0.0.1 holds"), "{report}");
     assert_eq!(finding(&report, "endpoint-failing"), None);
     drop(leaked);
-    member.run(&["put", "k", "v"]);
+    enable_auth(&member);
+
+    let _leaked = leak();
+    for (user, is_root) in [("root:s3cret-password", true), ("guest:password", false)] {
+        let mut doctor = doctor(&member);
+        // Without the admin socket, whose callers act as root.
+        doctor.env("ETCD_DATA_DIR", member.place.data_dir.join("missing"));
+        doctor.args(["--user", user, "--endpoints", &member.place.endpoint]);
+        let (report, _) = wait_for(doctor, |it| finding(it, "connection-limit").is_some()).await;
+        assert_eq!(
+            report.to_string().contains("127.0.0.1 holds"),
+            is_root,
+            "{report}"
+        );
+    }
 }
 
 #[tokio::test]

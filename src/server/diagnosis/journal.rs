@@ -153,11 +153,10 @@ impl Change {
         let Finding {
             kind,
             headline,
-            evidence,
             next,
             ..
         } = finding;
-        let members = finding.members.join(",");
+        let (members, evidence) = (finding.members.join(","), finding.full_evidence());
         match self {
             Self::Began(_) if finding.severity == Severity::Critical => {
                 tracing::error!(target: UNLIMITED, kind, members, headline, evidence, next, "problem found");

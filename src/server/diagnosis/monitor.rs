@@ -175,7 +175,7 @@ impl Monitor {
 
     /// A [`Report`] as JSON. It counts a member as healthy only if that member answers after this call has begun, so a
     /// script that has just stopped one sees that.
-    pub async fn diagnosis(&self) -> String {
+    pub async fn diagnosis(&self, is_root: bool) -> String {
         // By this time, a missing report is a finding.
         let overdue = Instant::now() + Duration::from_millis(REPORT_AGE_MS_MAX);
         self.own.refresh().await;
@@ -186,7 +186,10 @@ impl Monitor {
             updates.changed().await.ok();
             let latest = updates.borrow_and_update();
             if latest.confirmed >= Some(now) || latest.asked > Some(overdue) {
-                return json!(latest.report).to_string();
+                return match is_root {
+                    true => json!(latest.report.for_root()).to_string(),
+                    false => json!(latest.report).to_string(),
+                };
             }
         }
     }
@@ -197,7 +200,7 @@ impl Monitor {
             "version": QUORATE_VERSION,
             "commit": commit::get(),
             "architecture": std::env::consts::ARCH,
-            "diagnosis": self.latest.borrow().report,
+            "diagnosis": self.latest.borrow().report.for_root(),
             "events": *self.history.lock(),
             "settings": Vec::from_iter(self.settings.lines()),
             "metrics": Vec::from_iter(samples),

@@ -43,6 +43,16 @@ pub struct MemberRow {
 }
 
 impl Report {
+    /// A copy whose evidence names clients.
+    pub(super) fn for_root(&self) -> Self {
+        let mut report = self.clone();
+        for finding in &mut report.verdict.findings {
+            finding.evidence = finding.full_evidence();
+            finding.private_evidence.clear();
+        }
+        report
+    }
+
     pub(super) fn new(
         frame: &Frame,
         members: &[Member],

@@ -91,12 +91,24 @@ pub struct Finding {
     /// What is wrong.
     pub headline: String,
     pub evidence: String,
+    /// The evidence that names clients. Only the log and the root role get it.
+    #[serde(skip)]
+    pub private_evidence: String,
     /// The one thing to do first.
     pub next: String,
     /// What to do if that isn't enough.
     pub steps: Vec<String>,
     /// The commands for all of these, without the program and its connection flags. They contain no text from users.
     pub commands: Vec<String>,
+}
+
+impl Finding {
+    pub(super) fn full_evidence(&self) -> String {
+        match self.private_evidence.as_str() {
+            "" => self.evidence.clone(),
+            private => format!("{} {private}", self.evidence),
+        }
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -52,8 +52,8 @@ impl Reporter for Inner {
         self.monitor.condition()
     }
 
-    fn diagnosis(&self) -> BoxFuture<'_, String> {
-        Box::pin(self.monitor.diagnosis())
+    fn diagnosis(&self, is_root: bool) -> BoxFuture<'_, String> {
+        Box::pin(self.monitor.diagnosis(is_root))
     }
 
     fn bundle_part(&self) -> String {

@@ -104,6 +104,14 @@ impl Call {
         self.service.inner.writers.is_saturated(self.info.begun)
     }
 
+    /// Whether the caller has the root role, or needs none. False if this member's state is too stale to tell.
+    pub(in crate::api) fn is_root(&self) -> bool {
+        !self.service.is_frozen()
+            && Rule::Root
+                .allows(&self.node().replica.auth(), &self.caller)
+                .is_ok()
+    }
+
     /// The clients that recently used this member the most, by `measure`.
     pub(in crate::api) fn busiest_clients(
         &self,

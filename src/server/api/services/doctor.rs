@@ -14,7 +14,7 @@ pub(in crate::api) async fn diagnose(
 ) -> Result<DiagnoseResponse, Status> {
     let reporter = call.node().inspector.reporter();
     let reporter = reporter.ok_or_else(|| Status::unavailable("this member is stopping"))?;
-    let json = timeout_at(call.deadline.at, reporter.diagnosis()).await;
+    let json = timeout_at(call.deadline.at, reporter.diagnosis(call.is_root())).await;
     let json = json.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))?;
     Ok(DiagnoseResponse {
         json,

@@ -22,17 +22,19 @@ fn usage_text(name: &str, usage: &ConnectionUsage) -> String {
             usage.files, usage.files_max
         ));
     }
+    sentences.join(" ")
+}
+
+fn holders_text(name: &str, usage: &ConnectionUsage) -> Option<String> {
+    usage.holders.first()?;
     let holders = usage
         .holders
         .iter()
         .map(|it| format!("{} holds {}", it.host, it.connections));
-    if !usage.holders.is_empty() {
-        sentences.push(format!(
-            "Of the connections, {}.",
-            listed(&Vec::from_iter(holders))
-        ));
-    }
-    sentences.join(" ")
+    Some(format!(
+        "Of the connections to {name}, {}.",
+        listed(&Vec::from_iter(holders))
+    ))
 }
 
 pub(super) fn connection_limit(cluster: Cluster<'_>) -> Option<Finding> {
@@ -60,9 +62,14 @@ pub(super) fn connection_limit(cluster: Cluster<'_>) -> Option<Finding> {
     let evidence = short
         .iter()
         .filter_map(|it| Some(usage_text(&cluster.name(it.id), usage(it)?)));
-    let next = "Check those clients for a connection leak. Otherwise, raise the limit on open files (LimitNOFILE=).";
+    let holders = short
+        .iter()
+        .filter_map(|it| holders_text(&cluster.name(it.id), usage(it)?));
+    let next = "Check the clients for a connection leak. The log names them, and so does `quorate doctor` for the root role. \
+                If there is no leak, raise the limit on open files (LimitNOFILE=).";
     Some(Finding {
         headline,
+        private_evidence: Vec::from_iter(holders).join(" "),
         evidence: Vec::from_iter(evidence).join(" "),
         next: next.to_owned(),
         ..cluster.finding(Kind::ConnectionLimit, severity, &short)
