@@ -42,6 +42,8 @@ struct State {
     /// The number of admitted connections from each host.
     hosts: BTreeMap<String, usize>,
     logged: Option<Instant>,
+    /// Listeners get room in turn, so that a flood on a client port can't shut out the probes on a metrics port.
+    turns: Arc<tokio::sync::Mutex<()>>,
 }
 
 pub struct Usage {
@@ -95,6 +97,8 @@ impl Connections {
 
     /// Waits until another connection can be accepted.
     pub async fn wait_for_room(&self) {
+        let turns = self.0.lock().turns.clone();
+        let _turn = turns.lock().await;
         while !self.make_room() {
             sleep(ROOM_INTERVAL).await;
         }
@@ -333,6 +337,23 @@ mod tests {
             Vec::from_iter((0..17_usize).filter(|at| is_evicted(&slots[*at]))),
             [2]
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn flooded_listener_leaves_room_for_another_one() {
+        let all = Connections::limited_to(1);
+        let mut slots = Vec::new();
+        let flood = async {
+            while slots.len() < 100 {
+                all.wait_for_room().await;
+                slots.push(all.add("a"));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = flood => panic!("the flood took all the room"),
+            () = all.wait_for_room() => {}
+        }
     }
 
     #[tokio::test]
