@@ -13,7 +13,7 @@ pub(super) async fn follow(connections: Connections, worker: Worker) {
     loop {
         let (begun, connections) = (Instant::now(), connections.clone());
         worker.run(move || count(&connections)).await.ok();
-        // Listing many thousands of descriptors is slow, so it gets about 1% of the time.
+        // Older kernels must list every descriptor, which is slow, so counting gets about 1% of the time.
         sleep((100 * begun.elapsed()).clamp(INTERVAL, 30 * INTERVAL)).await;
     }
 }

@@ -41,7 +41,9 @@ pub fn run_with_snapshot(config: Config, snapshot: Option<&Path>, env: Env) -> a
         let worker = threads.worker("process").context("cannot start a thread")?;
         let connections = vitals.process.connections.clone();
         // This task ends with the runtime.
-        tokio::spawn(open_files::follow(connections, worker.clone()));
+        tokio::spawn(open_files::follow(connections, worker));
+        // A separate thread, because the disk can hang.
+        let worker = threads.worker("runs").context("cannot start a thread")?;
         let recording = Recording::start(recorder, worker, vitals.clone());
         let manager = supervisor.clone();
         let reports = manager.map(|manager| tokio::spawn(report::run(manager, vitals.clone())));

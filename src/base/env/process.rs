@@ -47,6 +47,10 @@ pub fn open_files_max() -> Option<u64> {
 
 /// The number of files that are open now.
 pub fn open_files() -> io::Result<u64> {
+    // Since Linux 6.2, the directory's size is the count. Listing it takes time for every connection.
+    if let count @ 1.. = fs::metadata(OPEN_FILES)?.len() {
+        return Ok(count);
+    }
     // Subtract the descriptor that was opened to list the directory.
     Ok(fs::read_dir(OPEN_FILES)?.count().saturating_sub(1) as u64)
 }
