@@ -160,6 +160,7 @@ impl SelfCheck {
     }
 
     async fn rehearse_restarts(&self, replica: &Replica) {
+        let mut failed_rounds = 0_u32;
         while let Some((tls, worker)) = &self.tls {
             let (begun, tls, unix_ms) = (Instant::now(), tls.clone(), replica.unix_ms());
             let errors = worker.run(move || tls.errors(unix_ms)).await;
@@ -170,10 +171,14 @@ impl SelfCheck {
                 None => Vec::new(),
             };
             let certificate_errors = errors.unwrap_or_default();
-            // A renewal that was caught halfway must clear before it is logged.
-            let pause = match certificate_errors.is_empty() && failed_handshakes.is_empty() {
-                true => HANDSHAKE_INTERVAL,
-                false => CERTIFICATE_INTERVAL,
+            failed_rounds = match certificate_errors.is_empty() && failed_handshakes.is_empty() {
+                true => 0,
+                false => failed_rounds.saturating_add(1),
+            };
+            let pause = match failed_rounds {
+                // A renewal that was caught halfway must clear before it is logged.
+                1..=3 => CERTIFICATE_INTERVAL,
+                _ => HANDSHAKE_INTERVAL,
             };
             self.rehearsal.send_replace(Rehearsal {
                 begun: Some(begun),
