@@ -210,16 +210,13 @@ fn serve(arguments: Vec<OsString>) -> ExitCode {
         }
     }
     let env = Env::real();
-    let log = telemetry::start(&config, &env).inspect_err(|error| {
-        record_failure(
-            &config.data_dir,
-            &format!("cannot start logging: {error:#}"),
-            &env,
-        );
-    });
-    let log = match log {
+    let log = match telemetry::start(&config, &env) {
         Ok(guard) => guard,
-        Err(error) => return fail_member(&format!("cannot start logging: {error:#}")),
+        Err(error) => {
+            let error = server::with_next_step(&format!("cannot start logging: {error:#}"));
+            record_failure(&config.data_dir, &error, &env);
+            return fail(&error, 1);
+        }
     };
     end_on_panic();
     tracing::info!(

@@ -1,5 +1,6 @@
 //! Keeps the [record of this run](crate::diagnosis::runs) up to date.
 
+use super::next_step::with_next_step;
 use super::report::Vitals;
 use crate::diagnosis::runs::Recorder;
 use parking_lot::Mutex;
@@ -33,7 +34,10 @@ impl Recording {
 
     pub(super) async fn end(self, served: &anyhow::Result<()>) {
         self.task.abort();
-        let error = served.as_ref().err().map(|error| format!("{error:#}"));
+        let error = served
+            .as_ref()
+            .err()
+            .map(|error| with_next_step(&format!("{error:#}")));
         let recorder = self.recorder;
         let ended = self
             .worker

@@ -472,10 +472,13 @@ async fn member_without_free_connections_answers_checks_and_names_the_holder() {
     let _leaked = leak();
     for (user, is_root) in [("root:s3cret-password", true), ("guest:password", false)] {
         let mut doctor = doctor(&member);
-        // Without the admin socket, whose callers act as root.
-        doctor.env("ETCD_DATA_DIR", member.place.data_dir.join("missing"));
         doctor.args(["--user", user, "--endpoints", &member.place.endpoint]);
-        let (report, _) = wait_for(doctor, |it| finding(it, "connection-limit").is_some()).await;
+        // An answer from the admin socket doesn't count, because its callers act as root.
+        let (report, _) = wait_for(doctor, |it| {
+            finding(it, "connection-limit").is_some()
+                && !it["endpoint"].to_string().contains("admin.sock")
+        })
+        .await;
         assert_eq!(
             report.to_string().contains("127.0.0.1 holds"),
             is_root,
@@ -575,12 +578,20 @@ fn data_directory_says_why_its_member_does_not_start_and_stays_unchanged() {
     for (flag, cause) in [
         ("--typo", "not defined: -typo"),
         ("--peer-trusted-ca-file=/missing/ca.crt", "/missing/ca.crt"),
-        ("--name=default", "cannot listen for clients"),
+        ("--name=default", "stop the program that listens there"),
     ] {
         member.spawn_again(serve(), &[flag]);
         member.remaining_log();
         explains(&member, cause);
     }
+    // An older build holds only this lock while it runs.
+    let lock = std::fs::File::open(member.place.data_dir.join("member/LOCK")).unwrap();
+    lock.lock().unwrap();
+    member.spawn_again(serve(), &["--typo"]);
+    member.remaining_log();
+    lock.unlock().unwrap();
+    explains(&member, "cannot listen for clients");
+
     let identity = member.place.data_dir.join("member/identity.json");
     std::fs::write(identity, r#"{"format_version": 99}"#).unwrap();
     explains(&member, "format 99");
@@ -597,6 +608,12 @@ async fn data_directory_says_what_a_first_start_is_waiting_for() {
     let mut member = Server::spawn(serve(), place, &["--typo"]);
     member.remaining_log();
     assert_eq!(member.place.data_dir.read_dir().unwrap().count(), 0);
+    // The error is in an extended attribute.
+    let (report, _) = wait_for(examine_dir(&member), |_| true).await;
+    assert!(
+        report.to_string().contains("not defined: -typo"),
+        "{report}"
+    );
     member.spawn_again(serve(), &[&flag]);
     wait_for(examine_dir(&member), |it| {
         finding(it, "starting").is_some_and(|it| it.to_string().contains("absent"))

@@ -18,7 +18,8 @@ pub struct Claim {
 /// `None` if the directory can't be opened, or another process has claimed it. Without support for locks, every claim
 /// succeeds.
 pub fn claim(dir: &Path) -> Option<Claim> {
-    let dir = File::open(dir).ok()?;
+    // The dot rejects anything but a directory.
+    let dir = File::open(dir.join(".")).ok()?;
     let is_taken = matches!(dir.try_lock(), Err(TryLockError::WouldBlock));
     (!is_taken).then_some(Claim { _dir: dir })
 }
@@ -37,6 +38,9 @@ pub fn note(dir: &Path) -> Option<Vec<u8>> {
 
 /// Fails on a file system without extended attributes.
 pub fn set_note(dir: &Path, bytes: &[u8]) -> io::Result<()> {
+    if note(dir).as_deref() == Some(bytes) {
+        return Ok(());
+    }
     Ok(setxattr(dir, NOTE, bytes, XattrFlags::empty())?)
 }
 

@@ -7,7 +7,7 @@
 use quorate_base::env::directory::{self, Claim};
 use quorate_base::env::disk::read_file;
 use quorate_base::env::{Disk, Env};
-use quorate_node::data_dir::{IDENTITY, read_identity};
+use quorate_node::data_dir::{IDENTITY, LOCK, read_identity};
 use quorate_proto::peer::Restarts;
 use quorate_raft::check_formats;
 use serde::{Deserialize, Serialize};
@@ -83,6 +83,8 @@ pub(crate) struct Recorder {
     data_dir: PathBuf,
     env: Env,
     is_readable: bool,
+    /// Another process was using the directory when this one began.
+    was_in_use: bool,
     /// Keeps a second process, started by mistake, from recording its failure as the member's.
     claim: Option<Claim>,
     earlier: Vec<Run>,
@@ -92,11 +94,16 @@ pub(crate) struct Recorder {
 impl Recorder {
     pub(crate) fn begin(data_dir: &Path, env: &Env) -> Self {
         let member_dir = data_dir.join("member");
+        // An older build, or a member inside another program, locks only the file.
+        let was_in_use =
+            directory::is_locked(data_dir) || directory::is_locked(&member_dir.join(LOCK));
         let mut recorder = Self {
+            was_in_use,
             data_dir: data_dir.to_owned(),
             env: env.clone(),
-            is_readable: read_identity(env.disk.as_ref(), &member_dir)
-                .is_ok_and(|it| it.is_none() || check_formats(&member_dir, &env.disk).is_ok()),
+            is_readable: !was_in_use
+                && read_identity(env.disk.as_ref(), &member_dir)
+                    .is_ok_and(|it| it.is_none() || check_formats(&member_dir, &env.disk).is_ok()),
             claim: None,
             earlier: Vec::new(),
             run: Run {
@@ -115,6 +122,7 @@ impl Recorder {
     /// `stage` is `None` while the member serves. Returns whether the file is up to date.
     pub(crate) fn update(&mut self, stage: Option<&str>) -> bool {
         self.run.has_served |= stage.is_none();
+        self.is_readable |= self.run.has_served;
         self.set_text(stage.unwrap_or_default());
         self.save()
     }
@@ -133,6 +141,9 @@ impl Recorder {
     }
 
     fn save(&mut self) -> bool {
+        if self.was_in_use && !self.run.has_served {
+            return false;
+        }
         if self.claim.is_none() {
             self.claim = directory::claim(&self.data_dir);
             if self.claim.is_none() {
@@ -156,9 +167,11 @@ impl Recorder {
 
     fn write(&self, text: &str) -> io::Result<()> {
         let (disk, path) = (&self.env.disk, self.data_dir.join(FILE));
-        let file = disk.open(&path).or_else(|_| {
+        let file = disk.open(&path).or_else(|error| {
             // A start as root can leave a file that the member's user can't open.
-            disk.remove_file(&path).ok();
+            if error.kind() == io::ErrorKind::PermissionDenied {
+                disk.remove_file(&path)?;
+            }
             disk.create(&path)
         })?;
         let mut bytes = text.as_bytes().to_vec();
