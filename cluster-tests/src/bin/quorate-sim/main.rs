@@ -79,6 +79,10 @@ fn main() -> Result<ExitCode> {
         Command::SelfTest => self_test::run().map(|()| ExitCode::SUCCESS),
         Command::Run(run) => {
             let seed = run.seed()?;
+            // On the simulation's thread, the filter's hash maps would change the order of all later ones.
+            if let Some(filter) = &run.log {
+                cluster_tests::sim::logs::print(filter)?;
+            }
             let play = if run.args.life_story { life_story } else { one };
             seeded(seed, move || play(seed, &run))
         }
@@ -160,9 +164,6 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
             println!("{line}");
         }
     }
-    if let Some(filter) = &run.log {
-        cluster_tests::sim::logs::print(filter)?;
-    }
     let outcome = simulate(&plan, setup, shim::set_clock);
     shim::clock_off();
     drop(files);
@@ -191,9 +192,6 @@ fn one(seed: u64, run: &Run) -> Result<ExitCode> {
 
 fn life_story(seed: u64, run: &Run) -> Result<ExitCode> {
     let files = scratch()?;
-    if let Some(filter) = &run.log {
-        cluster_tests::sim::logs::print(filter)?;
-    }
     let played = story::play(seed, &files.0, shim::set_clock);
     shim::clock_off();
     drop(files);
