@@ -61,6 +61,7 @@ impl StalledLeader {
         let is_deposed = status.leader.is_some_and(|it| it != status.voted_for);
         if status.role != Role::Leader || is_deposed {
             (self.unapplied, self.uncommitted, self.unreachable) = Default::default();
+            refresh_write_delay(consensus, status);
             return Ok(());
         }
         let Some((stalled, better)) = self.diagnose(consensus, status, passed) else {
@@ -190,6 +191,15 @@ impl<'a> Voters<'a> {
         let voters = self.all.iter().copied();
         let connected = voters.filter(|other| !fails(node, *other) && !fails(*other, node));
         connected.filter(|other| counts(*other)).count() > self.all.len() / 2
+    }
+}
+
+/// A follower that waits for a snapshot writes nothing, so it would keep reporting a hang that has ended. A stalled leader
+/// would then see no healthy majority to hand over to.
+fn refresh_write_delay(consensus: &Consensus, status: &Status) {
+    let lacks_entries = status.cluster_committed.map(|at| at.index) > status.last_log_index;
+    if lacks_entries && consensus.log().write_delay() > consensus.election_timeout() {
+        consensus.log().probe_disk();
     }
 }
 
