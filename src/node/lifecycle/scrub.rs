@@ -63,7 +63,10 @@ impl Scrubber {
     /// but a stop flushes the state, which makes the older part of the log unnecessary.
     async fn repairable_damage(&self) -> String {
         // If a repair has already given up on this damage, the member's own files aren't enough.
-        let mut examined = self.status.lock().state_damage.clone();
+        let mut examined = match self.progress.lacks_copy() {
+            true => self.status.lock().state_damage.clone(),
+            false => String::new(),
+        };
         loop {
             sleep(DONOR_CHECK_INTERVAL + self.progress.repair_pause().unwrap_or_default()).await;
             let report = self.status.lock().clone();
