@@ -1,6 +1,6 @@
 //! A fault's effect on the world, as a pure function of its roles and the time since it began.
 
-use super::fault::{DiskFault, Fault, Interruption, Scope, Shape, Who};
+use super::fault::{DiskFault, Fault, Interruption, Scope, Shape, Store, Who};
 use super::roles::Roles;
 use crate::cluster::link_state::{Cut, LinkState, LinkStates};
 use crate::cluster::topology::Topology;
@@ -159,6 +159,12 @@ pub fn effect(fault: &Fault, roles: &Roles, elapsed_ms: u64, length_ms: u64) -> 
         }
         Fault::Diverge if elapsed_ms > length_ms / 16 => {}
         Fault::Diverge => down_for_damage(Who::Rest, roles, false, &mut world),
+        // On its own, the majority would purge the entries that the only intact state needs, and leave no copy.
+        Fault::Damage {
+            who: Who::Majority,
+            what: Store::State,
+            ..
+        } if elapsed_ms > length_ms / 4 => {}
         Fault::Damage { who, .. } => {
             down_for_damage(*who, roles, elapsed_ms > length_ms / 4, &mut world);
         }
