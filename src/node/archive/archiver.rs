@@ -29,6 +29,8 @@ pub(super) struct Archiver {
     pub(super) node: Arc<Node>,
     pub(super) bucket: Bucket,
     pub(super) settings: ArchiveSettings,
+    /// The codes of `--keep-own-data`.
+    pub(super) given_up: Vec<String>,
     /// The timeout of a proposal.
     pub(super) time_limit: Duration,
     pub(super) key_file: Option<KeyFile>,
@@ -104,6 +106,7 @@ impl Archiver {
             node,
             bucket,
             settings: settings.clone(),
+            given_up: config.keep_own_data.clone(),
             time_limit: config.request_timeout(),
             key_file,
             has_marker: AtomicBool::new(false),

@@ -5,7 +5,7 @@ use super::{takeover, unannounced};
 use quorate_store::archive::descent::{self, EMPTY_REVISION, Timeline};
 use quorate_store::archive::origin::Source;
 use quorate_store::archive::requests::Reason;
-use quorate_store::archive::{ArchiveLine, Point, names};
+use quorate_store::archive::{ArchiveLine, Point, names, succession};
 use quorate_store::mvcc::RestoredFrom;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -62,6 +62,13 @@ pub(super) async fn record(
         origin.forked = Box::pin(lacks_end_of(archiver, parent)).await;
     }
     origin.restoration = replica.restoration();
+    let given_up = succession::to_give_up(
+        &archiver.given_up,
+        source.parent(),
+        origin.restoration,
+        &existing,
+    );
+    origin.give_up(&given_up);
     if origin.restoration.is_some() {
         origin.peers.extend(replica.peer_hashes());
     }

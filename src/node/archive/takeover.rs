@@ -10,7 +10,9 @@ use quorate_base::canary::{Canary, planted};
 use quorate_base::types::Position;
 use quorate_raft::log::SegmentedLog;
 use quorate_store::archive::object::ObjectError;
-use quorate_store::archive::{CLOCK_SLACK_MS, Keys, LogName, LogObject, Point};
+use quorate_store::archive::{
+    ArchiveLine, CLOCK_SLACK_MS, Keys, LogName, LogObject, Point, succession,
+};
 use quorate_store::mvcc::Archived;
 use std::io;
 use std::time::Duration;
@@ -64,6 +66,10 @@ pub(super) async fn position(
         return Ok(None);
     };
     let Archived { line, chapter, .. } = archived;
+    if Box::pin(must_record_choice(archiver, line)).await? {
+        tracing::warn!(%line, "--keep-own-data: starting a new timeline that replaces the other cluster's");
+        return Ok(None);
+    }
     let chapters = bucket.chapters(line).await?;
     let base = bucket.base(line, chapter).await?;
     let newest = bucket.logs(line, chapter, archived.sent).await?.pop();
@@ -111,6 +117,16 @@ pub(super) async fn position(
         base,
         is_restorable,
     }))
+}
+
+/// Whether the archive has yet to learn that an operator chose this cluster. Only a new timeline's origin can say so.
+async fn must_record_choice(archiver: &Archiver, line: ArchiveLine) -> anyhow::Result<bool> {
+    if archiver.given_up.is_empty() {
+        return Ok(false);
+    }
+    let all = archiver.bucket.timelines().await?;
+    let restoration = archiver.node.replica.restoration();
+    Ok(!succession::to_give_up(&archiver.given_up, Some(line), restoration, &all).is_empty())
 }
 
 /// The age of a chapter. `written_ms` is for how long it was written to, by the bucket's clock. A member's clock can

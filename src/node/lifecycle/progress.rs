@@ -2,7 +2,7 @@
 
 use parking_lot::Mutex;
 use quorate_base::types::NodeId;
-use quorate_store::mvcc::Restoration;
+use quorate_store::archive::succession::Heir;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,19 +18,16 @@ const TEXT_CHARS_MAX: usize = 1000;
 const PROMPT_REPAIRS: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// A restored cluster that has taken over the peer URLs of this member's cluster.
+/// A cluster that has taken over the peer URLs of this member's cluster.
 pub(super) struct Successor {
-    pub restoration: Restoration,
+    pub heir: Heir,
     /// The peer that showed it, or `None` for the archive.
     pub peer: Option<String>,
 }
 
 impl Successor {
-    pub(super) fn in_archive(restoration: Restoration) -> Self {
-        Self {
-            restoration,
-            peer: None,
-        }
+    pub(super) fn in_archive(heir: Heir) -> Self {
+        Self { heir, peer: None }
     }
 }
 

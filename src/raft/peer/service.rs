@@ -702,6 +702,7 @@ impl Peer for PeerService {
     ) -> Result<Response<peer::InspectResponse>, Status> {
         let me = self.shared.pins.me();
         let mut answer = peer::InspectResponse {
+            restore_attempt: self.shared.pins.attempt().map(Into::into),
             cluster_id: me.cluster,
             member_id: me.node,
             name: self.shared.name.clone(),

@@ -28,6 +28,9 @@ pub struct Origin {
     /// The parent ends in entries that this cluster doesn't have, as after `--force-new-cluster`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub forked: bool,
+    /// The timelines that an operator has given up for this cluster, with `--keep-own-data`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub given_up: BTreeSet<ArchiveLine>,
 }
 
 /// It ignores the scheme, because a cluster that adds or drops TLS still takes the same port.
@@ -63,7 +66,7 @@ pub struct Seen {
 pub enum Relation {
     /// The new timeline's data comes from it.
     Ancestor,
-    /// It has no data, or a restore passed it over.
+    /// It has no data, a restore passed it over, or an operator gave it up.
     Replaced,
     /// Another cluster began it while this cluster was already archiving, as in a drill.
     Concurrent,
@@ -91,6 +94,13 @@ impl Origin {
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let origin = serde_json::from_slice::<Self>(bytes).ok();
         origin.filter(|origin| origin.version == ORIGIN_VERSION)
+    }
+
+    pub fn give_up(&mut self, lines: &BTreeSet<ArchiveLine>) {
+        for seen in self.seen.iter_mut().filter(|it| lines.contains(&it.line)) {
+            seen.relation = Relation::Replaced;
+            self.given_up.insert(seen.line);
+        }
     }
 
     pub fn seen(&self, line: ArchiveLine) -> Option<Seen> {

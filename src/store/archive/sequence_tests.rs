@@ -223,3 +223,11 @@ fn sample_origin_of_a_fork_keeps_its_bytes() {
     assert!(origin.forked);
     assert_eq!(origin.encode().unwrap(), sample);
 }
+
+#[test]
+fn sample_origin_of_a_kept_cluster_keeps_its_bytes() {
+    let sample: &[u8] = include_bytes!("../../../tests/data/origin/kept.json");
+    let origin = Origin::decode(sample).unwrap();
+    assert_eq!(origin.given_up.len(), 1);
+    assert_eq!(origin.encode().unwrap(), sample);
+}

@@ -1,7 +1,7 @@
 //! Whether a member's data is out of date: a restored cluster has taken its place, or the archive has writes that it lacks.
 
 use super::bucket::{Bucket, BucketError};
-use super::descent::Timeline;
+use super::descent::{self, Timeline};
 use super::origin::{Origin, Source};
 use crate::mvcc::{ArchiveLine, Point, Restoration};
 use quorate_base::types::{ClusterId, Position, Revision};
@@ -37,6 +37,53 @@ pub struct Shortfall {
     pub archived: Point,
     /// The member's revision. It can be too low by one upload's writes.
     pub own: Revision,
+}
+
+/// A cluster that has taken another one's place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Heir {
+    Restored(Restoration),
+    /// An operator has gone back to the cluster that writes this timeline.
+    Kept(ArchiveLine),
+}
+
+impl Heir {
+    /// The value of `--keep-own-data` that gives this cluster up.
+    pub fn code(self) -> String {
+        match self {
+            Self::Restored(restoration) => format!("restore-{:x}", restoration.id),
+            Self::Kept(line) => format!("kept-{:x}", line.random),
+        }
+    }
+}
+
+/// The other clusters' current timelines that `codes` name, unless the timeline `own` has already given them up.
+pub fn to_give_up(
+    codes: &[String],
+    own: Option<ArchiveLine>,
+    restoration: Option<Restoration>,
+    all: &[Timeline],
+) -> BTreeSet<ArchiveLine> {
+    let is_named = |heir: Heir| codes.contains(&heir.code());
+    let mut lines = BTreeSet::new();
+    for other in descent::current(all) {
+        let theirs = other.origin.as_ref().and_then(|it| it.restoration);
+        let is_own = Some(other.line) == own || restore_id(other) == restoration.map(|it| it.id);
+        let is_recorded = all
+            .iter()
+            .any(|it| Some(it.line) == own && has_given_up(it, other));
+        let is_meant =
+            is_named(Heir::Kept(other.line)) || theirs.map(Heir::Restored).is_some_and(is_named);
+        if is_meant && !is_own && !is_recorded {
+            lines.insert(other.line);
+        }
+    }
+    lines
+}
+
+fn has_given_up(timeline: &Timeline, other: &Timeline) -> bool {
+    let origin = timeline.origin.as_ref();
+    origin.is_some_and(|it| it.given_up.contains(&other.line))
 }
 
 impl OwnData {
@@ -81,11 +128,15 @@ impl OwnData {
         all.iter().filter(|it| lines.contains(&it.line)).collect()
     }
 
-    /// The last restore that has taken this cluster's place. If this cluster has archived anything since, then that
-    /// restore was a drill with the same URLs, or an operator has chosen this cluster over it.
-    pub fn successor(&self, all: &[Timeline]) -> Option<Restoration> {
+    /// The last cluster that has taken this one's place. If this cluster has archived anything since, then that
+    /// one was a drill with the same URLs, or an operator has chosen this cluster over it.
+    pub fn successor(&self, all: &[Timeline]) -> Option<Heir> {
         let own = self.timelines(all);
+        let last = own.iter().copied().rfind(|it| !it.is_false_start(all));
         all.iter().rev().find_map(|timeline| {
+            if last.is_some_and(|it| has_given_up(timeline, it) && timeline.replaces(it)) {
+                return Some(Heir::Kept(timeline.line));
+            }
             let theirs = self.challenger(timeline.origin.as_ref()?)?;
             // A later timeline of the same drill has seen more of ours, so ask the first one.
             let first = all.iter().find(|it| {
@@ -93,7 +144,7 @@ impl OwnData {
             });
             let has_ended =
                 |own: &&Timeline| first.is_some_and(|it| it.relation_to_ended(own).is_some());
-            own.iter().all(has_ended).then_some(theirs)
+            own.iter().all(has_ended).then_some(Heir::Restored(theirs))
         })
     }
 
@@ -126,11 +177,11 @@ impl Bucket {
         &self,
         own: &OwnData,
         lines: BTreeSet<ArchiveLine>,
-    ) -> Result<Option<Restoration>, BucketError> {
+    ) -> Result<Option<Heir>, BucketError> {
         for line in lines.into_iter().rev() {
             if Some(line) != own.line
                 && let Some(origin) = self.origin(line).await?
-                && own.challenger(&origin).is_some()
+                && (own.challenger(&origin).is_some() || !origin.given_up.is_empty())
             {
                 return Ok(own.successor(&Box::pin(self.timelines()).await?));
             }

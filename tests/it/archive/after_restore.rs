@@ -71,6 +71,37 @@ async fn old_disk_waits_for_the_operator_and_needs_the_override_only_once() {
 }
 
 #[tokio::test]
+async fn archive_follows_each_choice_between_two_clusters() {
+    let mut site = Site::new(1, 1);
+    site.start(&[0]);
+    site.put_and_archive("old").await;
+    site.cluster.stop(0);
+    let dir = site.cluster.data_dir(0);
+    fs::rename(&dir, dir.with_extension("old")).unwrap();
+    site.start(&[0]);
+    site.put_and_archive("new").await;
+    for (away, back, cause, key) in [
+        ("new", "old", "revisions can fall", "first"),
+        ("old", "new", "was chosen with", "second"),
+        ("new", "old", "was chosen with", "third"),
+    ] {
+        site.cluster.stop(0);
+        fs::rename(&dir, dir.with_extension(away)).unwrap();
+        fs::rename(dir.with_extension(back), &dir).unwrap();
+        site.start(&[0]);
+        let (_, config) = held_back(&site, 0, cause).await;
+        site.cluster.stop(0);
+        site.start_with(0, config);
+        site.put_and_archive(key).await;
+        succeeded(site.archive.verify(&[]));
+    }
+    site.lose(&[0]);
+    site.start(&[0]);
+    site.has(0, "third").await;
+    assert!(site.cluster.get(0, "second", false).await.is_none());
+}
+
+#[tokio::test]
 async fn restore_is_announced_and_the_old_disk_stops_when_the_bucket_returns() {
     let (archive, flags) = (Archive::in_directory(), [QUICK, "--archive-auto-restore"]);
     let mut member = Server::start(archive.member(), &flags);

@@ -90,8 +90,23 @@ async fn member_of_an_earlier_attempt_is_refused_and_keeps_its_data() {
     start_restored(&mut cluster, 2, &backup);
     cluster.put(2, "second", "1").await;
     assert_eq!(cluster.inspect(0).await.unwrap().leader, 0);
+    // The newer attempt doesn't yield to the older one.
+    cluster.stop(1);
+    cluster.stop(2);
+    cluster.start(1);
+    cluster.start(2);
+    cluster.put(2, "restarted", "1").await;
+    cluster.stop(0);
+    cluster.start(0);
+    let code = eventually("the override's code", async || {
+        let page = get(&cluster, 0, "/readyz").await.body;
+        let (_, rest) = page.split_once("--keep-own-data=")?;
+        rest.lines().next().map(str::to_owned)
+    })
+    .await;
     cluster.stop(0);
     let forced = quorate::config::Config {
+        keep_own_data: vec![code],
         force_new_cluster: true,
         ..cluster.config(0)
     };

@@ -1,12 +1,10 @@
 //! Compares a member's data with the archive. It has its own thread, because a network share can hang.
 
-use super::text::restore_code;
 use anyhow::Context;
 use quorate_base::config::{Archive, Config};
 use quorate_base::env::Env;
-use quorate_store::archive::succession::{OwnData, Reach, Shortfall};
+use quorate_store::archive::succession::{Heir, OwnData, Reach, Shortfall};
 use quorate_store::archive::{ArchiveLine, Bucket, BucketError, Keys};
-use quorate_store::mvcc::Restoration;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -20,7 +18,7 @@ const FAILURES_MAX: u32 = 5;
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct Comparison {
-    pub successor: Option<Restoration>,
+    pub successor: Option<Heir>,
     pub shortfall: Option<Shortfall>,
 }
 
@@ -121,7 +119,7 @@ impl Reader {
 
     async fn compare(&self, lines: BTreeSet<ArchiveLine>) -> Result<Comparison, BucketError> {
         let successor = Box::pin(self.bucket.successor(&self.own, lines)).await?;
-        let successor = successor.filter(|it| !self.given_up.contains(&restore_code(*it)));
+        let successor = successor.filter(|it| !self.given_up.contains(&it.code()));
         let shortfall = match self.reach {
             Some(reach) => Box::pin(self.bucket.shortfall(&self.own, reach)).await?,
             None => None,

@@ -103,7 +103,7 @@ impl Lookout {
             Some(successor) = from_peers => successor,
             else => pending::<Successor>().await,
         };
-        tracing::error!("a restored cluster has replaced this member's cluster; no longer serving");
+        tracing::error!("another cluster has replaced this member's cluster; no longer serving");
         progress.set_successor(successor);
     }
 
@@ -115,11 +115,8 @@ impl Lookout {
             );
             return None;
         };
-        if let Some(restoration) = comparison.successor {
-            return Some(text::superseded(
-                config,
-                &Successor::in_archive(restoration),
-            ));
+        if let Some(heir) = comparison.successor {
+            return Some(text::superseded(config, &Successor::in_archive(heir)));
         }
         let shortfall = comparison.shortfall?;
         if !config

@@ -1,7 +1,6 @@
 //! Finds out which cluster runs at the other members' peer URLs.
 
 use super::own::Files;
-use super::text::restore_code;
 use crate::lifecycle::progress::Successor;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -9,8 +8,8 @@ use quorate_base::config::Config;
 use quorate_base::env::Env;
 use quorate_base::types::NodeId;
 use quorate_proto::peer::{InspectRequest, InspectResponse};
-use quorate_raft::{AddressBook, Consensus, LinkTimes, anonymous_client};
-use quorate_store::archive::succession::OwnData;
+use quorate_raft::{AddressBook, Consensus, LinkTimes, RestoreAttempt, anonymous_client};
+use quorate_store::archive::succession::{Heir, OwnData};
 use quorate_store::mvcc::Restoration;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -47,6 +46,7 @@ pub(super) struct Neighbors {
     env: Env,
     times: LinkTimes,
     own: OwnData,
+    attempt: Option<RestoreAttempt>,
     given_up: Vec<String>,
     started_ms: u64,
     /// Those that haven't yet answered as members of this cluster.
@@ -78,10 +78,29 @@ impl Neighbors {
             env: env.clone(),
             times: LinkTimes::from_election_timeout(config.election_timeout),
             own,
+            attempt: files.pins.attempt(),
             given_up: config.keep_own_data.clone(),
             started_ms: env.clock.unix_ms(),
             unconfirmed,
         }
+    }
+
+    /// The ID of the peer's attempt, if it comes from another restore by hand than this member's.
+    fn other_attempt(&self, seen: &InspectResponse) -> Option<u64> {
+        let theirs = RestoreAttempt::from(seen.restore_attempt.clone()?);
+        self.attempt
+            .as_ref()?
+            .is_separate_from(&theirs)
+            .then_some(theirs.id)
+    }
+
+    /// An exact repeat of this member's restore has the same ID, so it goes by its attempt's ID instead.
+    fn restoration_of(&self, seen: &InspectResponse) -> Option<Restoration> {
+        let mut theirs = Restoration::decode(&seen.restoration)?;
+        if self.own.restoration.is_some_and(|own| own.id == theirs.id) {
+            theirs.id = self.other_attempt(seen)?;
+        }
+        Some(theirs)
     }
 
     /// A leader counts only in the first round, because later this member may have helped to elect it.
@@ -103,18 +122,21 @@ impl Neighbors {
             let Some((neighbor, seen)) = answer else {
                 continue;
             };
-            if neighbor.is_in_own_cluster(&self.own, &seen) {
+            if neighbor.is_in_own_cluster(&self.own, &seen) && self.other_attempt(&seen).is_none() {
                 if is_first && seen.leader != 0 {
                     return Round::Led;
                 }
                 self.unconfirmed.retain(|it| it.node != neighbor.node);
-            } else if let Some(restoration) = Restoration::decode(&seen.restoration)
+            } else if let Some(restoration) = self.restoration_of(&seen)
                 && self.own.yields_to(restoration, &seen.restored_peers)
                 && (is_first || restoration.at_ms < self.started_ms.saturating_add(CLOCK_SLACK_MS))
-                && !self.given_up.contains(&restore_code(restoration))
+                && !self.given_up.contains(&Heir::Restored(restoration).code())
             {
                 let peer = Some(format!("the member at {}", neighbor.addresses.join(",")));
-                round = Round::Superseded(Successor { restoration, peer });
+                round = Round::Superseded(Successor {
+                    heir: Heir::Restored(restoration),
+                    peer,
+                });
             }
         }
         round

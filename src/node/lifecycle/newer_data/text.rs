@@ -3,12 +3,7 @@
 use crate::lifecycle::progress::Successor;
 use quorate_base::config::Config;
 use quorate_store::archive::revisions::ADVISED_BUMP;
-use quorate_store::archive::succession::Shortfall;
-use quorate_store::mvcc::Restoration;
-
-pub(super) fn restore_code(restoration: Restoration) -> String {
-    format!("restore-{:x}", restoration.id)
-}
+use quorate_store::archive::succession::{Heir, Shortfall};
 
 pub(super) fn shortfall_code(shortfall: Shortfall) -> String {
     format!(
@@ -31,16 +26,19 @@ pub(super) fn superseded(config: &Config, successor: &Successor) -> String {
     let rejoin = match config.stateful_set {
         Some(_) => "delete this pod and its volume",
         None => {
-            "move this data directory aside, and put the restored one back or replace this member"
+            "move this data directory aside, and put that cluster's directory back or replace this member"
         }
+    };
+    let how = match successor.heir {
+        Heir::Restored(restoration) => restoration.to_string(),
+        Heir::Kept(line) => format!("chosen with --keep-own-data (timeline {line})"),
     };
     format!(
         "this member's data was superseded: {} shows that its cluster's peer URLs were taken over by a cluster that was \
-         {}. To keep the restored cluster, {rejoin}. To go back to this data and lose the restored cluster's writes, \
-         stop that cluster and restart the old members with {}",
+         {how}. To keep that cluster, {rejoin}. Going back to this data loses that cluster's writes, and revisions can \
+         fall, so clients must be restarted. To go back, stop that cluster and restart the old members with {}",
         successor.peer.as_deref().unwrap_or("the archive"),
-        successor.restoration,
-        setting(config, restore_code(successor.restoration))
+        setting(config, successor.heir.code())
     )
 }
 

@@ -25,6 +25,14 @@ pub struct RestoreAttempt {
     pub members: BTreeMap<NodeId, u64>,
 }
 
+impl RestoreAttempt {
+    /// Whether the two come from separate restores. Any two majorities of one restore share a data directory.
+    pub fn is_separate_from(&self, other: &Self) -> bool {
+        let mut founders = self.members.iter().filter(|it| *it.1 != 0);
+        self.id != other.id && founders.all(|(node, it)| other.members.get(node) != Some(it))
+    }
+}
+
 impl From<peer::RestoreAttempt> for RestoreAttempt {
     fn from(it: peer::RestoreAttempt) -> Self {
         Self {
@@ -60,4 +68,23 @@ pub(super) fn latecomer(node: NodeId) -> Status {
          older release needs an empty one and --initial-cluster-state existing",
         HexId(node)
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn attempts_are_separate_restores_only_without_a_common_founder() {
+        let attempt = |id, incarnations: [u64; 3]| RestoreAttempt {
+            round: 0,
+            id,
+            origin: 1,
+            members: (1..=3).zip(incarnations).collect(),
+        };
+        let first = attempt(1, [11, 12, 0]);
+        assert!(!first.is_separate_from(&first));
+        assert!(!first.is_separate_from(&attempt(2, [0, 12, 13])));
+        assert!(first.is_separate_from(&attempt(2, [21, 22, 0])));
+    }
 }
