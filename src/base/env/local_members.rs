@@ -12,9 +12,19 @@ const LOCK: &str = "member/LOCK";
 
 /// One path for each socket that this user can open.
 pub fn admin_sockets() -> Vec<PathBuf> {
+    sockets_of(|_| true)
+}
+
+/// Like [`admin_sockets`], but only for members in this network namespace.
+pub fn admin_sockets_in_this_network() -> Vec<PathBuf> {
+    let own = fs::read_link("/proc/self/ns/net").ok();
+    sockets_of(|process| fs::read_link(format!("/proc/{process}/ns/net")).ok() == own)
+}
+
+fn sockets_of(is_wanted: impl Fn(u32) -> bool) -> Vec<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
     let mut seen = BTreeSet::new();
-    let mut paths = [bound(), beside_locks()].concat();
+    let mut paths = [bound(), beside_locks(is_wanted)].concat();
     paths.retain(|path| {
         fs::metadata(path).is_ok_and(|file| {
             [0, file.uid()].contains(&user) && seen.insert((file.dev(), file.ino()))
@@ -37,7 +47,7 @@ fn bound() -> Vec<PathBuf> {
 }
 
 /// Needs permission to see the process's open files.
-fn beside_locks() -> Vec<PathBuf> {
+fn beside_locks(is_wanted: impl Fn(u32) -> bool) -> Vec<PathBuf> {
     // Not `/proc/locks`, which skips entries if other processes release locks while it is read.
     let entries = fs::read_dir("/proc").into_iter().flatten();
     let mut sockets = Vec::new();
@@ -46,7 +56,7 @@ fn beside_locks() -> Vec<PathBuf> {
             .into_iter()
             .flatten();
         let files = files.filter_map(|file| fs::read_link(file.ok()?.path()).ok());
-        for mut socket in files.filter(|file| file.ends_with(LOCK)) {
+        for mut socket in files.filter(|file| file.ends_with(LOCK) && is_wanted(process)) {
             socket.pop();
             socket.set_file_name(ADMIN_SOCKET);
             let in_its_root = PathBuf::from(format!("/proc/{process}/root{}", socket.display()));

@@ -57,8 +57,10 @@ pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Res
     };
     sources::settle(session, &mut sources).await?;
     let conflict = agreement::finding(&sources::views(&sources));
-    // Unrelated clusters can share a machine.
-    if !has_endpoints
+    // Unrelated clusters can share a machine, and even an address. Only the endpoints that the user named prove a split.
+    let are_named = has_endpoints
+        && reports(&sources).all(|(it, _)| session.global.endpoints.contains(&it.endpoint));
+    if !are_named
         && conflict
             .as_ref()
             .is_some_and(|it| it.kind == agreement::SPLIT)

@@ -4,7 +4,9 @@ use super::agreement::{View, is_unsettled};
 use crate::outcome::Failure;
 use crate::session::Session;
 use futures_util::future::join_all;
-use quorate_base::env::local_members::{ADMIN_SOCKET, admin_sockets};
+use quorate_base::env::local_members::{
+    ADMIN_SOCKET, admin_sockets, admin_sockets_in_this_network,
+};
 use quorate_base::env::network::without_security;
 use quorate_client::{Client, ClientError, address};
 use quorate_proto::etcdserverpb::StatusRequest;
@@ -88,14 +90,16 @@ pub(super) async fn consult(
 ) -> Result<Vec<Source>, Failure> {
     let endpoints = &session.global.endpoints;
     let is_answered = |sources: &[Source]| sources.iter().any(|it| it.report.is_ok());
-    let is_named = |it: &Source| {
-        it.report
-            .as_ref()
-            .is_ok_and(|report| serves_any(report, endpoints))
-    };
     if has_endpoints {
         let mut sources = ask(session, endpoints).await?;
         if !is_answered(&sources) {
+            let near = local_endpoints(session, admin_sockets_in_this_network);
+            let is_named = |it: &Source| {
+                let shares_loopback = near.contains(&it.endpoint);
+                it.report
+                    .as_ref()
+                    .is_ok_and(|report| serves_any(report, endpoints, shares_loopback))
+            };
             sources.extend(ask_locally(session).await?.into_iter().filter(is_named));
         }
         return Ok(sources);
@@ -108,10 +112,14 @@ pub(super) async fn consult(
 }
 
 async fn ask_locally(session: &Session) -> Result<Vec<Source>, Failure> {
+    ask(session, &local_endpoints(session, admin_sockets)).await
+}
+
+/// The socket in `ETCD_DATA_DIR`, or else those that `search` finds.
+fn local_endpoints(session: &Session, search: fn() -> Vec<PathBuf>) -> Vec<String> {
     let own = std::env::var_os("ETCD_DATA_DIR").map(|dir| Path::new(&dir).join(ADMIN_SOCKET));
     let own = own.filter(|socket| session.env.disk.exists(socket).unwrap_or(false));
-    let sockets = own.map_or_else(admin_sockets, |own| vec![own]);
-    ask(session, &as_endpoints(&sockets)).await
+    as_endpoints(&own.map_or_else(search, |own| vec![own]))
 }
 
 fn as_endpoints(sockets: &[PathBuf]) -> Vec<String> {
@@ -167,7 +175,8 @@ async fn ask(session: &Session, endpoints: &[String]) -> Result<Vec<Source>, Fai
 }
 
 /// Whether one of the endpoints leads to the member that made the report, which runs on this machine.
-fn serves_any(report: &Report, endpoints: &[String]) -> bool {
+/// Each network namespace has its own loopback addresses, so those count only with `shares_loopback`.
+fn serves_any(report: &Report, endpoints: &[String], shares_loopback: bool) -> bool {
     let place = |endpoint: &String| {
         let address = address(endpoint).ok()?;
         let place = without_security(&address).unwrap_or(&address);
@@ -180,6 +189,12 @@ fn serves_any(report: &Report, endpoints: &[String]) -> bool {
     endpoints
         .iter()
         .filter_map(place)
+        .filter(|it| {
+            shares_loopback
+                || !it
+                    .parse::<SocketAddr>()
+                    .is_ok_and(|it| it.ip().is_loopback())
+        })
         .any(|it| own.contains(&it))
 }
 
@@ -197,8 +212,11 @@ mod tests {
             addresses,
             ..Report::default()
         };
-        let serves = |endpoint: &str| serves_any(&report, &[endpoint.to_owned()]);
+        let serves = |endpoint: &str| serves_any(&report, &[endpoint.to_owned()], true);
         assert!(serves("n1.example:2379") && serves("https://localhost:2379"));
         assert!(!serves("other.example:2379") && !serves("127.0.0.1:2381"));
+        let in_container = |endpoint: &str| serves_any(&report, &[endpoint.to_owned()], false);
+        assert!(in_container("n1.example:2379"));
+        assert!(!in_container("127.0.0.1:2379") && !in_container("https://localhost:2379"));
     }
 }
