@@ -17,6 +17,7 @@ const STEPS: &[(&str, &str)] = &[
     ("Address already in use", "stop the program that listens there (`ss -lnp` shows it), or choose another address"),
     ("Cannot assign requested address", "listen on one of this machine's own addresses"),
     ("is in use by another process", "stop that process, or choose another --data-dir"),
+    ("has already been bootstrapped", "start it with its original data directory, or replace it with `quorate member remove` and `quorate member add`"),
     ("ASN.1", "replace the file with an intact copy"),
     ("no certificate in ", "use a PEM file that has a BEGIN CERTIFICATE line"),
     ("no private key in ", "use a PEM file with a complete, unencrypted key"),
@@ -54,5 +55,11 @@ mod tests {
             assert_eq!(with_next_step(&text), text);
         }
         assert_eq!(with_next_step("unknown cause"), "unknown cause");
+    }
+
+    #[test]
+    fn member_that_lost_its_data_is_pointed_to_replacement() {
+        let text = with_next_step("member 1f has already been bootstrapped");
+        assert!(text.contains("quorate member remove"), "{text}");
     }
 }

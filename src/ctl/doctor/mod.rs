@@ -29,6 +29,7 @@ use tonic::Code;
 const AT_RISK: u8 = 2;
 const DOWN: u8 = 3;
 const EXPIRED: &str = "x509: certificate has expired";
+const READ_REASON: &str = "Each waiting member gives its reason above. Follow its instructions, or start the members that it needs.";
 
 /// `flags` are the connection flags that the user gave.
 pub(super) async fn run(session: &Session, options: &Doctor, flags: &str) -> Result<Done, Failure> {
@@ -173,15 +174,25 @@ fn failing_endpoints(sources: &[Source], best: &Report) -> Option<Finding> {
             evidence.push(format!("{}: {why}.", source.endpoint));
         }
     }
-    let next = "Check the address and this command's TLS flags, and that clients can reach a running member there.";
     (!endpoints.is_empty()).then(|| Finding {
         kind: "endpoint-failing".to_owned(),
         severity: Severity::Warning,
         headline: format!("There is no diagnosis from {}.", endpoints.join(", ")),
         evidence: evidence.join(" "),
-        next: next.to_owned(),
+        next: endpoint_advice(&evidence),
         ..Finding::default()
     })
+}
+
+/// A member that says why it waits has been reached, so its address and the TLS flags are right.
+fn endpoint_advice(errors: &[String]) -> String {
+    let waiting = errors.iter().filter(|it| it.contains(NOT_SERVING)).count();
+    let check = "the address and this command's TLS flags, and that clients can reach a running member there.";
+    match waiting {
+        0 => format!("Check {check}"),
+        _ if waiting == errors.len() => READ_REASON.to_owned(),
+        _ => format!("{READ_REASON} For the other endpoints, check {check}"),
+    }
 }
 
 /// Only a split ranks above the members' own findings, which usually explain the rest.
@@ -247,7 +258,7 @@ fn unanswered(sources: &[Source]) -> Result<Report, Failure> {
         true => (
             "starting",
             "The members that respond are still starting.",
-            "If they are waiting for other members, start those.",
+            READ_REASON,
         ),
         false if evidence.contains(NOT_VALID_YET) => (
             Kind::CertificateExpired.name(),
@@ -320,4 +331,24 @@ fn flags_for(session: &Session, source: &Source) -> String {
         flags += " --insecure-transport=false";
     }
     flags
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tls_flags_are_not_blamed_for_a_waiting_member() {
+        let errors = [
+            format!("{NOT_SERVING}: this member's data was superseded"),
+            "connection refused".to_owned(),
+        ];
+        let advises = |errors: &[String]| {
+            let text = endpoint_advice(errors);
+            (text.contains(READ_REASON), text.contains("TLS"))
+        };
+        assert_eq!(advises(&errors[..1]), (true, false));
+        assert_eq!(advises(&errors[1..]), (false, true));
+        assert_eq!(advises(&errors), (true, true));
+    }
 }

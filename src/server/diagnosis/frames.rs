@@ -5,6 +5,7 @@
 
 use super::frame::{Alarm, Details, Evidence, Frame, MemberState};
 use super::health::{Progress, SlowDisk};
+use super::histories::share_history;
 use quorate_base::telemetry::metrics::percentile;
 use quorate_base::types::NodeId;
 use quorate_node::{Member, Observation};
@@ -106,8 +107,9 @@ impl Frames {
         };
         // Skip members that run Quorate's first release, which reports no alarms or sizes. Their reports can be
         // recognized by an empty `term_ends`.
+        let related = live_reports().filter(|report| share_history(report, &head));
         let fullest =
-            live_reports().filter(|report| is_full_report(report) && !report.term_ends.is_empty());
+            related.filter(|report| is_full_report(report) && !report.term_ends.is_empty());
         let fullest = fullest.max_by_key(|report| (report.revision, report.leases));
         let state = fullest.cloned().unwrap_or_default();
         let rates = || self.known.values().map(|known| &known.rates);
@@ -190,8 +192,10 @@ impl Frames {
         };
         let mut head = known.clone();
         // Members aren't polled at the same instant, so a follower can report newer entries than the leader did. Any
-        // entry of the leader's term must also be in the leader's log.
-        let ends = reports().flat_map(|report| &report.term_ends);
+        // entry of the leader's term must also be in the leader's log, unless it comes from another history.
+        let ends = reports()
+            .filter(|report| share_history(report, known))
+            .flat_map(|report| &report.term_ends);
         let newest = ends
             .filter(|end| end.term == term)
             .max_by_key(|end| end.index);
@@ -429,6 +433,7 @@ fn millis(micros: u64) -> f64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_proto::peer::{Condition, LinkCondition};
 
     fn at(term: u64, index: u64) -> Position {
         Position { term, index }
@@ -637,6 +642,35 @@ mod tests {
         assert_eq!(
             serde_json::to_value(Frame::default()).unwrap()["leader"],
             ""
+        );
+    }
+
+    #[test]
+    fn longer_log_of_another_history_does_not_stall_the_majority() {
+        let mut frames = frames(&[1, 2, 3]);
+        let mut all = [
+            report(1, "leader", 1, &[at(1, 5)]),
+            report(2, "follower", 1, &[at(1, 5)]),
+            report(3, "follower", 0, &[at(1, 9)]),
+        ];
+        for seen in &mut all {
+            let response = seen.response.as_mut().unwrap();
+            response.applied = response.last_log;
+        }
+        all[2].response.as_mut().unwrap().condition = Some(Condition {
+            links: vec![LinkCondition {
+                peer: 1,
+                failing_ms: Some(1000),
+                error: "restore mismatch".to_owned(),
+                ..LinkCondition::default()
+            }],
+            ..Condition::default()
+        });
+        frames.next(1000, &all);
+        let frame = frames.next(7000, &all);
+        assert_eq!(
+            (frame.head, frame.of[0].stalled, frame.of[1].stalled),
+            (5, 0, 0)
         );
     }
 }

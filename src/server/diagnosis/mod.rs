@@ -10,6 +10,7 @@
 //! | [`runs`] [`offline`] | how a member's last runs ended; why it isn't running |
 //! | [`frame`] [`frames`] [`archive`] | the cluster at one moment, and how that is built from the reports |
 //! | [`health`] | when a member counts as stalled, and a disk as slow |
+//! | [`histories`] | whether two members have data of different origins |
 //! | [`findings`] [`verdict`] [`text`] | the rules, their result, and its wording |
 //! | [`restored`] | the notice after a restore |
 //! | [`events`] | what has happened between two frames |
@@ -23,6 +24,7 @@ pub mod frame;
 pub mod frames;
 mod handshakes;
 mod health;
+mod histories;
 mod journal;
 mod monitor;
 pub mod offline;

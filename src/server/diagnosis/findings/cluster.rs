@@ -62,18 +62,9 @@ pub(super) fn failure<'a>(from: &'a MemberState, to: &MemberState) -> Option<&'a
 }
 
 pub(super) const KEEP_ONE_HISTORY: &str = "These members have different histories, as after a restore or when an old disk \
-    returns. Keep the side with the data that you need, which is usually the one with a leader. Stop the others, \
-    move their data directories aside, and start them empty.";
-
-/// Whether these errors come from a member that is reachable, but has another cluster's data.
-pub(super) fn is_other_history(errors: &str) -> bool {
-    let signs = [
-        "cluster ID mismatch",
-        "restore mismatch",
-        "was restored without",
-    ];
-    signs.iter().any(|sign| errors.contains(sign))
-}
+    returns. Neither a leader nor a higher revision shows which side has the newer data. Save a snapshot from each side's \
+    admin socket, and compare them. Then stop the members of the side that you give up, move their data directories \
+    aside, and replace them. If they were the majority, restore all members from the snapshot that you keep.";
 
 pub(super) fn loses_large_packets(from: &MemberState, to: &MemberState) -> bool {
     condition(from).is_some_and(|it| it.losing_large_packets.contains(&to.id))

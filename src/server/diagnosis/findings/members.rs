@@ -1,10 +1,9 @@
 //! Findings about the quorum, and about members that are down, paused or behind.
 
-use super::cluster::{
-    Cluster, KEEP_ONE_HISTORY, Trouble, condition, failure, is_other_history, runs,
-};
+use super::cluster::{Cluster, KEEP_ONE_HISTORY, Trouble, condition, failure, runs};
 use super::damage::is_repairing;
 use crate::diagnosis::frame::MemberState;
+use crate::diagnosis::histories::is_other_history;
 use crate::diagnosis::text::{agreeing, duration_text};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
 use quorate_base::types::HexId;
@@ -35,6 +34,7 @@ pub(super) fn leaderless(cluster: Cluster<'_>) -> Option<Finding> {
             ..cluster.finding(Kind::MemberBehind, Severity::Degraded, &[])
         });
     };
+    let rejections = errors(cluster, &cluster.having(|it| it.evidence.votes));
     Some(if most < cluster.majority() {
         no_quorum(cluster, most, waited)
     } else if waited < ELECTION_MS_MAX {
@@ -43,6 +43,16 @@ pub(super) fn leaderless(cluster: Cluster<'_>) -> Option<Finding> {
             evidence: "Writes pause until there is one, usually for less than a second.".to_owned(),
             next: "Wait a few seconds.".to_owned(),
             ..cluster.finding(Kind::NoLeader, Severity::Degraded, &[])
+        }
+    } else if is_other_history(&rejections) {
+        Finding {
+            headline: format!(
+                "This member has had no leader for {}.",
+                duration_text(waited)
+            ),
+            evidence: rejections,
+            next: KEEP_ONE_HISTORY.to_owned(),
+            ..cluster.finding(Kind::NoLeader, Severity::Critical, &[])
         }
     } else {
         Finding {

@@ -1,11 +1,11 @@
 //! Findings about the links between members that are running.
 
 use super::cluster::{
-    Cluster, KEEP_ONE_HISTORY, Trouble, condition, failure, is_other_history, link,
-    loses_large_packets, runs,
+    Cluster, KEEP_ONE_HISTORY, Trouble, condition, failure, link, loses_large_packets, runs,
 };
 use super::members::paused_ms;
 use crate::diagnosis::frame::MemberState;
+use crate::diagnosis::histories::separates_histories;
 use crate::diagnosis::text::{agreeing, duration_text, listed};
 use crate::diagnosis::verdict::{Finding, Kind, Severity};
 use std::collections::BTreeSet;
@@ -50,9 +50,7 @@ fn blame<'a>(
 }
 
 fn is_between_histories((from, to): &Link<'_>) -> bool {
-    failure(from, to).is_some_and(|it| {
-        is_other_history(&it.error) || it.error.contains("reached data directory")
-    })
+    failure(from, to).is_some_and(separates_histories)
 }
 
 pub(super) fn broken_link(cluster: Cluster<'_>) -> Option<Finding> {
