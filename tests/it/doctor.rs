@@ -620,3 +620,29 @@ async fn data_directory_says_what_a_first_start_is_waiting_for() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn missing_jwt_key_or_log_directory_is_reported_until_it_is_back() {
+    let dir = tempfile::tempdir().unwrap();
+    let [key, logs, aside] = ["jwt.key", "logs", "aside"].map(|it| dir.path().join(it));
+    std::fs::write(&key, "secret").unwrap();
+    std::fs::create_dir(&logs).unwrap();
+    let member = Server::started(&[
+        &format!(
+            "--auth-token=jwt,sign-method=HS256,priv-key={}",
+            key.display()
+        ),
+        &format!("--audit-log={}/audit.log", logs.display()),
+    ]);
+    let kind = "certificate-unusable";
+    for path in [key, logs] {
+        std::fs::rename(&path, &aside).unwrap();
+        let (found, code) = first_finding(&member, kind).await;
+        assert!(
+            code == 2 && found.to_string().contains(path.to_str().unwrap()),
+            "{found}"
+        );
+        std::fs::rename(&aside, &path).unwrap();
+        wait_for(doctor(&member), |it| finding(it, kind).is_none()).await;
+    }
+}

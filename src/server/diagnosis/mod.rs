@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`self_check`] [`settings`] | what a member adds to its own report: pauses, certificates, connections and flags |
 //! | [`handshakes`] | whether new connections to the peers would work |
+//! | [`start_files`] | whether the keys and log directories would allow a restart |
 //! | [`runs`] [`offline`] | how a member's last runs ended; why it isn't running |
 //! | [`frame`] [`frames`] [`archive`] | the cluster at one moment, and how that is built from the reports |
 //! | [`health`] | when a member counts as stalled, and a disk as slow |
@@ -33,6 +34,7 @@ mod restored;
 pub mod runs;
 mod self_check;
 mod settings;
+mod start_files;
 pub mod text;
 pub mod verdict;
 

@@ -1,6 +1,7 @@
 //! What only a member can find out about itself: its pauses, restarts, connections and certificates.
 
 use super::runs::{self, Run};
+use super::start_files::StartFiles;
 use super::{handshakes, settings};
 use parking_lot::Mutex;
 use quorate_base::config::Config;
@@ -86,8 +87,10 @@ impl Certificates {
 
 pub(super) struct SelfCheck {
     settings: Vec<String>,
-    /// `None` without TLS. The files are read on the worker, because their disk can hang.
-    tls: Option<(Certificates, Worker)>,
+    /// `None` if there are no files to check. They are read on the worker, because their disk can hang.
+    worker: Option<Worker>,
+    tls: Certificates,
+    start_files: Arc<StartFiles>,
     certificates: Mutex<Vec<ExpiringCertificate>>,
     /// `None` unless members verify each other's certificates.
     peer_network: Option<Arc<dyn Network>>,
@@ -106,7 +109,9 @@ impl SelfCheck {
         env: &Env,
     ) -> io::Result<Self> {
         let has_tls = tls.for_clients.is_some() || tls.for_peers.is_some();
-        let worker = has_tls.then(|| env.threads.worker("certificates"));
+        let start_files = Arc::new(StartFiles::new(config, env));
+        let worker =
+            (has_tls || !start_files.is_empty()).then(|| env.threads.worker("certificates"));
         Ok(Self {
             settings: settings::compared(config),
             peer_network: tls
@@ -117,7 +122,9 @@ impl SelfCheck {
             wants_rehearsal: Notify::new(),
             process,
             certificates: Mutex::new(tls.read()),
-            tls: worker.transpose()?.map(|worker| (tls, worker)),
+            worker: worker.transpose()?,
+            tls,
+            start_files,
             pauses: Mutex::default(),
         })
     }
@@ -146,7 +153,7 @@ impl SelfCheck {
 
     /// Checks the certificates again, so that a script that has just replaced them sees the effect.
     pub(super) async fn refresh(&self) {
-        if self.tls.is_some() {
+        if self.worker.is_some() {
             let (now, mut results) = (Instant::now(), self.rehearsal.subscribe());
             self.wants_rehearsal.notify_one();
             timeout(HANDSHAKE_WAIT, results.wait_for(|it| it.begun >= Some(now)))
@@ -161,9 +168,12 @@ impl SelfCheck {
 
     async fn rehearse_restarts(&self, replica: &Replica) {
         let mut failed_rounds = 0_u32;
-        while let Some((tls, worker)) = &self.tls {
-            let (begun, tls, unix_ms) = (Instant::now(), tls.clone(), replica.unix_ms());
-            let errors = worker.run(move || tls.errors(unix_ms)).await;
+        while let Some(worker) = &self.worker {
+            let files = self.start_files.clone();
+            let (begun, tls, unix_ms) = (Instant::now(), self.tls.clone(), replica.unix_ms());
+            let errors = worker
+                .run(move || [tls.errors(unix_ms), files.errors()].concat())
+                .await;
             let mut peers = replica.members();
             peers.retain(|it| it.id != replica.identity.member_id);
             let failed_handshakes = match &self.peer_network {
@@ -191,9 +201,9 @@ impl SelfCheck {
     }
 
     async fn follow_expiries(&self) {
-        while let Some((tls, worker)) = &self.tls {
+        while let Some(worker) = &self.worker {
             sleep(CERTIFICATE_INTERVAL).await;
-            let tls = tls.clone();
+            let tls = self.tls.clone();
             if let Ok(certificates) = worker.run(move || tls.read()).await {
                 *self.certificates.lock() = certificates;
             }

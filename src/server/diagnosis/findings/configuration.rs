@@ -124,8 +124,8 @@ pub(super) fn unusable_certificate(cluster: Cluster<'_>) -> Option<Finding> {
             CHECK_CLOCKS,
         ),
         false => (
-            format!("{names} couldn't restart with the certificate files now on disk."),
-            "Fix the files before you restart a member. Members reload them without a restart.",
+            format!("{names} couldn't restart with the files now on disk."),
+            "Fix the files before you restart a member. Members reload certificates without a restart.",
         ),
     };
     Some(Finding {
