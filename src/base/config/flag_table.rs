@@ -125,7 +125,7 @@ use Form::{Anything, Count, Duration, Integer, List, Switch, Text};
     idle("raft-read-timeout", Duration, "5s", TIMERS),
     idle("raft-write-timeout", Duration, "5s", TIMERS),
     works("feature-gates", List, "", "etcd feature gates, such as InitialCorruptCheck=true"),
-    works("config-file", Text, "", "read all settings from this YAML file, ignoring other flags and variables"),
+    works("config-file", Text, "", "read settings from this YAML file instead of etcd's flags and variables; Quorate's own still apply"),
     // The cluster.
     works("initial-advertise-peer-urls", List, "http://localhost:2380", "peer URLs to advertise to the other members"),
     works("initial-cluster", List, "default=http://localhost:2380", "name=URL of each initial member"),

@@ -162,8 +162,7 @@ fn write_alarms(page: &mut Page, node: &Node) {
     page.family(
         name,
         Kind::Gauge,
-        "Alarms for every member in cluster. 1 for 'server_id' label with current ID. 2 for \
-         'alarm_type' label with type of this alarm",
+        "1 for each active alarm, by its type and the member that it concerns",
     );
     for alarm in node.replica.alarms().iter() {
         let member = HexId(alarm.member).to_string();
