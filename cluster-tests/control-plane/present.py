@@ -10,6 +10,7 @@ import signal
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import advice
@@ -149,7 +150,41 @@ def finished(case: Case) -> None:
     pod = case.kubectl("get pods -o name").strip()
     case.kubectl(f"""patch {pod} --subresource=status -p '{{"status":{{"phase":"Succeeded"}}}}'""")
     case.node.wait_for("the cleanup", lambda: not case.get("jobs,pods")["items"])
+    assert "add --include=jobs" in case.restore("job/charge")
     case.check(f"ns/{case.name}", "jobs,pods", "jobs")
+
+
+def schedule(case: Case) -> None:
+    def miss_a_run(name: str) -> None:
+        case.patch(name, suspend=True)
+        last = json.dumps({"status": {"lastScheduleTime": f"{now - timedelta(days=2):%FT%TZ}"}})
+        case.kubectl(f"patch {name} --subresource=status -p '{last}'")
+
+    now = datetime.now(UTC)
+    for name in ["waits", "runs"]:
+        case.kubectl(f"create cronjob {name} --image=none --schedule='0 {(now.hour + 12) % 24} * * *'")
+    case.mark()
+    miss_a_run("cj/waits")
+    miss_a_run("cj/runs")
+    case.restore("cj/waits")
+    assert not case.get("cj/waits")["spec"]["suspend"]
+    # The controller gets the changes in order, so the second job shows that it has seen the first CronJob.
+    case.restore("cj/runs --include=jobs")
+    case.node.wait_for("the missed run", lambda: "runs" in case.kubectl("get jobs -o name"))
+    assert len(case.alive("jobs")) == 1, "the restore started a job"
+
+
+def relabeled(case: Case) -> None:
+    def settle() -> None:
+        assert case.get(pod)["metadata"]["labels"]["workload"] == "debug"
+
+    case.create(make("apps/v1", "ReplicaSet", "web", spec=selecting("web")))
+    case.wait_for(1, "pods")
+    case.mark()
+    pod = case.kubectl("get pods -o name").strip()
+    case.kubectl(f"label {pod} workload=debug --overwrite")
+    case.wait_for(2, "pods")
+    case.check(pod, "pods", "fields", settle)
 
 
 def versions(*fields: str) -> list[Json]:
@@ -198,7 +233,7 @@ def reinstalled(case: Case) -> None:
 
 def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    plays = [replicas, ordinals, orphans, autoscaler, daemons, running, finished, definition, reinstalled]
+    plays = [replicas, ordinals, orphans, autoscaler, daemons, running, finished, schedule, relabeled, definition, reinstalled]
     cases = {play.__name__: play for play in plays}
     with ExitStack() as cleanup:
         node = Node(Path(sys.argv[1]), sys.argv[2], cleanup)

@@ -59,7 +59,7 @@ fn a_stateful_set_goes_back_without_shrinking() {
     check(&cluster, "sts/db --at 4", &kept, &["rolled back"]);
     check(
         &cluster,
-        "ns/shop --at 4",
+        "ns/shop --at 4 --include=contents",
         &["replicas: 3", "rolled back: sts/db"],
         &[],
     );
@@ -214,6 +214,12 @@ fn work_that_has_finished_since_is_not_repeated() {
     check(
         &cluster,
         "job/charge --at 6",
+        &["add --include=jobs"],
+        &finished,
+    );
+    check(
+        &cluster,
+        "job/charge --at 6 --include=jobs",
         &["name: charge", "! job/charge finished"],
         &[],
     );
@@ -227,4 +233,124 @@ fn work_that_has_finished_since_is_not_repeated() {
             &["kind: Job", "kind: Pod"],
         );
     }
+}
+
+#[test]
+fn a_namespace_goes_back_without_overwriting_its_live_contents() {
+    let mut cluster = shop();
+    let keys = ["edited", "gone", "replaced"].map(|it| format!("configmaps/shop/{it}"));
+    let data = |value: &str| json!({"data": {"key": value}});
+    for key in &keys {
+        cluster.create("v1 ConfigMap", key, data("old"));
+    }
+    cluster.patch("helm", &keys[0], data("new"));
+    cluster.delete(&keys[1]);
+    cluster.delete(&keys[2]);
+    cluster.create("v1 ConfigMap", &keys[2], data("new"));
+    let alive = ["name: edited", "name: replaced"];
+    let listed = "cm/edited, cm/replaced. To restore anyway, add --include=contents";
+    check(&cluster, "ns/shop --at 6", &["name: gone", listed], &alive);
+    check(&cluster, "ns/shop --at 6 --include=contents", &alive, &[]);
+    check(&cluster, "cm --at 6", &alive, &[]);
+}
+
+#[test]
+fn an_immutable_object_is_deleted_only_on_request() {
+    let mut cluster = shop();
+    let (map, job) = ("configmaps/shop/keys", "jobs/shop/charge");
+    for version in ["old", "new"] {
+        cluster.empty_namespace();
+        cluster.create(
+            "v1 ConfigMap",
+            map,
+            json!({"immutable": true, "data": {"key": version}}),
+        );
+        let pod = json!({"spec": {"containers": [{"name": "main", "image": version}]}});
+        cluster.create("batch/v1 Job", job, json!({"spec": {"template": pod}}));
+    }
+    for name in ["cm/keys", "job/charge"] {
+        check(
+            &cluster,
+            name,
+            &["add --include=conflicts"],
+            &["kubectl delete"],
+        );
+        check(
+            &cluster,
+            &format!("{name} --include=conflicts"),
+            &["kubectl delete"],
+            &[],
+        );
+    }
+}
+
+#[test]
+fn an_earlier_schedule_counts_from_now() {
+    let mut cluster = shop();
+    let key = "cronjobs/shop/bill";
+    cluster.create(
+        "batch/v1 CronJob",
+        key,
+        json!({"spec": {"schedule": "0 3 * * *"}}),
+    );
+    cluster.patch("helm", key, json!({"spec": {"schedule": "0 2 * * *"}}));
+    let skipped = ["lastScheduleTime", "add --include=jobs"];
+    check(&cluster, "cj/bill --at 4", &skipped, &["0 2 * * *"]);
+    check(
+        &cluster,
+        "cj/bill --at 4 --include=jobs",
+        &["starts a job"],
+        &skipped,
+    );
+}
+
+#[test]
+fn a_taint_rule_evicts_no_more_pods_than_it_does_now() {
+    let mut cluster = shop();
+    let (key, rule) = ("devicetaintrules/drain", "devicetaintrule/drain --at 4");
+    let spec = json!({"deviceSelector": {"driver": "gpu"}, "taint": {"effect": "NoExecute"}});
+    cluster.create(
+        "resource.k8s.io/v1 DeviceTaintRule",
+        key,
+        json!({"spec": spec}),
+    );
+    let (printed, held) = (["name: drain"], ["add --include=conflicts"]);
+    check(&cluster, rule, &printed, &held);
+    cluster.patch(
+        "helm",
+        key,
+        json!({"spec": {"deviceSelector": {"pool": "broken"}}}),
+    );
+    check(&cluster, rule, &held, &printed);
+    cluster.delete(key);
+    check(&cluster, rule, &held, &printed);
+    check(
+        &cluster,
+        &format!("{rule} --include=conflicts"),
+        &printed,
+        &held,
+    );
+}
+
+#[test]
+fn a_pod_does_not_displace_its_replacement() {
+    let mut cluster = shop();
+    let set = cluster.create("apps/v1 ReplicaSet", "replicasets/shop/web", json!({}));
+    let owned = json!({"metadata": {"labels": {"app": "web"}, "ownerReferences": [set]}});
+    let (key, pod) = ("pods/shop/first", "pod/first --at 5");
+    cluster.create("v1 Pod", key, owned.clone());
+    cluster.patch(
+        "",
+        key,
+        json!({"metadata": {"labels": {"app": "debug"}, "ownerReferences": null}}),
+    );
+    cluster.create("v1 Pod", "pods/shop/second", owned);
+    check(&cluster, pod, &["app: debug", "add --include=fields"], &[]);
+    cluster.delete(key);
+    check(
+        &cluster,
+        pod,
+        &["add --include=conflicts"],
+        &["name: first"],
+    );
 }

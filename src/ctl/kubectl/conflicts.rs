@@ -7,10 +7,64 @@ use super::roots::Roots;
 use super::text::arguments;
 use crate::kubernetes::location::{DEFINITIONS, NAMESPACES};
 use crate::kubernetes::manifest::{self, CLAIMS, VOLUMES};
-use crate::kubernetes::{Location, Object};
+use crate::kubernetes::{Location, Object, hazards};
+use std::collections::BTreeSet;
 
 const OVERWRITTEN: &str = "! Created again since, and will be overwritten: ";
 const IMMUTABLE: &str = "exists with other values in fields that can't be changed";
+
+/// Leaves out the live objects that have changed since, unless the user selected them. They are in the plan only because
+/// of their namespace or owner, and may hold the only copy of a newer password.
+pub(super) fn spare_contents(plan: &mut Plan, present: &Present<'_>, roots: &Roots) {
+    if plan.includes(Include::Contents) {
+        return;
+    }
+    // What is about to be deleted with its owner has to stay in the output.
+    let mut doomed: BTreeSet<Location> = plan.detached.keys().cloned().collect();
+    let mut changed = Vec::new();
+    for (location, found) in plan.objects.iter().filter(|it| it.1.exists) {
+        let (old, now) = (manifest::of(found.object.clone()), found.now.as_ref());
+        let is_blocked = now.is_some_and(|now| manifest::cannot_replace(&old, now));
+        if is_blocked && plan.includes(Include::Conflicts) {
+            doomed.extend(present.lost_with(location));
+        }
+        let has_own_rules = is_blocked || [CLAIMS, VOLUMES].contains(&location.folder.as_str());
+        let loses_nothing =
+            now.is_some_and(|now| manifest::is_automatic(now) || old == manifest::of(now.clone()));
+        if !(roots.contains_key(location) || has_own_rules || loses_nothing) {
+            changed.push(location.clone());
+        }
+    }
+    for location in changed.iter().filter(|it| !doomed.contains(*it)) {
+        plan.hold_back(location, "exists, and has changed since", Include::Contents);
+    }
+}
+
+/// Leaves out the objects whose return makes a controller delete other pods.
+pub(super) fn spare_pods(plan: &mut Plan, present: &Present<'_>) {
+    let mut harmful = Vec::new();
+    for (location, found) in &plan.objects {
+        let now = found.now.as_ref().filter(|_| found.exists);
+        let controller = hazards::counted_by(&found.object);
+        if hazards::evicts(&found.object, now) {
+            harmful.push((
+                location.clone(),
+                "could evict the pods that use its devices",
+            ));
+        } else if !found.exists && controller.is_some_and(|it| present.has_pods(it)) {
+            harmful.push((
+                location.clone(),
+                "could make its controller delete another pod",
+            ));
+        }
+    }
+    for (location, harm) in harmful {
+        match plan.includes(Include::Conflicts) {
+            true => plan.warn(&location, &format!("{harm}.")),
+            false => plan.hold_back(&location, harm, Include::Conflicts),
+        }
+    }
+}
 
 /// Claims and volumes have their own rules, in [`super::volumes`].
 pub(super) fn settle(plan: &mut Plan, present: &Present<'_>, roots: &Roots) {
@@ -93,8 +147,11 @@ fn advice(present: &Present<'_>, location: &Location, now: &Object) -> String {
 
 fn delete_first(plan: &mut Plan, present: &Present<'_>, location: &Location, now: &Object) {
     let text = match cost(present, location, now) {
-        Some(cost) if !plan.includes(Include::Conflicts) => {
-            let text = format!("{IMMUTABLE}. Deleting it would also delete {cost}.");
+        cost if !plan.includes(Include::Conflicts) => {
+            let text = match cost {
+                Some(cost) => format!("{IMMUTABLE}. Deleting it would also delete {cost}."),
+                None => format!("{IMMUTABLE}, so it would have to be deleted first."),
+            };
             plan.warn(location, &text);
             return plan.hold_back(location, "in use", Include::Conflicts);
         }

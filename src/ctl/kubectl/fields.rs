@@ -12,6 +12,7 @@ use crate::kubernetes::{Location, Object, definition, manifest, pruning};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
+const LABELS: &str = "/metadata/labels";
 const OWNERS: &str = "/metadata/ownerReferences";
 
 /// Fields that stay or go back together.
@@ -50,10 +51,6 @@ pub(super) fn keep(plan: &mut Plan, present: &Present<'_>, definitions: Option<&
         let mut risks = of_controllers(old, &now, scale);
         risks.extend(of_schema(present, &location, old, &now));
         risks.extend(of_owners(old, &now, &returning));
-        if hazards::may_catch_up(old, &now) {
-            let text = "starts a job at once if its restored schedule was due after its last run. To prevent that, set spec.startingDeadlineSeconds first, also in FILE.";
-            plan.warn(&location, text);
-        }
         for risk in &risks {
             settle(plan, &location, &now, risk);
         }
@@ -181,6 +178,17 @@ fn of_owners(old: &Object, now: &Object, returning: &BTreeSet<String>) -> Option
     let removed = old.items(OWNERS).iter().find(|it| {
         !owners.contains(&label(it)) && !returning.contains(it["uid"].as_str().unwrap_or_default())
     })?;
+    // A controller adopts whatever has its labels, and then has a pod too many.
+    if matches!(old.built_in_kind(), "Pod" | "ReplicaSet")
+        && field(old, LABELS) != field(now, LABELS)
+    {
+        return Some(Risk {
+            pointers: vec![OWNERS.to_owned(), LABELS.to_owned()],
+            kept: "its present labels and owner references".to_owned(),
+            earlier: "the earlier ones".to_owned(),
+            harm: format!("make {} adopt it and delete pods", label(removed)),
+        });
+    }
     Some(Risk {
         pointers: vec![OWNERS.to_owned()],
         kept: "its present owner references".to_owned(),

@@ -15,6 +15,7 @@
 //! | [`roots`] [`plan`] [`manifests`] [`apply`] | what a restore starts from; its report; its YAML; how to apply that |
 //! | [`volumes`] [`owners`] [`obstacles`] | what became of a claim's disk; owner references; what would make the apply fail |
 //! | [`present`] [`fields`] [`conflicts`] | what is alive now; the values that stay for its sake; what a deletion would cost |
+//! | [`schedules`] | the runs that a CronJob would catch up on |
 //! | [`helm`] | a release's records and hooks |
 //! | [`text`] | values, tables and commands for a terminal |
 
@@ -43,6 +44,7 @@ mod present;
 mod renewals;
 mod restore;
 mod roots;
+mod schedules;
 mod source;
 mod target;
 mod text;

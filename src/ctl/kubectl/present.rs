@@ -61,6 +61,11 @@ impl<'a> Present<'a> {
         self.orphans.get(namespace).map_or(&[], Vec::as_slice)
     }
 
+    pub(super) fn has_pods(&self, owner_uid: &str) -> bool {
+        let mut owned = self.dependents.get(owner_uid).into_iter().flatten();
+        owned.any(|it| it.folder == "pods")
+    }
+
     /// What a namespace or a definition contains now, including unreadable objects.
     pub(super) fn inside(&self, location: &Location, object: &Object) -> Vec<&'a Location> {
         let history = self.history;

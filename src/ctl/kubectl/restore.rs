@@ -7,7 +7,7 @@ use super::plan::{Found, Plan};
 use super::present::{self, Present, contents};
 use super::roots::{self, Roots};
 use super::timeline::Timeline;
-use super::{conflicts, fields, get, manifests, obstacles, owners, target, volumes};
+use super::{conflicts, fields, get, manifests, obstacles, owners, schedules, target, volumes};
 use crate::kubernetes::location::{DEFINITIONS, NAMESPACES};
 use crate::kubernetes::manifest::{self, CLAIMS};
 use crate::kubernetes::{Location, Object, Selection, resource};
@@ -59,7 +59,7 @@ pub(super) async fn run(timeline: &Timeline<'_>, options: &Restore) -> Result<An
     leave_dependents_alone(&mut plan, &roots, &living);
     let is_named = |it: &Location| roots.contains_key(it) && target.is_named();
     leave_out(&mut plan, living, is_named, timeline.is_live);
-    leave_out_work(&mut plan, is_named, timeline.is_live);
+    leave_out_work(&mut plan, timeline.is_live);
     if !options.objects.show_secrets {
         hide_secrets(&mut plan);
     }
@@ -114,7 +114,12 @@ async fn respect_present(
         false => None,
     };
     let present = Present::new(history);
+    if timeline.is_live {
+        conflicts::spare_contents(plan, &present, roots);
+    }
     fields::keep(plan, &present, definitions.as_ref());
+    conflicts::spare_pods(plan, &present);
+    schedules::skip_missed_runs(plan, timeline.is_live);
     match timeline.is_live {
         true => conflicts::settle(plan, &present, roots),
         false => fields::warn_of_snapshot(plan),
@@ -416,13 +421,12 @@ fn leave_out(
     }
 }
 
-/// Naming a job is a request to run it, so that only gets a warning.
-fn leave_out_work(plan: &mut Plan, is_named: impl Fn(&Location) -> bool, is_live: bool) {
+/// Naming a job is not enough to run it again, because the user may not know that it has finished.
+fn leave_out_work(plan: &mut Plan, is_live: bool) {
     let objects = plan.objects.iter();
     let done = objects.filter_map(|(at, it)| Some((at.clone(), it.progress?, it.exists)));
     for (location, progress, exists) in done.collect::<Vec<_>>() {
-        let is_wanted = is_named(&location) || plan.includes(Include::Jobs);
-        match (is_wanted, exists && is_live) {
+        match (plan.includes(Include::Jobs), exists && is_live) {
             (true, true) => {}
             (true, false) => plan.warn(&location, &format!("{}.", progress.text())),
             // Its time to live could end before the apply, which would then create it again.

@@ -1,8 +1,9 @@
 //! The fields whose earlier value makes a controller delete something that is alive now.
 
 use super::managers;
+use super::manifest::{self, LAST_APPLIED};
 use super::object::Object;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 pub const REPLICAS: &str = "/spec/replicas";
 const UNLIMITED: u64 = u64::MAX;
@@ -130,6 +131,62 @@ fn is_idle(now: &Object) -> bool {
 pub fn keep(old: &mut Object, now: &Object, pointer: &str) {
     old.put(pointer, field(now, pointer).clone());
     managers::carry_over(old, now, pointer);
+    keep_last_applied(old, now, pointer);
+}
+
+/// The next client-side apply removes the fields that the annotation has and the new manifest lacks. So the annotation
+/// must go on saying about a kept field what it says now.
+fn keep_last_applied(old: &mut Object, now: &Object, pointer: &str) {
+    let parsed = |it: &Object| -> Option<Object> {
+        serde_json::from_str(manifest::last_applied(it)?)
+            .ok()
+            .map(Object)
+    };
+    let Some(mut applied) = parsed(old) else {
+        return;
+    };
+    let present = parsed(now).unwrap_or(Object(Value::Null));
+    if field(&applied, pointer) == field(&present, pointer) {
+        return;
+    }
+    applied.put(pointer, field(&present, pointer).clone());
+    // The apply would remove an empty parent too, and the field with it.
+    let mut child = pointer;
+    while let Some((parent, _)) = child.rsplit_once('/') {
+        if field(&applied, parent)
+            .as_object()
+            .is_some_and(Map::is_empty)
+        {
+            applied.put(parent, Value::Null);
+        }
+        child = parent;
+    }
+    old.set(
+        "/metadata/annotations",
+        LAST_APPLIED,
+        format!("{}\n", applied.0),
+    );
+}
+
+/// Whether it is a rule that evicts pods, and that is gone now or applies to other devices or tolerations.
+pub fn evicts(old: &Object, now: Option<&Object>) -> bool {
+    let reach = [
+        "/spec/deviceSelector",
+        "/spec/taint/key",
+        "/spec/taint/value",
+    ];
+    old.built_in_kind() == "DeviceTaintRule"
+        && old.text("/spec/taint/effect") == "NoExecute"
+        && now.is_none_or(|now| reach.iter().any(|it| field(old, it) != field(now, it)))
+}
+
+/// The UID of a pod's controller, if that replaces deleted pods under other names and deletes any surplus.
+pub fn counted_by(pod: &Object) -> Option<&str> {
+    let owners = pod.items("/metadata/ownerReferences");
+    let controller = owners.iter().find(|it| it["controller"] == true)?;
+    let kinds = ["ReplicaSet", "ReplicationController", "DaemonSet", "Job"];
+    let counts = pod.built_in_kind() == "Pod" && kinds.contains(&controller["kind"].as_str()?);
+    controller["uid"].as_str().filter(|_| counts)
 }
 
 /// Whether a CronJob's controller could find a missed run after going back. It counts from the last run, by the schedule

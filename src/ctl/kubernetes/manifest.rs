@@ -123,7 +123,8 @@ pub fn survives_server_side_apply(manifest: &Object) -> bool {
     !manifest.0.to_string().contains(is_lost)
 }
 
-/// Whether the API server would refuse to change `now` into the manifest. Workloads and claims are not checked.
+/// Whether the API server would refuse to change `now` into the manifest. Claims, and workloads other than jobs, are
+/// not checked.
 pub fn cannot_replace(manifest: &Object, now: &Object) -> bool {
     let differs = |pointer: &&str| manifest.0.pointer(pointer) != now.0.pointer(pointer);
     let fixed: &[&str] = match manifest.built_in_kind() {
@@ -131,6 +132,13 @@ pub fn cannot_replace(manifest: &Object, now: &Object) -> bool {
             &["/immutable", "/type", "/data", "/binaryData"]
         }
         "Secret" => &["/type"],
+        // The resources of a suspended job can be changed.
+        "Job" if now.0["spec"]["suspend"] != true => &[
+            "/spec/template/spec/containers",
+            "/spec/template/spec/initContainers",
+            "/spec/template/spec/volumes",
+            "/spec/template/spec/restartPolicy",
+        ],
         "CustomResourceDefinition" => &["/spec/scope", "/spec/names/kind"],
         "Service"
             if [manifest, now]

@@ -2,7 +2,7 @@
 
 use super::hazards::{self, REPLICAS};
 use super::progress::{self, Progress};
-use super::{Object, pruning};
+use super::{Object, manifest, pruning};
 use serde_json::{Value, json};
 
 /// `kind` has the form `API_VERSION KIND`.
@@ -165,4 +165,44 @@ fn work_counts_as_done_unless_a_deletion_ended_it() {
         json!("2026-01-01T00:00:00Z"),
     );
     assert_eq!(progress::of(&run), Some(Progress::Finished));
+}
+
+#[test]
+fn the_next_client_side_apply_does_not_remove_a_kept_field() {
+    let applied = |spec: &Value| {
+        let text = format!("{}\n", json!({"spec": spec}));
+        with(
+            "apps/v1 StatefulSet",
+            "/metadata/annotations",
+            json!({manifest::LAST_APPLIED: text}),
+        )
+    };
+    let rest = json!({"serviceName": "old"});
+    for (pointer, then, present, expected) in [
+        (
+            REPLICAS,
+            json!({"replicas": 1, "serviceName": "old"}),
+            json!({"serviceName": "new"}),
+            &rest,
+        ),
+        (
+            "/spec/ordinals/start",
+            json!({"ordinals": {"start": 1}, "serviceName": "old"}),
+            json!({}),
+            &rest,
+        ),
+        (
+            REPLICAS,
+            json!({"replicas": 1}),
+            json!({"replicas": 3}),
+            &json!({"replicas": 3}),
+        ),
+    ] {
+        let mut old = applied(&then);
+        hazards::keep(&mut old, &applied(&present), pointer);
+        assert_eq!(
+            manifest::last_applied(&old),
+            manifest::last_applied(&applied(expected))
+        );
+    }
 }
