@@ -135,10 +135,11 @@ fn purged_segments_are_removed_while_the_next_one_is_partly_filled() {
     for index in 0..4 {
         append(&log, vec![entry(1, index, 300_000)]).unwrap();
     }
-    assert_eq!(segment_names(&disk).len(), 2);
+    // On a busy machine, a third one can be ready anyway.
+    let oldest = segment_names(&disk).into_iter().min().unwrap();
     log.purge(at(1, 2)).unwrap();
     // No further write wakes the filling thread, so the purge has to.
-    while segment_names(&disk).len() > 1 {
+    while segment_names(&disk).contains(&oldest) {
         std::thread::yield_now();
     }
     log.close().unwrap();
