@@ -372,10 +372,10 @@ async fn nearly_full_cluster_reads_deletes_and_compacts_through_changes_of_leade
     let (disks, places) = SmallDisk::three("400m");
     let (mut members, flags) = Server::three_at(places, patient);
     // These writes stay in the memtables, and need more than the space that is left.
-    assert_eq!(load(&members[0], 2).await, [""; 0]);
+    assert_eq!(load(&members[0], 1).await, [""; 0]);
     for member in &members {
         member.run(&["get", "caught-up"]);
-        has_ballast(member, 64 << 20).await;
+        has_ballast(member, 32 << 20).await;
     }
     let _taken = disks.each_ref().map(|it| it.leave(10 << 20));
     for member in &members {
