@@ -21,8 +21,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 
-const CALLERS: usize = 128;
-const CALLS_EACH: usize = 10;
+/// They all connect at once, so they must fit into the simulated listener's queue.
+const CALLERS: usize = 120;
+/// A simulated page is as slow as a list, but is charged far less. So the lists get only about every eighth turn.
+const CALLS_EACH: usize = 5;
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Copy, Debug)]
