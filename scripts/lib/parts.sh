@@ -100,18 +100,19 @@ part_manual() {
 part stories ci shared "replays the partition scenarios in cluster-tests/golden"
 part_stories() { "$LAB" script cluster-tests/golden/*.script; }
 
-# compare_requests LAB COUNT
+# compare_requests LAB COUNT [ARGUMENT...]
 compare_requests() {
-    "$1" differential --requests "$2" --dir "$(memory_dir)"
+    "$1" differential --requests "$2" --dir "$(memory_dir)" "${@:3}"
     # A run of its own: once a cluster asks who calls, it refuses whatever else is compared.
-    "$1" differential --areas users --requests "$(($2 / 40))" --dir "$(memory_dir)"
+    "$1" differential --areas users --requests "$(($2 / 40))" --dir "$(memory_dir)" "${@:3}"
 }
 
 part differential ci shared "sends the same random requests to etcd and Quorate, also as several users, and compares every response"
 prepare_differential() { needs_etcd; [ -z "$LONG" ] || build_optimized; }
 part_differential() {
     if [ -z "$LONG" ]; then
-        compare_requests "$LAB" 10000
+        # The same sources must get the same verdict. Long runs look for new differences.
+        compare_requests "$LAB" 10000 --seed 510139
     else
         compare_requests "$OPTIMIZED_LAB" 100000
     fi

@@ -46,6 +46,8 @@ const LEASES: &[i64] = &[71, 72];
 const CALLS_PER_AUTH_SETUP: usize = 100;
 /// A run fails for lack of coverage if it sees fewer kinds of errors than this.
 const ERROR_KINDS_MIN: usize = 12;
+/// An unlucky seed gets up to this many more calls to reach that coverage.
+const EXTRA_CALLS_MAX: usize = 2_000;
 
 /// Cases where Quorate deliberately responds differently.
 const KNOWN_DIFFERENCES: &[(&str, Differs)] = &[(
@@ -97,7 +99,10 @@ pub async fn run(plan: &Plan) -> Result<()> {
     let (mut steps, mut errors, mut excused) =
         (Counts::default(), Counts::default(), Counts::default());
     let mut waiting = VecDeque::new();
-    for number in 1..=plan.requests {
+    for number in 1..=plan.requests + EXTRA_CALLS_MAX {
+        if number > plan.requests && check_coverage(&errors).is_ok() {
+            break;
+        }
         if number % CALLS_PER_AUTH_SETUP == 1 {
             waiting.extend(auth_setup());
         }
@@ -136,6 +141,12 @@ pub async fn run(plan: &Plan) -> Result<()> {
     steps.print("no difference in these calls");
     errors.print("errors among them");
     excused.print("known exceptions");
+    check_coverage(&errors)?;
+    drop((ours, theirs));
+    erase(&dir)
+}
+
+fn check_coverage(errors: &Counts) -> Result<()> {
     ensure!(
         errors
             .0
@@ -148,8 +159,7 @@ pub async fn run(plan: &Plan) -> Result<()> {
         kinds >= ERROR_KINDS_MIN,
         "only {kinds} kinds of errors: this run tested too little"
     );
-    drop((ours, theirs));
-    erase(&dir)
+    Ok(())
 }
 
 impl Side {
