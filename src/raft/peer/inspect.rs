@@ -53,6 +53,7 @@ fn fill(answer: &mut peer::InspectResponse, consensus: &Consensus) {
     answer.last_log = log.state().last.map(position_to_proto);
     answer.committed = status.committed.map(position_to_proto);
     answer.applied = store.applied().map(position_to_proto);
+    answer.applying_bytes = store.in_hand();
     answer.purged = log.state().purged.map(position_to_proto);
     answer.snapshot = status.snapshot.map(position_to_proto);
     answer.revision = store.revision();

@@ -319,6 +319,9 @@ impl Tracked {
             let has_lost_leader = self.is_fresh && report.leader == 0;
             self.silent_since == 0 && (has_lost_leader || position < place(head.last_log).1)
         });
+        if self.is_fresh {
+            self.progress.note_applying(report.applying_bytes);
+        }
         self.progress.note(t, position, is_behind);
         if let Some(head) = head {
             self.progress
@@ -615,6 +618,28 @@ mod tests {
         assert_eq!(stalled(4000, 49), [0, 0, 0]);
         assert_eq!(stalled(7000, 49), [0, 0, 1000]);
         assert_eq!(stalled(8000, 50), [0, 0, 0]);
+    }
+
+    #[test]
+    fn huge_delete_counts_as_a_stall_only_once_it_stops_advancing() {
+        let mut frames = frames(&[1, 2, 3]);
+        let applying = |id, role, bytes| {
+            let mut seen = report(id, role, 1, &[at(5, 50)]);
+            let response = seen.response.as_mut().unwrap();
+            (response.applied, response.applying_bytes) = (Some(at(5, 49)), bytes);
+            seen
+        };
+        for t in (1000..=20_000_u64).step_by(1000) {
+            let all = [
+                applying(1, "leader", t),
+                applying(2, "follower", t),
+                applying(3, "follower", t.min(8000)),
+            ];
+            let frame = frames.next(t, &all);
+            let stalled = Vec::from_iter(frame.of.iter().map(|it| it.stalled));
+            let since = if t < 13_000 { 0 } else { 8000 };
+            assert_eq!(stalled, [0, 0, since], "at {t}");
+        }
     }
 
     #[test]

@@ -23,6 +23,8 @@ const IDLE_KEPT_MS: u64 = 600_000;
 pub(super) struct Progress {
     /// The log position at which the member is waiting, and when it started waiting.
     waiting: Option<(u64, u64)>,
+    /// How far it had come within a huge entry, as of its last report.
+    applying_bytes: u64,
     /// When its lag was last sampled, and the lag in entries.
     lag: (u64, u64),
     gains: bool,
@@ -42,6 +44,13 @@ impl Progress {
     pub(super) fn note(&mut self, t: u64, position: u64, is_behind: bool) {
         let unchanged = self.waiting.filter(|(at, _)| *at == position);
         self.waiting = is_behind.then(|| unchanged.unwrap_or((position, t)));
+    }
+
+    /// A huge delete keeps the position unchanged for many seconds, so progress within it restarts the wait.
+    pub(super) fn note_applying(&mut self, bytes: u64) {
+        if std::mem::replace(&mut self.applying_bytes, bytes) != bytes {
+            self.waiting = None;
+        }
     }
 
     /// Records how long the member's log write has been pending. The member measures that itself, so a hung disk is
