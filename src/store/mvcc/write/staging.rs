@@ -145,8 +145,10 @@ mod tests {
     use super::*;
     use crate::mvcc::store::row::{Stored, read_history};
     use crate::mvcc::{StoreOptions, WriteTxn, feature_level};
+    use crate::storage::Engine;
     use quorate_base::types::{KeyRange, RangeQuery};
     use std::path::Path;
+    use std::process::Command;
 
     fn all() -> KeyRange {
         KeyRange::prefix("k".into())
@@ -254,6 +256,62 @@ mod tests {
         change_everything(&mut txn);
         txn.commit().unwrap();
         assert!(rows(&copy) == rows(&writer));
+    }
+
+    fn tar(mode: &str, archive: &Path, dir: &Path) {
+        let mut tar = Command::new("tar");
+        tar.arg(mode).arg(archive).arg("-C").arg(dir).arg("staged");
+        assert!(tar.status().unwrap().success());
+    }
+
+    fn write_sample(archive: &Path) {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = filled(&dir.path().join("state"), feature_level::STAGING);
+        let store = writer.store().clone();
+        let mut txn = writer.begin();
+        change_everything(&mut txn);
+        store.checkpoint(&dir.path().join("staged")).unwrap();
+        txn.discard().unwrap();
+        tar("cJf", archive, dir.path());
+    }
+
+    #[test]
+    fn stored_steps_of_an_unfinished_batch_are_undone() {
+        let sample =
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/level-13/staged.tar.xz");
+        // An existing sample is never replaced, because it stands for what older builds wrote.
+        if !sample.exists() && std::env::var("UPDATE_GOLDENFILES").is_ok_and(|it| it == "1") {
+            write_sample(&sample);
+        }
+        let dir = tempfile::tempdir().unwrap();
+        tar("xJf", &sample, dir.path());
+        let state = dir.path().join("staged");
+        let engine = Engine::open(&state, &StoreOptions::default().engine).unwrap();
+        assert!(
+            engine
+                .latest()
+                .get(Family::Meta, keys::STAGED)
+                .unwrap()
+                .is_some()
+        );
+        assert!(
+            engine
+                .latest()
+                .get(Family::Current, b"k\0")
+                .unwrap()
+                .is_none()
+        );
+        drop(engine);
+
+        let mut stored = open(&state);
+        let mut fresh = filled(&dir.path().join("fresh"), feature_level::STAGING);
+        assert!(rows(&stored) == rows(&fresh));
+        for writer in [&mut stored, &mut fresh] {
+            let mut txn = writer.begin();
+            change_everything(&mut txn);
+            txn.commit().unwrap();
+        }
+        assert!(rows(&stored) == rows(&fresh));
     }
 
     #[test]
