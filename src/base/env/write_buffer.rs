@@ -177,6 +177,8 @@ mod tests {
     use super::*;
     use std::future::poll_fn;
     use std::pin::pin;
+    use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+    use std::task::{Wake, Waker};
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     /// A mock stream that records each write separately, and accepts a limited number of bytes.
@@ -284,5 +286,59 @@ mod tests {
             buffer.0.lock().stream.space = 10;
         }
         assert_eq!(writes(&buffer), [b"abc".to_vec(), b"def".to_vec()]);
+    }
+
+    #[derive(Default)]
+    struct Woken(AtomicBool);
+
+    impl Wake for Woken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, SeqCst);
+        }
+    }
+
+    /// How often `step` runs in each of three turns.
+    fn steps_per_turn<S: AsyncWrite + Unpin>(
+        buffer: &WriteBuffer<S>,
+        mut step: impl AsyncFnMut(),
+    ) -> [usize; 3] {
+        let (steps, woken) = (AtomicUsize::new(0), Arc::new(Woken::default()));
+        let waker = Waker::from(Arc::clone(&woken));
+        let mut context = Context::from_waker(&waker);
+        // New limits take effect when a turn ends.
+        assert!(buffer.turn(pin!(async {}), &mut context).is_ready());
+        let mut connection = pin!(async {
+            for _ in 0..20 {
+                step().await;
+                steps.fetch_add(1, SeqCst);
+            }
+        });
+        [(); 3].map(|()| {
+            assert!(buffer.turn(connection.as_mut(), &mut context).is_pending());
+            assert!(woken.0.swap(false, SeqCst), "the task would never continue");
+            steps.swap(0, SeqCst)
+        })
+    }
+
+    #[test]
+    fn turn_ends_at_the_read_limit() {
+        let (mut stream, buffer) = buffered(io::Cursor::new(vec![0_u8; 1000]));
+        buffer.limit_turns(25, 1);
+        let read = async || {
+            stream.read_exact(&mut [0; 10]).await.unwrap();
+        };
+        assert_eq!(steps_per_turn(&buffer, read), [3; 3]);
+    }
+
+    #[test]
+    fn turn_ends_at_the_write_limit_for_buffered_and_large_writes() {
+        for length in [10, HELD_BYTES_MAX + 1] {
+            let (mut stream, buffer) = wire(usize::MAX);
+            buffer.limit_turns(1, length + 1);
+            let frame = vec![7; length];
+            let write = async || stream.write_all(&frame).await.unwrap();
+            assert_eq!(steps_per_turn(&buffer, write), [2; 3]);
+            assert_eq!(writes(&buffer).concat().len(), 6 * length);
+        }
     }
 }
