@@ -19,6 +19,7 @@ mod bootstrap;
 mod client;
 mod dev;
 mod doctor;
+mod doctor_data_dir;
 mod durability;
 mod failover;
 mod fatal_errors;

@@ -276,14 +276,7 @@ fn unanswered(sources: &[Source]) -> Result<Report, Failure> {
             "Name all members in --endpoints, because others may still serve. If a member won't start, run `quorate doctor --data-dir DIR` on its machine.",
         ),
     };
-    let finding = Finding {
-        kind: kind.to_owned(),
-        severity: Severity::Critical,
-        headline: headline.to_owned(),
-        evidence,
-        next: next.to_owned(),
-        ..Finding::default()
-    };
+    let finding = Finding::critical(kind, headline, evidence, next);
     Ok(unavailable(vec![finding]))
 }
 

@@ -1,7 +1,7 @@
 //! Finds out from its data directory why a member doesn't answer. Changes nothing.
 
 use super::runs::{self, Run};
-use super::verdict::{Finding, Severity};
+use super::verdict::Finding;
 use anyhow::{Context, bail};
 use quorate_base::env::{Disk, directory};
 use quorate_base::telemetry::time_text;
@@ -15,7 +15,7 @@ const READ_LOG: &str = "Read the end of its log, and ask the other members with 
 /// Returns at least one finding, with the likeliest cause first. Blocks.
 pub fn examine(data_dir: &Path, disk: &Arc<dyn Disk>) -> Vec<Finding> {
     if let Err(error) = disk.list(data_dir) {
-        return vec![finding(
+        return vec![Finding::critical(
             "data-dir-unusable",
             "The data directory can't be read.",
             format!("{}: {error}.", data_dir.display()),
@@ -37,7 +37,7 @@ pub fn examine(data_dir: &Path, disk: &Arc<dyn Disk>) -> Vec<Finding> {
     };
     let mut findings = vec![stopped(last.as_ref(), contents)];
     if let Some(error) = unusable.filter(|it| !findings[0].evidence.contains(it.as_str())) {
-        let unusable = finding(
+        let unusable = Finding::critical(
             "data-dir-unusable",
             "The data directory can't be used as it is.",
             sentence(&error),
@@ -85,7 +85,7 @@ fn check_files(
 
 fn running(last: Option<&Run>) -> Finding {
     match last.filter(|it| it.ended_ms.is_none() && !it.text.is_empty()) {
-        Some(run) => finding(
+        Some(run) => Finding::critical(
             "starting",
             "The member is running, but hasn't finished starting.",
             format!(
@@ -95,7 +95,7 @@ fn running(last: Option<&Run>) -> Finding {
             ),
             "Provide what it is waiting for. If the stage keeps changing, wait.",
         ),
-        None => finding(
+        None => Finding::critical(
             "no-response",
             "The member is running, but doesn't answer on its admin socket.",
             "It may be paused, starting or stopping, or it may be an older build.".to_owned(),
@@ -107,7 +107,7 @@ fn running(last: Option<&Run>) -> Finding {
 fn stopped(last: Option<&Run>, contents: &str) -> Finding {
     let Some(run) = last else {
         let evidence = format!("There is no record of its last start. {contents}");
-        return finding(
+        return Finding::critical(
             "not-running",
             "The member isn't running.",
             evidence,
@@ -140,7 +140,7 @@ fn stopped(last: Option<&Run>, contents: &str) -> Finding {
             "Check the kernel log for an out-of-memory kill or a reboot, and read the end of the member's log.",
         ),
     };
-    finding(
+    Finding::critical(
         "not-running",
         headline,
         format!("{evidence} {contents}"),
@@ -150,16 +150,4 @@ fn stopped(last: Option<&Run>, contents: &str) -> Finding {
 
 fn sentence(text: &str) -> String {
     format!("{}.", text.trim_end_matches('.'))
-}
-
-fn finding(kind: &str, headline: &str, mut evidence: String, next: &str) -> Finding {
-    evidence.truncate(evidence.trim_end().len());
-    Finding {
-        kind: kind.to_owned(),
-        severity: Severity::Critical,
-        headline: headline.to_owned(),
-        evidence,
-        next: next.to_owned(),
-        ..Finding::default()
-    }
 }

@@ -103,6 +103,19 @@ pub struct Finding {
 }
 
 impl Finding {
+    /// A critical finding that names no member, for when none has answered.
+    pub fn critical(kind: &str, headline: &str, mut evidence: String, next: &str) -> Self {
+        evidence.truncate(evidence.trim_end().len());
+        Self {
+            kind: kind.to_owned(),
+            severity: Severity::Critical,
+            headline: headline.to_owned(),
+            evidence,
+            next: next.to_owned(),
+            ..Self::default()
+        }
+    }
+
     pub(super) fn full_evidence(&self) -> String {
         match self.private_evidence.as_str() {
             "" => self.evidence.clone(),
