@@ -219,26 +219,54 @@ mod tests {
         assert_eq!(limit("0::/../b\n", V2, &[("/cg/memory.max", "9\n")]), None);
     }
 
-    /// The samples were recorded on Linux 7.3, from the root group and a descendant. The limit is made up.
+    fn sample(name: &str) -> String {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/data/cgroups");
+        std::fs::read_to_string(dir.join(format!("{name}.txt"))).unwrap()
+    }
+
+    fn file_in(sample: &str, path: &Path) -> Option<String> {
+        let text = sample.split("==> ").find_map(|file| {
+            let (name, text) = file.split_once(" <==\n")?;
+            (Path::new(name) == path).then_some(text)
+        });
+        text.map(str::to_owned)
+    }
+
     #[test]
-    fn version_1_subtracts_other_groups_in_recorded_files() {
-        let mounts = include_str!("cgroup_samples/v1.mountinfo");
-        let child = include_str!("cgroup_samples/v1-child.stat");
-        let parent = include_str!("cgroup_samples/v1-root.stat");
-        assert_eq!(held_bytes(parent) - held_bytes(child), 981_196_800);
+    fn recorded_files_give_the_limits_that_were_set() {
+        for (name, mib) in [
+            ("v2-pod", Some(512_u64)),
+            ("v2-pod-resized", Some(256)),
+            ("v2-unit", Some(384)),
+            ("v2-pod-hidden-limit", None),
+            ("v1-pod-hidden-limit", Some(768)),
+            // The sibling's anonymous memory counts as four steps. Its page cache doesn't count.
+            ("v2-shared", Some(384)),
+            ("v1-shared", Some(384)),
+        ] {
+            let files = sample(name);
+            let expected = mib.map(|it| (it << 20)..=(it << 20));
+            assert_eq!(find_limit(|path| file_in(&files, path)), expected, "{name}");
+        }
+    }
+
+    #[test]
+    fn version_2_reports_every_entry_that_counts_as_held() {
+        let stat = file_in(&sample("v2-pod"), Path::new("/sys/fs/cgroup/memory.stat")).unwrap();
+        for name in HELD {
+            assert!(entry(&stat, name).is_some(), "{name}");
+        }
+    }
+
+    #[test]
+    fn version_1_parent_can_exempt_its_children() {
+        let mounts = "9 8 0:2 / /mem rw - cgroup cgroup rw,memory\n";
         let files = [
-            ("/sys/fs/cgroup/memory/a/memory.stat", parent),
-            (
-                "/sys/fs/cgroup/memory/a/memory.limit_in_bytes",
-                "2147483648\n",
-            ),
-            ("/sys/fs/cgroup/memory/a/memory.use_hierarchy", "0\n"),
-            ("/sys/fs/cgroup/memory/a/b/memory.stat", child),
+            ("/mem/a/memory.limit_in_bytes", "500\n"),
+            ("/mem/a/memory.use_hierarchy", "0\n"),
         ];
-        let with = |files: &[(&str, &str)]| limit("4:memory:/a/b\n0::/\n", mounts, files);
-        assert_eq!(with(&files[..1]), None);
-        assert_eq!(with(&files[..3]), None);
-        assert_eq!(with(&[files[0], files[1], files[3]]), Some(1152 << 20));
+        assert_eq!(limit("4:memory:/a/b\n", mounts, &files[..1]), Some(500));
+        assert_eq!(limit("4:memory:/a/b\n", mounts, &files), None);
     }
 
     #[test]
