@@ -152,12 +152,12 @@ impl SegmentedLog {
                 durably_purged: recovered.start.purged,
                 durable: writer.seal(),
                 stats: LogStats::default(),
+                cache_bytes: options.cache_bytes,
             }),
             work: Condvar::new(),
             inline: Mutex::new(None),
             turns,
             pool,
-            cache_bytes: options.cache_bytes,
             syncs: writer.syncs().clone(),
             vote_file: VoteFile::new(disk.clone(), dir),
             seal_file: OnceLock::new(),
@@ -434,6 +434,13 @@ impl SegmentedLog {
     /// log was lost.
     pub fn is_pristine(&self) -> bool {
         self.state() == LogState::default()
+    }
+
+    /// Changes [`LogOptions::cache_bytes`].
+    pub fn resize_cache(&self, bytes: usize) {
+        let mut inner = self.shared.inner.lock();
+        inner.cache_bytes = bytes;
+        inner.index.evict(bytes);
     }
 
     pub fn stats(&self) -> LogStats {

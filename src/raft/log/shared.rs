@@ -28,7 +28,6 @@ pub(super) struct Shared {
     /// Schedules the writer's next run, if it has no thread of its own.
     pub(super) turns: Option<Arc<dyn Threads>>,
     pub(super) pool: Arc<SegmentPool>,
-    pub(super) cache_bytes: usize,
     pub(super) syncs: Arc<Syncs>,
     pub(super) is_end_in_doubt: bool,
     pub(super) vote_file: VoteFile,
@@ -37,6 +36,7 @@ pub(super) struct Shared {
 
 pub(super) struct Inner {
     pub(super) index: Index,
+    pub(super) cache_bytes: usize,
     pub(super) vote: Option<Vote>,
     pub(super) queue: Vec<Op>,
     /// The enqueue times of the oldest operation in the queue and of the oldest one in the group being written.
@@ -178,7 +178,8 @@ impl Shared {
                 live.greatest = live.greatest.max(Some(position.index));
             }
         }
-        inner.index.evict(self.cache_bytes);
+        let cache_bytes = inner.cache_bytes;
+        inner.index.evict(cache_bytes);
         inner.stats.groups += 1;
         inner.stats.fsyncs += written.fsyncs;
         inner.stats.bytes_written += written.bytes;

@@ -8,7 +8,7 @@ use super::rescue::SeenManifest;
 use super::view::{Frozen, View};
 use super::{Batch, Error, format};
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, CompactOptions, DB, ErrorKind, properties};
+use rocksdb::{Cache, ColumnFamily, CompactOptions, DB, ErrorKind, properties};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -26,6 +26,8 @@ pub struct Engine {
     damage: OnceLock<String>,
     pub(super) is_paused: Mutex<bool>,
     pub(super) manifest: Mutex<SeenManifest>,
+    pub(super) cache: Cache,
+    pub(super) memtable_bytes: Mutex<usize>,
 }
 
 /// The limit on open files for a read-only engine. Setting it makes RocksDB open at most 16 files at startup.
@@ -52,7 +54,8 @@ impl Engine {
     /// Opens or creates `dir`. A directory in a newer format is rejected without being modified.
     pub fn open(dir: &Path, options: &EngineOptions) -> Result<Self, Error> {
         format::check_or_create(dir)?;
-        let (families, filters) = Self::families(options)?;
+        let cache = options.cache();
+        let (families, filters) = Self::families(options, &cache)?;
         let db = DB::open_cf_with_opts(&options.database()?, dir, families)
             .map_err(Error::engine("open"))?;
         let engine = Self {
@@ -63,6 +66,8 @@ impl Engine {
             damage: OnceLock::new(),
             is_paused: options.starts_paused.into(),
             manifest: Mutex::default(),
+            cache,
+            memtable_bytes: options.memtable_bytes.into(),
         };
         engine.background.after(&engine, Ok(()))?;
         Ok(engine)
@@ -76,7 +81,8 @@ impl Engine {
     /// Opens a directory that has no writer, such as a checkpoint, to read a few rows.
     pub fn open_read_only(dir: &Path, options: &EngineOptions) -> Result<Self, Error> {
         format::check(dir)?;
-        let (families, filters) = Self::families(options)?;
+        let cache = options.cache();
+        let (families, filters) = Self::families(options, &cache)?;
         let mut database = options.database()?;
         database.create_if_missing(false);
         // Open tables on demand, because there can be thousands.
@@ -92,14 +98,15 @@ impl Engine {
             damage: OnceLock::new(),
             is_paused: options.starts_paused.into(),
             manifest: Mutex::default(),
+            cache,
+            memtable_bytes: options.memtable_bytes.into(),
         })
     }
 
-    fn families(options: &EngineOptions) -> Result<(Families, Arc<Filters>), Error> {
-        let cache = options.cache();
+    fn families(options: &EngineOptions, cache: &Cache) -> Result<(Families, Arc<Filters>), Error> {
         let filters = Arc::default();
         let families = Family::ALL.into_iter().map(|family| {
-            let options = options.family(family, &cache, &filters)?;
+            let options = options.family(family, cache, &filters)?;
             Ok((family.name(), options))
         });
         Ok((families.collect::<Result<_, Error>>()?, filters))

@@ -13,6 +13,7 @@
 //! * `background`: when flushes and compactions run. A simulation waits for them.
 //! * `filters`: the rows that compactions leave out.
 //! * `headroom`: the disk space that they need.
+//! * `resize`: changes how much memory an open engine uses.
 //! * `checkpoint`: copies of the directory, with or without hard links.
 //! * `rescue`: notices lost files, and copies the rows that are still readable.
 //! * `state_files`: reads the files against their checksums.
@@ -33,6 +34,7 @@ mod headroom;
 pub mod keys;
 pub mod options;
 mod rescue;
+mod resize;
 mod state_files;
 mod table_sums;
 pub mod varint;

@@ -192,7 +192,7 @@ impl EngineOptions {
     }
 
     /// Returns the size and maximum number of a family's memtables.
-    fn memtables(&self, family: Family) -> (usize, i32) {
+    pub(super) fn memtables(&self, family: Family) -> (usize, i32) {
         match family {
             Family::Lease | Family::Meta => (self.memtable_bytes.min(4 * MIB), 4),
             Family::Current | Family::Events | Family::History if self.serves => {

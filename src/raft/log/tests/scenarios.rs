@@ -315,3 +315,16 @@ fn entries_that_conflict_with_the_applied_state_are_discarded() {
     assert_eq!(log.state().purged, Some(at(3, 4)));
     assert_eq!(read_all(&log), entries(3, 5..6));
 }
+
+#[test]
+fn resized_cache_holds_as_many_payloads_as_fit() {
+    let log = open(&MemoryDisk::default()).unwrap();
+    let all = entries(1, 0..30);
+    let cached = || all.iter().filter(|it| !it.payload.is_unique()).count();
+    log.resize_cache(20 * 300);
+    append(&log, all.clone()).unwrap();
+    assert_eq!(cached(), 20);
+    log.resize_cache(2 * 300);
+    assert_eq!(cached(), 2);
+    assert_eq!(read_all(&log), all);
+}

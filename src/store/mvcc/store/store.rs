@@ -161,6 +161,8 @@ pub struct Store {
     marks: Mutex<Marks>,
     /// See [`Store::in_hand`].
     in_hand: AtomicU64,
+    /// Options whose sizes the writer has yet to adopt.
+    pub(in crate::mvcc) resized: Mutex<Option<StoreOptions>>,
     hash_seed: u64,
     auth_changed: watch::Sender<()>,
     /// Must be the last field. Fields are dropped in order, so the engine is closed by the time this is dropped.
@@ -190,6 +192,7 @@ impl Store {
             lease_feed: LeaseFeed::default(),
             marks: Mutex::new(marks),
             in_hand: AtomicU64::new(0),
+            resized: Mutex::new(None),
             hash_seed: options.hash_seed,
             auth_changed: options.auth_changed.clone(),
             _in_use: options.in_use.subscribe(),
@@ -198,6 +201,12 @@ impl Store {
 
     pub fn dir(&self) -> &Path {
         self.engine.dir()
+    }
+
+    /// Adopts the sizes that [`StoreOptions::within`] sets. The writer follows with its next transaction. Can block.
+    pub fn resize(&self, options: &StoreOptions) -> Result<(), Error> {
+        *self.resized.lock() = Some(options.clone());
+        Ok(self.engine.resize(&options.engine)?)
     }
 
     /// The feed of granted and revoked leases.

@@ -108,12 +108,15 @@ fn number(words: [u32; 2]) -> i64 {
     ((u64::from(words[0]) << 32) | u64::from(words[1])).cast_signed()
 }
 
+/// The number of sets that fit, rounded down to a power of two.
+fn sets_within(bytes: usize) -> usize {
+    1 << (bytes / size_of::<[Slot; WAYS]>()).max(1).ilog2()
+}
+
 impl MetadataCache {
     /// `seed` must be kept secret from clients.
     pub fn new(bytes_max: usize, seed: u64) -> Self {
-        let sets_max = (bytes_max / size_of::<[Slot; WAYS]>()).max(1);
-        // Round the number of sets down to a power of two.
-        let sets_max = 1 << sets_max.ilog2();
+        let sets_max = sets_within(bytes_max);
         let sets = vec![[Slot::default(); WAYS]; SETS_MIN.min(sets_max)];
         Self {
             sets,
@@ -121,6 +124,14 @@ impl MetadataCache {
             used: 0,
             seed,
             turn: 0,
+        }
+    }
+
+    /// Changes the limit. A table that exceeds it is emptied, because copying it would take memory when that is short.
+    pub fn resize(&mut self, bytes_max: usize) {
+        self.sets_max = sets_within(bytes_max);
+        if self.sets.len() > self.sets_max {
+            *self = Self::new(bytes_max, self.seed);
         }
     }
 
@@ -269,5 +280,18 @@ mod tests {
             assert_eq!(cache.get(&[u8::try_from(n).unwrap()]), Some(known(n)));
         }
         assert_eq!((cache.sets.len(), cache.used), (1, WAYS));
+    }
+
+    #[test]
+    fn resized_cache_stays_within_its_new_limit() {
+        let mut cache = MetadataCache::new(160, 1);
+        for (sets, keeps_keys) in [(1, false), (8, true), (8, true), (2, false)] {
+            cache.resize(sets * 160);
+            assert_eq!(cache.get(b"99"), keeps_keys.then(|| known(99)));
+            for n in 0..100 {
+                cache.put(&n.to_string().into_bytes(), &known(n));
+            }
+            assert_eq!(cache.sets.len(), sets);
+        }
     }
 }

@@ -146,6 +146,7 @@ mod tests {
     use crate::mvcc::store::row::{Stored, read_history};
     use crate::mvcc::{StoreOptions, WriteTxn, feature_level};
     use crate::storage::Engine;
+    use quorate_base::memory::Budget;
     use quorate_base::types::{KeyRange, RangeQuery};
     use std::path::Path;
     use std::process::Command;
@@ -348,5 +349,25 @@ mod tests {
         let before = rows(&writer);
         change_everything(&mut writer.begin());
         assert!(rows(&writer) == before);
+    }
+
+    #[test]
+    fn resized_store_changes_its_steps_and_its_metadata_cache() {
+        for limit in [None, Some(1 << 20)] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut writer = filled(dir.path(), feature_level::STAGING);
+            let store = writer.store().clone();
+            let options = StoreOptions {
+                engine: crate::storage::EngineOptions::small(),
+                ..StoreOptions::default().within(Budget { limit })
+            };
+            store.resize(&options).unwrap();
+            writer.begin().commit().unwrap();
+            assert_eq!(writer.cache.get(b"k\0").is_none(), limit.is_some());
+            let mut txn = writer.begin();
+            change_everything(&mut txn);
+            assert_eq!(store.published().frozen.is_some(), limit.is_some());
+            txn.commit().unwrap();
+        }
     }
 }

@@ -129,6 +129,10 @@ impl Writer {
             "a staged batch must be committed or discarded"
         );
         self.store.set_in_hand(0);
+        if let Some(options) = self.store.resized.lock().take() {
+            self.step_bytes = options.step_bytes as u64;
+            self.cache.resize(options.metadata_cache_bytes);
+        }
         WriteTxn::new(self)
     }
 
