@@ -1,6 +1,8 @@
 //! Finds the memory limit that cgroups put on this process.
 #![allow(clippy::disallowed_methods, reason = "env is the one home of files")]
 
+use std::cell::Cell;
+use std::io::{self, ErrorKind};
 use std::ops::RangeInclusive;
 use std::path::{Component, Path, PathBuf};
 
@@ -27,16 +29,42 @@ const HELD: [&str; 7] = [
 /// that its other groups hold, unless a lower level has a smaller limit. Version 2 doesn't report ancestors
 /// outside a container.
 pub fn memory_limit() -> Option<u64> {
-    memory_limit_range().map(|range| *range.end())
+    memory_limit_after(None)
 }
 
-/// The earlier results of [`memory_limit`] that are still close enough, up to the current one. Keeping such a result
-/// stops the limit from flapping while other groups hover around a step. The range starts at zero if a
-/// `memory.stat` is needed but unreadable, so that the earlier result stays.
-pub fn memory_limit_range() -> Option<RangeInclusive<u64>> {
-    find_limit(|path| Some(String::from_utf8_lossy(&std::fs::read(path).ok()?).into_owned()))
+/// Like [`memory_limit`], but keeps the `earlier` result if it is still close enough. That stops the limit from
+/// flapping while other groups hover around a step.
+pub fn memory_limit_after(earlier: Option<u64>) -> Option<u64> {
+    next_limit(earlier, |path| {
+        Ok(String::from_utf8_lossy(&std::fs::read(path)?).into_owned())
+    })
 }
 
+fn next_limit(earlier: Option<u64>, read: impl Fn(&Path) -> io::Result<String>) -> Option<u64> {
+    let has_failed = Cell::new(false);
+    let found = find_limit(|path| match read(path) {
+        Ok(text) => Some(text),
+        Err(error) => {
+            if !matches!(
+                error.kind(),
+                ErrorKind::NotFound | ErrorKind::PermissionDenied
+            ) {
+                has_failed.set(true);
+            }
+            None
+        }
+    });
+    let latest = found.as_ref().map(|range| *range.end());
+    if has_failed.get() {
+        // A limit seems higher, or gone, while the process has no file descriptor left.
+        return earlier.into_iter().chain(latest).min();
+    }
+    let is_close = |limit: &u64| found.as_ref().is_some_and(|range| range.contains(limit));
+    earlier.filter(is_close).or(latest)
+}
+
+/// The limits that are close enough, up to the current one. The range starts at zero if a `memory.stat` is needed but
+/// unreadable, so that the earlier result stays.
 fn find_limit(read: impl Fn(&Path) -> Option<String>) -> Option<RangeInclusive<u64>> {
     let groups = read(Path::new("/proc/self/cgroup"))?;
     let mounts = read(Path::new("/proc/self/mountinfo"))?;
@@ -309,5 +337,28 @@ mod tests {
             Some(text.to_owned())
         });
         assert_eq!(found, Some(500..=500));
+    }
+
+    #[test]
+    fn limit_follows_every_change_but_a_failed_read_never_raises_it() {
+        for (earlier, name, unreadable, expected) in [
+            (None, "v2-pod", None, Some(512)),
+            (Some(512), "v2-pod-resized", None, Some(256)),
+            (Some(256), "v2-pod", None, Some(512)),
+            (Some(256), "v2-pod-hidden-limit", None, None),
+            (Some(512), "v2-pod", Some("mountinfo"), Some(512)),
+            (Some(512), "v2-pod", Some("memory.max"), Some(512)),
+            (Some(384), "v2-unit", Some("memory.high"), Some(384)),
+            (Some(900), "v2-unit", Some("memory.high"), Some(512)),
+        ] {
+            let (files, bytes) = (sample(name), |mib: u64| mib << 20);
+            let found = next_limit(earlier.map(bytes), |path| {
+                if unreadable.is_some_and(|it: &str| path.ends_with(it)) {
+                    return Err(io::Error::other("too many open files"));
+                }
+                file_in(&files, path).ok_or_else(|| ErrorKind::NotFound.into())
+            });
+            assert_eq!(found, expected.map(bytes), "{name} {unreadable:?}");
+        }
     }
 }

@@ -10,6 +10,8 @@ use tokio::sync::{Mutex, Notify, watch};
 pub struct Memory {
     /// `usize::MAX` if there is none.
     limit: AtomicUsize,
+    /// Without a limit at the start, connections get windows in which a waiting request would block the others.
+    can_requests_wait: bool,
     /// Calls that were ended because their client was too slow while memory was short.
     pub evictions: Counter,
     pools: [State; Pool::ALL.len()],
@@ -37,6 +39,7 @@ impl Memory {
     pub fn new(budget: Budget) -> Arc<Self> {
         let memory = Self {
             limit: AtomicUsize::default(),
+            can_requests_wait: budget.limit.is_some(),
             evictions: Counter::default(),
             pools: Default::default(),
             became_short: Notify::new(),
@@ -73,7 +76,8 @@ impl Memory {
     }
 
     pub fn reserve_if_limited(self: &Arc<Self>, pool: Pool) -> Option<Reservation> {
-        self.budget().limit.map(|_| self.reserve(pool))
+        let can_wait = pool != Pool::Requests || self.can_requests_wait;
+        (can_wait && self.budget().limit.is_some()).then(|| self.reserve(pool))
     }
 
     pub fn level(&self, pool: Pool) -> Level {

@@ -118,3 +118,12 @@ fn small_events_of_many_stalled_watchers_are_a_shortage() {
     drop(held);
     assert!(memory.shortage(Pool::Streams).now_or_never().is_none());
 }
+
+#[test]
+fn added_limit_counts_streams_but_not_requests() {
+    let (early, late) = (memory(), Memory::new(Budget::default()));
+    late.set_budget(early.budget());
+    assert!(late.reserve_if_limited(Pool::Streams).is_some());
+    assert!(late.reserve_if_limited(Pool::Requests).is_none());
+    assert!(early.reserve_if_limited(Pool::Requests).is_some());
+}

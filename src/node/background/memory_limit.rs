@@ -1,30 +1,57 @@
 //! Follows the cgroup's memory limit, because Kubernetes resizes pods in place.
 
-use quorate_base::config::MemoryLimit;
+use crate::replica::Replica;
 use quorate_base::env::{Worker, allocator, cgroup};
-use quorate_base::memory::{Budget, Memory};
+use quorate_base::memory::Budget;
+use quorate_raft::log::LogOptions;
+use quorate_store::state_machine::StateOptions;
+use std::io;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::sleep;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs until it is dropped.
-pub(super) async fn follow(memory: &Memory, setting: MemoryLimit, worker: Worker) {
-    // Without a limit at the start, connections get windows in which requests can't wait for memory.
-    if setting != MemoryLimit::Cgroup || memory.budget().limit.is_none() {
-        return;
-    }
-    while let Ok(range) = worker.run(cgroup::memory_limit_range).await {
-        // A limit also seems to be gone while the process has no file descriptor left.
-        if let (Some(range), Some(current)) = (range, memory.budget().limit)
-            && !range.contains(&(current as u64))
-            && let Ok(bytes) = usize::try_from(*range.end())
-        {
-            tracing::info!(bytes, "the memory limit has changed");
-            memory.set_budget(Budget { limit: Some(bytes) });
-            // Only the first call can fail.
-            allocator::keep_within(bytes).ok();
+/// Runs until it is dropped, or until the worker has failed.
+pub(super) async fn follow(replica: &Replica, worker: Worker) -> io::Result<()> {
+    let mut resized = Weak::new();
+    loop {
+        let earlier = replica.memory.budget().limit.map(|it| it as u64);
+        let limit = worker
+            .run(move || cgroup::memory_limit_after(earlier))
+            .await?;
+        let budget = Budget {
+            limit: limit.and_then(|it| usize::try_from(it).ok()),
+        };
+        let has_changed = budget != replica.memory.budget();
+        if has_changed {
+            adopt(replica, budget);
+        }
+        // A snapshot replaces the store with one that has the sizes from the start.
+        let store = Arc::downgrade(&replica.store());
+        if has_changed || !store.ptr_eq(&resized) {
+            resized = store.clone();
+            let mut options = StateOptions::default().within(budget);
+            options.engine.stagger_flushes(replica.identity.member_id);
+            let resize = move || store.upgrade().map(|it| it.resize(&options));
+            if let Some(Err(error)) = worker.run(resize).await? {
+                tracing::warn!(%error, "cannot save the new size of the memtables");
+            }
         }
         sleep(INTERVAL).await;
+    }
+}
+
+/// Resizes everything but the store, which can block.
+fn adopt(replica: &Replica, budget: Budget) {
+    match budget.limit {
+        Some(bytes) => tracing::info!(bytes, "the memory limit has changed"),
+        None => tracing::info!("the memory limit was removed"),
+    }
+    replica.memory.set_budget(budget);
+    let cache_bytes = budget.buffer(LogOptions::default().cache_bytes);
+    replica.log().resize_cache(cache_bytes);
+    if let Err(error) = allocator::keep_within(budget.limit.unwrap_or(usize::MAX)) {
+        tracing::warn!(%error, "cannot start the thread that returns freed memory");
     }
 }

@@ -6,7 +6,7 @@ use super::undo_space::UndoSpace;
 use super::{auto_compaction, corrupt_check, memory_limit, undo_retention};
 use crate::Node;
 use crate::times::TimeKeeper;
-use quorate_base::config::Config;
+use quorate_base::config::{Config, MemoryLimit};
 use quorate_base::env::Env;
 use std::sync::Arc;
 
@@ -15,6 +15,7 @@ pub struct BackgroundTasks {
     disk_space: DiskWatch,
     undo_space: UndoSpace,
     times: TimeKeeper,
+    follows_cgroup: bool,
     config: Config,
 }
 
@@ -42,6 +43,8 @@ impl BackgroundTasks {
                 time_limit: config.request_timeout(),
             },
             times,
+            // A simulation must not depend on the machine that it runs on.
+            follows_cgroup: config.memory_limit == MemoryLimit::Cgroup && !env.threads.is_inline(),
             config: config.clone(),
         })
     }
@@ -51,8 +54,16 @@ impl BackgroundTasks {
         let (node, config) = (&self.node, &self.config);
         let time_limit = config.request_timeout();
         let worker = self.disk_space.worker.clone();
+        let follows_cgroup = self.follows_cgroup;
+        let follow_limit = async {
+            if follows_cgroup {
+                Box::pin(memory_limit::follow(&node.replica, worker))
+                    .await
+                    .ok();
+            }
+        };
         tokio::join!(
-            memory_limit::follow(&node.replica.memory, config.memory_limit, worker),
+            follow_limit,
             self.disk_space.run(node),
             self.times.run(&node.times, &node.reads),
             auto_compaction::run(node, config.auto_compaction, time_limit),
