@@ -12,6 +12,8 @@ BUSY=(--patience 5)
 
 # rust_tests ARGUMENT...: most tests wait for a cluster, so two run on each processor. With more, members miss their timeouts.
 rust_tests() {
+    # The same sources must get the same verdict. Long runs and a plain `cargo test` look for new inputs.
+    [ -n "$LONG" ] || export PROPTEST_RNG_SEED="${PROPTEST_RNG_SEED:-1}"
     # The test programs print each test's duration only with this variable. Cargo must not see it, or it would rebuild.
     cargo test --locked --workspace --features quorate/canaries --no-fail-fast \
         --config 'target."cfg(all())".runner = ["env", "RUSTC_BOOTSTRAP=1"]' \

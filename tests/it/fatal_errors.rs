@@ -33,6 +33,8 @@ fn ends_with_error(server: &mut Server, expected: &[&str]) {
 #[test]
 fn failed_log_write_names_the_file_and_the_limit() {
     let mut server = Server::started(&[]);
+    // Otherwise the write that fails could be the vote's.
+    server.gets_all_features();
     server.run(&["put", "k", "v"]);
     let limit = Rlimit {
         current: Some(0),

@@ -70,6 +70,7 @@ impl SmallDisk {
         let disk = Self::under(&mut place, size);
         let server = Server::spawn(serve(), place, flags);
         server.becomes_ready();
+        server.gets_all_features();
         (disk, server)
     }
 }
@@ -314,8 +315,7 @@ async fn compacted_values_that_exceed_the_free_space_can_be_deleted_in_parts() {
     load_small(&server, 20).await;
     delete_and_compact(&server, "k/0/");
     defragment(&server).await;
-    let _taken = disk.leave(60 << 20);
-    server.wait_for_log("alarm NOSPACE raised");
+    let _taken = fill_until_alarm(&disk, &server, 60 << 20).await;
     let everything = DeleteRangeRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -344,8 +344,7 @@ async fn concurrent_small_deletes_stop_before_the_disk_is_full() {
     load_small(&server, 10).await;
     delete_and_compact(&server, "k/0/");
     defragment(&server).await;
-    let taken = disk.leave(40 << 20);
-    server.wait_for_log("alarm NOSPACE raised");
+    let taken = fill_until_alarm(&disk, &server, 40 << 20).await;
     let kv = connect(&server).await;
     let deletes = (10..120).map(async |number| {
         let request = DeleteRangeRequest {
@@ -371,6 +370,7 @@ async fn concurrent_small_deletes_stop_before_the_disk_is_full() {
 async fn nearly_full_cluster_reads_deletes_and_compacts_through_changes_of_leader() {
     let (disks, places) = SmallDisk::three("400m");
     let (mut members, flags) = Server::three_at(places, patient);
+    members.iter().for_each(Server::gets_all_features);
     // These writes stay in the memtables, and need more than the space that is left.
     assert_eq!(load(&members[0], 1).await, [""; 0]);
     for member in &members {

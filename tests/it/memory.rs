@@ -26,6 +26,7 @@ async fn limited() -> Cluster {
         ..cluster.config(0)
     };
     cluster.start_with(0, config);
+    cluster.gets_all_features(0).await;
     cluster.put(0, "small", "1").await;
     cluster
 }

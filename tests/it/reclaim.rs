@@ -34,6 +34,7 @@ fn table_mebibytes(dir: &Path) -> Option<u64> {
 
 /// Writes incompressible values of 1 MiB, and waits until a snapshot holds them. Returns the last one's revision.
 async fn fill(cluster: &Cluster) -> i64 {
+    cluster.gets_all_features(0).await;
     cluster.put(0, "kept", "1").await;
     let mut revision = 0;
     for number in 0..VALUES {

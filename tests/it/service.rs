@@ -104,8 +104,9 @@ fn repair_of_a_running_member_does_not_look_like_a_stop_to_systemd() {
         &[],
     );
     manager.wait_for("READY=1");
+    server.gets_all_features();
     server.run(&["put", "k", "v"]);
-    std::fs::remove_dir_all(server.place.data_dir.join("member/log")).unwrap();
+    server.delete_log();
     for _ in 0..2 {
         server.wait_for_log("ready to serve client requests");
     }

@@ -152,7 +152,7 @@ fn member_whose_directory_is_deleted_uploads_the_rest() {
     let mut member = Server::start(slow_member(&archive), &[]);
     member.wait_for_log("uploaded a base");
     member.text(&["put", "k", "v"]);
-    std::fs::remove_dir_all(member.place.data_dir.join("member/log")).unwrap();
+    member.delete_log();
     member.wait_for_log("the archive has every write of this member");
     member.kill();
     assert_restores(&archive, 2);

@@ -65,11 +65,13 @@ fn empty_log(member: &mut Server, flags: &[&str]) {
 
 /// Three killed members, each of which has all keys in its log, and none in its state's files.
 async fn killed_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
-    let (members, flags) = Server::three(serve);
-    (fill_and_kill(members).await, flags)
+    let (mut members, flags) = filled_cluster().await;
+    kill_together(&mut members);
+    (members, flags)
 }
 
-async fn fill_and_kill(mut members: Vec<Server>) -> Vec<Server> {
+async fn filled_cluster() -> (Vec<Server>, [[String; 2]; 3]) {
+    let (members, flags) = Server::three(serve);
     fill(&members[0]);
     let has_copy = |it| fs::metadata(dir(it).join("vote")).is_ok_and(|it| it.len() > 0);
     eventually("the votes' second copies", async || {
@@ -88,13 +90,16 @@ async fn fill_and_kill(mut members: Vec<Server>) -> Vec<Server> {
             .then_some(())
     })
     .await;
+    (members, flags)
+}
+
+fn kill_together(members: &mut [Server]) {
     // Otherwise the last two could elect a leader while the first one exits. Member 0 comes last, so that its vote is
     // never behind.
     for member in members.iter().rev() {
         member.signal(Signal::KILL);
     }
     members.iter_mut().for_each(Server::kill);
-    members
 }
 
 /// Returns the exit code, the output, and how many keys the backup restores.
@@ -150,13 +155,13 @@ async fn three_damaged_logs_heal_each_other_and_can_be_rescued_together() {
 
 #[tokio::test]
 async fn member_whose_log_is_gone_waits_for_a_leader_of_the_others() {
-    let (mut members, mut flags) = Server::three(serve);
+    let (mut members, mut flags) = filled_cluster().await;
     // The old leader is no proof after its restart, because it sends entries before they are on its own disk.
     let leads = |it: &Server| it.page("/metrics").contains("\netcd_server_is_leader 1");
     let leader = eventually("a leader", async || members.iter().position(leads)).await;
     members.swap(1, leader);
     flags.swap(1, leader);
-    let mut members = fill_and_kill(members).await;
+    kill_together(&mut members);
     fs::remove_dir_all(dir(&members[0]).join("log")).unwrap();
     start(&mut members[0], &flags[0]);
     start(&mut members[1], &flags[1]);

@@ -34,6 +34,7 @@ use quorate::proto::quorate::insight_client::InsightClient;
 use quorate::proto::v3electionpb::election_client::ElectionClient;
 use quorate::proto::v3lockpb::lock_client::LockClient;
 use quorate::tls::ClientTls;
+use quorate_store::mvcc::feature_level;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread::JoinHandle;
@@ -433,6 +434,14 @@ impl Cluster {
             .kvs
             .first()
             .map(|pair| String::from_utf8(pair.value.to_vec()).unwrap())
+    }
+
+    /// A new cluster serves before it has raised its feature level, which changes how values are stored and deleted.
+    pub async fn gets_all_features(&self, number: usize) {
+        eventually("the newest feature level", async || {
+            (self.inspect(number).await?.level == feature_level::KNOWN).then_some(())
+        })
+        .await;
     }
 
     pub async fn member_id(&self, number: usize) -> u64 {

@@ -215,6 +215,23 @@ impl Server {
         self.wait_for_log("\"msg\":\"ready to serve client requests\"");
     }
 
+    /// A new member can be ready before its cluster has raised the feature level. The vote's second copy is the last thing
+    /// that this changes in its directory.
+    pub fn gets_all_features(&self) {
+        let (vote, begun) = (self.place.data_dir.join("member/vote"), Instant::now());
+        while !vote.metadata().is_ok_and(|it| it.len() > 0) {
+            assert!(begun.elapsed() < TIMEOUT, "the vote has no second copy");
+            std::thread::sleep(Duration::from_millis(5));
+        }
+    }
+
+    /// Deletes a running member's log. It is moved first, because the member could otherwise add a file halfway through.
+    pub fn delete_log(&self) {
+        let aside = self.place.data_dir.with_extension("deleted");
+        std::fs::rename(self.place.data_dir.join("member/log"), &aside).unwrap();
+        std::fs::remove_dir_all(aside).unwrap();
+    }
+
     /// Waits for the member to exit, and returns the unread lines of its stderr.
     pub fn remaining_log(&mut self) -> Vec<String> {
         let said = self.said.iter().collect();
