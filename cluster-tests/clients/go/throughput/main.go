@@ -78,6 +78,10 @@ func main() {
 		if err != nil {
 			log.Fatal(err)
 		}
+		// Otherwise the p99 of a few hundred calls would be the time to connect.
+		if _, err := client.Get(context.Background(), "warm-up", clientv3.WithSerializable()); err != nil {
+			log.Fatal(err)
+		}
 		clients[number] = client
 	}
 	var all sync.WaitGroup
