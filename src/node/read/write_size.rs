@@ -9,9 +9,12 @@ use quorate_raft::DiskSpace;
 use quorate_store::state_machine::{Caller, Command, footprint, verdict};
 use std::time::Duration;
 
-/// Several times what deleting a key usually takes.
-const MICROS_PER_KEY: u64 = 30;
-const DELETION_TIME_MAX: Duration = Duration::from_secs(120);
+/// Deleting a key takes 5 to 15 µs, but a pod may have only a tenth of a processor.
+const MICROS_PER_KEY: u64 = 200;
+const DELETION_TIME_MAX: Duration = Duration::from_secs(600);
+/// A delete of about 10,000 short keys.
+const HUGE_DELETE_BYTES: u64 = 4 << 20;
+const WAIT_BEHIND_DELETE: Duration = Duration::from_secs(120);
 
 impl Reads {
     /// How much longer than the request timeout a huge delete may take.
@@ -21,6 +24,14 @@ impl Reads {
         }
         let keys = footprint::many_deleted_keys(&self.replica.store(), command)?;
         Some(Duration::from_micros(keys * MICROS_PER_KEY).min(DELETION_TIME_MAX))
+    }
+
+    /// How much longer than the request timeout any call may take, because it must wait for the delete that is being applied.
+    pub fn time_behind_deletion(&self) -> Duration {
+        match self.replica.consensus.store().load().in_hand() {
+            HUGE_DELETE_BYTES.. => WAIT_BEHIND_DELETE,
+            _ => Duration::ZERO,
+        }
     }
 
     /// Whether the command needs [`Self::check_write_size`]. Small ones must not queue behind lists.

@@ -100,40 +100,49 @@ pub fn many_deleted_keys(store: &Store, command: &Command) -> Option<u64> {
     if store.keys() < MANY {
         return None;
     }
-    let view = || store.view().ok().map(ReadView::with_tombstone_limit);
     let counted = match command {
         Command::LeaseRevoke { id, .. } => {
             let mut keys = 0;
-            let is_few = view()?.each_key_of_lease(*id, &mut |_| {
+            let view = store.view().ok()?.with_tombstone_limit();
+            let is_few = view.each_key_of_lease(*id, &mut |_| {
                 keys += 1;
                 keys < COUNTED_KEYS_OF_LEASE
             });
             matches!(is_few, Ok(true)).then_some(keys)
         }
-        Command::DeleteRange(delete) if delete.range.end != RangeEnd::Single => {
-            let query = RangeQuery {
-                count_only: true,
-                ..RangeQuery::latest(delete.range.clone())
-            };
-            view()
-                .filter(|_| store.is_counted())
-                .and_then(|it| Some(it.range(&query).ok()?.count.unsigned_abs()))
-        }
-        Command::Txn(txn) if deletes_range(txn) => None,
+        Command::DeleteRange(delete) => keys_in(store, &delete.range),
+        Command::Txn(txn) => keys_deleted_by(store, txn),
         _ => return None,
     };
     Some(counted.unwrap_or(store.keys())).filter(|keys| *keys >= MANY)
 }
 
-fn deletes_range(txn: &Txn) -> bool {
-    txn.success
-        .iter()
-        .chain(&txn.failure)
-        .any(|operation| match operation {
-            Operation::Txn(nested) => deletes_range(nested),
-            Operation::DeleteRange(delete) => delete.range.end != RangeEnd::Single,
-            Operation::Put(_) | Operation::Range(_) => false,
-        })
+/// `None` if counting would be slow.
+fn keys_in(store: &Store, range: &KeyRange) -> Option<u64> {
+    if range.end == RangeEnd::Single {
+        return Some(1);
+    }
+    let query = RangeQuery {
+        count_only: true,
+        ..RangeQuery::latest(range.clone())
+    };
+    let view = store.view().ok().filter(|_| store.is_counted())?;
+    Some(
+        view.with_tombstone_limit()
+            .range(&query)
+            .ok()?
+            .count
+            .unsigned_abs(),
+    )
+}
+
+fn keys_deleted_by(store: &Store, txn: &Txn) -> Option<u64> {
+    let keys = |operation: &Operation| match operation {
+        Operation::Txn(nested) => keys_deleted_by(store, nested),
+        Operation::DeleteRange(delete) => keys_in(store, &delete.range),
+        Operation::Put(_) | Operation::Range(_) => Some(0),
+    };
+    txn.success.iter().chain(&txn.failure).map(keys).sum()
 }
 
 /// Whether any branch of the command deletes keys. Reads nothing.

@@ -68,11 +68,12 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
         let made = async {
             tokio::select! {
                 made = make(&link, change) => made.map(|()| start.elapsed()),
-                Err(error) = keep_renewing(&link, session, &mut gap) => Err(error),
+                Err(error) = keep_renewing(&link, session, &mut gap) => Err(error.context("a renewal failed")),
             }
         };
         let watched = async { timeout(4 * CLUSTER_TIMEOUT, receive(responses, keys)).await? };
-        let (took, ()) = tokio::try_join!(made, watched).with_context(|| format!("{change:?}"))?;
+        let (took, (), ()) = tokio::try_join!(made, watched, bystander(&link))
+            .with_context(|| format!("{change:?}"))?;
         figures.add(
             format!("{change:?}, took"),
             Unit::Seconds,
@@ -92,7 +93,6 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
             Unit::Seconds,
             gap.as_secs_f64(),
         );
-        servers.wait_until_idle().await?;
         limited::check(&mut servers, LIMIT, &format!("{change:?}"), &mut figures)?;
     }
     Ok(figures)
@@ -116,6 +116,20 @@ async fn put(link: &Connection, keys: Keys, numbers: Range<u64>, lease: i64) -> 
             ..TxnRequest::default()
         })
         .await?;
+    Ok(())
+}
+
+/// Writes while the change is being applied. The call must wait, however long that takes.
+async fn bystander(link: &Connection) -> Result<()> {
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let put = PutRequest {
+        key: "bystander".into(),
+        ..PutRequest::default()
+    };
+    link.kv()
+        .put(put)
+        .await
+        .context("another client's put failed")?;
     Ok(())
 }
 

@@ -204,6 +204,7 @@ impl Call {
     pub(in crate::api) fn extended_deadline(&self, extra: Duration) -> Deadline {
         let now = Instant::now();
         let left = self.info.client_deadline.map(|it| it - now);
+        let extra = extra + self.node().reads.time_behind_deletion();
         Deadline::new(now, left, self.limits().request_timeout + extra)
     }
 

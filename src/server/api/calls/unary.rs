@@ -110,7 +110,8 @@ impl EtcdService {
         let metadata = metadata?;
         let left = asked.map(|asked| asked.saturating_sub(arrived.elapsed()));
         let begun = Instant::now();
-        let deadline = Deadline::new(begun, left, limits.request_timeout);
+        let extra = self.inner.node.reads.time_behind_deletion();
+        let deadline = Deadline::new(begun, left, limits.request_timeout + extra);
         if let Err(status) = self.admit(rpc.learner, metadata) {
             if status::is_unserved(&status) {
                 Box::pin(self.delay_refusal(Library::of(headers), rpc.path, &bytes, left)).await;
