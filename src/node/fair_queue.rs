@@ -67,6 +67,10 @@ impl<T> FairQueue<T> {
             .is_some()
     }
 
+    pub(super) fn has_several_in_each_flow(&self) -> bool {
+        self.len > 1 && self.flows.values().all(Self::has_several_in_each_flow)
+    }
+
     /// `path` names the flow, outermost first. No path can be the start of a longer one.
     pub(super) fn push(&mut self, path: &[u64], cost: usize, item: T) {
         (self.cost, self.len) = (self.cost + cost, self.len + 1);
@@ -88,16 +92,20 @@ impl<T> FairQueue<T> {
 
     /// Takes the next item and its cost, unless that exceeds `cost_max`.
     pub(super) fn pop(&mut self, cost_max: usize) -> Option<(usize, T)> {
+        self.pop_if(&|cost, _| cost <= cost_max)
+    }
+
+    pub(super) fn pop_if(&mut self, fits: &impl Fn(usize, &T) -> bool) -> Option<(usize, T)> {
         let (cost, item) = match self.items.front() {
-            Some((cost, _)) if *cost > cost_max => return None,
+            Some((cost, item)) if !fits(*cost, item) => return None,
             Some(_) => self.items.pop_front()?,
-            None => self.pop_from_flows(cost_max)?,
+            None => self.pop_from_flows(fits)?,
         };
         (self.cost, self.len) = (self.cost - cost, self.len - 1);
         Some((cost, item))
     }
 
-    fn pop_from_flows(&mut self, cost_max: usize) -> Option<(usize, T)> {
+    fn pop_from_flows(&mut self, fits: &impl Fn(usize, &T) -> bool) -> Option<(usize, T)> {
         loop {
             if self.busy.is_empty() {
                 self.fresh_lead = 0;
@@ -116,7 +124,7 @@ impl<T> FairQueue<T> {
                 self.busy.push_back(id);
                 continue;
             }
-            let (cost, item) = flow.pop(cost_max)?;
+            let (cost, item) = flow.pop_if(fits)?;
             flow.spent += cost;
             if flow.len == 0 {
                 round.pop_front();

@@ -49,6 +49,7 @@ impl Node {
         let (consensus, peers) = (&running.consensus, &running.peers);
         // Build the components that a request passes through, starting with the lowest layer.
         let replica = Arc::new(Replica {
+            pacing: Arc::default(),
             identity: running.identity.clone(),
             meters: Arc::default(),
             quota_bytes: config.quota_bytes,

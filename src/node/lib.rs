@@ -9,7 +9,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`error`] [`meters`] [`majority`] | errors; metrics; which members disagree with the majority |
-//! | [`fair_queue`] | equal shares by user, address and connection |
+//! | [`fair_queue`] [`pacing`] | equal shares by user, address and connection; slowing a flood down |
 //! | [`replica`] | what this member knows without asking another |
 //! | [`rounds`] [`barrier`] | batched queries to the leader; the read barrier |
 //! | [`availability`] | whether this member can serve its clients, and the refusal if not |
@@ -52,6 +52,7 @@ mod majority;
 mod membership;
 mod meters;
 mod mtu_check;
+mod pacing;
 mod propose;
 mod queues;
 mod read;

@@ -2,6 +2,7 @@
 
 use super::error::NodeError;
 use super::meters::NodeMeters;
+use super::pacing::Pacing;
 use parking_lot::Mutex;
 use quorate_base::env::{Clock, Randomness};
 use quorate_base::memory::Memory;
@@ -33,6 +34,7 @@ pub struct Replica {
     pub quota_bytes: Option<u64>,
     pub memory: Arc<Memory>,
     pub(super) consensus: Consensus,
+    pub(super) pacing: Arc<Pacing>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) randomness: Arc<dyn Randomness>,
     /// Read once for each store, so that health reports never wait for the disk.

@@ -125,6 +125,11 @@ impl Worker {
         receiver.await.map_err(|_| gone())
     }
 
+    /// Whether jobs can block without holding up their caller.
+    pub fn has_thread(&self) -> bool {
+        matches!(self.runs_on, RunsOn::Thread(_))
+    }
+
     /// Queues a job without waiting for it, for destructors and background work. It doesn't count toward the queue
     /// limit, so the caller must bound the number of such jobs.
     pub fn post(&self, job: impl FnOnce() + Send + 'static) {
@@ -142,6 +147,17 @@ impl Worker {
             }
         }
     }
+}
+
+/// How long this thread has been ready to run without getting a processor, if the kernel says.
+pub fn time_waited_for_cpu() -> Option<Duration> {
+    let fields = std::fs::read_to_string("/proc/thread-self/schedstat").ok()?;
+    fields
+        .split(' ')
+        .nth(1)?
+        .parse()
+        .ok()
+        .map(Duration::from_nanos)
 }
 
 /// Yields the processor, for waits of a few microseconds.

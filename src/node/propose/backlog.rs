@@ -18,6 +18,8 @@ pub(super) struct Proposal {
     pub(super) caller: Caller,
     pub(super) command: Command,
     pub(super) bytes: usize,
+    /// The same as `bytes` if its connection is busy, and otherwise 0.
+    pub(super) busy_cost: usize,
     pub(super) deadline: Instant,
     pub(super) if_cut_off: IfCutOff,
     pub(super) reply: oneshot::Sender<Result<Reply, NodeError>>,
@@ -95,6 +97,7 @@ mod tests {
         let mut admit = |flow, command| {
             let (reply, outcome) = oneshot::channel();
             let proposal = Proposal {
+                busy_cost: 0,
                 caller: Caller::Nobody,
                 command,
                 bytes: 100,

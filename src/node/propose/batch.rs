@@ -27,6 +27,11 @@ pub(super) struct Batch {
     pub(super) deadline: Instant,
     /// Whether this member failed to replicate the batch while it led.
     pub(super) was_stuck_here: bool,
+    /// What the commands of busy connections cost, and may cost ([`crate::pacing`]).
+    pub(super) busy_cost: usize,
+    pub(super) busy_limit: Option<usize>,
+    /// The limit that the other members get with their replies.
+    pub(super) limit_for_others: Option<usize>,
 }
 
 /// What happens to a command that hasn't been proposed yet when this member loses contact with the leader.
@@ -96,6 +101,9 @@ impl Batch {
             begun: now,
             deadline: now,
             was_stuck_here: false,
+            busy_cost: 0,
+            busy_limit: None,
+            limit_for_others: None,
         }
     }
 
@@ -108,9 +116,21 @@ impl Batch {
         !self.has_room(1, 1)
     }
 
+    /// The first busy command always fits, however large it is.
+    pub(super) fn allows(&self, busy_cost: usize) -> bool {
+        busy_cost == 0
+            || self.busy_cost == 0
+            || self
+                .busy_limit
+                .is_none_or(|limit| self.busy_cost + busy_cost <= limit)
+    }
+
     /// Whether this closed batch would noticeably delay the ones behind it.
     pub(super) fn is_large(&self) -> bool {
         self.own.len() > BYTES_MAX / 8
+            || self
+                .busy_limit
+                .is_some_and(|limit| self.busy_cost > limit / 2)
     }
 
     /// The number of commands.
@@ -147,7 +167,8 @@ impl Batch {
     ///
     /// Returns the call if it doesn't fit. An empty batch accepts a call of any size.
     pub(super) fn splice(&mut self, call: ForwardCall) -> Result<(), ForwardCall> {
-        if self.is_awaited() && !self.has_room(call.commands, call.batch.len()) {
+        let fits = self.has_room(call.commands, call.batch.len()) && self.allows(call.busy_cost);
+        if self.is_awaited() && !fits {
             return Err(call);
         }
         self.squeeze_in(call);
@@ -160,6 +181,7 @@ impl Batch {
             self.deadline = self.deadline.max(call.deadline);
             self.forwarded_size.0 += call.commands;
             self.forwarded_size.1 += call.batch.len();
+            self.busy_cost += call.busy_cost;
             self.forwarded.push(call);
         }
     }
@@ -262,7 +284,8 @@ impl Batch {
         }
         for call in self.forwarded {
             let replies = replies.by_ref().take(call.commands).collect();
-            call.answer.send(Ok(AppliedBatch { at, replies })).ok();
+            let done = AppliedBatch { at, replies };
+            call.answer.send(Ok((done, self.limit_for_others))).ok();
         }
     }
 }
@@ -303,6 +326,8 @@ mod tests {
         }
         let (answer, member) = oneshot::channel();
         let call = ForwardCall {
+            busy_cost: 0,
+            has_delayed_client: false,
             batch: builder.finish(),
             commands: revisions.len(),
             deadline: now + Duration::from_secs(5),
@@ -380,9 +405,9 @@ mod tests {
             at,
             replies: revisions.map(reply).collect(),
         };
-        assert_eq!(two.try_recv().unwrap(), Ok(of(10..12)));
+        assert_eq!(two.try_recv().unwrap(), Ok((of(10..12), None)));
         assert_eq!(here.try_recv().unwrap(), Ok(reply(12)));
-        assert_eq!(three.try_recv().unwrap(), Ok(of(13..16)));
+        assert_eq!(three.try_recv().unwrap(), Ok((of(13..16), None)));
     }
 
     #[test]

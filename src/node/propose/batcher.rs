@@ -47,7 +47,7 @@ impl Batcher {
                 continue;
             }
             let next = match self.held.pop_front() {
-                None => self.intake.next().await,
+                None => self.intake.next(self.in_flight.leads()).await,
                 held => held,
             };
             let Some(batch) = next else {
@@ -92,7 +92,7 @@ impl Batcher {
         tokio::select! {
             () = self.in_flight.next_completion() => {}
             () = self.leaders.changed(LEADER_CHECK) => {}
-            Some(mut batch) = self.intake.next() => {
+            Some(mut batch) = self.intake.next(false) => {
                 if self.router.is_cut_off() {
                     batch.reject_clients();
                 }

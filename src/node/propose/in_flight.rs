@@ -52,6 +52,10 @@ impl InFlight {
         }
     }
 
+    pub(super) fn leads(&self) -> bool {
+        self.leader == LeaderHint::Me
+    }
+
     /// Whether another batch can be sent.
     pub(super) fn has_free_slot(&mut self) -> bool {
         while let Some(done) = self.batches.try_join_next() {

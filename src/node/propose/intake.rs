@@ -3,14 +3,18 @@
 use super::backlog::{Backlog, Proposal};
 use super::batch::Batch;
 use crate::fair_queue::{FairQueue, QUANTUM};
+use crate::pacing::Pacing;
 use parking_lot::Mutex;
 use quorate_raft::{FORWARDS_MAX, ForwardCall};
+use std::collections::VecDeque;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 /// The cluster's own commands get this much of every batch.
 const INTERNAL_BYTES_MAX: usize = 256 << 10;
+/// So do the quiet clients of other members, while a flood is paced.
+const QUIET_BYTES_MAX: usize = 256 << 10;
 
 /// Builds batches from the local and the forwarded queue. Either queue could fill every batch by itself, so they take
 /// turns being drained first. Even a full batch has room for a few small commands from both.
@@ -20,6 +24,9 @@ pub(super) struct Intake {
     calls: mpsc::Receiver<ForwardCall>,
     /// Each call is a flow, so that small ones overtake large ones.
     others: FairQueue<ForwardCall>,
+    /// Small calls without busy clients. A paced flood sends small calls too, so size no longer sets them apart.
+    quiet: VecDeque<ForwardCall>,
+    pacing: Arc<Pacing>,
     received: u64,
     /// A forwarded call that did not fit into the previous batch.
     held: Option<ForwardCall>,
@@ -32,12 +39,15 @@ impl Intake {
         own: Arc<Mutex<Backlog>>,
         arrivals: mpsc::Receiver<()>,
         calls: mpsc::Receiver<ForwardCall>,
+        pacing: Arc<Pacing>,
     ) -> Self {
         Self {
             own,
             arrivals,
             calls,
             others: FairQueue::default(),
+            quiet: VecDeque::new(),
+            pacing,
             received: 0,
             held: None,
             others_first: false,
@@ -46,9 +56,9 @@ impl Intake {
 
     /// Waits for a command, then returns a batch of everything that is queued and fits. Skips commands whose callers
     /// have left. Returns `None` once this member's own queue is closed.
-    pub(super) async fn next(&mut self) -> Option<Batch> {
+    pub(super) async fn next(&mut self, leads: bool) -> Option<Batch> {
         loop {
-            while self.held.is_none() && self.others.len() + self.own.lock().len() == 0 {
+            while self.held.is_none() && self.forwarded() + self.own.lock().len() == 0 {
                 tokio::select! {
                     signal = self.arrivals.recv() => signal?,
                     Some(call) = self.calls.recv() => self.receive(call),
@@ -58,25 +68,22 @@ impl Intake {
             if self.arrivals.is_closed() && self.own.lock().len() == 0 {
                 return None;
             }
-            while self.others.len() < FORWARDS_MAX
+            while self.forwarded() < FORWARDS_MAX
                 && let Ok(call) = self.calls.try_recv()
             {
                 self.receive(call);
             }
             let mut batch = Batch::new(Instant::now());
+            batch.busy_limit = self.pacing.batch_limit(leads);
             self.others_first = !self.others_first;
             if self.others_first {
                 self.take_others(&mut batch);
             }
             self.take_internal(&mut batch);
-            while !batch.is_full() && self.take_own(&mut batch, usize::MAX).is_some() {}
+            while !batch.is_full() && self.take_own(&mut batch, |_| true).is_some() {}
             self.take_others(&mut batch);
             self.take_small(&mut batch);
-            let mut left = QUANTUM;
-            while let Some((cost, call)) = self.others.pop(left) {
-                left -= cost;
-                batch.squeeze_in(call);
-            }
+            self.take_small_calls(&mut batch);
             if batch.close() {
                 return Some(batch);
             }
@@ -87,6 +94,7 @@ impl Intake {
     pub(super) async fn next_small(&mut self) -> Option<Batch> {
         loop {
             let mut batch = Batch::new(Instant::now());
+            batch.busy_limit = self.pacing.batch_limit(false);
             self.take_internal(&mut batch);
             self.take_small(&mut batch);
             if batch.close() {
@@ -96,7 +104,17 @@ impl Intake {
         }
     }
 
+    fn forwarded(&self) -> usize {
+        self.others.len() + self.quiet.len()
+    }
+
     fn receive(&mut self, call: ForwardCall) {
+        if call.has_delayed_client {
+            self.pacing.report_delayed_client();
+        }
+        if call.busy_cost == 0 && call.batch.len() <= QUANTUM && self.pacing.is_needed() {
+            return self.quiet.push_back(call);
+        }
         self.received += 1;
         self.others.push(&[self.received], call.batch.len(), call);
     }
@@ -113,14 +131,39 @@ impl Intake {
 
     fn take_small(&self, batch: &mut Batch) {
         let mut left = QUANTUM;
-        while let Some(cost) = self.take_own(batch, left) {
+        let is_paced = batch.busy_limit.is_some();
+        while let Some(cost) = self.take_own(batch, |it| {
+            it.bytes <= left && !(is_paced && it.busy_cost > 0)
+        }) {
             left -= cost;
         }
     }
 
+    fn take_small_calls(&mut self, batch: &mut Batch) {
+        let mut left = QUANTUM;
+        while let Some((cost, call)) = self
+            .others
+            .pop_if(&|cost, call| cost <= left && batch.allows(call.busy_cost))
+        {
+            left -= cost;
+            batch.squeeze_in(call);
+        }
+        let mut bytes = 0;
+        while bytes < QUIET_BYTES_MAX
+            && let Some(call) = self.quiet.pop_front()
+        {
+            bytes += call.batch.len();
+            batch.squeeze_in(call);
+        }
+    }
+
     /// Returns the command's cost.
-    fn take_own(&self, batch: &mut Batch, cost_max: usize) -> Option<usize> {
-        let (cost, proposal) = self.own.lock().clients.pop(cost_max)?;
+    fn take_own(&self, batch: &mut Batch, is_wanted: impl Fn(&Proposal) -> bool) -> Option<usize> {
+        let (cost, proposal) = self
+            .own
+            .lock()
+            .clients
+            .pop_if(&|_, it| is_wanted(it) && batch.allows(it.busy_cost))?;
         push(batch, *proposal);
         Some(cost)
     }
@@ -142,6 +185,7 @@ impl Intake {
 }
 
 fn push(batch: &mut Batch, proposal: Proposal) {
+    batch.busy_cost += proposal.busy_cost;
     batch.push(
         &proposal.caller,
         &proposal.command,
@@ -162,6 +206,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     const TIMEOUT: Duration = Duration::from_secs(5);
+    const FLOOD: u64 = 1;
 
     /// A put so large that two of them fill a batch.
     fn large() -> Command {
@@ -177,9 +222,11 @@ mod tests {
 
     fn submit(backlog: &mut Backlog, connection: u64, command: Command) -> Box<dyn std::any::Any> {
         let (reply, client) = oneshot::channel();
+        let bytes = crate::propose::command_size::command_bytes(&command);
         let proposal = Proposal {
             caller: Caller::Nobody,
-            bytes: crate::propose::command_size::command_bytes(&command),
+            bytes,
+            busy_cost: if connection == FLOOD { bytes } else { 0 },
             command,
             if_cut_off: IfCutOff::Wait,
             deadline: Instant::now() + TIMEOUT,
@@ -196,7 +243,7 @@ mod tests {
         let (others_queue, others_waiting) = mpsc::channel(others);
         let deadline = Instant::now() + TIMEOUT;
         let mut clients: Vec<Box<dyn std::any::Any>> = Vec::new();
-        clients.extend((0..own).map(|_| submit(&mut backlog, 1, large())));
+        clients.extend((0..own).map(|_| submit(&mut backlog, FLOOD, large())));
         for _ in 0..others {
             let mut builder = BatchBuilder::new();
             builder.push(&large());
@@ -204,6 +251,8 @@ mod tests {
             let call = ForwardCall {
                 batch: builder.finish(),
                 commands: 1,
+                busy_cost: 600 << 10,
+                has_delayed_client: false,
                 deadline,
                 answer,
             };
@@ -212,7 +261,12 @@ mod tests {
         }
         clients.push(Box::new(own_queue));
         clients.push(Box::new(others_queue));
-        let intake = Intake::new(Arc::new(backlog.into()), arrivals, others_waiting);
+        let intake = Intake::new(
+            Arc::new(backlog.into()),
+            arrivals,
+            others_waiting,
+            Arc::default(),
+        );
         (intake, clients)
     }
 
@@ -221,7 +275,7 @@ mod tests {
         const EACH: usize = 8;
         let (mut intake, _clients) = full(EACH, EACH);
         for _ in 0..4 {
-            assert!(intake.next().await.is_some());
+            assert!(intake.next(true).await.is_some());
         }
         let left = (intake.own.lock().len(), intake.others.len());
         assert!(left.0 <= EACH - 2 && left.1 <= EACH - 2, "left: {left:?}");
@@ -244,7 +298,7 @@ mod tests {
                     .map(|it| submit(&mut intake.own.lock(), 2, it)),
             );
             let batch = if is_large {
-                intake.next().await
+                intake.next(true).await
             } else {
                 intake.next_small().await
             };
@@ -260,15 +314,40 @@ mod tests {
         }
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn flood_gets_small_batches_only_while_it_delays_a_quiet_client() {
+        let (mut intake, mut clients) = full(20, 20);
+        let (answer, _member) = oneshot::channel();
+        intake.receive(ForwardCall {
+            batch: Bytes::new(),
+            commands: 10,
+            busy_cost: 0,
+            has_delayed_client: true,
+            deadline: Instant::now() + TIMEOUT,
+            answer,
+        });
+        clients.push(submit(
+            &mut intake.own.lock(),
+            2,
+            Command::LeaseGrant { id: 1, ttl: 5 },
+        ));
+        for commands in [12, 1, 1, 1] {
+            assert_eq!(intake.next(true).await.unwrap().commands(), commands);
+        }
+        assert_eq!(intake.own.lock().len(), 18);
+        tokio::time::advance(Duration::from_secs(4)).await;
+        assert_eq!(intake.next(true).await.unwrap().commands(), 2);
+    }
+
     #[tokio::test]
     async fn every_queued_command_ends_up_in_a_batch() {
         let (mut intake, clients) = full(3, 4);
         let mut commands = 0;
         while commands < 7 {
-            commands += intake.next().await.unwrap().commands();
+            commands += intake.next(true).await.unwrap().commands();
         }
         assert_eq!(commands, 7);
         drop(clients);
-        assert!(intake.next().await.is_none());
+        assert!(intake.next(true).await.is_none());
     }
 }

@@ -8,6 +8,7 @@ use super::intake::Intake;
 use crate::NodeError;
 use crate::availability::AvailabilityWatch;
 use crate::fair_queue::flow;
+use crate::pacing::Pacing;
 use parking_lot::Mutex;
 use quorate_base::memory::Memory;
 use quorate_raft::{FORWARDS_MAX, Links, PeerService};
@@ -22,6 +23,7 @@ pub(crate) struct Proposer {
     backlog: Weak<Mutex<Backlog>>,
     arrived: mpsc::Sender<()>,
     memory: Arc<Memory>,
+    pacing: Arc<Pacing>,
 }
 
 impl Proposer {
@@ -39,8 +41,9 @@ impl Proposer {
             backlog: Arc::downgrade(&backlog),
             arrived,
             memory: availability.replica.memory.clone(),
+            pacing: availability.replica.pacing.clone(),
         };
-        let intake = Intake::new(backlog, arrivals, forwarded);
+        let intake = Intake::new(backlog, arrivals, forwarded, proposer.pacing.clone());
         (proposer, Batcher::new(intake, availability, links))
     }
 
@@ -80,10 +83,13 @@ impl Proposer {
         let bytes = command_bytes(&command);
         let (reply, outcome) = oneshot::channel();
         let flow = flow(caller.name().unwrap_or(""), remote);
+        let pending = (!remote.is_empty()).then(|| self.pacing.begin_write(flow[2], bytes));
+        let is_busy = pending.as_ref().is_some_and(|it| it.is_busy);
         let proposal = Proposal {
             caller,
             command,
             bytes,
+            busy_cost: if is_busy { bytes } else { 0 },
             deadline,
             if_cut_off,
             reply,

@@ -3,6 +3,7 @@
 use super::batch::Batch;
 use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
+use crate::pacing::Pacing;
 use crate::rounds::next_leader;
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
@@ -99,7 +100,7 @@ impl Router {
             let leads = hint == LeaderHint::Me;
             let attempt = match hint {
                 LeaderHint::Unknown => Attempt::NotTaken,
-                LeaderHint::Me => self.propose_here(batch.encode(stamp), batch.deadline).await,
+                LeaderHint::Me => self.propose_here(batch.encode(stamp), &mut batch).await,
                 // Boxed, because the call's future is 7 KB. Inline, it would be copied ten times with the batch's task,
                 // even when nothing is forwarded.
                 LeaderHint::Other(leader, member) => {
@@ -136,16 +137,26 @@ impl Router {
         self.availability.now() == Availability::CutOff
     }
 
-    async fn propose_here(&self, batch: Bytes, deadline: Instant) -> Attempt {
+    fn pacing(&self) -> &Pacing {
+        &self.availability.replica.pacing
+    }
+
+    async fn propose_here(&self, encoded: Bytes, batch: &mut Batch) -> Attempt {
+        let begun = Instant::now();
         let (done, outcome) = oneshot::channel();
         self.consensus
-            .propose(batch, move |proposed| {
+            .propose(encoded, move |proposed| {
                 // The batch may have been given up at its deadline.
                 done.send(proposed).ok();
             })
             .await;
-        match timeout_at(deadline, outcome).await {
-            Ok(Ok(Ok(done))) => Attempt::Applied(done),
+        match timeout_at(batch.deadline, outcome).await {
+            Ok(Ok(Ok(done))) => {
+                batch.limit_for_others = self
+                    .pacing()
+                    .measure_entry(batch.busy_cost, begun.elapsed());
+                Attempt::Applied(done)
+            }
             Ok(Ok(Err(ProposeFailure::NotLeader))) => Attempt::NotTaken,
             Ok(Ok(Err(ProposeFailure::Unknown))) => Attempt::Unknown,
             Ok(Err(_)) => Attempt::Failed(NodeError::Stopped),
@@ -180,7 +191,7 @@ impl Router {
         };
         let attempt = tokio::select! {
             biased;
-            sent = timeout_at(batch.deadline, send(links.entries, encoded, batch)) => {
+            sent = timeout_at(batch.deadline, send(links.entries, encoded, batch, self.pacing())) => {
                 sent.unwrap_or(Attempt::Failed(NodeError::TimeoutConnectionLost))
             }
             () = term_ends => Attempt::Unknown,
@@ -217,7 +228,7 @@ enum Attempt {
 }
 
 /// Sends a batch to the leader, once.
-async fn send(mut client: Client, encoded: Bytes, batch: &Batch) -> Attempt {
+async fn send(mut client: Client, encoded: Bytes, batch: &Batch, pacing: &Pacing) -> Attempt {
     use peer::forward_response::Answer;
     use peer::refused::Reason;
     let left = batch.deadline.saturating_duration_since(Instant::now());
@@ -225,6 +236,8 @@ async fn send(mut client: Client, encoded: Bytes, batch: &Batch) -> Attempt {
     let request = peer::ForwardRequest {
         batch: encoded,
         timeout_ms,
+        busy_cost: batch.busy_cost.try_into().unwrap_or(u32::MAX),
+        has_delayed_client: pacing.has_delayed_client(),
     };
     let answer = match client.forward(request).await {
         Ok(answer) => answer.into_inner(),
@@ -239,6 +252,7 @@ async fn send(mut client: Client, encoded: Bytes, batch: &Batch) -> Attempt {
             return Attempt::Unknown;
         }
     };
+    pacing.follow(Some(answer.batch_limit as usize).filter(|it| *it > 0));
     match (answer.answer, answer.at) {
         (Some(Answer::Replies(replies)), Some(at)) => match decode_replies(replies) {
             Ok(replies) if replies.len() == batch.commands() => {
@@ -319,6 +333,7 @@ mod tests {
             client(&MemoryNetwork::default()),
             batch.encode(None),
             &batch,
+            &Pacing::default(),
         )
         .await;
         assert!(matches!(sent, Attempt::NotTaken));
@@ -342,7 +357,13 @@ mod tests {
             }
         });
         let (mut batch, _waits) = batch();
-        let sent = send(client(&network), batch.encode(None), &batch).await;
+        let sent = send(
+            client(&network),
+            batch.encode(None),
+            &batch,
+            &Pacing::default(),
+        )
+        .await;
         assert!(matches!(sent, Attempt::Unknown));
         assert_eq!(
             connections.load(Ordering::Relaxed),

@@ -40,7 +40,10 @@ impl Reads {
             replica: availability.replica.clone(),
             availability: availability.clone(),
             delete_space: DeleteSpace::new(disk),
-            queue: ReadQueue::new(threads.worker("readers")?),
+            queue: ReadQueue::new(
+                threads.worker("readers")?,
+                availability.replica.pacing.clone(),
+            ),
             own_reader: threads.worker("own-reader")?,
             watch_reader: threads.worker("watch-reader")?,
             next_list: FairLock::default(),

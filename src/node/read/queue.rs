@@ -4,11 +4,15 @@
 //!
 //! Clients share the thread's time. A read is queued with an estimate, and its client is charged afterward.
 //! A client that sends one read at a time has left the queue by then, so its next estimate is raised instead.
+//!
+//! A flood of lists can also take the processors from a quiet client's writes. The thread then rests between its lists.
 
 use crate::NodeError;
 use crate::fair_queue::{FairQueue, Flow, QUANTUM};
-use parking_lot::Mutex;
+use crate::pacing::Pacing;
+use parking_lot::{Condvar, Mutex};
 use quorate_base::env::Worker;
+use quorate_base::env::threads::time_waited_for_cpu;
 use quorate_base::telemetry::metrics::Counter;
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -29,6 +33,7 @@ const CHARGED_MICROSECONDS_MAX: u128 = 1_000_000;
 const QUEUED_MAX: usize = 32_768;
 const REMEMBERED_MAX: usize = 4096;
 const REMEMBERED_FOR: Duration = Duration::from_secs(10);
+const REST_MAX: Duration = Duration::from_millis(100);
 
 type Job = Box<dyn FnOnce() + Send>;
 /// A client and an estimate. The estimate keeps a client's pages apart from its lists.
@@ -39,6 +44,14 @@ struct Queued {
     reads: FairQueue<(Kind, Job)>,
     /// The cost and the end of the last read of each kind, if it exceeded its estimate.
     measured: BTreeMap<Kind, (usize, Instant)>,
+}
+
+struct Shared {
+    queued: Mutex<Queued>,
+    /// Ends a rest early.
+    arrived: Condvar,
+    /// `None` if there is no thread that could rest.
+    pacing: Option<Arc<Pacing>>,
 }
 
 impl Queued {
@@ -52,6 +65,11 @@ impl Queued {
             _ => kind.1,
         };
         self.reads.push(&kind.0, cost, (kind, job));
+    }
+
+    /// Whether every connection in the queue has several reads there.
+    fn has_only_floods(&self) -> bool {
+        self.reads.has_several_in_each_flow()
     }
 
     fn charge(&mut self, kind: Kind, paid: usize, cost: usize) {
@@ -77,15 +95,19 @@ pub(super) struct Wait {
 
 pub(super) struct ReadQueue {
     worker: Worker,
-    queued: Arc<Mutex<Queued>>,
+    shared: Arc<Shared>,
     finished: Arc<Counter>,
 }
 
 impl ReadQueue {
-    pub(super) fn new(worker: Worker) -> Self {
+    pub(super) fn new(worker: Worker, pacing: Arc<Pacing>) -> Self {
         Self {
+            shared: Arc::new(Shared {
+                queued: Mutex::default(),
+                arrived: Condvar::new(),
+                pacing: worker.has_thread().then_some(pacing),
+            }),
             worker,
-            queued: Arc::default(),
             finished: Arc::default(),
         }
     }
@@ -106,13 +128,14 @@ impl ReadQueue {
                 sender.send(outcome).ok();
             }
         });
-        if self.queued.lock().reads.len() >= QUEUED_MAX {
+        if self.shared.queued.lock().reads.len() >= QUEUED_MAX {
             return Err(NodeError::TooManyRequests);
         }
-        self.queued.lock().push((flow, cost), job);
+        self.shared.queued.lock().push((flow, cost), job);
+        self.shared.arrived.notify_one();
         // The thread picks a read only when it is free, so that a later one can overtake.
-        let queued = self.queued.clone();
-        self.worker.post(move || run_next(&queued));
+        let shared = self.shared.clone();
+        self.worker.post(move || run_next(&shared));
         receiver.await.map_err(|_| NodeError::Stopped)
     }
 
@@ -134,15 +157,41 @@ impl ReadQueue {
     }
 }
 
-fn run_next(queued: &Mutex<Queued>) {
+fn run_next(
+    Shared {
+        queued,
+        arrived,
+        pacing,
+    }: &Shared,
+) {
     let Some((paid, (kind, job))) = queued.lock().reads.pop(usize::MAX) else {
         return;
     };
+    let may_rest = paid >= LIST_COST && pacing.as_ref().is_some_and(|it| it.is_needed());
+    let waited_before = may_rest.then(time_waited_for_cpu).flatten();
     let begun = Instant::now();
     job();
-    let micros = begun.elapsed().as_micros().min(CHARGED_MICROSECONDS_MAX);
+    let took = begun.elapsed();
+    let micros = took.as_micros().min(CHARGED_MICROSECONDS_MAX);
     let cost = usize::try_from(micros).unwrap_or(0) * COST_PER_MICROSECOND;
     queued.lock().charge(kind, paid, cost);
+    if let Some(waited) =
+        waited_before.and_then(|before| time_waited_for_cpu()?.checked_sub(before))
+    {
+        arrived.wait_while_for(
+            &mut queued.lock(),
+            |it| it.has_only_floods(),
+            rest_after(took, waited),
+        );
+    }
+}
+
+/// How long to rest after a read that `waited` for a processor. With a free one, resting would help nobody. The rest is
+/// limited by the read's own work, so that a busy neighbor can't make lists much slower still.
+fn rest_after(took: Duration, waited: Duration) -> Duration {
+    (waited * 8)
+        .min(took.saturating_sub(waited) * 4)
+        .min(REST_MAX)
 }
 
 #[cfg(test)]
@@ -151,9 +200,10 @@ mod tests {
     use futures_util::future::join_all;
 
     fn queue_taking(each: Duration) -> ReadQueue {
-        ReadQueue::new(Worker::paused(Arc::new(move || {
-            Box::pin(tokio::time::sleep(each))
-        })))
+        ReadQueue::new(
+            Worker::paused(Arc::new(move || Box::pin(tokio::time::sleep(each)))),
+            Arc::default(),
+        )
     }
 
     /// Queues 20 reads of `each` seconds. Returns how many succeed, and the seconds until all have returned.
@@ -188,6 +238,20 @@ mod tests {
         let flows = (0..50).map(|it| [0, 1, it]).chain([[0, 2, 0]; 5]);
         let ends = join_all(flows.map(|it| queue.run_untimed(Instant::now, it, LIST_COST))).await;
         assert!((ends[54].unwrap() - begun).as_secs() <= 11);
+    }
+
+    #[test]
+    fn thread_rests_only_if_processors_are_scarce_and_only_floods_wait() {
+        let millis = Duration::from_millis;
+        let rests = [(10, 0), (11, 1), (90, 80), (900, 400)]
+            .map(|(took, waited)| rest_after(millis(took), millis(waited)));
+        assert_eq!(rests, [0, 8, 40, 100].map(millis));
+        let mut queued = Queued::default();
+        assert!(!queued.has_only_floods());
+        for (id, rests) in [(1, false), (1, true), (2, false), (2, true)] {
+            queued.push(([0, 0, id], LIST_COST), Box::new(|| ()));
+            assert_eq!(queued.has_only_floods(), rests);
+        }
     }
 
     const QUIET: Kind = ([0, 0, 99], PAGE_COST);

@@ -23,12 +23,14 @@ pub struct ForwardCall {
     /// Already checked to be decodable.
     pub batch: Bytes,
     pub commands: usize,
+    pub busy_cost: usize,
+    pub has_delayed_client: bool,
     pub deadline: Instant,
     pub answer: oneshot::Sender<Forwarded>,
 }
 
-/// The replies for this batch only, even if its log entry holds other batches too.
-pub type Forwarded = Result<AppliedBatch, ProposeFailure>;
+/// The replies for this batch only, even if its log entry holds other batches too, and the limit for the member's next ones.
+pub type Forwarded = Result<(AppliedBatch, Option<usize>), ProposeFailure>;
 
 /// Passes a batch to the proposer, without retries. The response says if the outcome is unknown.
 pub(super) async fn forward(
@@ -52,6 +54,8 @@ pub(super) async fn forward(
     let call = ForwardCall {
         batch: request.batch,
         commands,
+        busy_cost: request.busy_cost as usize,
+        has_delayed_client: request.has_delayed_client,
         deadline: Instant::now() + wait_max,
         answer,
     };
@@ -59,13 +63,14 @@ pub(super) async fn forward(
         return Ok(refused(Reason::TooManyRequests));
     }
     Ok(match timeout(wait_max, outcome).await {
-        Ok(Ok(Ok(done))) => {
+        Ok(Ok(Ok((done, limit)))) => {
             // Leave space for the other fields of the response message.
             let bytes_max = PEER_MESSAGE_BYTES_MAX - 1024;
             let replies = encode_replies_within(done.replies, bytes_max);
             peer::ForwardResponse {
                 answer: Some(Answer::Replies(replies)),
                 at: Some(wire::position_to_proto(done.at)),
+                batch_limit: limit.and_then(|it| it.try_into().ok()).unwrap_or(0),
             }
         }
         Ok(Ok(Err(ProposeFailure::NotLeader))) => refused(Reason::NotLeader),
@@ -86,5 +91,6 @@ fn without_position(answer: Answer) -> peer::ForwardResponse {
     peer::ForwardResponse {
         answer: Some(answer),
         at: None,
+        batch_limit: 0,
     }
 }

@@ -66,7 +66,11 @@ impl Consensus {
         if let Some(mut leader) = self.hidden_leader() {
             let timeout_ms = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
             let response = leader
-                .forward(peer::ForwardRequest { batch, timeout_ms })
+                .forward(peer::ForwardRequest {
+                    batch,
+                    timeout_ms,
+                    ..peer::ForwardRequest::default()
+                })
                 .await
                 .ok()?;
             let Answer::Replies(replies) = response.into_inner().answer? else {

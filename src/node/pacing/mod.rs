@@ -1,0 +1,102 @@
+//! Slows a flood down while it delays a quiet client.
+//!
+//! A fair queue lets a quiet client go first, but it still waits for the work in flight, and full batches take long. Small
+//! ones cost throughput, so they are used only while they help someone.
+//!
+//! Each member notices when a write from a quiet connection is slow ([`connections`]), and says so in the batches that it
+//! forwards. The leader then limits what busy connections can put into one entry ([`entry_limit`]), and returns a part of
+//! that limit with its replies. Members of older releases ignore all this.
+
+mod connections;
+mod entry_limit;
+
+use connections::{Connections, REMEMBERED_FOR};
+use entry_limit::EntryLimit;
+use parking_lot::Mutex;
+use std::time::Duration;
+use tokio::time::Instant;
+
+#[derive(Default)]
+pub(crate) struct Pacing(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    connections: Connections,
+    /// When a follower last reported a delayed client.
+    reported: Option<Instant>,
+    entries: EntryLimit,
+    from_leader: Option<usize>,
+}
+
+/// Counts a write toward its connection until it is dropped.
+pub(crate) struct PendingWrite<'p> {
+    pacing: &'p Pacing,
+    connection: u64,
+    cost: usize,
+    begun: Instant,
+    pub(crate) is_busy: bool,
+}
+
+impl Drop for PendingWrite<'_> {
+    fn drop(&mut self) {
+        let span = self.begun..Instant::now();
+        self.pacing
+            .0
+            .lock()
+            .connections
+            .end(self.connection, self.cost, span);
+    }
+}
+
+impl Pacing {
+    pub(crate) fn begin_write(&self, connection: u64, cost: usize) -> PendingWrite<'_> {
+        let begun = Instant::now();
+        let is_busy = self.0.lock().connections.begin(connection, cost, begun);
+        PendingWrite {
+            pacing: self,
+            connection,
+            cost,
+            begun,
+            is_busy,
+        }
+    }
+
+    /// Whether a quiet client of this member was delayed recently.
+    pub(crate) fn has_delayed_client(&self) -> bool {
+        self.0.lock().connections.has_delayed_client(Instant::now())
+    }
+
+    pub(crate) fn report_delayed_client(&self) {
+        self.0.lock().reported = Some(Instant::now());
+    }
+
+    pub(crate) fn is_needed(&self) -> bool {
+        self.has_delayed_client()
+            || self
+                .0
+                .lock()
+                .reported
+                .is_some_and(|at| at.elapsed() < REMEMBERED_FOR)
+    }
+
+    /// What the busy connections' commands may cost in this member's next batch.
+    pub(crate) fn batch_limit(&self, leads: bool) -> Option<usize> {
+        match leads {
+            true => self.is_needed().then(|| self.0.lock().entries.next()),
+            false => self.0.lock().from_leader,
+        }
+    }
+
+    /// Learns from an entry that the leader has applied. Returns the limit for the followers' batches.
+    pub(crate) fn measure_entry(&self, busy_cost: usize, took: Duration) -> Option<usize> {
+        self.is_needed().then(|| {
+            let entries = &mut self.0.lock().entries;
+            entries.measure(busy_cost, took);
+            entries.for_followers()
+        })
+    }
+
+    pub(crate) fn follow(&self, batch_limit: Option<usize>) {
+        self.0.lock().from_leader = batch_limit;
+    }
+}
