@@ -10,7 +10,7 @@ use tokio::time::Instant;
 const QUIET_WRITES_MAX: usize = 4;
 /// A flood has no pending writes at times, because a batch answers many at once.
 const BUSY_FOR: Duration = Duration::from_secs(1);
-const DELAYED_AFTER: Duration = Duration::from_millis(3);
+const DELAYED_AFTER: Duration = Duration::from_millis(10);
 /// Kubernetes' controllers renew their leadership every two seconds.
 pub(super) const REMEMBERED_FOR: Duration = Duration::from_secs(3);
 
@@ -64,9 +64,9 @@ impl Connections {
         (load.writes, load.cost) = (load.writes - 1, load.cost - cost);
     }
 
-    pub(super) fn has_delayed_client(&self, now: Instant) -> bool {
-        self.delayed
-            .is_some_and(|(_, at)| now - at < REMEMBERED_FOR)
+    pub(super) fn delayed(&self, now: Instant) -> Option<u64> {
+        let (id, at) = self.delayed?;
+        (now - at < REMEMBERED_FOR).then_some(id)
     }
 }
 
@@ -86,7 +86,7 @@ mod tests {
             all.end(id, *cost, span.clone());
         }
         *now = span.end;
-        all.has_delayed_client(*now)
+        all.delayed(*now).is_some()
     }
 
     #[test]

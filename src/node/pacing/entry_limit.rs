@@ -9,36 +9,33 @@ const LIMIT_MIN: usize = 16 << 10;
 /// At this limit, even the followers' batches are full.
 const LIMIT_MAX: usize = 8 << 20;
 const TARGET_MIN: Duration = Duration::from_millis(6);
-/// This leaves a flood about two thirds of its throughput, at worst.
-const TARGET_PER_FIXED_TIME: u32 = 3;
-const ENTRIES_PER_PERIOD: u32 = 32;
+/// This leaves a flood about half of its throughput, at worst.
+const TARGET_PER_FIXED_TIME: f64 = 2.5;
+const ENTRIES_PER_PERIOD: u32 = 24;
+const SAMPLES: usize = 5;
 /// A follower has four batches in flight.
 const BATCHES_PER_ENTRY: usize = 4;
 
 pub(super) struct EntryLimit {
     limit: usize,
     entries: u32,
-    /// The quickest entry of the last period, and of this one.
-    quickest: [Duration; 2],
+    /// The times of the last entries that were as small as possible.
+    smallest: [Duration; SAMPLES],
 }
 
 impl Default for EntryLimit {
     fn default() -> Self {
         Self {
             limit: 4 * LIMIT_MIN,
-            entries: 1,
-            quickest: [Duration::MAX; 2],
+            entries: 0,
+            smallest: [Duration::ZERO; SAMPLES],
         }
     }
 }
 
 impl EntryLimit {
     pub(super) fn next(&self) -> usize {
-        if self.entries == 0 {
-            LIMIT_MIN
-        } else {
-            self.limit
-        }
+        if self.entries == 0 { 1 } else { self.limit }
     }
 
     pub(super) fn for_followers(&self) -> usize {
@@ -46,20 +43,22 @@ impl EntryLimit {
     }
 
     pub(super) fn measure(&mut self, cost: usize, took: Duration) {
-        self.quickest[1] = self.quickest[1].min(took);
-        let fixed = self.quickest[0].min(self.quickest[1]);
-        let target = TARGET_MIN.max(fixed * TARGET_PER_FIXED_TIME);
+        if self.entries == 0 || cost <= LIMIT_MIN {
+            self.smallest.rotate_right(1);
+            self.smallest[0] = took;
+        }
+        // The median, because an uneven disk's quickest sync would set a target that no entry can meet.
+        let mut sorted = self.smallest;
+        sorted.sort_unstable();
+        let target = TARGET_MIN.max(sorted[SAMPLES / 2].mul_f64(TARGET_PER_FIXED_TIME));
         // The steps are small, so that one slow sync changes little.
         if took > target && cost > LIMIT_MIN {
-            self.limit = self.limit.min(cost * BATCHES_PER_ENTRY) / 8 * 7;
+            self.limit -= self.limit / if took > target * 2 { 4 } else { 10 };
         } else if took <= target && cost > self.for_followers() / 2 {
-            self.limit += self.limit / if took < target / 2 { 3 } else { 16 };
+            self.limit += self.limit / if took < target / 2 { 4 } else { 12 };
         }
         self.limit = self.limit.clamp(LIMIT_MIN, LIMIT_MAX);
         self.entries = (self.entries + 1) % ENTRIES_PER_PERIOD;
-        if self.entries == 0 {
-            self.quickest = [self.quickest[1], Duration::MAX];
-        }
     }
 }
 
@@ -74,9 +73,10 @@ mod tests {
         let (mut slowest, mut costs, mut micros) = (0, 0, 0);
         for number in 0..1000 {
             let cost = limit.next().min(FULL);
-            let took = fixed_micros + full_micros * cost / FULL;
+            let is_lucky = number % 7 == 0;
+            let took = fixed_micros / if is_lucky { 10 } else { 1 } + full_micros * cost / FULL;
             limit.measure(cost, Duration::from_micros(took as u64));
-            if number >= 100 {
+            if number >= 200 {
                 (slowest, costs, micros) = (slowest.max(took), costs + cost, micros + took);
             }
         }
@@ -93,7 +93,7 @@ mod tests {
             for fixed in [300, 100_000, 1_000, 10_000, 2_000] {
                 let (slowest, left) = flood(&mut limit, fixed, full);
                 assert!(
-                    slowest < 4 * fixed + 8_000 && left >= 65,
+                    slowest < 4 * fixed + 9_000 && left >= 50,
                     "{fixed} + {full}: {slowest} µs, {left}%"
                 );
             }

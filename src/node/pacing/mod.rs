@@ -16,6 +16,9 @@ use parking_lot::Mutex;
 use std::time::Duration;
 use tokio::time::Instant;
 
+/// The leader's limit suits a follower within this round trip. A distant one needs more in flight to get its share.
+const NEAR_MILLIS: u128 = 15;
+
 #[derive(Default)]
 pub(crate) struct Pacing(Mutex<State>);
 
@@ -26,6 +29,8 @@ struct State {
     reported: Option<Instant>,
     entries: EntryLimit,
     from_leader: Option<usize>,
+    /// The round trip to the leader, in units of `NEAR_MILLIS`.
+    distance: usize,
 }
 
 /// Counts a write toward its connection until it is dropped.
@@ -63,7 +68,7 @@ impl Pacing {
 
     /// Whether a quiet client of this member was delayed recently.
     pub(crate) fn has_delayed_client(&self) -> bool {
-        self.0.lock().connections.has_delayed_client(Instant::now())
+        self.0.lock().connections.delayed(Instant::now()).is_some()
     }
 
     pub(crate) fn report_delayed_client(&self) {
@@ -79,11 +84,19 @@ impl Pacing {
                 .is_some_and(|at| at.elapsed() < REMEMBERED_FOR)
     }
 
+    /// A client must not be slowed down for its own sake.
+    pub(crate) fn applies_to(&self, connection: u64) -> bool {
+        self.is_needed() && self.0.lock().connections.delayed(Instant::now()) != Some(connection)
+    }
+
     /// What the busy connections' commands may cost in this member's next batch.
     pub(crate) fn batch_limit(&self, leads: bool) -> Option<usize> {
         match leads {
             true => self.is_needed().then(|| self.0.lock().entries.next()),
-            false => self.0.lock().from_leader,
+            false => {
+                let state = self.0.lock();
+                Some(state.from_leader?.saturating_mul(1 + state.distance))
+            }
         }
     }
 
@@ -94,6 +107,10 @@ impl Pacing {
             entries.measure(busy_cost, took);
             entries.for_followers()
         })
+    }
+
+    pub(crate) fn set_round_trip(&self, round_trip: Duration) {
+        self.0.lock().distance = usize::try_from(round_trip.as_millis() / NEAR_MILLIS).unwrap_or(0);
     }
 
     pub(crate) fn follow(&self, batch_limit: Option<usize>) {

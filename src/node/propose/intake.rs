@@ -185,7 +185,10 @@ impl Intake {
 }
 
 fn push(batch: &mut Batch, proposal: Proposal) {
-    batch.busy_cost += proposal.busy_cost;
+    // The batch drops a command whose caller has left.
+    if !proposal.reply.is_closed() {
+        batch.busy_cost += proposal.busy_cost;
+    }
     batch.push(
         &proposal.caller,
         &proposal.command,

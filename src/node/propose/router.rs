@@ -183,6 +183,8 @@ impl Router {
             false => None,
         };
         let encoded = batch.encode(receipt.as_ref().map(Receipt::stamp));
+        self.pacing()
+            .set_round_trip(self.links.meters().of(leader).round_trip());
         let term_ends = async {
             match &*receipt {
                 Some(receipt) => receipt.term_ends().await,

@@ -167,7 +167,7 @@ fn run_next(
     let Some((paid, (kind, job))) = queued.lock().reads.pop(usize::MAX) else {
         return;
     };
-    let may_rest = paid >= LIST_COST && pacing.as_ref().is_some_and(|it| it.is_needed());
+    let may_rest = paid >= LIST_COST && pacing.as_ref().is_some_and(|it| it.applies_to(kind.0[2]));
     let waited_before = may_rest.then(time_waited_for_cpu).flatten();
     let begun = Instant::now();
     job();

@@ -70,7 +70,7 @@ impl PeerMeter {
     }
 
     /// The round-trip estimate that timeouts are based on.
-    pub(crate) fn round_trip(&self) -> Duration {
+    pub fn round_trip(&self) -> Duration {
         self.round_trip.lock().estimate(Instant::now())
     }
 

@@ -111,7 +111,7 @@ pub fn many_deleted_keys(store: &Store, command: &Command) -> Option<u64> {
             matches!(is_few, Ok(true)).then_some(keys)
         }
         Command::DeleteRange(delete) => keys_in(store, &delete.range),
-        Command::Txn(txn) => keys_deleted_by(store, txn),
+        Command::Txn(txn) => keys_deleted_by(store, txn, &mut 0),
         _ => return None,
     };
     Some(counted.unwrap_or(store.keys())).filter(|keys| *keys >= MANY)
@@ -136,10 +136,14 @@ fn keys_in(store: &Store, range: &KeyRange) -> Option<u64> {
     )
 }
 
-fn keys_deleted_by(store: &Store, txn: &Txn) -> Option<u64> {
+fn keys_deleted_by(store: &Store, txn: &Txn, ranges: &mut usize) -> Option<u64> {
+    const COUNTED_RANGES_MAX: usize = 4;
     let keys = |operation: &Operation| match operation {
-        Operation::Txn(nested) => keys_deleted_by(store, nested),
-        Operation::DeleteRange(delete) => keys_in(store, &delete.range),
+        Operation::Txn(nested) => keys_deleted_by(store, nested, ranges),
+        Operation::DeleteRange(delete) => {
+            *ranges += usize::from(delete.range.end != RangeEnd::Single);
+            (*ranges <= COUNTED_RANGES_MAX).then(|| keys_in(store, &delete.range))?
+        }
         Operation::Put(_) | Operation::Range(_) => Some(0),
     };
     txn.success.iter().chain(&txn.failure).map(keys).sum()
