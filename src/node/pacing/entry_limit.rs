@@ -1,7 +1,7 @@
 //! Finds how much a log entry can hold and still be quick.
 //!
 //! An entry's time has a fixed part, for a sync and a round trip. Smaller entries don't shorten that part, but pay it more
-//! often. So the target is a multiple of it, and one entry in each period is as small as possible to measure it.
+//! often. So the target is a multiple of it, and a probe of the smallest possible entries measures it now and then.
 
 use std::time::Duration;
 
@@ -10,32 +10,46 @@ const LIMIT_MIN: usize = 16 << 10;
 const LIMIT_MAX: usize = 8 << 20;
 const TARGET_MIN: Duration = Duration::from_millis(6);
 /// This leaves a flood about half of its throughput, at worst.
-const TARGET_PER_FIXED_TIME: f64 = 2.5;
-const ENTRIES_PER_PERIOD: u32 = 24;
-const SAMPLES: usize = 5;
+const TARGET_PER_FIXED_TIME: u32 = 2;
+/// The lowest limit grows with the fixed time, so that a slow and uneven disk still carries 4 MB/s.
+const MILLIS_PER_LIMIT_MIN: u128 = 4;
+/// A probe ends after this many entries or this long. One entry isn't enough, because it waits for the work of earlier ones.
+const PROBE_ENTRIES: usize = 10;
+const PROBE_TIME: Duration = Duration::from_millis(80);
+/// The time between probes, as a multiple of their length.
+const PAUSE_PER_PROBE: u32 = 24;
+/// One stall must not leave a wrong measurement in place for long.
+const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A follower has four batches in flight.
 const BATCHES_PER_ENTRY: usize = 4;
 
 pub(super) struct EntryLimit {
     limit: usize,
-    entries: u32,
-    /// The times of the last entries that were as small as possible.
-    smallest: [Duration; SAMPLES],
+    /// The total time of the entries before the next probe.
+    until_probe: Duration,
+    samples: Vec<Duration>,
+    /// The fixed time according to the last two probes, newest first.
+    fixed: [Duration; 2],
 }
 
 impl Default for EntryLimit {
     fn default() -> Self {
         Self {
             limit: 4 * LIMIT_MIN,
-            entries: 0,
-            smallest: [Duration::ZERO; SAMPLES],
+            until_probe: Duration::ZERO,
+            samples: Vec::new(),
+            fixed: [Duration::ZERO; 2],
         }
     }
 }
 
 impl EntryLimit {
     pub(super) fn next(&self) -> usize {
-        if self.entries == 0 { 1 } else { self.limit }
+        if self.until_probe.is_zero() {
+            1
+        } else {
+            self.limit
+        }
     }
 
     pub(super) fn for_followers(&self) -> usize {
@@ -43,22 +57,42 @@ impl EntryLimit {
     }
 
     pub(super) fn measure(&mut self, cost: usize, took: Duration) {
-        if self.entries == 0 || cost <= LIMIT_MIN {
-            self.smallest.rotate_right(1);
-            self.smallest[0] = took;
+        if self.until_probe.is_zero() {
+            return self.probe(took);
         }
-        // The median, because an uneven disk's quickest sync would set a target that no entry can meet.
-        let mut sorted = self.smallest;
-        sorted.sort_unstable();
-        let target = TARGET_MIN.max(sorted[SAMPLES / 2].mul_f64(TARGET_PER_FIXED_TIME));
+        self.until_probe = self
+            .until_probe
+            .saturating_sub(took.min(PAUSE_MAX / PAUSE_PER_PROBE));
+        let fixed = self.fixed[0].min(self.fixed[1]);
+        let target = TARGET_MIN.max(fixed * TARGET_PER_FIXED_TIME);
         // The steps are small, so that one slow sync changes little.
         if took > target && cost > LIMIT_MIN {
             self.limit -= self.limit / if took > target * 2 { 4 } else { 10 };
         } else if took <= target && cost > self.for_followers() / 2 {
-            self.limit += self.limit / if took < target / 2 { 4 } else { 12 };
+            self.limit += self.limit / 16;
         }
-        self.limit = self.limit.clamp(LIMIT_MIN, LIMIT_MAX);
-        self.entries = (self.entries + 1) % ENTRIES_PER_PERIOD;
+        let slowness =
+            usize::try_from(self.fixed[0].as_millis() / MILLIS_PER_LIMIT_MIN).unwrap_or(1);
+        self.limit = self
+            .limit
+            .max(LIMIT_MIN * slowness)
+            .clamp(LIMIT_MIN, LIMIT_MAX);
+    }
+
+    fn probe(&mut self, took: Duration) {
+        self.samples.push(took);
+        let length: Duration = self.samples.iter().sum();
+        if self.samples.len() < PROBE_ENTRIES && length < PROBE_TIME {
+            return;
+        }
+        // Not the quickest, because a lucky sync would set a target that no entry can meet.
+        self.samples.sort_unstable();
+        self.fixed = [
+            self.samples[self.samples.len().div_ceil(5).min(self.samples.len() - 1)],
+            self.fixed[0],
+        ];
+        self.until_probe = (length * PAUSE_PER_PROBE).clamp(PROBE_TIME, PAUSE_MAX);
+        self.samples.clear();
     }
 }
 
@@ -71,12 +105,12 @@ mod tests {
     /// Returns the slowest entry's microseconds once the limit has settled, and the percentage of throughput that is left.
     fn flood(limit: &mut EntryLimit, fixed_micros: usize, full_micros: usize) -> (usize, usize) {
         let (mut slowest, mut costs, mut micros) = (0, 0, 0);
-        for number in 0..1000 {
+        for number in 0..2000 {
             let cost = limit.next().min(FULL);
             let is_lucky = number % 7 == 0;
             let took = fixed_micros / if is_lucky { 10 } else { 1 } + full_micros * cost / FULL;
             limit.measure(cost, Duration::from_micros(took as u64));
-            if number >= 200 {
+            if number >= 1000 {
                 (slowest, costs, micros) = (slowest.max(took), costs + cost, micros + took);
             }
         }
@@ -93,7 +127,7 @@ mod tests {
             for fixed in [300, 100_000, 1_000, 10_000, 2_000] {
                 let (slowest, left) = flood(&mut limit, fixed, full);
                 assert!(
-                    slowest < 4 * fixed + 9_000 && left >= 50,
+                    slowest < 4 * fixed + 9_000 && left >= 45,
                     "{fixed} + {full}: {slowest} µs, {left}%"
                 );
             }

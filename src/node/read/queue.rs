@@ -190,7 +190,7 @@ fn run_next(
 /// limited by the read's own work, so that a busy neighbor can't make lists much slower still.
 fn rest_after(took: Duration, waited: Duration) -> Duration {
     (waited * 8)
-        .min(took.saturating_sub(waited) * 4)
+        .min(took.saturating_sub(waited) * 6)
         .min(REST_MAX)
 }
 
@@ -245,7 +245,7 @@ mod tests {
         let millis = Duration::from_millis;
         let rests = [(10, 0), (11, 1), (90, 80), (900, 400)]
             .map(|(took, waited)| rest_after(millis(took), millis(waited)));
-        assert_eq!(rests, [0, 8, 40, 100].map(millis));
+        assert_eq!(rests, [0, 8, 60, 100].map(millis));
         let mut queued = Queued::default();
         assert!(!queued.has_only_floods());
         for (id, rests) in [(1, false), (1, true), (2, false), (2, true)] {

@@ -15,6 +15,8 @@ const FLOODS: [(&str, &str); 3] = [
 
 pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
     let mut figures = Figures::default();
+    // A p99 needs about a thousand calls.
+    let duration = 3 * setup.duration;
     for (name, flags) in FLOODS {
         let servers = setup
             .start(3, &["--quota-backend-bytes=8589934592"])
@@ -32,10 +34,10 @@ pub(super) async fn measure(setup: &Setup) -> Result<Figures> {
             servers.endpoints()?,
             format!("-retry -connections=3 {flags}"),
         );
-        let flood = run(&flags, setup.duration + 2 * Setup::WARM_UP, &endpoints);
+        let flood = run(&flags, duration + 2 * Setup::WARM_UP, &endpoints);
         let quiet = async {
             tokio::time::sleep(Setup::WARM_UP).await;
-            run(QUIET, setup.duration, &endpoints).await
+            run(QUIET, duration, &endpoints).await
         };
         let ([calls, seconds, _], [.., p99]) = tokio::try_join!(flood, quiet)?;
         figures.add(
