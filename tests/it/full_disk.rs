@@ -256,7 +256,14 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
         put.stdin.take().unwrap().write_all(&value).unwrap();
         assert!(put.wait().unwrap().success());
     }
-    let fillers = disks.each_ref().map(|it| it.leave(30 << 20));
+    // A flush can free enough to end the shortage before it raises an alarm.
+    let mut fillers = Vec::new();
+    eventually("an alarm from both members", async || {
+        fillers.push(disks.each_ref().map(|it| it.leave(30 << 20)));
+        let alarms = members[other].text(&["alarm", "list"]);
+        (alarms.matches("NOSPACE").count() == 2).then_some(())
+    })
+    .await;
     // Until each knows that the other is full too, the late member's return could send it to standby.
     for number in [other, (other + 1) % 3] {
         members[number].wait_for_log("alarm NOSPACE raised");
