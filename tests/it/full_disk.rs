@@ -245,7 +245,8 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     let other = (late + 1) % 3;
     members[late].kill();
     let value = vec![b'v'; 1 << 20];
-    for number in 0..100 {
+    // After 32 MiB, a leader on a full disk would purge its log, and send a snapshot that fits.
+    for number in 0..28 {
         let mut put = members[other].client();
         let mut put = put
             .args(["put", &format!("k/{number}")])
@@ -259,7 +260,7 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     // A flush can free enough to end the shortage before it raises an alarm.
     let mut fillers = Vec::new();
     eventually("an alarm from both members", async || {
-        fillers.push(disks.each_ref().map(|it| it.leave(30 << 20)));
+        fillers.push(disks.each_ref().map(|it| it.leave(24 << 20)));
         let alarms = members[other].text(&["alarm", "list"]);
         (alarms.matches("NOSPACE").count() == 2).then_some(())
     })
@@ -292,7 +293,7 @@ async fn member_of_a_full_cluster_takes_only_the_missed_entries_that_fit() {
     eventually("the member to catch up", async || {
         let metrics = members[late].page("/metrics");
         metrics
-            .contains("\netcd_debugging_mvcc_current_revision 102\n")
+            .contains("\netcd_debugging_mvcc_current_revision 30\n")
             .then_some(())
     })
     .await;
