@@ -18,7 +18,16 @@ fn unpacked(sample: &str) -> Archive {
 
 #[test]
 fn archive_written_by_commit_5583af4_restores() {
-    let archive = unpacked("5583af4");
+    assert_restores("5583af4");
+}
+
+#[test]
+fn archive_written_by_commit_651d2e4_restores() {
+    assert_restores("651d2e4");
+}
+
+fn assert_restores(commit: &str) {
+    let archive = unpacked(commit);
     let key = format!("--archive-key-file={}.key", archive.files.display());
     let proof = succeeded(archive.verify(&[&key]));
     assert!(proof.contains("revision 50"), "{proof}");

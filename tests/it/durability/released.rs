@@ -189,6 +189,16 @@ async fn directories_and_backup_written_by_commit_5583af4_keep_all_their_data() 
     .await;
 }
 
+#[tokio::test]
+async fn directories_and_backup_written_by_commit_651d2e4_keep_all_their_data() {
+    assert_keeps_data(
+        "651d2e4",
+        "backup.db",
+        (2_079_724_111, 0x735a_f9f9_148f_5ea5),
+    )
+    .await;
+}
+
 async fn assert_keeps_data(commit: &str, backup: &str, expected: (u32, i64)) {
     let samples = ["killed.tar.xz", "stopped.tar.xz"].map(|file| unpack(commit, file));
     for data in &samples {

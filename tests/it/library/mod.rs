@@ -5,6 +5,7 @@
 
 mod commit_3b66a21;
 mod commit_5583af4;
+mod commit_651d2e4;
 mod commit_d5ad30e;
 mod commit_e75ffdd;
 
@@ -35,5 +36,12 @@ async fn a_program_written_for_e75ffdd_still_works() {
 async fn a_program_written_for_5583af4_still_works() {
     let place = Place::new();
     let run = commit_5583af4::run(&place.data_dir, &place.endpoint, &place.peer_url);
+    Box::pin(run).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_program_written_for_651d2e4_still_works() {
+    let place = Place::new();
+    let run = commit_651d2e4::run(&place.data_dir, &place.endpoint, &place.peer_url);
     Box::pin(run).await.unwrap();
 }
