@@ -88,9 +88,9 @@ rolling_upgrade() {
 part upgrade ci alone "runs a rolling upgrade from the newest released commit under load"
 part_upgrade() { rolling_upgrade "$LAB" "${RELEASED_COMMITS[-1]}"; }
 
-part disks ci alone "tests full disks, odd file systems and the directory's migration"
-prepare_disks() { need strace; setup_released 5583af4; }
-part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4; }
+part disks ci alone "tests full disks, odd file systems, and members of two releases side by side"
+prepare_disks() { need strace; setup_released 5583af4; setup_released 651d2e4; }
+part_disks() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored full_disk:: file_systems:: 5583af4 651d2e4; }
 
 part manual ci shared "runs the commands of the tutorial and the Fix pages as printed"
 prepare_manual() { need curl; need openssl; PATH="$PATH:/usr/sbin" need ip iproute2; }
@@ -165,6 +165,7 @@ prepare_ignored-tests() {
     need strace
     setup_released
     setup_released 5583af4
+    setup_released 651d2e4
 }
 part_ignored-tests() { QUORATE_CACHE="$QUORATE_CACHE" rust_tests --ignored; }
 

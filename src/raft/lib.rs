@@ -44,6 +44,7 @@ mod type_config;
 mod wire;
 
 pub use apply::applier::{Applier, SharedStore, Workers, state_entries};
+pub use apply::audience::{Audience, Awaiting};
 pub use apply::proposals::{Fate, Receipt};
 pub use apply::state_dir::StateDir;
 pub use consensus::disk_space::DiskSpace;
@@ -77,6 +78,7 @@ pub use peer::locator::Locator;
 pub use peer::members::MembershipHandler;
 pub use peer::meters::{PeerMeter, PeerMeters};
 pub use peer::prober::probe;
+pub use peer::reply_rule::ReplyRule;
 pub use peer::reversal::{Reversal, Reversed};
 pub use peer::service::{LeaseCall, PeerService, RELAYED_FOR, RelayedCall};
 pub use repair::donor::{Donor, RepairStatus};

@@ -23,6 +23,7 @@ mod doctor_data_dir;
 mod durability;
 mod failover;
 mod fatal_errors;
+mod forwarding;
 mod full_disk;
 mod half_broken;
 mod holding;

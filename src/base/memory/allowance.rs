@@ -27,6 +27,15 @@ impl<'r> Allowance<'r> {
         }
     }
 
+    /// Keeps rows until they exceed `bytes_max`, and reserves nothing.
+    pub fn up_to(bytes_max: usize) -> Self {
+        Self {
+            bytes_max: Some(bytes_max),
+            copies: 1,
+            ..Self::default()
+        }
+    }
+
     /// Keeps no rows, and counts until they exceed `bytes_max`.
     pub fn counting(bytes_max: usize, copies: usize) -> Self {
         Self {
@@ -68,6 +77,11 @@ impl<'r> Allowance<'r> {
 
     pub fn give_back(&mut self, bytes: usize) {
         self.needed -= bytes * self.copies;
+    }
+
+    /// The bytes that have been counted so far.
+    pub fn needed(&self) -> usize {
+        self.needed
     }
 
     pub fn can_never_fit(&self) -> bool {

@@ -2,7 +2,8 @@
 
 use crate::NodeError;
 use bytes::Bytes;
-use quorate_raft::{AppliedBatch, ForwardCall, ProposeFailure};
+use quorate_base::memory::Budget;
+use quorate_raft::{AppliedBatch, Audience, ForwardCall, ProposeFailure};
 use quorate_store::state_machine::codec::{Stamp, retain_commands};
 use quorate_store::state_machine::{BatchBuilder, Caller, Command, Reply};
 use tokio::sync::oneshot;
@@ -208,6 +209,15 @@ impl Batch {
         encoded
     }
 
+    /// Who waits for the commands of [`Self::encode`]. `budget` is this member's.
+    pub(super) fn audience(&self, budget: Budget) -> Audience {
+        let part = |call: &ForwardCall| (call.commands, call.reply_rule.limit(budget));
+        Audience {
+            own_commands: self.waiters.len(),
+            forwarded: self.forwarded.iter().map(part).collect(),
+        }
+    }
+
     /// Whether any caller is still waiting for this batch.
     pub(super) fn is_awaited(&self) -> bool {
         !self.waiters.is_empty() || !self.forwarded.is_empty()
@@ -261,6 +271,18 @@ impl Batch {
         self.own = retain_commands(&self.own, |at| stays[at]);
     }
 
+    /// Sends the replies that the leader has built for this member's commands, and returns the callers of the others.
+    pub(super) fn answer_in_part(self, replies: Vec<Reply>) -> Unanswered {
+        let mut left = Vec::new();
+        for (at, (waiter, reply)) in self.waiters.into_iter().zip(replies).enumerate() {
+            match reply.is_omitted() {
+                true => left.push((at, waiter)),
+                false => drop(waiter.reply.send(Ok(reply))),
+            }
+        }
+        Unanswered(left)
+    }
+
     /// Sends the replies, or the error, to each caller that is still there.
     pub(super) fn answer(mut self, outcome: Result<AppliedBatch, NodeError>) {
         let AppliedBatch { at, replies } = match outcome {
@@ -286,6 +308,20 @@ impl Batch {
             let replies = replies.by_ref().take(call.commands).collect();
             let done = AppliedBatch { at, replies };
             call.answer.send(Ok((done, self.limit_for_others))).ok();
+        }
+    }
+}
+
+/// Callers whose commands have been applied, and who wait for this member's own replies. Each has its index in the batch.
+pub(super) struct Unanswered(Vec<(usize, Waiter)>);
+
+impl Unanswered {
+    /// `replies` are those of the whole batch, or none if this member never built them.
+    pub(super) fn answer(self, mut replies: Vec<Reply>) {
+        for (at, waiter) in self.0.into_iter().rev() {
+            replies.truncate(at + 1);
+            let reply = replies.pop().ok_or(NodeError::Timeout);
+            waiter.reply.send(reply).ok();
         }
     }
 }
@@ -326,6 +362,7 @@ mod tests {
         }
         let (answer, member) = oneshot::channel();
         let call = ForwardCall {
+            reply_rule: quorate_raft::ReplyRule::SmallOnly,
             busy_cost: 0,
             has_delayed_client: false,
             batch: builder.finish(),
@@ -408,6 +445,29 @@ mod tests {
         assert_eq!(two.try_recv().unwrap(), Ok((of(10..12), None)));
         assert_eq!(here.try_recv().unwrap(), Ok(reply(12)));
         assert_eq!(three.try_recv().unwrap(), Ok((of(13..16), None)));
+    }
+
+    #[test]
+    fn small_replies_do_not_wait_for_omitted_ones() {
+        for own_replies in [(0..4).map(reply).collect(), Vec::new()] {
+            let mut batch = Batch::new(Instant::now());
+            let mut clients = [0, 1, 2, 3].map(|revision| push(&mut batch, revision, 5));
+            assert!(batch.close());
+            let omitted = |revision| Reply {
+                revision,
+                result: Ok(Outcome::Omitted { bytes: 1 }),
+            };
+            let left = batch.answer_in_part(vec![omitted(0), reply(1), omitted(2), reply(3)]);
+            let mut received = || clients.each_mut().map(|it| it.try_recv().ok());
+            let ok = |revision| Some(Ok(reply(revision)));
+            assert_eq!(received(), [None, ok(1), None, ok(3)]);
+            let own = |revision| match own_replies.is_empty() {
+                true => Some(Err(NodeError::Timeout)),
+                false => ok(revision),
+            };
+            left.answer(own_replies.clone());
+            assert_eq!(received(), [own(0), None, own(2), None]);
+        }
     }
 
     #[test]

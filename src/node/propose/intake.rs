@@ -252,6 +252,7 @@ mod tests {
             builder.push(&large());
             let (answer, member) = oneshot::channel();
             let call = ForwardCall {
+                reply_rule: quorate_raft::ReplyRule::SmallOnly,
                 batch: builder.finish(),
                 commands: 1,
                 busy_cost: 600 << 10,
@@ -322,6 +323,7 @@ mod tests {
         let (mut intake, mut clients) = full(20, 20);
         let (answer, _member) = oneshot::channel();
         intake.receive(ForwardCall {
+            reply_rule: quorate_raft::ReplyRule::SmallOnly,
             batch: Bytes::new(),
             commands: 10,
             busy_cost: 0,

@@ -16,6 +16,9 @@
 //! its [receipt](quorate_raft::Receipt) shows that it was lost with its leader. Only the member that has the callers
 //! does that.
 //!
+//! That member also answers from whichever comes first: the leader's response, or its own apply of the entry. The leader
+//! [builds only small replies](quorate_raft::ReplyRule) for it.
+//!
 //! | file | contents |
 //! |---|---|
 //! | [`api`] | [`Writes`] |

@@ -1,6 +1,6 @@
 //! Delivers a batch to the leader, either locally or over the peer port, so that it takes effect at most once.
 
-use super::batch::Batch;
+use super::batch::{Batch, Unanswered};
 use crate::NodeError;
 use crate::availability::{Availability, AvailabilityWatch};
 use crate::pacing::Pacing;
@@ -13,11 +13,12 @@ use quorate_raft::{
     AppliedBatch, Client, Consensus, Fate, Lane, LeaderHint, Links, MemberNode, ProposeFailure,
     Receipt, position_from_proto,
 };
+use quorate_store::state_machine::Reply;
 use quorate_store::state_machine::codec::decode_replies;
 use std::future::pending;
 use std::sync::Arc;
 use tokio::sync::{RwLock, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 #[derive(Clone)]
 pub(super) struct Router {
@@ -101,8 +102,7 @@ impl Router {
             let attempt = match hint {
                 LeaderHint::Unknown => Attempt::NotTaken,
                 LeaderHint::Me => self.propose_here(batch.encode(stamp), &mut batch).await,
-                // Boxed, because the call's future is 7 KB. Inline, it would be copied ten times with the batch's task,
-                // even when nothing is forwarded.
+                // Boxed, or its future would be copied ten times with the batch's task, even when nothing is forwarded.
                 LeaderHint::Other(leader, member) => {
                     Box::pin(self.forward(leader, &member, &mut batch, &mut receipt)).await
                 }
@@ -113,7 +113,15 @@ impl Router {
                     batch.fail_other_members(ProposeFailure::Unknown);
                     batch.renew();
                 }
-                Attempt::Applied(done) => break Ok(done),
+                Attempt::Applied(done) => match receipt {
+                    Some(receipt) if !leads => {
+                        let deadline = batch.deadline;
+                        let left = batch.answer_in_part(done.replies);
+                        tokio::spawn(answer_from_own_log(left, receipt, deadline));
+                        return None;
+                    }
+                    Some(_) | None => break Ok(done),
+                },
                 Attempt::Failed(error) => break Err(error),
                 Attempt::Unknown if !planted(Canary::UnknownProposalRetried) => {
                     batch.was_stuck_here = leads;
@@ -144,6 +152,8 @@ impl Router {
     async fn propose_here(&self, encoded: Bytes, batch: &mut Batch) -> Attempt {
         let begun = Instant::now();
         let (done, outcome) = oneshot::channel();
+        let audience = batch.audience(self.availability.replica.memory.budget());
+        let _awaiting = self.consensus.await_replies(encoded.clone(), audience);
         self.consensus
             .propose(encoded, move |proposed| {
                 // The batch may have been given up at its deadline.
@@ -185,23 +195,31 @@ impl Router {
         let encoded = batch.encode(receipt.as_ref().map(Receipt::stamp));
         self.pacing()
             .set_round_trip(self.links.meters().of(leader).round_trip());
-        let term_ends = async {
-            match &*receipt {
-                Some(receipt) => receipt.term_ends().await,
+        let outruns_leader = async {
+            match receipt {
+                Some(receipt) => receipt.outruns_leader().await,
                 None => pending().await,
             }
         };
+        let pacing = self.availability.replica.pacing.clone();
+        let mut call = Box::pin(send(links.entries, encoded, batch, pacing));
         let attempt = tokio::select! {
             biased;
-            sent = timeout_at(batch.deadline, send(links.entries, encoded, batch, self.pacing())) => {
+            sent = timeout_at(batch.deadline, &mut call) => {
                 sent.unwrap_or(Attempt::Failed(NodeError::TimeoutConnectionLost))
             }
-            () = term_ends => Attempt::Unknown,
+            () = outruns_leader => {
+                // Under load, the response is often just behind the entry, and it has the leader's pace.
+                tokio::spawn(timeout(self.consensus.timers().heartbeat, call));
+                Attempt::Unknown
+            }
         };
         drop(suspect);
         if let Attempt::Applied(done) = &attempt {
-            // This member needn't compute the replies again.
-            *receipt = None;
+            if !done.replies.iter().any(Reply::is_omitted) {
+                // This member needn't compute the replies again.
+                *receipt = None;
+            }
             // Wait until the entry is applied here, so that the client can read its own write from this member even
             // with a serializable read. etcd also replies only after applying. If the deadline passes first, still
             // report success, because the write is committed.
@@ -224,15 +242,27 @@ enum Attempt {
     Applied(AppliedBatch),
     /// The batch cannot be in any log, so it is safe to retry.
     NotTaken,
-    /// The batch may be in a log.
+    /// The batch may be in a log. Only its receipt can tell.
     Unknown,
     Failed(NodeError),
 }
 
+/// Gives the callers of large replies those that this member builds when it applies their entry.
+async fn answer_from_own_log(callers: Unanswered, receipt: Receipt, deadline: Instant) {
+    callers.answer(match timeout_at(deadline, receipt.fate()).await {
+        Ok(Fate::Applied(_, replies)) => replies,
+        // This member is too far behind, or got the entry in a snapshot.
+        Ok(Fate::Lost | Fate::Unknown) | Err(_) => Vec::new(),
+    });
+}
+
 /// Sends a batch to the leader, once.
-async fn send(mut client: Client, encoded: Bytes, batch: &Batch, pacing: &Pacing) -> Attempt {
-    use peer::forward_response::Answer;
-    use peer::refused::Reason;
+fn send(
+    client: Client,
+    encoded: Bytes,
+    batch: &Batch,
+    pacing: Arc<Pacing>,
+) -> impl Future<Output = Attempt> + use<> {
     let left = batch.deadline.saturating_duration_since(Instant::now());
     let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
     let request = peer::ForwardRequest {
@@ -241,6 +271,17 @@ async fn send(mut client: Client, encoded: Bytes, batch: &Batch, pacing: &Pacing
         busy_cost: batch.busy_cost.try_into().unwrap_or(u32::MAX),
         has_delayed_client: pacing.has_delayed_client(),
     };
+    call_leader(client, request, batch.commands(), pacing)
+}
+
+async fn call_leader(
+    mut client: Client,
+    request: peer::ForwardRequest,
+    commands: usize,
+    pacing: Arc<Pacing>,
+) -> Attempt {
+    use peer::forward_response::Answer;
+    use peer::refused::Reason;
     let answer = match client.forward(request).await {
         Ok(answer) => answer.into_inner(),
         Err(status) if quorate_raft::was_never_sent(&status) => return Attempt::NotTaken,
@@ -257,7 +298,7 @@ async fn send(mut client: Client, encoded: Bytes, batch: &Batch, pacing: &Pacing
     pacing.follow(Some(answer.batch_limit as usize).filter(|it| *it > 0));
     match (answer.answer, answer.at) {
         (Some(Answer::Replies(replies)), Some(at)) => match decode_replies(replies) {
-            Ok(replies) if replies.len() == batch.commands() => {
+            Ok(replies) if replies.len() == commands => {
                 let at = position_from_proto(at);
                 Attempt::Applied(AppliedBatch { at, replies })
             }
@@ -335,7 +376,7 @@ mod tests {
             client(&MemoryNetwork::default()),
             batch.encode(None),
             &batch,
-            &Pacing::default(),
+            Arc::default(),
         )
         .await;
         assert!(matches!(sent, Attempt::NotTaken));
@@ -359,13 +400,7 @@ mod tests {
             }
         });
         let (mut batch, _waits) = batch();
-        let sent = send(
-            client(&network),
-            batch.encode(None),
-            &batch,
-            &Pacing::default(),
-        )
-        .await;
+        let sent = send(client(&network), batch.encode(None), &batch, Arc::default()).await;
         assert!(matches!(sent, Attempt::Unknown));
         assert_eq!(
             connections.load(Ordering::Relaxed),

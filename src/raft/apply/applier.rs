@@ -5,6 +5,7 @@
 //! puts, which runs inline on Raft's thread unless the store is reported as slow. On a lightly
 //! loaded cluster, all puts take that path.
 
+use super::audience::Audiences;
 use super::backlog::Backlog;
 use super::key_counter::KeyCounter;
 use super::proposals::{Fate, Proposals};
@@ -28,7 +29,7 @@ use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::NodeId;
 use quorate_store::mvcc::Store;
 use quorate_store::state_machine::codec::is_puts_only;
-use quorate_store::state_machine::{Entry as StateEntry, EntryBody, StateMachine};
+use quorate_store::state_machine::{Awaited, Entry as StateEntry, EntryBody, StateMachine};
 use quorate_store::watch::Hub;
 use std::collections::BTreeSet;
 use std::io;
@@ -71,6 +72,7 @@ pub struct Applier {
     hub: Arc<Hub>,
     applied: watch::Sender<u64>,
     proposals: Arc<Proposals>,
+    audiences: Arc<Audiences>,
     installs: Arc<AtomicU64>,
     store_is_slow: Arc<AtomicBool>,
     slow_applies: Arc<Counter>,
@@ -99,6 +101,7 @@ impl Applier {
             hub,
             applied,
             proposals: Arc::default(),
+            audiences: Arc::default(),
             installs: Arc::default(),
             store_is_slow: Arc::default(),
             slow_applies: Arc::default(),
@@ -117,6 +120,10 @@ impl Applier {
 
     pub(crate) fn proposals(&self) -> Arc<Proposals> {
         self.proposals.clone()
+    }
+
+    pub(crate) fn audiences(&self) -> Arc<Audiences> {
+        self.audiences.clone()
     }
 
     pub fn store(&self) -> SharedStore {
@@ -161,6 +168,7 @@ impl Applier {
         let step = entries.clone();
         let (machine, applied) = (self.machine.clone(), self.applied.clone());
         let (hub, proposals) = (self.hub.clone(), self.proposals.clone());
+        let audiences = self.audiences.clone();
         let tended = self.machine.clone();
         let maintain = move || {
             let mut machine = tended.lock();
@@ -169,16 +177,22 @@ impl Applier {
         let job = move || -> io::Result<bool> {
             let mut machine = machine.lock();
             let own = Vec::from_iter(step.iter().map(|entry| proposals.awaited_in(entry)));
-            let awaited = |at: usize, command: usize| {
-                responders[at].is_some() || own[at].iter().any(|(_, part)| part.contains(&command))
+            let proposed = step.iter().zip(&responders);
+            let proposed =
+                proposed.map(|(entry, to)| to.as_ref().and_then(|_| audiences.of(entry)));
+            let proposed = Vec::from_iter(proposed);
+            let awaited = |at: usize, command: usize| match &proposed[at] {
+                Some(audience) => audience.awaits(command),
+                None if own[at].iter().any(|(_, part)| part.contains(&command)) => Awaited::Here,
+                None => Awaited::No,
             };
             let replies = machine.apply_for(&step, awaited, |events| hub.publish(events));
             let replies = replies.map_err(io::Error::other)?;
             // Respond from this thread, so that the API wakes up without waiting for Raft's thread.
             for (at, (responder, mut replies)) in responders.into_iter().zip(replies).enumerate() {
                 for (stamp, part) in own[at].iter().rev() {
-                    // A responder gets all replies, so nobody asks the receipt.
-                    let fate = match responder {
+                    // The proposer gets all replies, so it doesn't ask the receipt.
+                    let fate = match proposed[at] {
                         Some(_) => Fate::Unknown,
                         None => {
                             Fate::Applied(step[at].position, replies.drain(part.clone()).collect())
@@ -187,6 +201,7 @@ impl Applier {
                     proposals.report(*stamp, fate);
                 }
                 if let Some(responder) = responder {
+                    // If the proposer has left, nothing reads these.
                     responder.send(replies);
                 }
             }

@@ -3,9 +3,10 @@
 //! Start with [`applier`], which implements openraft's state machine trait. [`state_dir`] tracks
 //! which directory holds the current state, [`key_counter`] counts its keys in the background, and
 //! [`slow_apply`] logs slow steps. [`backlog`] reads the entries from the log, and [`proposals`]
-//! reports what became of this member's batches.
+//! reports what became of this member's batches. [`audience`] says whose replies a leader builds.
 
 pub(super) mod applier;
+pub(super) mod audience;
 pub(super) mod backlog;
 pub(super) mod key_counter;
 pub(super) mod proposals;

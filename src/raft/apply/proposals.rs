@@ -32,7 +32,9 @@ pub(crate) struct Proposals {
 pub struct Receipt {
     stamp: Stamp,
     proposals: Arc<Proposals>,
-    reported: oneshot::Receiver<Fate>,
+    /// `None` once its report is in `fate`.
+    reported: Option<oneshot::Receiver<Fate>>,
+    fate: Fate,
 }
 
 impl Proposals {
@@ -48,7 +50,8 @@ impl Proposals {
         Receipt {
             stamp,
             proposals: self.clone(),
-            reported,
+            reported: Some(reported),
+            fate: Fate::Unknown,
         }
     }
 
@@ -94,23 +97,35 @@ impl Receipt {
         self.stamp
     }
 
-    /// Returns once this member has applied an entry of a later term. The fate is decided by then.
-    pub async fn term_ends(&self) {
-        self.proposals.passes(self.stamp.term).await;
+    /// Returns once the leader's response is no longer needed: this member has applied the batch, or an entry of a later
+    /// term. Can be canceled.
+    pub async fn outruns_leader(&mut self) {
+        self.settles().await;
+        if self.fate == Fate::Unknown {
+            self.proposals.passes(self.stamp.term).await;
+        }
     }
 
     pub async fn fate(mut self) -> Fate {
-        tokio::select! {
+        self.settles().await;
+        std::mem::replace(&mut self.fate, Fate::Unknown)
+    }
+
+    async fn settles(&mut self) {
+        let Some(reported) = &mut self.reported else {
+            return;
+        };
+        self.fate = tokio::select! {
             biased;
-            reported = &mut self.reported => return reported.unwrap_or(Fate::Unknown),
-            () = self.proposals.passes(self.stamp.term) => {}
-        }
-        // Another thread can report the batch and the term between the two checks above.
-        match self.reported.try_recv() {
-            Ok(fate) => fate,
-            Err(oneshot::error::TryRecvError::Empty) => Fate::Lost,
-            Err(oneshot::error::TryRecvError::Closed) => Fate::Unknown,
-        }
+            fate = &mut *reported => fate.unwrap_or(Fate::Unknown),
+            // Another thread can report the batch and the term between the two checks.
+            () = self.proposals.passes(self.stamp.term) => match reported.try_recv() {
+                Ok(fate) => fate,
+                Err(oneshot::error::TryRecvError::Empty) => Fate::Lost,
+                Err(oneshot::error::TryRecvError::Closed) => Fate::Unknown,
+            },
+        };
+        self.reported = None;
     }
 }
 
@@ -144,6 +159,22 @@ mod tests {
             it.applied_in(4);
         });
         assert_eq!(fate, Some(applied()));
+    }
+
+    #[test]
+    fn applied_batch_outruns_its_leader_but_a_snapshot_of_the_same_term_does_not() {
+        let proposals = Arc::new(Proposals::default());
+        let (mut applied, mut skipped) = (proposals.begin(7, 3), proposals.begin(7, 3));
+        assert_eq!(applied.outruns_leader().now_or_never(), None);
+        let fate = || Fate::Applied(Position { term: 3, index: 9 }, Vec::new());
+        proposals.report(applied.stamp(), fate());
+        proposals.skipped_to(3);
+        assert_eq!(applied.outruns_leader().now_or_never(), Some(()));
+        assert_eq!(applied.fate().now_or_never(), Some(fate()));
+        assert_eq!(skipped.outruns_leader().now_or_never(), None);
+        proposals.applied_in(4);
+        assert_eq!(skipped.outruns_leader().now_or_never(), Some(()));
+        assert_eq!(skipped.fate().now_or_never(), Some(Fate::Unknown));
     }
 
     #[test]

@@ -13,6 +13,7 @@ use super::quorum_round::AskingOrder;
 use super::status::{Role, Status};
 use super::stop_reason;
 use crate::apply::applier::{Applier, SharedStore};
+use crate::apply::audience::{Audience, Audiences, Awaiting};
 use crate::apply::key_counter::KeyCounter;
 use crate::apply::proposals::{Proposals, Receipt};
 use crate::log::SegmentedLog;
@@ -106,6 +107,7 @@ pub(super) struct Inner {
     store: SharedStore,
     applied: watch::Receiver<u64>,
     proposals: Arc<Proposals>,
+    audiences: Arc<Audiences>,
     installs: Arc<AtomicU64>,
     store_is_slow: Arc<AtomicBool>,
     key_counter: KeyCounter,
@@ -141,6 +143,7 @@ impl Consensus {
         let (store, applied, installs) = (applier.store(), applier.applied(), applier.installs());
         let (store_is_slow, key_counter) = (applier.store_is_slow(), applier.key_counter());
         let (slow_applies, proposals) = (applier.slow_applies(), applier.proposals());
+        let audiences = applier.audiences();
         let stream_resets = StreamResets::default();
         let stored_term = log.state().vote.map_or(0, |vote| vote.term);
         let election = Arc::new(ElectionState::new(stored_term, timers.election));
@@ -171,6 +174,7 @@ impl Consensus {
             store,
             applied,
             proposals,
+            audiences,
             installs,
             store_is_slow,
             key_counter,
@@ -277,8 +281,13 @@ impl Consensus {
         }
     }
 
+    /// Says who waits for the pairs in the replies of a batch that is about to be proposed.
+    pub fn await_replies(&self, batch: Bytes, audience: Audience) -> Awaiting {
+        self.inner.audiences.add(batch, audience)
+    }
+
     /// Proposes a batch as one log entry. `done` runs on Raft's runtime, so it must do nothing but forward the result.
-    /// If consensus stops, `done` is dropped without being called.
+    /// If consensus stops, `done` is dropped without being called. The replies have no pairs without [`Self::await_replies`].
     pub async fn propose(&self, batch: Bytes, done: impl FnOnce(Proposed) + Send + 'static) {
         if self.leads_alone() {
             return done(Err(ProposeFailure::NotLeader));
@@ -454,7 +463,9 @@ impl Consensus {
             }
             // A leader that has had no response from a quorum for an election timeout may have been deposed.
             Role::Leader => self.is_answered(&metrics),
-            _ => self.is_leader_active(status.voted_for, status.term),
+            _ => status
+                .leader
+                .is_some_and(|it| self.is_leader_active(it, status.term)),
         };
         if !may_name {
             status.leader = None;

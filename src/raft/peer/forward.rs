@@ -1,6 +1,6 @@
 //! The peer call for proposals, with which followers forward their clients' batches to the leader.
 
-use super::links::PEER_MESSAGE_BYTES_MAX;
+use super::reply_rule::ReplyRule;
 use crate::consensus::facade::{AppliedBatch, Consensus, ProposeFailure};
 use crate::consensus::leader_watch::LeaderHint;
 use crate::wire;
@@ -8,7 +8,8 @@ use bytes::Bytes;
 use quorate_proto::peer;
 use quorate_proto::peer::forward_response::Answer;
 use quorate_proto::peer::refused::Reason;
-use quorate_store::state_machine::codec::{decode_batch, encode_replies_within};
+use quorate_store::state_machine::Reply;
+use quorate_store::state_machine::codec::{decode_stamped, encode_replies};
 use std::time::Duration;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout};
@@ -23,6 +24,7 @@ pub struct ForwardCall {
     /// Already checked to be decodable.
     pub batch: Bytes,
     pub commands: usize,
+    pub reply_rule: ReplyRule,
     pub busy_cost: usize,
     pub has_delayed_client: bool,
     pub deadline: Instant,
@@ -43,9 +45,10 @@ pub(super) async fn forward(
         return Ok(refused(Reason::NotLeader));
     }
     // Decoded once here, because an entry that cannot be decoded would stop every member.
-    let commands = decode_batch(request.batch.clone())
-        .map_err(|error| Status::invalid_argument(format!("forwarded batch: {error}")))?
-        .len();
+    let (commands, is_stamped) = decode_stamped(&request.batch)
+        .map(|(commands, stamps)| (commands.len(), !stamps.is_empty()))
+        .map_err(|error| Status::invalid_argument(format!("forwarded batch: {error}")))?;
+    let reply_rule = ReplyRule::of(consensus.store().load().level(), is_stamped);
     let Ok(_permit) = permits.try_acquire() else {
         return Ok(refused(Reason::TooManyRequests));
     };
@@ -54,6 +57,7 @@ pub(super) async fn forward(
     let call = ForwardCall {
         batch: request.batch,
         commands,
+        reply_rule,
         busy_cost: request.busy_cost as usize,
         has_delayed_client: request.has_delayed_client,
         deadline: Instant::now() + wait_max,
@@ -63,22 +67,27 @@ pub(super) async fn forward(
         return Ok(refused(Reason::TooManyRequests));
     }
     Ok(match timeout(wait_max, outcome).await {
-        Ok(Ok(Ok((done, limit)))) => {
-            // Leave space for the other fields of the response message.
-            let bytes_max = PEER_MESSAGE_BYTES_MAX - 1024;
-            let replies = encode_replies_within(done.replies, bytes_max);
-            peer::ForwardResponse {
-                answer: Some(Answer::Replies(replies)),
-                at: Some(wire::position_to_proto(done.at)),
-                batch_limit: limit.and_then(|it| it.try_into().ok()).unwrap_or(0),
-            }
+        Ok(Ok(Ok((done, _))))
+            if reply_rule == ReplyRule::AllOrUnknown
+                && done.replies.iter().any(Reply::is_omitted) =>
+        {
+            unknown("a reply is too large")
         }
+        Ok(Ok(Ok((done, limit)))) => peer::ForwardResponse {
+            answer: Some(Answer::Replies(encode_replies(&done.replies))),
+            at: Some(wire::position_to_proto(done.at)),
+            batch_limit: limit.and_then(|it| it.try_into().ok()).unwrap_or(0),
+        },
         Ok(Ok(Err(ProposeFailure::NotLeader))) => refused(Reason::NotLeader),
         Ok(Ok(Err(ProposeFailure::Unknown)) | Err(_)) | Err(_) => {
-            let reason = "the outcome of the entry is unknown".to_owned();
-            without_position(Answer::Unknown(peer::Unknown { reason }))
+            unknown("the outcome of the entry is unknown")
         }
     })
+}
+
+fn unknown(reason: &str) -> peer::ForwardResponse {
+    let reason = reason.to_owned();
+    without_position(Answer::Unknown(peer::Unknown { reason }))
 }
 
 fn refused(reason: Reason) -> peer::ForwardResponse {

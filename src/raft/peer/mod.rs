@@ -7,7 +7,7 @@
 //! |---|---|---|
 //! | entries and heartbeats | [`append::client`] | [`append::server`], [`append::heartbeat`] |
 //! | votes, leadership transfer, snapshots | [`network`], made by [`network_factory`] | [`service`] |
-//! | batches that a follower forwards | `node` | [`forward`] |
+//! | batches that a follower forwards | `node` | [`forward`], [`reply_rule`] |
 //! | ID claims, the member list, membership changes | `node` | [`members`] |
 //! | supported feature levels | [`levels`] | [`service`] |
 //! | hashes that members compare | [`hashes`] | [`hashes`] |
@@ -39,6 +39,7 @@ pub(super) mod network_factory;
 mod probe_history;
 pub(super) mod prober;
 mod pulse;
+pub(super) mod reply_rule;
 pub(super) mod reversal;
 mod round_trip;
 pub(super) mod service;

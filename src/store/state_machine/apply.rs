@@ -1,16 +1,19 @@
 //! Applies committed entries to the state, in order, on one thread.
 
+use super::awaited::{Awaited, ReplyMeter};
 use super::codec::{Wanted, decode_stamped};
 use super::command::{Command, DeleteRange, FILLED, Fill, Operation, Put};
 use super::outcome::{Outcome, Refusal, Reply};
 use super::{Error, admission, txn, verdict};
 use crate::auth::AuthStore;
 use crate::mvcc::hash::etcd_record::EtcdRecord;
+use crate::mvcc::read::range::pair_bytes;
 use crate::mvcc::{
     self, Committed, KeyCensus, RequestError, Store, StoreOptions, WriteTxn, Writer,
 };
 use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
+use quorate_base::memory::Allowance;
 use quorate_base::types::{KeyValue, NodeId, Position, RangeEnd, Revision};
 use std::path::Path;
 use std::sync::Arc;
@@ -72,14 +75,14 @@ impl StateMachine {
     /// Applies the entries that follow the last applied one. Returns one list of replies per entry, which is empty if
     /// the entry has no commands. The changes are visible to readers when this returns.
     pub fn apply(&mut self, entries: &[Entry]) -> Result<Vec<Vec<Reply>>, Error> {
-        let replies = self.apply_for(entries, |_, _| true, |_| {})?;
+        let replies = self.apply_for(entries, |_, _| Awaited::Here, |_| {})?;
         self.maintain()?;
         Ok(replies)
     }
 
     /// Like [`Self::apply`], but skips building replies, because a replay has no clients.
     pub fn apply_unanswered(&mut self, entries: &[Entry]) -> Result<(), Error> {
-        self.apply_for(entries, |_, _| false, |_| {})?;
+        self.apply_for(entries, |_, _| Awaited::No, |_| {})?;
         self.maintain()
     }
 
@@ -91,7 +94,7 @@ impl StateMachine {
             let mut commands = commands(entry)?;
             // Only applying a command shows whether it creates a revision, so do a trial run.
             let mut trial = self.writer.begin();
-            let replies = apply_entry(&mut trial, entry, commands.clone(), |_| false)?;
+            let replies = apply_entry(&mut trial, entry, commands.clone(), |_| Awaited::No)?;
             let Some(beyond) = replies.iter().position(|reply| reply.revision > revision) else {
                 trial.commit()?;
                 continue;
@@ -99,7 +102,7 @@ impl StateMachine {
             trial.discard()?;
             commands.truncate(beyond);
             let mut txn = self.writer.begin();
-            apply_entry(&mut txn, entry, commands, |_| false)?;
+            apply_entry(&mut txn, entry, commands, |_| Awaited::No)?;
             txn.commit()?;
             return Ok(true);
         }
@@ -116,16 +119,15 @@ impl StateMachine {
         Ok(self.writer.maintain()?)
     }
 
-    /// Like [`Self::apply`], but skips the reads of commands that no client is waiting for, as etcd does. `awaited` is
-    /// called with an index into `entries`, and one into that entry's commands. Rejections are decided before any such
-    /// read, so skipping it doesn't affect the state.
+    /// Like [`Self::apply`], but builds only the replies that a client is waiting for, as etcd does. `awaited` is
+    /// called with an index into `entries`, and one into that entry's commands.
     ///
     /// `publish` receives each batch's events once the batch is written and readable. It gets whole revisions, in
     /// order.
     pub fn apply_for(
         &mut self,
         entries: &[Entry],
-        awaited: impl Fn(usize, usize) -> bool,
+        awaited: impl Fn(usize, usize) -> Awaited,
         mut publish: impl FnMut(Committed),
     ) -> Result<Vec<Vec<Reply>>, Error> {
         let batches = entries.iter().map(commands);
@@ -197,7 +199,7 @@ fn apply_entry(
     txn: &mut WriteTxn<'_>,
     entry: &Entry,
     mut commands: Vec<Option<Wanted>>,
-    awaited: impl Fn(usize) -> bool,
+    awaited: impl Fn(usize) -> Awaited,
 ) -> Result<Vec<Reply>, Error> {
     let position = entry.position;
     txn.begin_entry(position)?;
@@ -208,20 +210,27 @@ fn apply_entry(
         }
     }
     // Planted bug: reorder commands, but only where no client would see the wrong reply.
-    if planted(Canary::ApplyOrderSwapped) && !awaited(0) && !awaited(1) && commands.len() > 1 {
+    if planted(Canary::ApplyOrderSwapped)
+        && commands.len() > 1
+        && [awaited(0), awaited(1)] == [Awaited::No; 2]
+    {
         commands.swap(0, 1);
     }
-    let apply = |(at, wanted)| apply_command(txn, wanted, awaited(at)).map_err(Error::from);
+    let mut meter = ReplyMeter::default();
+    let apply = |(at, wanted)| {
+        let reply = meter.build(awaited(at), |reply| apply_command(txn, wanted, reply));
+        reply.map_err(Error::from)
+    };
     commands.into_iter().enumerate().map(apply).collect()
 }
 
 fn apply_command(
     txn: &mut WriteTxn<'_>,
     wanted: Option<Wanted>,
-    awaited: bool,
+    reply: Option<&mut Allowance<'_>>,
 ) -> Result<Reply, mvcc::Error> {
     let done = match wanted {
-        Some(wanted) => carry_out(txn, wanted, awaited),
+        Some(wanted) => carry_out(txn, wanted, reply),
         None => Err(Refusal::Fenced.into()),
     };
     let reply = Reply::new(txn.revision(), done)?;
@@ -249,12 +258,12 @@ fn fill(txn: &mut WriteTxn<'_>, step: Fill) -> Result<(), RequestError> {
     Ok(())
 }
 
-/// Executes one command. A rejected command changes nothing.
+/// Executes one command. A rejected command changes nothing. The outcome has only the pairs that `reply` allows.
 #[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn carry_out(
     txn: &mut WriteTxn<'_>,
     Wanted { caller, command }: Wanted,
-    awaited: bool,
+    reply: Option<&mut Allowance<'_>>,
 ) -> Result<Outcome, RequestError> {
     // Check permissions before alarms, so that an alarm never lets a caller skip the check.
     // Planted bug: trust the API's check, and skip this one.
@@ -267,13 +276,13 @@ fn carry_out(
     }
     Ok(match command {
         Command::Put(put) => Outcome::Put {
-            prev_kv: put_key(txn, put, awaited)?,
+            prev_kv: put_key(txn, put, reply)?,
         },
         Command::DeleteRange(delete) => {
-            let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, awaited)?;
+            let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, reply)?;
             Outcome::DeleteRange { deleted, prev_kvs }
         }
-        Command::Txn(command) => Outcome::Txn(txn::apply(txn, &command, awaited)?),
+        Command::Txn(command) => Outcome::Txn(txn::apply(txn, &command, reply)?),
         Command::Compact { revision } => {
             txn.compact(revision)?;
             Outcome::Compacted
@@ -347,27 +356,23 @@ fn carry_out(
 /// Executes a put. A rejected put changes nothing.
 pub(super) fn put_key(
     txn: &mut WriteTxn<'_>,
-    put: Put,
-    awaited: bool,
+    mut put: Put,
+    reply: Option<&mut Allowance<'_>>,
 ) -> Result<Option<KeyValue>, RequestError> {
     if put.lease != 0 && !put.ignore_lease && txn.lease(put.lease)?.is_none() {
         return Err(Refusal::LeaseNotFound.into());
     }
-    let wanted = put.prev_kv && awaited;
-    if !put.ignore_value && !put.ignore_lease {
-        return Ok(txn.put(put.key, put.value, put.lease, wanted)?);
+    if put.ignore_value || put.ignore_lease {
+        let previous = txn.get(&put.key)?.ok_or(Refusal::KeyNotFound)?;
+        if put.ignore_value {
+            txn.count_loaded(&previous.value);
+            put.value = previous.value;
+        }
+        if put.ignore_lease {
+            put.lease = previous.lease;
+        }
     }
-    let previous = txn.get(&put.key)?.ok_or(Refusal::KeyNotFound)?;
-    let value = if put.ignore_value {
-        txn.count_loaded(&previous.value);
-        previous.value
-    } else {
-        put.value
-    };
-    let lease = if put.ignore_lease {
-        previous.lease
-    } else {
-        put.lease
-    };
-    Ok(txn.put(put.key, value, lease, wanted)?)
+    let reply = reply.filter(|it| put.prev_kv && !it.has_given_up());
+    let previous = txn.put(put.key, put.value, put.lease, reply.is_some())?;
+    Ok(previous.filter(|pair| reply.is_some_and(|it| it.take(pair_bytes(&pair.key, &pair.value)))))
 }

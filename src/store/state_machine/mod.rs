@@ -5,6 +5,7 @@
 //!
 //! * [`command`] and [`outcome`]: the commands in the log, and the replies to clients.
 //! * [`apply`]: the [`StateMachine`], which turns entries into replies.
+//! * [`Awaited`]: which replies this member builds.
 //! * [`admission`]: which commands are rejected while an alarm is active.
 //! * [`footprint`]: how much memory a command would need.
 //! * [`verdict`]: permission checks for commands.
@@ -13,6 +14,7 @@
 
 pub mod admission;
 pub mod apply;
+mod awaited;
 pub mod codec;
 pub mod command;
 pub mod footprint;
@@ -21,6 +23,7 @@ pub mod txn;
 pub mod verdict;
 
 pub use apply::{Entry, EntryBody, StateMachine};
+pub use awaited::{Awaited, ReplyLimit};
 pub use codec::{BatchBuilder, COMMAND_FORMAT_VERSION, CodecError, LEVELED_FORMAT_VERSION};
 pub use command::{Caller, Command};
 pub use outcome::{Outcome, Refusal, Reply};

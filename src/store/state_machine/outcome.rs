@@ -14,6 +14,10 @@ pub struct Reply {
 }
 
 impl Reply {
+    pub fn is_omitted(&self) -> bool {
+        matches!(self.result, Ok(Outcome::Omitted { .. }))
+    }
+
     /// Separates errors that are returned to the client from those that stop the member. All commands and reads go
     /// through here.
     pub(super) fn new(
@@ -55,9 +59,9 @@ pub enum Outcome {
     Filled,
     /// The change to users, roles or tokens was applied.
     AuthChanged,
-    /// The command was applied, but its reply of `bytes` bytes was too large for the leader to send to the member that
-    /// forwarded it. Apply never produces this outcome.
-    TooLong {
+    /// The command was applied, but the leader didn't build its reply for the member that forwarded it. The reply has at
+    /// least `bytes` bytes.
+    Omitted {
         bytes: u64,
     },
 }

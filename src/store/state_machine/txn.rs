@@ -150,17 +150,17 @@ fn satisfies(compare: &Compare, pair: Option<(&Meta, &[u8])>) -> bool {
     }
 }
 
-/// Executes a transaction atomically: a rejected one changes nothing. Its ranges are read only if the reply is
-/// `awaited`.
+/// Executes a transaction atomically: a rejected one changes nothing. Its ranges are read only as far as
+/// `reply` allows.
 pub(super) fn apply(
     txn: &mut WriteTxn<'_>,
     command: &Txn,
-    awaited: bool,
+    reply: Option<&mut Allowance<'_>>,
 ) -> Result<TxnOutcome, RequestError> {
     let path = choose(txn, command)?;
     check(txn, &path)?;
     txn.set_savepoint();
-    let result = run(txn, &path, awaited);
+    let result = run(txn, &path, reply);
     if let Err(RequestError::Refused(_)) = result {
         txn.roll_back()?;
     }
@@ -190,26 +190,31 @@ fn check(txn: &WriteTxn<'_>, path: &Path<'_>) -> Result<(), RequestError> {
     Ok(())
 }
 
-fn run(txn: &mut WriteTxn<'_>, path: &Path<'_>, awaited: bool) -> Result<TxnOutcome, RequestError> {
+fn run(
+    txn: &mut WriteTxn<'_>,
+    path: &Path<'_>,
+    mut reply: Option<&mut Allowance<'_>>,
+) -> Result<TxnOutcome, RequestError> {
     let mut responses = Vec::with_capacity(path.operations.len());
     let mut nested = path.nested.iter();
     for operation in path.operations {
+        let reply = reply.as_deref_mut().filter(|it| !it.has_given_up());
         let result = match operation {
-            Operation::Range(query) if awaited => OperationResult::Range(txn.range(query)?),
-            // No client is waiting for the reply, so skip the range read. It changes nothing, and can't fail once the
-            // dry run has passed.
-            Operation::Range(_) => OperationResult::Range(RangeResult::default()),
+            Operation::Range(query) => OperationResult::Range(match reply {
+                Some(allowance) => txn.range(query, allowance)?,
+                // The read can be skipped, because it changes nothing, and can't fail once the dry run has passed.
+                None => RangeResult::default(),
+            }),
             Operation::Put(put) => OperationResult::Put {
-                prev_kv: put_key(txn, put.clone(), awaited)?,
+                prev_kv: put_key(txn, put.clone(), reply)?,
             },
             Operation::DeleteRange(delete) => {
-                let (deleted, prev_kvs) =
-                    txn.delete_range(&delete.range, delete.prev_kv, awaited)?;
+                let (deleted, prev_kvs) = txn.delete_range(&delete.range, delete.prev_kv, reply)?;
                 OperationResult::DeleteRange { deleted, prev_kvs }
             }
             Operation::Txn(_) => match nested.next() {
                 Some(path) => {
-                    let result = OperationResult::Txn(run(txn, path, awaited)?);
+                    let result = OperationResult::Txn(run(txn, path, reply)?);
                     // A nested transaction's own header is empty, as in etcd.
                     responses.push(OperationOutcome {
                         revision: 0,

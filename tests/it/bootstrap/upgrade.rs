@@ -1,10 +1,12 @@
 //! Rolling upgrades from the first release. Also covers the errors that the first release reports once the cluster's
 //! feature level is too high for it (`mvcc/cluster/feature_level.rs`).
 
+use crate::harness::auth::put;
 use crate::harness::eventually;
 use crate::harness::process::{BINARY, Place, Server, cached, command};
-use quorate::proto::etcdserverpb::AuthUserAddRequest;
 use quorate::proto::etcdserverpb::auth_client::AuthClient;
+use quorate::proto::etcdserverpb::kv_client::KvClient;
+use quorate::proto::etcdserverpb::{AuthUserAddRequest, DeleteRangeRequest};
 use quorate::proto::peer::InspectRequest;
 use quorate::proto::peer::peer_client::PeerClient;
 use quorate_store::mvcc::feature_level::KNOWN;
@@ -270,4 +272,46 @@ fn diff_shows_a_changed_lease_on_a_member_that_compares_only_values() {
     member.text(&["put", "k", "v"]);
     member.text(&["put", "k", "v", "--ttl", "600"]);
     assert_eq!(member.text(&["diff", "k", "--from", "2"]), "~ k\n");
+}
+
+/// Below level 14, each release must cope with the other's way to leave out a reply.
+#[tokio::test]
+#[ignore = "needs a released program"]
+async fn large_replies_reach_their_clients_beside_651d2e4() {
+    let (old, new) = (&cached("released-651d2e4"), Path::new(BINARY));
+    let serve = |program: &Path| {
+        let mut command = serve(program);
+        command.arg("--election-timeout=2000");
+        command
+    };
+    let (mut members, flags) = Server::three(|| serve(old));
+    reaches(&members[0], 13).await;
+    // As a leader, this member has room for 1 MiB of other members' replies.
+    let mut small = serve(new);
+    small.arg("--memory-limit-bytes=67108864");
+    members[0].restart_with(small, &words(&flags[0]));
+    members[1].restart_with(serve(new), &words(&flags[1]));
+    members.iter().for_each(Server::becomes_ready);
+    let value = "v".repeat(1_500_000);
+    for (next, origin, keys) in [(0, 2, 2), (0, 1, 2), (2, 1, 46)] {
+        let leader = eventually("a leader", async || members.iter().position(leads)).await;
+        members[leader].text(&["move-leader", &field(&members[next], 1)]);
+        let endpoint = format!("http://{}", members[origin].place.endpoint);
+        let kv = KvClient::connect(endpoint).await.unwrap();
+        let mut kv = kv.max_decoding_message_size(usize::MAX);
+        for number in 0..keys {
+            kv.put(put(&format!("k{number}"), &value)).await.unwrap();
+        }
+        let delete = DeleteRangeRequest {
+            key: "k".into(),
+            range_end: "l".into(),
+            prev_kv: true,
+        };
+        let deleted = kv.delete_range(delete).await.unwrap().into_inner();
+        assert_eq!(deleted.prev_kvs.len(), keys);
+        assert!(deleted.prev_kvs.iter().all(|it| it.value == value));
+    }
+    assert_eq!(level(&members[0]).await, Some(13));
+    members[2].restart_with(serve(new), &words(&flags[2]));
+    reaches(&members[2], KNOWN).await;
 }

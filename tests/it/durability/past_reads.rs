@@ -66,7 +66,7 @@ impl Recorded {
     fn delete(&mut self, range: &KeyRange) {
         let before = self.state(range, self.revision());
         self.command(|txn| {
-            txn.delete_range(range, false, false).unwrap();
+            txn.delete_range(range, false, None).unwrap();
         });
         let revision = self.revision();
         self.log

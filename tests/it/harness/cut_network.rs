@@ -12,8 +12,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, copy_bidirectional, duplex};
+use std::task::{Context, Poll, ready};
+use tokio::io::{
+    AsyncRead, AsyncWrite, ReadBuf, ReadHalf, copy_bidirectional, duplex, join, split,
+};
 use tokio::sync::watch;
 
 const PIPE_BYTES: usize = 1 << 20;
@@ -29,6 +31,8 @@ pub struct Cuts {
     severed: Arc<watch::Sender<BTreeSet<usize>>>,
     /// The links whose next new connection fails, as `(from, to)`.
     failing: Arc<Mutex<BTreeSet<(usize, usize)>>>,
+    /// The links on which only the dialing member's bytes arrive, as `(from, to)`.
+    held: Arc<watch::Sender<BTreeSet<(usize, usize)>>>,
 }
 
 impl Cuts {
@@ -55,7 +59,15 @@ impl Cuts {
         self.failing.lock().insert((from, to));
     }
 
+    /// Holds back what `to` sends on the connections that `from` has opened, without closing them.
+    pub fn hold_responses(&self, from: usize, to: usize) {
+        self.held.send_modify(|held| {
+            held.insert((from, to));
+        });
+    }
+
     pub fn heal(&self) {
+        self.held.send_replace(BTreeSet::new());
         self.blocked.send_replace(BTreeSet::new());
     }
 
@@ -104,7 +116,14 @@ impl Network for CutNetwork {
             if self.cuts.failing.lock().remove(&(self.member, other)) {
                 return Err(io::ErrorKind::TimedOut.into());
             }
-            let mut far = self.inner.connect(address).await?;
+            let (responses, requests) = split(self.inner.connect(address).await?);
+            let responses = Holdable {
+                inner: responses,
+                link: (self.member, other),
+                held: self.cuts.held.subscribe(),
+                release: None,
+            };
+            let mut far = join(responses, requests);
             let (near, mut middle) = duplex(PIPE_BYTES);
             tokio::spawn(async move {
                 tokio::select! {
@@ -130,6 +149,31 @@ impl Network for CutNetwork {
                 severed: self.cuts.severed.subscribe(),
             }) as Box<dyn Listener>)
         })
+    }
+}
+
+/// What a dialed member sends. See [`Cuts::hold_responses`].
+struct Holdable {
+    inner: ReadHalf<Stream>,
+    link: (usize, usize),
+    held: watch::Receiver<BTreeSet<(usize, usize)>>,
+    release: Option<BoxFuture<'static, ()>>,
+}
+
+impl AsyncRead for Holdable {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.held.borrow().contains(&self.link) {
+            let (mut held, link) = (self.held.clone(), self.link);
+            let release = async move { drop(held.wait_for(|it| !it.contains(&link)).await) };
+            let release = self.release.get_or_insert_with(|| Box::pin(release));
+            ready!(release.as_mut().poll(context));
+        }
+        self.release = None;
+        Pin::new(&mut self.inner).poll_read(context, buffer)
     }
 }
 

@@ -12,8 +12,6 @@ use quorate_store::state_machine::Refusal;
 use tonic::{Code, Status};
 
 const TOO_LARGE: (Code, &str) = (Code::InvalidArgument, "etcdserver: request is too large");
-/// The maximum size of the responses that the leader returns to another member for one batch.
-const ANSWER_BYTES_MAX: u64 = 64 << 20;
 const CORRUPT: (Code, &str) = (Code::DataLoss, "etcdserver: corrupt cluster");
 const KEY_NOT_FOUND: (Code, &str) = (Code::InvalidArgument, "etcdserver: key not found");
 
@@ -323,10 +321,12 @@ pub(in crate::api) fn not_moved(failure: MoveFailure) -> Status {
     })
 }
 
-/// The command was executed, but its response is too large to return to this member. The text is grpc-go's.
+/// The command was executed, but this member's feature level is too low to build its response, and the leader had no room
+/// for it. The text begins like grpc-go's.
 pub(in crate::api) fn answer_too_long(bytes: u64) -> Status {
     Status::resource_exhausted(format!(
-        "grpc: trying to send message larger than max ({bytes} vs. {ANSWER_BYTES_MAX})"
+        "grpc: trying to send message larger than max: the write was applied, but the leader cannot \
+         return its response of at least {bytes} bytes"
     ))
 }
 

@@ -201,7 +201,7 @@ pub(in crate::api) async fn propose(
     node.replica.meters.writes.observe(call.info.elapsed());
     let reply = proposed.map_err(|error| status::failed(error, deadline))?;
     match reply.result.map_err(status::refused)? {
-        Outcome::TooLong { bytes } => Err(status::answer_too_long(bytes)),
+        Outcome::Omitted { bytes } => Err(status::answer_too_long(bytes)),
         outcome => Ok((reply.revision, outcome)),
     }
 }

@@ -16,8 +16,8 @@ use quorate_store::mvcc::feature_level;
 use quorate_store::mvcc::hash::hash_kv::{Abandoned, hash_kv};
 use quorate_store::state_machine::command::{Alarm, AlarmChange, Caller};
 use quorate_store::state_machine::{
-    BatchBuilder, Command, Entry, EntryBody as Body, Outcome, Refusal, Reply, StateMachine,
-    StateOptions,
+    Awaited, BatchBuilder, Command, Entry, EntryBody as Body, Outcome, Refusal, Reply,
+    StateMachine, StateOptions,
 };
 use std::path::Path;
 
@@ -85,7 +85,7 @@ pub(super) fn replay(
             position: entry.position,
             body: Body::Commands(batch.finish()),
         };
-        let replies = machine.apply_for(&[entry], |_, _| false, |_| {})?;
+        let replies = machine.apply_for(&[entry], |_, _| Awaited::No, |_| {})?;
         if !replies.iter().flatten().all(is_as_in_etcd) {
             bail!("{} changes too much at once; {ADVICE}", shown());
         }

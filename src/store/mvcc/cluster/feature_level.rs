@@ -77,5 +77,11 @@ pub const LARGE_VALUES: FeatureLevel = 13;
 /// A large change is written in steps (`mvcc/write/staging.rs`). Older releases wouldn't undo them after a crash.
 pub const STAGING: FeatureLevel = 13;
 
+/// A large reply is built only by the member whose client waits for it (`src/raft/peer/reply_rule.rs`).
+pub const OWN_REPLIES: FeatureLevel = 14;
+
+/// A lease ends in one revision, however large its keys are.
+pub const WHOLE_REVOKES: FeatureLevel = 14;
+
 /// The highest level that this build supports.
-pub const KNOWN: FeatureLevel = LARGE_VALUES;
+pub const KNOWN: FeatureLevel = OWN_REPLIES;

@@ -149,7 +149,7 @@ mod tests {
             txn.finish_command();
         }
         for number in deletes {
-            txn.delete_range(&KeyRange::single(key(number)), false, false)
+            txn.delete_range(&KeyRange::single(key(number)), false, None)
                 .unwrap();
             txn.finish_command();
         }

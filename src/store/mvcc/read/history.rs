@@ -391,7 +391,7 @@ mod tests {
                 };
                 if ends {
                     let range = KeyRange::single(key.clone());
-                    txn.delete_range(&range, false, false).unwrap();
+                    txn.delete_range(&range, false, None).unwrap();
                 }
                 let times = if index % 50 == 0 { 2000 } else { 1 };
                 let value = Bytes::from(index.to_string().repeat(times));

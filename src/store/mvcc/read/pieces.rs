@@ -187,7 +187,7 @@ mod tests {
         change(&mut writer, |txn| {
             txn.put("c".into(), "new".into(), 0, false).unwrap();
             txn.put("bb".into(), "new".into(), 0, false).unwrap();
-            txn.delete_range(&KeyRange::single("e".into()), false, false)
+            txn.delete_range(&KeyRange::single("e".into()), false, None)
                 .unwrap();
         });
         // A piece has at least one pair, however large.

@@ -125,7 +125,7 @@ pub fn range(state: &CountedSource<'_>, query: &RangeQuery) -> Result<RangeResul
 }
 
 /// Like [`range`], but the caller must discard the result if `allowance` then reports a shortfall.
-pub(super) fn range_within(
+pub(crate) fn range_within(
     state: &CountedSource<'_>,
     query: &RangeQuery,
     allowance: &mut Allowance<'_>,
@@ -154,7 +154,7 @@ pub(super) fn range_within(
 }
 
 /// A pair's memory, with some room for the unused parts of its list and its arena.
-fn pair_bytes(key: &[u8], value: &[u8]) -> usize {
+pub(crate) fn pair_bytes(key: &[u8], value: &[u8]) -> usize {
     key.len() + value.len() + size_of::<KeyValue>() / 2 * 3
 }
 

@@ -195,7 +195,7 @@ mod tests {
         let all = KeyRange::from_wire("\0".into(), "\0".into());
         assert_eq!(
             run(writer, |txn| drop(
-                txn.delete_range(&all, false, false).unwrap()
+                txn.delete_range(&all, false, None).unwrap()
             )),
             10
         );

@@ -113,7 +113,7 @@ mod tests {
     }
 
     fn delete_all(txn: &mut WriteTxn<'_>) {
-        txn.delete_range(&all(), false, false).unwrap();
+        txn.delete_range(&all(), false, None).unwrap();
     }
 
     fn at(revision: i64) -> RangeQuery {
@@ -141,7 +141,7 @@ mod tests {
             commit(&mut writer, |txn| {
                 command(txn);
                 assert!(txn.batch_bytes() < 100_000, "{}", txn.batch_bytes());
-                assert!(txn.range(&at(3)).unwrap().kvs == before);
+                assert!(txn.range(&at(3), &mut Default::default()).unwrap().kvs == before);
             });
             let view = writer.store().view().unwrap();
             assert!(view.range(&at(3)).unwrap().kvs == before);

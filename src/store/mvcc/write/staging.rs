@@ -211,7 +211,7 @@ mod tests {
         put_keys(txn, 80..100);
         assert!(txn.revoke_lease(7, None).unwrap());
         txn.finish_command();
-        assert_eq!(txn.delete_range(&all(), false, false).unwrap().0, 50);
+        assert_eq!(txn.delete_range(&all(), false, None).unwrap().0, 50);
         txn.finish_command();
     }
 
@@ -328,7 +328,7 @@ mod tests {
         let mut txn = writer.begin();
         txn.set_savepoint();
         txn.put("k".into(), vec![1; 9000].into(), 7, false).unwrap();
-        txn.delete_range(&all(), false, false).unwrap();
+        txn.delete_range(&all(), false, None).unwrap();
         txn.roll_back().unwrap();
         txn.finish_command();
         txn.commit().unwrap();

@@ -16,7 +16,7 @@ use crate::mvcc::count::at_revision::CountedSource;
 use crate::mvcc::hash::digest::{Digest, MARK_EVERY, PendingMark};
 use crate::mvcc::leases::pending::PendingLeases;
 use crate::mvcc::read::history::CHAINED_BYTES_MAX;
-use crate::mvcc::read::range::{check_revision_in_txn, range};
+use crate::mvcc::read::range::{check_revision_in_txn, pair_bytes, range_within};
 use crate::mvcc::read::state_cursor::{self, At, Found, Source, StateCursor};
 use crate::mvcc::store::large_values::SMALL_VALUE_BYTES_MAX;
 use crate::mvcc::store::quota::{ROW_BYTES, VERSION_BYTES};
@@ -28,6 +28,7 @@ use crate::mvcc::{
 use crate::storage::{Family, Scan, View, keys};
 use bytes::Bytes;
 use quorate_base::canary::{Canary, in_hash_order, planted};
+use quorate_base::memory::Allowance;
 use quorate_base::telemetry::metrics::Counter;
 use quorate_base::types::{
     KeyRange, KeyValue, LeaseId, NodeId, Position, RangeEnd, RangeQuery, RangeResult, Revision,
@@ -35,8 +36,8 @@ use quorate_base::types::{
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// The size limit for one step of revoking a lease. Below [`feature_level::LARGE_DELETES`], it also limits range
-/// deletes.
+/// The size limit for revoking a lease below [`feature_level::WHOLE_REVOKES`], and for a range delete below
+/// [`feature_level::LARGE_DELETES`].
 const COMMAND_BYTES_MAX: u64 = 128 << 20;
 /// Overhead counted per key, for its revisions, its rows and the memory used to apply it.
 const KEY_BYTES: u64 = 128;
@@ -302,9 +303,13 @@ impl WriteTxn<'_> {
     }
 
     /// The caller must have checked the query's revision before the command's first change.
-    pub fn range(&self, query: &RangeQuery) -> Result<RangeResult, Error> {
+    pub fn range(
+        &self,
+        query: &RangeQuery,
+        allowance: &mut Allowance<'_>,
+    ) -> Result<RangeResult, Error> {
         self.count(|meters| &meters.ranges);
-        self.read(|state| range(state, query))
+        self.read(|state| range_within(state, query, allowance))
     }
 
     pub fn get(&self, key: &Bytes) -> Result<Option<KeyValue>, Error> {
@@ -398,34 +403,38 @@ impl WriteTxn<'_> {
         Ok(previous)
     }
 
-    /// Deletes every key in `range` and returns their number. Also returns the deleted pairs if `prev_kv` is set
-    /// and a client on this member is waiting for the reply (`awaited`).
+    /// Deletes every key in `range` and returns their number. If `prev_kv` is set, also returns the deleted
+    /// pairs, which are incomplete if `reply` is missing or reports a shortfall.
     pub fn delete_range(
         &mut self,
         range: &KeyRange,
         prev_kv: bool,
-        awaited: bool,
+        reply: Option<&mut Allowance<'_>>,
     ) -> Result<(i64, Vec<KeyValue>), RequestError> {
-        let wanted = prev_kv && awaited;
+        let mut reply = reply.filter(|_| prev_kv);
         self.count(|meters| &meters.deletes);
         let (mut rest, mut deleted, mut previous) = (range.clone(), 0, Vec::new());
         loop {
             let (mut keys, next) = match &range.end {
                 RangeEnd::Single => {
-                    let old = self.old(&range.start, wanted)?;
+                    let old = self.old(&range.start, reply.is_some())?;
+                    if let Some((old, reply)) = old.as_ref().zip(reply.as_deref_mut()) {
+                        reply.take(previous_bytes(&range.start, old.value_bytes));
+                    }
                     (
                         Vec::from_iter(old.map(|old| (range.start.clone(), old))),
                         None,
                     )
                 }
                 RangeEnd::Before(_) | RangeEnd::Unbounded => {
-                    self.keys_to_delete(&rest, prev_kv, wanted, deleted == 0)?
+                    self.keys_to_delete(&rest, prev_kv, reply.as_deref_mut(), deleted == 0)?
                 }
             };
             // Planted bug: delete in hash map order.
             if planted(Canary::NonDeterministicApply) {
                 keys = in_hash_order(keys);
             }
+            let wanted = reply.as_ref().is_some_and(|it| it.shortfall().is_none());
             self.changes.overlay.reserve(keys.len());
             for (key, old) in keys {
                 if wanted && let Some(value) = &old.value {
@@ -448,7 +457,7 @@ impl WriteTxn<'_> {
         &self,
         range: &KeyRange,
         prev_kv: bool,
-        wanted: bool,
+        mut reply: Option<&mut Allowance<'_>>,
         is_first: bool,
     ) -> Result<DeleteStep, RequestError> {
         let bytes_max = delete_bytes_max(self.level());
@@ -465,6 +474,13 @@ impl WriteTxn<'_> {
                     break;
                 }
             }
+            let wanted = match reply.as_deref_mut() {
+                Some(reply) if next.is_none() && !reply.has_given_up() => {
+                    let value_bytes = source.value_bytes(&found)? as u64;
+                    reply.take(previous_bytes(found.key, value_bytes))
+                }
+                Some(_) | None => false,
+            };
             let old = match self
                 .changes
                 .overlay
@@ -472,10 +488,10 @@ impl WriteTxn<'_> {
                 .and_then(|it| it.now.as_ref())
             {
                 Some(live) => OldVersion::pending(live),
-                None => self.stored(&source, &found, wanted && next.is_none(), bytes)?,
+                None => self.stored(&source, &found, wanted, bytes)?,
             };
-            // The size must not depend on `wanted`. That flag is true on at most one member, and all members must reach
-            // the same decision.
+            // The size must not depend on `wanted`. That flag differs between members, and all of them must reach the
+            // same decision.
             bytes += self.deletion_bytes(found.key, &old);
             if prev_kv && self.level() >= feature_level::LARGE_DELETES {
                 bytes += old.value_bytes;
@@ -822,6 +838,11 @@ fn delete_bytes_max(level: FeatureLevel) -> u64 {
         feature_level::LARGE_DELETES..feature_level::LARGER_DELETES => 512 << 20,
         _ => COMMAND_BYTES_MAX,
     }
+}
+
+/// The memory of a deleted pair in a reply.
+fn previous_bytes(key: &[u8], value_bytes: u64) -> usize {
+    pair_bytes(key, &[]).saturating_add(usize::try_from(value_bytes).unwrap_or(usize::MAX))
 }
 
 /// The memory that it takes to delete one version.

@@ -35,7 +35,7 @@ pub use batch::{
     BatchBuilder, COMMAND_FORMAT_VERSION, LEVELED_FORMAT_VERSION, decode_batch, decode_stamped,
     is_known, is_puts_only, retain_commands, stamps,
 };
-pub use reply::{decode_replies, encode_replies, encode_replies_within};
+pub use reply::{decode_replies, encode_replies};
 pub use stamp::{Stamp, Stamped};
 
 /// Maximum nesting depth of transactions, not counting the outermost. The API enforces this same constant, because a

@@ -21,7 +21,7 @@ const COMPACTED: u8 = 4;
 const PUBLISHED: u8 = 5;
 /// The tag of a range result, which occurs only inside a transaction.
 const RANGE: u8 = 6;
-const TOO_LONG: u8 = 7;
+const OMITTED: u8 = 7;
 const LEASE_GRANTED: u8 = 17;
 const LEASE_REVOKED: u8 = 18;
 const LEASE_CHECKPOINTED: u8 = 19;
@@ -86,38 +86,6 @@ fn put_reply(out: &mut BytesMut, reply: &Reply) {
     }
 }
 
-/// Like [`encode_replies`], but limited to `bytes_max`. The longest replies are replaced with [`Outcome::TooLong`]
-/// until the rest fit, so that the other clients still get their replies.
-pub fn encode_replies_within(mut replies: Vec<Reply>, bytes_max: usize) -> Bytes {
-    let whole = encode_replies(&replies);
-    if whole.len() <= bytes_max {
-        return whole;
-    }
-    let mut excess = whole.len() - bytes_max;
-    drop(whole);
-    let mut by_length: Vec<(usize, usize)> = Vec::with_capacity(replies.len());
-    for (at, reply) in replies.iter().enumerate() {
-        by_length.push((encoded_len(reply), at));
-    }
-    by_length.sort_unstable();
-    while excess > 0
-        && let Some((bytes, at)) = by_length.pop()
-    {
-        let reply = &mut replies[at];
-        reply.result = Ok(Outcome::TooLong {
-            bytes: bytes as u64,
-        });
-        excess = excess.saturating_sub(bytes.saturating_sub(encoded_len(reply)));
-    }
-    encode_replies(&replies)
-}
-
-fn encoded_len(reply: &Reply) -> usize {
-    let mut alone = BytesMut::new();
-    put_reply(&mut alone, reply);
-    alone.len()
-}
-
 /// The reverse of [`encode_replies`]. Keys and values are slices of `bytes`.
 #[allow(
     clippy::needless_pass_by_value,
@@ -168,8 +136,8 @@ fn put_outcome(out: &mut BytesMut, outcome: &Outcome) {
         Outcome::Claimed => out.put_u8(CLAIMED),
         Outcome::Filled => out.put_u8(FILLED),
         Outcome::AuthChanged => out.put_u8(AUTH_CHANGED),
-        Outcome::TooLong { bytes } => {
-            out.put_u8(TOO_LONG);
+        Outcome::Omitted { bytes } => {
+            out.put_u8(OMITTED);
             put_u64(out, *bytes);
         }
         Outcome::LeaseGranted => out.put_u8(LEASE_GRANTED),
@@ -203,7 +171,7 @@ fn read_outcome(reader: &mut Reader<'_>, tag: u8) -> Result<Outcome, CodecError>
         CLAIMED => Outcome::Claimed,
         FILLED => Outcome::Filled,
         AUTH_CHANGED => Outcome::AuthChanged,
-        TOO_LONG => Outcome::TooLong {
+        OMITTED => Outcome::Omitted {
             bytes: reader.input.u64()?,
         },
         LEASE_GRANTED => Outcome::LeaseGranted,

@@ -336,7 +336,7 @@ fn reply() -> impl Strategy<Value = Reply> {
         Just(Outcome::AuthChanged),
         Just(Outcome::Filled),
         proptest::option::of(alarm()).prop_map(Outcome::Alarm),
-        any::<u64>().prop_map(|bytes| Outcome::TooLong { bytes }),
+        any::<u64>().prop_map(|bytes| Outcome::Omitted { bytes }),
     ];
     let refused = select(vec![
         Refusal::Compacted,
@@ -384,41 +384,6 @@ fn wanted() -> impl Strategy<Value = Wanted> {
         .prop_map(|(name, given_at)| Caller::named(&name, given_at));
     let caller = prop_oneof![Just(Caller::Nobody), Just(Caller::Member), named];
     (caller, command()).prop_map(|(caller, command)| Wanted { caller, command })
-}
-
-#[test]
-fn only_the_longest_replies_are_replaced_to_fit_the_size_limit() {
-    let reply = |length: usize| Reply {
-        revision: 7,
-        result: Ok(Outcome::Put {
-            prev_kv: Some(KeyValue {
-                value: vec![b'v'; length].into(),
-                ..Default::default()
-            }),
-        }),
-    };
-    let replies = vec![reply(10), reply(5000), reply(300), reply(3000)];
-    let all = encode_replies(&replies).len();
-    assert_eq!(
-        encode_replies_within(replies.clone(), all),
-        encode_replies(&replies)
-    );
-    for (bytes_max, given_up) in [(all - 1, 1), (3400, 1), (3300, 2), (400, 2), (300, 3)] {
-        let bytes = encode_replies_within(replies.clone(), bytes_max);
-        assert!(bytes.len() <= bytes_max, "{bytes_max}");
-        let decoded = decode_replies(bytes).unwrap();
-        let mut gone = 0;
-        for (reply, whole) in decoded.iter().zip(&replies) {
-            if matches!(reply.result, Ok(Outcome::TooLong { bytes }) if bytes >= 300) {
-                gone += 1;
-                assert_eq!(reply.revision, whole.revision);
-            } else {
-                assert_eq!(reply, whole);
-            }
-        }
-        assert_eq!(gone, given_up, "{bytes_max}");
-        assert_eq!(decoded[0], replies[0]);
-    }
 }
 
 proptest! {

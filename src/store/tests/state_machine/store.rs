@@ -9,8 +9,8 @@ use quorate_store::state_machine::codec::{
 use quorate_store::state_machine::command::{DeleteRange, Operation, Put, Txn};
 use quorate_store::state_machine::outcome::OperationResult;
 use quorate_store::state_machine::{
-    BatchBuilder, Command, Entry, EntryBody, LEVELED_FORMAT_VERSION, Outcome, Refusal, Reply,
-    StateMachine, StateOptions, Store,
+    Awaited, BatchBuilder, Command, Entry, EntryBody, LEVELED_FORMAT_VERSION, Outcome, Refusal,
+    Reply, ReplyLimit, StateMachine, StateOptions, Store,
 };
 use quorate_store::storage::EngineOptions;
 use std::path::Path;
@@ -344,7 +344,7 @@ fn skipping_reads_that_no_client_waits_for_does_not_affect_the_state() {
         txn(2),
         txn(99),
     ];
-    let run = |awaited: bool| {
+    let run = |awaited: Awaited| {
         let dir = tempfile::tempdir().unwrap();
         let mut machine = open(dir.path());
         let mut replies = Vec::new();
@@ -355,7 +355,7 @@ fn skipping_reads_that_no_client_waits_for_does_not_affect_the_state() {
         }
         (machine.store().state_hash().unwrap(), replies.concat())
     };
-    let (leader, follower) = (run(true), run(false));
+    let (leader, follower) = (run(Awaited::Here), run(Awaited::No));
     assert_eq!(leader.0, follower.0);
     let refusals = |replies: &[Reply]| -> Vec<_> {
         let refusals = replies.iter().map(|reply| reply.result.as_ref().err());
@@ -499,7 +499,7 @@ fn compaction_ends_its_batch() {
     let mut batches = Vec::new();
     let applied = machine.apply_for(
         &entries.collect::<Vec<_>>(),
-        |_, _| false,
+        |_, _| Awaited::No,
         |committed| match committed {
             quorate_store::mvcc::Committed::Events(events) => batches.push(events.len()),
             staged @ quorate_store::mvcc::Committed::Staged { .. } => panic!("{staged:?}"),
@@ -564,6 +564,109 @@ fn range_delete_limit_depends_on_the_feature_level() {
 }
 
 /// `a` is stamped for term 3, `b` has no stamp, and `c` is stamped for term 2.
+#[test]
+fn lease_ends_in_one_revision_from_level_14() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut machine = open_for_large_values(dir.path());
+    let Command::Put(leased) = put("", &"v".repeat(1 << 20)) else {
+        unreachable!()
+    };
+    apply(&mut machine, &[Command::LeaseGrant { id: 7, ttl: 60 }]);
+    let mut revoke_at = |level| {
+        apply(&mut machine, &[Command::RaiseLevel { level }]);
+        for number in 0..130 {
+            let put = Put {
+                key: number.to_string().into(),
+                lease: 7,
+                ..leased.clone()
+            };
+            apply(&mut machine, &[Command::Put(put)]);
+        }
+        let revoke = Command::LeaseRevoke { id: 7, fence: None };
+        let reply = apply(&mut machine, &[revoke]).remove(0);
+        (reply.result.unwrap(), machine.store().keys())
+    };
+    assert_eq!(revoke_at(13), (Outcome::LeaseRevoked { whole: false }, 2));
+    assert_eq!(revoke_at(14), (Outcome::LeaseRevoked { whole: true }, 0));
+}
+
+#[test]
+fn replies_for_other_members_are_whole_or_omitted_and_leave_the_same_state() {
+    let replace = |key: &str| match put(key, "new") {
+        Command::Put(put) => Put {
+            prev_kv: true,
+            ..put
+        },
+        _ => unreachable!(),
+    };
+    let delete = |range| DeleteRange {
+        range,
+        prev_kv: true,
+    };
+    let txn = |success| {
+        Command::Txn(Txn {
+            compare: Vec::new(),
+            success,
+            failure: Vec::new(),
+        })
+    };
+    let read = |range| Operation::Range(RangeQuery::latest(range));
+    let single = |key: &'static str| KeyRange::single(key.into());
+    let between =
+        |start: &'static str, end: &'static str| KeyRange::from_wire(start.into(), end.into());
+    // The keys `l1` to `l6` exceed the limit for a command. Two of `s1` to `s6` do, and four exceed that for an entry.
+    let commands = [
+        (Command::Put(replace("l1")), true),
+        (Command::Put(replace("s1")), false),
+        (Command::DeleteRange(delete(single("l2"))), true),
+        (Command::DeleteRange(delete(between("l3", "l5"))), true),
+        (Command::DeleteRange(delete(between("s2", "s3"))), false),
+        (
+            txn(vec![read(everything()), Operation::Put(replace("l5"))]),
+            true,
+        ),
+        (txn(vec![read(single("s3")), read(single("s4"))]), true),
+        (txn(vec![read(single("s3"))]), false),
+        (Command::Put(replace("s4")), true),
+        (put("l6", "without prev_kv"), false),
+    ];
+    let run = |level, awaited| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut machine = open(dir.path());
+        apply(&mut machine, &[Command::RaiseLevel { level }]);
+        for number in 1..=6 {
+            let large = put(&format!("l{number}"), &"l".repeat(5000));
+            apply(
+                &mut machine,
+                &[large, put(&format!("s{number}"), &"s".repeat(1000))],
+            );
+        }
+        let batch = encode(&commands.clone().map(|(command, _)| command));
+        let entry = next(&machine, EntryBody::Commands(batch));
+        let replies = machine.apply_for(&[entry], |_, _| awaited, |_| {});
+        (
+            machine.store().state_hash().unwrap(),
+            replies.unwrap().concat(),
+        )
+    };
+    let limit = ReplyLimit {
+        command_bytes: 1500,
+        entry_bytes: 4000,
+    };
+    for level in [9, 14] {
+        let (origin, leader) = (
+            run(level, Awaited::Here),
+            run(level, Awaited::Elsewhere(limit)),
+        );
+        assert_eq!(origin.0, leader.0);
+        for (at, (whole, limited)) in origin.1.iter().zip(&leader.1).enumerate() {
+            assert_eq!(limited.is_omitted(), commands[at].1, "command {at}");
+            assert_eq!(limited.revision, whole.revision);
+            assert!(limited.is_omitted() || limited == whole, "command {at}");
+        }
+    }
+}
+
 const STAMPED: &[u8] = include_bytes!("../../../../tests/data/level-11/stamped.batch");
 
 #[test]

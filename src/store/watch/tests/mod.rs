@@ -97,7 +97,7 @@ impl World {
                     }
                     None => {
                         let range = KeyRange::single(key);
-                        txn.delete_range(&range, false, false).unwrap();
+                        txn.delete_range(&range, false, None).unwrap();
                     }
                 }
             }

@@ -133,7 +133,7 @@ fn abandoned_hash_returns_none() {
 
 fn delete(writer: &mut Writer, range: &KeyRange) {
     command(writer, |txn| {
-        txn.delete_range(range, false, false).unwrap();
+        txn.delete_range(range, false, None).unwrap();
     });
 }
 

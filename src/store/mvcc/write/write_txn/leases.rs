@@ -3,7 +3,7 @@
 use super::{COMMAND_BYTES_MAX, KEY_BYTES, ROW_BYTES, WriteTxn};
 use crate::mvcc::leases::pending::{Fence, PendingLease};
 use crate::mvcc::leases::rows::{self as lease_rows, lease_row};
-use crate::mvcc::{Error, Refusal, RequestError};
+use crate::mvcc::{Error, Refusal, RequestError, feature_level};
 use crate::storage::keys;
 use bytes::Bytes;
 use quorate_base::types::{Lease, LeaseId, LeaseMark};
@@ -39,8 +39,9 @@ impl WriteTxn<'_> {
         Ok(())
     }
 
-    /// Deletes a lease and its keys, in key order and in one revision. If the keys exceed the limit for one
-    /// command, deletes as many as fit, keeps the lease and returns `false`. The caller must then revoke again.
+    /// Deletes a lease and its keys, in key order and in one revision. Below [`feature_level::WHOLE_REVOKES`], it
+    /// deletes only as many keys as fit in one command. It then keeps the lease and returns `false`, and the caller must
+    /// revoke again.
     pub fn revoke_lease(
         &mut self,
         id: LeaseId,
@@ -77,7 +78,7 @@ impl WriteTxn<'_> {
             let keys;
             (keys, next) = self.keys_of(id, &from)?;
             for key in keys {
-                if bytes > COMMAND_BYTES_MAX {
+                if bytes > COMMAND_BYTES_MAX && self.level() < feature_level::WHOLE_REVOKES {
                     return Ok(false);
                 }
                 if let Some(old) = self.old(&key, false)? {

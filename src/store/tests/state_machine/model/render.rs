@@ -93,7 +93,7 @@ pub(crate) fn reply(reply: &Reply) -> String {
         Ok(Outcome::Claimed) => "claimed".to_owned(),
         Ok(Outcome::Filled) => "filled".to_owned(),
         Ok(Outcome::AuthChanged) => "changed".to_owned(),
-        Ok(Outcome::TooLong { bytes }) => format!("too long: {bytes} bytes"),
+        Ok(Outcome::Omitted { bytes }) => format!("omitted: {bytes} bytes"),
         Err(refusal) => format!("refused: {refusal}"),
     };
     format!("@{} {result}", reply.revision)

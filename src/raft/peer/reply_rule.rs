@@ -1,0 +1,73 @@
+//! How much of a forwarded batch's replies the leader builds, and what happens to the rest.
+//!
+//! Only the client's own member has reserved memory for a reply. If that member stamped its batch, it builds the replies
+//! itself while it applies the entry.
+
+use super::links::PEER_MESSAGE_BYTES_MAX;
+use quorate_base::memory::{Budget, SMALL_BYTES};
+use quorate_store::mvcc::{FeatureLevel, feature_level};
+use quorate_store::state_machine::ReplyLimit;
+
+/// The small replies of one entry, together.
+const SMALL_REPLIES_BYTES: usize = 1 << 20;
+/// This leaves room in the response for everything but the pairs.
+const MESSAGE_BYTES: usize = PEER_MESSAGE_BYTES_MAX - (1 << 20);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReplyRule {
+    /// The leader returns small replies, so that ordinary writes succeed through a member that has fallen behind. It marks
+    /// the others as omitted, and the sender uses its own.
+    SmallOnly,
+    /// The sender may be a release that takes an omitted reply for an error. So if one doesn't fit, the leader reports an
+    /// unknown outcome, which makes the sender use all of its own replies.
+    AllOrUnknown,
+    /// The sender builds no replies. If one doesn't fit, its client gets an error that says the write was applied.
+    AllOrError,
+}
+
+impl ReplyRule {
+    pub(super) fn of(level: FeatureLevel, is_stamped: bool) -> Self {
+        match is_stamped {
+            true if level >= feature_level::OWN_REPLIES => Self::SmallOnly,
+            true => Self::AllOrUnknown,
+            false => Self::AllOrError,
+        }
+    }
+
+    pub fn limit(self, budget: Budget) -> ReplyLimit {
+        // Each pair is in the reply, and in its encoding.
+        let fits = budget.response_max().map_or(usize::MAX, |it| it / 2);
+        let (command_bytes, entry_bytes) = match self {
+            Self::SmallOnly => (SMALL_BYTES, SMALL_REPLIES_BYTES),
+            // The sender can do without the replies, so take little of what this member's own clients need.
+            Self::AllOrUnknown => (MESSAGE_BYTES, MESSAGE_BYTES.min(fits / 8)),
+            Self::AllOrError => (MESSAGE_BYTES, MESSAGE_BYTES.min(fits)),
+        };
+        ReplyLimit {
+            command_bytes,
+            entry_bytes,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_builds_large_replies_only_for_members_that_may_need_them() {
+        let budget = Budget {
+            limit: Some(256 << 20),
+        };
+        let mebibytes = |level, is_stamped, budget| {
+            ReplyRule::of(level, is_stamped).limit(budget).entry_bytes >> 20
+        };
+        assert_eq!(mebibytes(14, true, budget), 1);
+        assert_eq!(mebibytes(14, true, Budget::default()), 1);
+        assert_eq!(mebibytes(13, true, budget), 4);
+        // A member that is catching up doesn't know the cluster's level yet.
+        assert_eq!(mebibytes(14, false, budget), 32);
+        assert_eq!(mebibytes(9, false, budget), 32);
+        assert_eq!(mebibytes(9, false, Budget::default()), 63);
+    }
+}

@@ -1,0 +1,59 @@
+//! Who waits for a command's reply, and so how much of it this member builds.
+//!
+//! Every member could compute every reply. Skipping one never changes the state, because rejections are decided first.
+
+use super::outcome::{Outcome, Reply};
+use crate::mvcc::Error;
+use quorate_base::memory::Allowance;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    /// The reply has no pairs, and must not be sent to a client.
+    No,
+    /// By a client of another member. A reply beyond the limit becomes [`Outcome::Omitted`].
+    Elsewhere(ReplyLimit),
+    /// By a client of this member, which reserved the memory before the command was proposed.
+    Here,
+}
+
+/// The memory for the pairs that a leader returns to other members.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplyLimit {
+    pub command_bytes: usize,
+    /// For all such commands of one log entry together.
+    pub entry_bytes: usize,
+}
+
+/// Keeps the replies of one log entry within their limits.
+#[derive(Default)]
+pub(super) struct ReplyMeter {
+    used_bytes: usize,
+}
+
+impl ReplyMeter {
+    /// Runs `apply` with the allowance for the reply's pairs, or with `None` if it can skip them.
+    pub(super) fn build(
+        &mut self,
+        awaited: Awaited,
+        apply: impl FnOnce(Option<&mut Allowance<'_>>) -> Result<Reply, Error>,
+    ) -> Result<Reply, Error> {
+        let limit = match awaited {
+            Awaited::No => return apply(None),
+            Awaited::Here => return apply(Some(&mut Allowance::default())),
+            Awaited::Elsewhere(limit) => limit,
+        };
+        let left = limit.entry_bytes.saturating_sub(self.used_bytes);
+        let mut allowance = Allowance::up_to(limit.command_bytes.min(left));
+        let mut reply = apply(Some(&mut allowance))?;
+        match (&mut reply.result, allowance.shortfall()) {
+            (Ok(outcome), Some(bytes)) => {
+                *outcome = Outcome::Omitted {
+                    bytes: bytes as u64,
+                };
+            }
+            (Ok(_), None) => self.used_bytes += allowance.needed(),
+            (Err(_), _) => {}
+        }
+        Ok(reply)
+    }
+}

@@ -1,0 +1,77 @@
+//! The replies to writes that a follower forwards: the leader builds the small ones, and the follower builds them all.
+
+use crate::harness::auth::put;
+use crate::harness::{Cluster, eventually};
+use futures_util::FutureExt;
+use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
+use std::time::Duration;
+
+/// Returns the leader and a follower.
+async fn roles(cluster: &Cluster) -> (usize, usize) {
+    for number in 0..3 {
+        cluster.gets_all_features(number).await;
+    }
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    cluster.put(follower, "small", "old").await;
+    (leader, follower)
+}
+
+fn replacing(key: &str) -> PutRequest {
+    PutRequest {
+        prev_kv: true,
+        ..put(key, "new")
+    }
+}
+
+#[tokio::test]
+async fn follower_answers_from_its_own_log_if_the_leaders_response_is_lost() {
+    // With this election timeout, the request would time out before the silent connection is given up.
+    let cluster = Cluster::started_with_slow_elections(3);
+    let (leader, follower) = roles(&cluster).await;
+    cluster.cuts.hold_responses(follower, leader);
+    let response = cluster.kv(follower).put(replacing("small")).await.unwrap();
+    assert_eq!(response.into_inner().prev_kv.unwrap().value, "old");
+    cluster.cuts.heal();
+    cluster.converged().await;
+}
+
+#[tokio::test]
+async fn follower_that_cannot_apply_gets_only_small_replies_from_the_leader() {
+    let cluster = Cluster::started_with_election_timeout(3, Duration::from_secs(2));
+    let (leader, follower) = roles(&cluster).await;
+    let value = "v".repeat(100_000);
+    cluster.put(follower, "large", &value).await;
+    cluster.gates[follower].hang();
+    let mut kv = cluster.kv(follower);
+    let mut large = tokio::spawn(async move { kv.put(replacing("large")).await });
+    eventually("the leader to apply the put", async || {
+        (cluster.get(leader, "large", false).await? == "new").then_some(())
+    })
+    .await;
+    let small = cluster.kv(follower).put(replacing("small")).await.unwrap();
+    assert_eq!(small.into_inner().prev_kv.unwrap().value, "old");
+    assert!((&mut large).now_or_never().is_none());
+    cluster.gates[follower].release();
+    let large = large.await.unwrap().unwrap().into_inner();
+    assert!(large.prev_kv.unwrap().value == value);
+}
+
+#[tokio::test]
+async fn reply_through_a_follower_can_be_larger_than_a_message_between_members() {
+    let cluster = Cluster::started_with_slow_elections(3);
+    let (leader, follower) = roles(&cluster).await;
+    let value = "v".repeat(1_500_000);
+    for number in 0..46 {
+        cluster.put(leader, &format!("k{number}"), &value).await;
+    }
+    let delete = DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: true,
+    };
+    let mut kv = cluster.kv(follower).max_decoding_message_size(usize::MAX);
+    let deleted = kv.delete_range(delete).await.unwrap().into_inner();
+    assert_eq!((deleted.deleted, deleted.prev_kvs.len()), (46, 46));
+    assert!(deleted.prev_kvs.iter().all(|it| it.value == value));
+}
