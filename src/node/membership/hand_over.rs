@@ -70,5 +70,5 @@ pub(crate) fn successor(
 }
 
 fn leader_itself(status: &Status) -> Option<NodeId> {
-    (status.role == Role::Leader).then_some(status.voted_for)
+    (status.role == Role::Leader).then_some(status.id)
 }

@@ -58,7 +58,7 @@ impl StalledLeader {
     ) -> std::io::Result<()> {
         let passed = self.stopwatch.lap();
         // A deposed leader keeps its role until its disk has saved the new vote.
-        let is_deposed = status.leader.is_some_and(|it| it != status.voted_for);
+        let is_deposed = status.leader.is_some_and(|it| it != status.id);
         if status.role != Role::Leader || is_deposed {
             (self.unapplied, self.uncommitted, self.unreachable) = Default::default();
             refresh_write_delay(consensus, status);
@@ -91,7 +91,7 @@ impl StalledLeader {
         status: &Status,
         passed: Duration,
     ) -> Option<(&'static str, Vec<NodeId>)> {
-        let (me, limit) = (status.voted_for, consensus.election_timeout());
+        let (me, limit) = (status.id, consensus.election_timeout());
         let voters = Voters::of(consensus, me, &status.voters);
         let index = |at: Option<Position>| at.map_or(0, |at| at.index);
         let (applied, committed) = (index(status.applied), index(status.committed));

@@ -1,5 +1,6 @@
 //! The state of a member's consensus: role, term, leader and log positions.
 
+use crate::log::Vote as LogVote;
 use crate::type_config::{LogId, Membership, TypeConfig, position_of};
 use openraft::{RaftMetrics, ServerState};
 use quorate_base::types::{NodeId, Position};
@@ -31,9 +32,11 @@ pub struct Status {
     pub role: Role,
     /// The leader, unless it has been silent for too long.
     pub leader: Option<NodeId>,
+    pub id: NodeId,
+    /// The newest term that this member knows. It can be later than that of `saved_vote`.
     pub term: u64,
-    pub voted_for: NodeId,
-    pub vote_committed: bool,
+    /// The last vote that is on disk. Never combine its parts with `term`: that could name a leader that nobody elected.
+    pub saved_vote: LogVote,
     pub last_log_index: Option<u64>,
     pub committed: Option<Position>,
     /// The commit position that the leader last reported. This member's log can end before it.
@@ -64,8 +67,12 @@ impl Status {
             role,
             leader: metrics.current_leader,
             term: metrics.current_term,
-            voted_for: metrics.vote.leader_id.voted_for,
-            vote_committed: metrics.vote.committed,
+            id: metrics.id,
+            saved_vote: LogVote {
+                term: metrics.vote.leader_id.term,
+                node: metrics.vote.leader_id.voted_for,
+                committed: metrics.vote.committed,
+            },
             last_log_index: metrics.last_log_index,
             committed: position(&metrics.local_committed),
             cluster_committed: position(&metrics.cluster_committed),
@@ -79,5 +86,20 @@ impl Status {
                 .collect(),
             membership,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::type_config::vote_of;
+
+    #[test]
+    fn new_term_is_not_attributed_to_the_leader_of_the_last_saved_vote() {
+        let mut metrics = RaftMetrics::<TypeConfig>::new_initial(1);
+        (metrics.current_term, metrics.vote) = (5, vote_of(4, 2, true));
+        let status = Status::from_metrics(&metrics);
+        let LogVote { term, node, .. } = status.saved_vote;
+        assert_eq!((status.term, term, node), (5, 4, 2));
     }
 }

@@ -43,9 +43,9 @@ fn fill(answer: &mut peer::InspectResponse, consensus: &Consensus) {
     let store = consensus.store().load();
     let stats = log.stats();
     answer.vote = Some(peer::Vote {
-        term: status.term,
-        node: status.voted_for,
-        committed: status.vote_committed,
+        term: status.saved_vote.term,
+        node: status.saved_vote.node,
+        committed: status.saved_vote.committed,
     });
     answer.term = status.term;
     answer.leader = status.leader.unwrap_or(0);

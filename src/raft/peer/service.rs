@@ -20,7 +20,8 @@ use crate::fatal::FatalError;
 use crate::peer::append::heartbeat::{self, Purpose};
 use crate::peer::append::server;
 use crate::repair::donor::Donor;
-use crate::snapshot::receive::{Refused, SnapshotReceiver, check_position, higher_vote};
+use crate::snapshot::receive::{Refused, SnapshotReceiver, check_position};
+use crate::snapshot::rejection::higher_vote;
 use crate::snapshot::snapshots::Snapshots;
 use crate::type_config::{TypeConfig, Vote, position_of};
 use crate::wire::{self, WireError};
@@ -453,10 +454,10 @@ impl Peer for PeerService {
         request: Request<peer::SnapshotOffer>,
     ) -> Result<Response<peer::SnapshotAnswer>, Status> {
         let caller = self.caller(&request).await?;
-        let status = self.consensus()?.status();
+        let consensus = self.consensus()?;
         let offer = request.into_inner();
         let vote = self.sender_of(caller, offer.vote)?;
-        if let Some(higher) = higher_vote(&status, &vote) {
+        if let Some(higher) = higher_vote(consensus.last_vote(), &vote) {
             return Ok(Response::new(peer::SnapshotAnswer {
                 held_bytes: Vec::new(),
                 vote: Some(wire::vote_to_proto(&higher)),
@@ -464,7 +465,7 @@ impl Peer for PeerService {
             }));
         }
         let last = offer.last.map(wire::position_from_proto);
-        check_position(last, &vote, status.committed)?;
+        check_position(last, &vote, consensus.status().committed)?;
         let offered = self.shared.receiver.offered(vote.leader_id.term, offer);
         let offered = offered.await;
         let (held_bytes, ticket) = offered.map_err(|reason| self.refuse_snapshot(reason))?;

@@ -16,7 +16,7 @@
 //! snapshot on disk, with its [`label`] and [`manifest`].
 //!
 //! * From leader to follower: [`refresh`] rebuilds an outdated snapshot, [`send`] offers it, and
-//!   [`receive`] replies with the bytes that it already has. The files then travel over a separate
+//!   [`receive`] replies with the bytes that it already has, or with a [`rejection`]. The files then travel over a separate
 //!   [`channel`] to the [`writer`]. [`transfers`] keeps the subsequent log entries until the
 //!   follower has them.
 //! * A backup copies the state without creating a snapshot ([`state_copy`]). [`rate_limit`]
@@ -31,6 +31,7 @@ pub(super) mod manifest;
 pub(super) mod rate_limit;
 pub(super) mod receive;
 pub(super) mod refresh;
+pub(super) mod rejection;
 pub(super) mod send;
 pub(super) mod snapshots;
 pub(super) mod state_copy;

@@ -9,9 +9,8 @@ use super::label::Label;
 use super::manifest::{OLDEST_SNAPSHOT_FORMAT, SNAPSHOT_FORMAT_VERSION};
 use super::snapshots::{Snapshot, Snapshots};
 use super::writer::{Checksums, receive_files};
-use crate::consensus::status::Status as MemberStatus;
 use crate::fatal::FatalError;
-use crate::type_config::{Vote, vote_of};
+use crate::type_config::Vote;
 use crate::wire::{self, WireError};
 use parking_lot::Mutex as SyncMutex;
 use quorate_base::env::disk::free_bytes_min;
@@ -19,7 +18,6 @@ use quorate_base::env::{Disk, Stream, Traffic};
 use quorate_base::types::Position;
 use quorate_proto::peer;
 use quorate_store::mvcc::Store;
-use std::cmp::Ordering;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -300,14 +298,6 @@ impl SnapshotReceiver {
             _ => internal(error),
         })
     }
-}
-
-/// Returns this member's vote if it is higher than the sender's, so that a deposed leader can't disrupt the new
-/// leader's transfer.
-pub(crate) fn higher_vote(status: &MemberStatus, vote: &Vote) -> Option<Vote> {
-    let own = vote_of(status.term, status.voted_for, status.vote_committed);
-    let is_lower = vote.partial_cmp(&own).is_none_or(Ordering::is_lt);
-    is_lower.then_some(own)
 }
 
 /// Validates a snapshot's position, because it comes from the network.

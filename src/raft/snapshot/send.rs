@@ -9,6 +9,7 @@ use super::dir::SnapshotDir;
 use super::label::Label;
 use super::manifest::SNAPSHOT_FORMAT_VERSION;
 use super::rate_limit::RateLimit;
+use super::rejection::vote_to_adopt;
 use super::snapshots::Snapshot;
 use crate::peer::links::PeerLinks;
 use crate::type_config::Vote;
@@ -55,7 +56,9 @@ pub(crate) async fn send(
         .await?
         .into_inner();
     if let Some(higher) = answer.vote {
-        return wire::vote_from_proto(Some(higher)).map_err(internal);
+        let higher = wire::vote_from_proto(Some(higher)).map_err(internal)?;
+        return vote_to_adopt(&vote, &higher)
+            .ok_or_else(|| Status::unavailable("the member is saving a vote"));
     }
     let ticket = answer.ticket;
     let connection = channel::open(&links.dialler, ticket).await;

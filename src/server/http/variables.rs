@@ -56,7 +56,7 @@ fn raft_status(node: &Node) -> Value {
     json!({
         "id": hex(node.replica.identity.member_id),
         "term": status.term,
-        "vote": hex(status.voted_for),
+        "vote": hex(status.saved_vote.node),
         "commit": status.committed.map_or(0, |at| at.index),
         "lead": hex(status.leader.unwrap_or(0)),
         "raftState": state,

@@ -1,0 +1,52 @@
+//! The vote with which a member rejects a deposed leader's snapshot, and what that leader makes of it.
+
+use crate::type_config::{Vote, vote_of};
+
+/// Returns the receiver's vote if it is from a later term than the sender's, so that a deposed leader can't disrupt the
+/// new leader's transfer. `own` must be a whole vote from the log.
+pub(crate) fn higher_vote(own: Option<Vote>, sender: &Vote) -> Option<Vote> {
+    own.filter(|own| own.leader_id.term > sender.leader_id.term)
+}
+
+/// What the sender tells openraft about a rejection, or `None` if it must offer the snapshot again.
+///
+/// Released members can answer with their new term and the leader of an old one. openraft would accept that leader without
+/// an election, so the answer never counts as committed. And it would take a vote that isn't higher for the receipt of an
+/// installed snapshot.
+pub(super) fn vote_to_adopt(sent: &Vote, answer: &Vote) -> Option<Vote> {
+    let higher = higher_vote(Some(*answer), sent)?.leader_id;
+    Some(vote_of(higher.term, higher.voted_for, false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_later_term_rejects_a_snapshot() {
+        let sender = vote_of(4, 1, true);
+        for own in [vote_of(3, 2, true), vote_of(4, 2, false), sender] {
+            assert_eq!(higher_vote(Some(own), &sender), None);
+        }
+        assert_eq!(higher_vote(None, &sender), None);
+        let later = Some(vote_of(5, 2, false));
+        assert_eq!(higher_vote(later, &sender), later);
+    }
+
+    #[test]
+    fn rejection_elects_no_leader() {
+        let sent = vote_of(4, 1, true);
+        for leader in [1, 2] {
+            let adopted = vote_to_adopt(&sent, &vote_of(5, leader, true));
+            assert_eq!(adopted, Some(vote_of(5, leader, false)));
+        }
+    }
+
+    #[test]
+    fn rejection_never_counts_as_an_installed_snapshot() {
+        let sent = vote_of(4, 1, true);
+        for answer in [vote_of(4, 2, true), sent, vote_of(3, 2, true)] {
+            assert_eq!(vote_to_adopt(&sent, &answer), None);
+        }
+    }
+}
