@@ -226,15 +226,12 @@ impl Scrubber {
     ) -> io::Result<Option<String>> {
         let list = async || {
             let dir = dir.clone();
-            // RocksDB may be switching to a new MANIFEST at this moment.
-            self.worker
-                .run(move || StateFile::list(&dir).or_else(|_| StateFile::list(&dir)))
-                .await?
+            self.worker.run(move || StateFile::list(&dir)).await?
         };
         let read_all = async {
             for file in list().await? {
                 let link = verified.as_ref().map(|it| it.join(file.name()));
-                // A compaction may have removed it since it was listed.
+                // A compaction or a switch of MANIFEST may have removed it since it was listed.
                 if let Err(error) = self.read(file.clone(), link).await
                     && list().await?.contains(&file)
                 {

@@ -1,5 +1,6 @@
 //! Copies an open engine's directory, for snapshots and backups.
 
+use super::manifest::{CURRENT, manifest_name};
 use super::table_sums::tables;
 use super::{Engine, Error, format};
 use quorate_base::env::disk::{Disk, read_file, write_file_durably};
@@ -8,7 +9,6 @@ use rocksdb::checkpoint::Checkpoint;
 use std::io;
 use std::path::Path;
 
-pub(super) const CURRENT: &str = "CURRENT";
 const PIECE_BYTES: usize = 1 << 20;
 
 impl Engine {
@@ -46,19 +46,8 @@ fn can_copy_instead(error: &str) -> bool {
     error.contains("while link file") || error.contains("No such file")
 }
 
-/// The name of the MANIFEST that the engine in `dir` uses.
-pub(super) fn manifest_name(dir: &Path) -> io::Result<String> {
-    let current = read_file(&RealDisk, &dir.join(CURRENT))?.unwrap_or_default();
-    let name = str::from_utf8(&current)
-        .ok()
-        .and_then(|it| it.strip_suffix('\n'));
-    Ok(name
-        .filter(|it| !it.is_empty())
-        .ok_or(io::ErrorKind::NotFound)?
-        .to_owned())
-}
-
-/// Any prefix of a MANIFEST describes a consistent state, as it does after a crash.
+/// Any prefix of a MANIFEST describes a consistent state, as it does after a crash. While deletions are disabled, a
+/// MANIFEST also stays after a switch.
 fn copy_live_files(from: &Path, to: &Path) -> io::Result<()> {
     let name = manifest_name(from)?;
     let manifest = read_file(&RealDisk, &from.join(&name))?.ok_or(io::ErrorKind::NotFound)?;

@@ -15,6 +15,7 @@
 //! * `headroom`: the disk space that they need.
 //! * `resize`: changes how much memory an open engine uses.
 //! * `checkpoint`: copies of the directory, with or without hard links.
+//! * `manifest`: finds the MANIFEST, even while RocksDB switches to a new one.
 //! * `rescue`: notices lost files, and copies the rows that are still readable.
 //! * `state_files`: reads the files against their checksums.
 //! * [`batch`]: changes that are written atomically.
@@ -32,6 +33,7 @@ mod filters;
 pub mod format;
 mod headroom;
 pub mod keys;
+mod manifest;
 pub mod options;
 mod rescue;
 mod resize;

@@ -35,6 +35,11 @@ const READ_AHEAD_BYTES: usize = MIB / 4;
 /// The maximum size of each of RocksDB's two info log files.
 const LOG_BYTES: usize = 8 * MIB;
 
+/// RocksDB starts a new MANIFEST once the old one has this size, and is twice as large as a new one would be. Its default is
+/// 1 GiB, which checks and snapshots would read into memory.
+pub(super) const MANIFEST_BYTES: usize = MIB;
+const MANIFEST_GROWTH: &str = "max_manifest_space_amp_pct=100";
+
 /// A file is compacted immediately if 7/8 of any run of this many rows are tombstones. A seek to the first live row has
 /// to skip tombstones, at a few million per second. That slows down clients that consume a queue of keys, and the count
 /// index when it splits a segment.
@@ -107,7 +112,7 @@ impl EngineOptions {
         let background = self.background.database_options();
         let mut options = with(
             &mut Options::default(),
-            &format!("{checksums};{background}"),
+            &format!("{checksums};{MANIFEST_GROWTH};{background}"),
         )?;
         if !self.serves {
             options = with(&mut options, FILLING)?;
@@ -145,6 +150,7 @@ impl EngineOptions {
         // Without a size limit, RocksDB's info log (`LOG`) grows until the next restart.
         options.set_max_log_file_size(LOG_BYTES);
         options.set_keep_log_file_num(2);
+        options.set_max_manifest_file_size(MANIFEST_BYTES);
         Ok(options)
     }
 

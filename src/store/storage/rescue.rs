@@ -1,7 +1,7 @@
 //! Notices that another program has deleted or truncated one of the engine's files, and saves the rows elsewhere.
 //! RocksDB keeps every table open, so a deleted one can still be read.
 
-use super::checkpoint::{CURRENT, manifest_name};
+use super::manifest::{CURRENT, across_switches, manifest_name};
 use super::{Bounds, Engine, EngineOptions, Error, Family, Scan, format};
 use quorate_base::env::disk_real::RealDisk;
 use quorate_base::env::{Disk, LostFile};
@@ -25,7 +25,7 @@ impl Engine {
     pub fn check_files(&self) -> Result<(), LostFile> {
         let dir = self.dir();
         LostFile::check_length(&RealDisk, &dir.join(format::FILE), 1)?;
-        self.check_manifest()?;
+        across_switches(dir, || self.check_manifest())?;
         let tables = || self.db.live_files().unwrap_or_default();
         for table in tables() {
             let path = dir.join(table.name.trim_start_matches('/'));

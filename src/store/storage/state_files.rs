@@ -1,7 +1,7 @@
 //! Lists the files that make up a state, and reads them against their recorded checksums.
 
-use super::checkpoint::{CURRENT, manifest_name};
 use super::format;
+use super::manifest::{CURRENT, across_switches, manifest_name};
 use super::table_sums::tables;
 use crc_fast::{CrcAlgorithm, Digest};
 use quorate_base::env::disk::{is_damage, read_file};
@@ -31,6 +31,10 @@ pub struct StateFileReader {
 impl StateFile {
     /// The MANIFEST in use. Without one, RocksDB would create an empty state and delete the tables.
     pub fn manifest(dir: &Path) -> io::Result<PathBuf> {
+        across_switches(dir, || Self::find_manifest(dir))
+    }
+
+    fn find_manifest(dir: &Path) -> io::Result<PathBuf> {
         let current = dir.join(CURRENT);
         let name = manifest_name(dir).map_err(naming(&current))?;
         match RealDisk.list(dir)?.contains(&name) {
@@ -41,10 +45,13 @@ impl StateFile {
 
     /// Also verifies the MANIFEST. Blocks.
     pub fn list(dir: &Path) -> io::Result<Vec<Self>> {
-        let manifest = Self::manifest(dir)?;
-        let bytes = read_file(&RealDisk, &manifest).map_err(naming(&manifest))?;
-        let tables = tables(&bytes.unwrap_or_default());
-        let tables = tables.map_err(|_| damaged(&manifest, "is damaged"))?;
+        let (manifest, bytes) = across_switches(dir, || {
+            let manifest = Self::find_manifest(dir)?;
+            let bytes = read_file(&RealDisk, &manifest).map_err(naming(&manifest))?;
+            let bytes = bytes.ok_or_else(|| damaged(&manifest, "is missing or unusable"))?;
+            io::Result::Ok((manifest, bytes))
+        })?;
+        let tables = tables(&bytes).map_err(|_| damaged(&manifest, "is damaged"))?;
         let format = dir.join(format::FILE);
         let format = RealDisk.exists(&format)?.then_some(format);
         let small = [manifest, dir.join(CURRENT)].into_iter().chain(format);

@@ -1,8 +1,13 @@
 //! Snapshot transfers between members under load.
 
+use super::backup::{restored, save};
 use crate::harness::{Cluster, eventually};
+use quorate::config::Config;
+use quorate::proto::etcdserverpb::DefragmentRequest;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 #[tokio::test]
 #[ignore = "slow"]
@@ -42,4 +47,49 @@ async fn slow_snapshot_transfer_under_load_is_not_repeated() {
     // The log that was retained for the transfer is eventually purged.
     let kept = cluster.last_log(leader).await;
     cluster.put_until_purged_past(leader, kept).await;
+}
+
+/// A MANIFEST records each table's first and last key, and every snapshot flushes. So long keys make it switch often.
+#[tokio::test]
+async fn snapshots_backups_and_file_checks_work_across_switches_of_manifest() {
+    let mut cluster = Cluster::new(3);
+    cluster.snapshot_count = 20;
+    for number in 0..3 {
+        let config = Config {
+            scrub_interval: Some(Duration::from_millis(1)),
+            ..cluster.config(number)
+        };
+        cluster.start_with(number, config);
+    }
+    cluster.put(0, "before", "1").await;
+    let leader = cluster.leader().await;
+    let away = (leader + 1) % 3;
+    let last = cluster.last_log(away).await;
+    cluster.stop(away);
+    let (key, dir) = ("z".repeat(200_000), tempfile::tempdir().unwrap());
+    let state = cluster.data_dir(leader).join("member/state-000001/CURRENT");
+    let (mut manifests, mut backup) = (BTreeSet::new(), None);
+    for round in 0..20 {
+        cluster.put(leader, &key, &round.to_string()).await;
+        backup = Some((save(&cluster, leader, dir.path()).await, round));
+        let defragment = DefragmentRequest {};
+        let mut maintenance = cluster.maintenance(leader);
+        maintenance.defragment(defragment).await.unwrap();
+        manifests.insert(std::fs::read_to_string(&state).unwrap());
+        if manifests.len() == 3 {
+            break;
+        }
+    }
+    assert_eq!(manifests.len(), 3, "the MANIFEST keeps growing");
+    cluster.put_until_purged_past(leader, last).await;
+    cluster.start(away);
+    cluster.wait_for_snapshot(away).await;
+    cluster.converged().await;
+    let repairs = cluster.inspect(leader).await.unwrap().repairs.unwrap();
+    assert_eq!((repairs.total, repairs.state_damage.as_str()), (0, ""));
+
+    let ((backup, round), mut other) = (backup.unwrap(), Cluster::new(1));
+    restored(&other, 0, &backup);
+    other.start(0);
+    assert_eq!(other.get(0, &key, false).await, Some(round.to_string()));
 }
