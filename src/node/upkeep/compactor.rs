@@ -90,10 +90,10 @@ impl Compactor {
                 Err(_) => return,
             }
             let now = self.store.load_full();
-            match self.worker.run(move || now.merge_event_files()).await {
+            match self.worker.run(move || now.merge_small_files()).await {
                 Ok(Ok(false)) => {}
-                Ok(Ok(true)) => tracing::debug!("merged small event files"),
-                Ok(Err(error)) => tracing::warn!(%error, "cannot merge small event files"),
+                Ok(Ok(true)) => tracing::debug!("merged small files"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot merge small files"),
                 Err(_) => return,
             }
             if is_due {

@@ -291,7 +291,12 @@ impl Engine {
     }
 
     /// Compacts a key range. Other compactions can run at the same time.
-    fn compact(&self, family: Family, from: Option<&[u8]>, to: Option<&[u8]>) -> Result<(), Error> {
+    pub(super) fn compact(
+        &self,
+        family: Family,
+        from: Option<&[u8]>,
+        to: Option<&[u8]>,
+    ) -> Result<(), Error> {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         options.set_bottommost_level_compaction(match to {

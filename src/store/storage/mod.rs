@@ -13,6 +13,7 @@
 //! * `background`: when flushes and compactions run. A simulation waits for them.
 //! * `filters`: the rows that compactions leave out.
 //! * `headroom`: the disk space that they need.
+//! * `small_files`: merges the files that RocksDB never would.
 //! * `resize`: changes how much memory an open engine uses.
 //! * `checkpoint`: copies of the directory, with or without hard links.
 //! * `manifest`: finds the MANIFEST, even while RocksDB switches to a new one.
@@ -37,6 +38,7 @@ mod manifest;
 pub mod options;
 mod rescue;
 mod resize;
+mod small_files;
 mod state_files;
 mod table_sums;
 pub mod varint;

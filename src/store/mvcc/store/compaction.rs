@@ -13,7 +13,7 @@
 //! filter that RocksDB runs whenever it rewrites a file, and by a full rewrite once about a third of the history rows
 //! are obsolete.
 //!
-//! Even if the store is never compacted, its small event files are merged ([`Store::merge_event_files`]).
+//! Even if the store is never compacted, its small files are merged ([`Store::merge_small_files`]).
 //!
 //! [`UndoRetention`]: super::head::UndoRetention
 
@@ -135,8 +135,16 @@ impl Store {
         Ok(step)
     }
 
-    /// Merges the newest event files if there are many, and returns whether it did. Blocks, so never call it on the
-    /// apply thread.
+    /// Merges small files if there are many, and returns whether it did. Blocks, so never call it on the apply thread.
+    pub fn merge_small_files(&self) -> Result<bool, Error> {
+        let mut has_merged = self.merge_event_files()?;
+        for family in Family::ALL.into_iter().filter(|it| *it != Family::Events) {
+            has_merged |= self.engine.merge_small_files(family)?;
+        }
+        Ok(has_merged)
+    }
+
+    /// Merges the newest event files if there are many, and returns whether it did.
     ///
     /// Events are written in key order, so their files never overlap and RocksDB never merges them. Each flush
     /// would leave a file that is kept open, is linked into every snapshot, and stays forever if the store is never
