@@ -33,16 +33,17 @@ impl KeyCounter {
         }
     }
 
-    /// Starts counting the keys of the current state, unless a count was already started. The state
-    /// machine adopts the result if its state hasn't been replaced by then.
+    /// Starts counting the keys of the current state, unless that was already started and the store hasn't asked again. The
+    /// state machine adopts the result if its state hasn't been replaced by then.
     pub(crate) fn start(&self) {
         let store = self.store.load();
-        if store.is_counted() {
+        let is_requested = store.take_census_request();
+        if store.is_counted() && !is_requested {
             return;
         }
         let store = Arc::downgrade(&store);
         let mut begun = self.begun.lock();
-        if begun.ptr_eq(&store) {
+        if begun.ptr_eq(&store) && !is_requested {
             return;
         }
         *begun = store.clone();

@@ -5,6 +5,8 @@
 //! few events and takes over the result (`Writer::adopt`). Until then, counts scan their range and every new key needs
 //! a lookup.
 //!
+//! The scan is repeated when the filter holds mostly deleted keys, so that it grows with the data and not with uptime.
+//!
 //! Because the scan reads every live key anyway, it also verifies them against the checksum in the head ([`Digest`]).
 
 use super::index::CountIndex;
@@ -161,6 +163,27 @@ mod tests {
         let index = writer.latest.index.as_ref().unwrap();
         index.check(&writer.store().engine.latest());
         index.total()
+    }
+
+    #[test]
+    fn filter_forgets_deleted_keys_once_they_are_most_of_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = open(dir.path());
+        let store = writer.store().clone();
+        write(&mut writer, 0..2000, 0..0);
+        let requests = (1..36).filter(|round| {
+            let at = round * 2000;
+            write(&mut writer, at..at + 2000, at - 2000..at);
+            store.take_census_request()
+        });
+        assert_eq!(requests.count(), 1);
+        let census = KeyCensus::take(&store, || true).unwrap().unwrap();
+        write(&mut writer, 72_000..72_010, 70_000..70_005);
+        writer.adopt(census).unwrap();
+        assert_eq!(counted(&writer), 2005);
+        let has = |number: &u64| writer.may_have(&key(*number));
+        assert!((70_005..72_010).all(|it| has(&it)));
+        assert!((0..70_000).filter(has).count() < 100);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use quorate_base::env::LostFile;
 use quorate_base::memory::Budget;
 use quorate_base::types::{Position, Revision};
 use std::path::Path;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::watch;
 
@@ -161,6 +161,7 @@ pub struct Store {
     marks: Mutex<Marks>,
     /// See [`Store::in_hand`].
     in_hand: AtomicU64,
+    pub(in crate::mvcc) is_census_due: AtomicBool,
     /// Options whose sizes the writer has yet to adopt.
     pub(in crate::mvcc) resized: Mutex<Option<StoreOptions>>,
     hash_seed: u64,
@@ -192,6 +193,7 @@ impl Store {
             lease_feed: LeaseFeed::default(),
             marks: Mutex::new(marks),
             in_hand: AtomicU64::new(0),
+            is_census_due: AtomicBool::new(false),
             resized: Mutex::new(None),
             hash_seed: options.hash_seed,
             auth_changed: options.auth_changed.clone(),
@@ -256,6 +258,11 @@ impl Store {
 
     pub(in crate::mvcc) fn hash_seed(&self) -> u64 {
         self.hash_seed
+    }
+
+    /// Whether the writer has asked for another [`KeyCensus`](crate::mvcc::KeyCensus) since the last call.
+    pub fn take_census_request(&self) -> bool {
+        self.is_census_due.swap(false, Ordering::Relaxed)
     }
 
     /// Whether the count index is ready. After startup, counts scan their range until it is.

@@ -6,9 +6,9 @@
 //! All bits of a key are in one cache line. The filter grows in layers: when one is full, a new one of four times
 //! the size is added. So an idle member stays small, and growing never rereads keys.
 //!
-//! Keys are never removed. Putting a deleted key again costs a wasted lookup, but a live key is always found. When
-//! the largest layer is full, after 22 million new keys, the filter is dropped. Every put then needs a lookup until
-//! the store is reopened and its live keys are scanned ([`KeyCensus`](crate::mvcc::KeyCensus)).
+//! Keys are never removed. Putting a deleted key again costs a wasted lookup, but a live key is always found. Once
+//! most of its keys are deleted, the filter is rebuilt from the live ones ([`KeyCensus`](crate::mvcc::KeyCensus)). If the
+//! largest layer fills up, at 22 million keys, the filter is dropped, and every put needs a lookup.
 
 use bytes::Bytes;
 use std::hint::black_box;
@@ -24,6 +24,10 @@ const FIRST_KEYS: usize = 1 << 14;
 const GROWTH: usize = 4;
 /// Layers hold from 16 thousand to 16 million keys, and take 43 MiB in total.
 const LAYERS_MAX: u32 = 6;
+/// The filter is stale once it has this many keys, and this many times the live ones. So a rebuild reads at most one key for
+/// every two that were created since the last.
+const STALE_KEYS_MIN: u64 = 1 << 16;
+const STALE_FACTOR: u64 = 3;
 
 /// One CPU cache line.
 #[derive(Clone, Copy, Default)]
@@ -81,6 +85,8 @@ pub struct KeyFilter {
     layers: Vec<Layer>,
     /// The hash seed. It is secret, so that clients cannot choose keys that collide.
     seed: u64,
+    /// The keys that have used capacity, or would have. `None` once the filter has been reported as stale.
+    added: Option<u64>,
 }
 
 impl KeyFilter {
@@ -88,13 +94,23 @@ impl KeyFilter {
         Self {
             layers: vec![Layer::new(FIRST_KEYS)],
             seed,
+            added: Some(0),
         }
     }
 
     /// A filter that contains every key.
     pub fn matching_all(seed: u64) -> Self {
-        let layers = Vec::new();
-        Self { layers, seed }
+        Self {
+            layers: Vec::new(),
+            seed,
+            added: None,
+        }
+    }
+
+    /// Whether the filter should be rebuilt. Returns true only once.
+    pub fn turns_stale(&mut self, live_keys: u64) -> bool {
+        let limit = STALE_KEYS_MIN.max(live_keys.saturating_mul(STALE_FACTOR));
+        self.added.take_if(|added| *added >= limit).is_some()
     }
 
     /// Loads the filter's cache lines for `keys` into the CPU cache. Separate lookups would stall on memory one at a
@@ -120,6 +136,7 @@ impl KeyFilter {
 
     pub fn add(&mut self, key: &[u8]) {
         let Some(last) = self.layers.last_mut() else {
+            self.added = self.added.map(|it| it + 1);
             return;
         };
         let hash = xxh3_64_with_seed(key, self.seed);
@@ -130,6 +147,7 @@ impl KeyFilter {
             return;
         }
         last.add(hash, &bits);
+        self.added = self.added.map(|it| it + 1);
         if last.remaining > 0 {
             return;
         }

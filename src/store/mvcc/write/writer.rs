@@ -17,6 +17,7 @@ use bytes::Bytes;
 use quorate_base::canary::{Canary, planted};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 pub struct Writer {
     pub(in crate::mvcc) store: Arc<Store>,
@@ -117,6 +118,11 @@ impl Writer {
         Ok(())
     }
 
+    #[cfg(test)]
+    pub(in crate::mvcc) fn may_have(&self, key: &[u8]) -> bool {
+        self.filter.may_contain(key)
+    }
+
     /// Loads the live versions of `keys` into the cache, if reads are slow. Has no other effect.
     pub fn prefetch<'k>(&mut self, keys: impl Iterator<Item = &'k Bytes>) -> Result<(), Error> {
         prefetch::prefetch(self, keys)
@@ -212,6 +218,11 @@ impl Writer {
         // harmless.
         for key in &created {
             self.filter.add(key);
+        }
+        // The head is that of the previous batch.
+        let live_keys = self.latest.head.digest.keys + created.len() as u64;
+        if !self.is_staging && self.filter.turns_stale(live_keys) {
+            self.store.is_census_due.store(true, Ordering::Relaxed);
         }
         Ok(())
     }
