@@ -323,7 +323,24 @@ impl Snapshots {
             // The next startup removes the partial snapshot.
             tracing::debug!(%error, "cannot remove partial snapshot");
         }
-        Ok(self.adopt(built?))
+        let snapshot = self.adopt(built?);
+        let index = snapshot.meta.last_log_id.map_or(0, |it| it.index);
+        if let Err(error) = self.remove_received_before(index) {
+            tracing::warn!(%error, "cannot remove a partly received snapshot");
+        }
+        Ok(snapshot)
+    }
+
+    /// An interrupted transfer is kept so that it can resume. It never will if this member has caught up from a log instead.
+    fn remove_received_before(&self, index: u64) -> io::Result<()> {
+        for name in self.disk().list(self.dir())? {
+            let id = name.strip_prefix("recv-");
+            let last = id.and_then(|id| u64::from_str_radix(id.split('-').nth(1)?, 16).ok());
+            if last.is_some_and(|last| last < index) {
+                self.disk().remove_dir_all(&self.dir().join(name))?;
+            }
+        }
+        Ok(())
     }
 
     fn build_in(&self, store: &Store, tmp: &Path) -> io::Result<Snapshot> {

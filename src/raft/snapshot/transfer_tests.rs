@@ -78,6 +78,21 @@ async fn interrupted_transfer_resumes_where_it_stopped() {
 }
 
 #[tokio::test]
+async fn interrupted_transfer_is_removed_once_the_member_has_passed_it() {
+    let leader = Fixture::new();
+    let sent = leader.built(20).await;
+    for (applied, is_kept) in [(19, true), (21, false)] {
+        let follower = Fixture::new();
+        let cut = transfer(&sent, &follower, |bytes| bytes.truncate(100));
+        assert!(cut.await.is_err());
+        follower.built(applied).await;
+        let names = follower.snapshots.disk().list(follower.snapshots.dir());
+        let is_partial = |name: &String| name.starts_with("recv-");
+        assert_eq!(names.unwrap().iter().any(is_partial), is_kept);
+    }
+}
+
+#[tokio::test]
 async fn files_without_an_offer_are_refused() {
     let (leader, follower) = (Fixture::new(), Fixture::new());
     let sent = leader.built(4).await;
