@@ -21,6 +21,9 @@ const WAITING_MAX: usize = 1024;
 /// bcrypt ignores any bytes beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 
+/// The cache starts over at this size, because it never hears that a user was deleted.
+const CACHED_USERS_MAX: usize = 16_384;
+
 type Cache = Arc<Mutex<HashMap<Box<str>, Verified>>>;
 
 /// A password that was verified.
@@ -100,7 +103,7 @@ impl Passwords {
             let is_right =
                 std::str::from_utf8(&hash).is_ok_and(|hash| matches_hash(&password, hash));
             if is_right {
-                cache.lock().insert(name, Verified { hash, keyed });
+                remember(&cache, name, Verified { hash, keyed });
             }
             is_right
         })
@@ -125,6 +128,14 @@ impl Passwords {
         let done = self.workers[next].run(job).await;
         done.map_err(|_| NodeError::Stopped)
     }
+}
+
+fn remember(cache: &Cache, name: Box<str>, verified: Verified) {
+    let mut cache = cache.lock();
+    if cache.len() >= CACHED_USERS_MAX {
+        cache.clear();
+    }
+    cache.insert(name, verified);
 }
 
 fn is_cached(cache: &Cache, name: &str, hash: &Bytes, keyed: &[u8; 32]) -> bool {
@@ -188,6 +199,22 @@ mod tests {
         assert!(!passwords.is_right("v", Some(new), "old").await.unwrap());
         let empty = passwords.is_right("u", Some(Bytes::new()), "").await;
         assert!(!empty.unwrap(), "an empty hash matches nothing");
+    }
+
+    #[test]
+    fn cache_does_not_keep_every_user_who_ever_logged_in() {
+        let (cache, hash, keyed) = (Cache::default(), Bytes::new(), [0; 32]);
+        for name in (0..=CACHED_USERS_MAX).map(|it| it.to_string()) {
+            let hash = hash.clone();
+            remember(&cache, name.as_str().into(), Verified { hash, keyed });
+        }
+        assert!(cache.lock().len() <= CACHED_USERS_MAX);
+        assert!(is_cached(
+            &cache,
+            &CACHED_USERS_MAX.to_string(),
+            &hash,
+            &keyed
+        ));
     }
 
     #[test]
