@@ -1,23 +1,16 @@
 # Sourced by scripts/release: the program that ships, made small.
 # shellcheck shell=bash
 
-# A guard against growth that nobody intended. Three cloud clients and the table of Kubernetes' fields are inside.
-PROGRAM_BYTES_MAX=47000000
-
 # Whether a program starts on every Linux.
 is_static() { ! readelf --program-headers --wide "$1" | grep -q INTERP; }
 
 # strip_program FROM TO
 strip_program() {
-    local bytes
     # The build ID is a hash that includes the debug information, and so the paths of the build.
     "$(tool strip)" --strip-all --remove-section=.comment --remove-section=.note.gnu.build-id -o "$2" "$1"
     chmod 755 "$2"
     if ! is_static "$2"; then
         [ -n "$PROGRAM" ] || die "$1 is not static"
         say "$1 needs shared libraries: what is made of it starts on machines like this one only"
-        return
     fi
-    bytes="$(stat --format=%s "$2")"
-    [ "$bytes" -le "$PROGRAM_BYTES_MAX" ] || die "the program has $bytes bytes, more than $PROGRAM_BYTES_MAX"
 }

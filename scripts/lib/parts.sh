@@ -266,9 +266,23 @@ shipped_lacks_bugs() (
     done
 )
 
-part shipped full alone "checks that the release binary has no planted bugs, and runs the demo with it"
+# A guard against growth that nobody intended. Three cloud clients and the table of Kubernetes' fields are inside.
+SHIPPED_BYTES_MAX=47000000
+
+# shipped_is_small PROGRAM
+shipped_is_small() {
+    local bytes
+    mkdir -p "$SMOKE_DIR"
+    strip --strip-all -o "$SMOKE_DIR/stripped" "$1"
+    bytes="$(stat --format=%s "$SMOKE_DIR/stripped")"
+    say "the program has $bytes bytes"
+    [ "$bytes" -le "$SHIPPED_BYTES_MAX" ] || die "that is more than $SHIPPED_BYTES_MAX"
+}
+
+part shipped full alone "checks that the release binary is small and has no planted bugs, and runs the demo with it"
 part_shipped() {
     build_release
+    shipped_is_small "$SHIPPED"
     shipped_lacks_bugs "$SHIPPED"
     QUORATE_BIN="$SHIPPED" "$LOCAL" demo
 }
