@@ -1,5 +1,5 @@
-// A closed loop of calls through etcd's Go client, for scripts/bench. It prints the number of calls, the seconds that they
-// took, and their p99 in milliseconds.
+// Calls through etcd's Go client, in a closed loop or at a fixed rate, for scripts/bench. It prints the number of calls, the
+// seconds that they took, and their p99 in milliseconds.
 package main
 
 import (
@@ -25,7 +25,7 @@ var (
 	connections = flag.Int("connections", 16, "connections, which are spread over the endpoints")
 	valueBytes  = flag.Int("value-bytes", 256, "the size of a put")
 	duration    = flag.Duration("duration", 5*time.Second, "how long to send calls")
-	pause       = flag.Duration("pause", 0, "a caller's rest after each call")
+	interval    = flag.Duration("interval", 0, "each caller starts a call this often, even if its earlier ones haven't ended")
 	retries     = flag.Bool("retry", false, "repeat a failed call until the end, instead of exiting")
 )
 
@@ -48,10 +48,11 @@ func send(client *clientv3.Client, value []byte, random *rand.ChaCha8) error {
 	return err
 }
 
-func loop(client *clientv3.Client, end time.Time) (latencies []time.Duration) {
+// newCall returns a function that sends one call. It must not be used concurrently.
+func newCall(client *clientv3.Client, end time.Time) func() {
 	value := bytes.Repeat([]byte("v"), *valueBytes)
 	random := rand.NewChaCha8([32]byte(fmt.Appendf(nil, "%032d", rand.Uint64())))
-	for begun := time.Now(); begun.Before(end); begun = time.Now() {
+	return func() {
 		err := send(client, value, random)
 		for err != nil && *retries && time.Now().Before(end) {
 			err = send(client, value, random)
@@ -59,9 +60,32 @@ func loop(client *clientv3.Client, end time.Time) (latencies []time.Duration) {
 		if err != nil && !*retries {
 			log.Fatal(err)
 		}
-		latencies = append(latencies, time.Since(begun))
-		time.Sleep(*pause)
 	}
+}
+
+func closedLoop(client *clientv3.Client, end time.Time) (latencies []time.Duration) {
+	call := newCall(client, end)
+	for begun := time.Now(); begun.Before(end); begun = time.Now() {
+		call()
+		latencies = append(latencies, time.Since(begun))
+	}
+	return latencies
+}
+
+// openLoop measures each call from when it was due, so that a stall counts for every call that it delays.
+func openLoop(client *clientv3.Client, end time.Time) []time.Duration {
+	first := time.Now().Add(rand.N(*interval))
+	latencies := make([]time.Duration, end.Sub(first) / *interval)
+	var calls sync.WaitGroup
+	for number := range latencies {
+		due := first.Add(time.Duration(number) * *interval)
+		time.Sleep(time.Until(due))
+		calls.Go(func() {
+			newCall(client, end)()
+			latencies[number] = time.Since(due)
+		})
+	}
+	calls.Wait()
 	return latencies
 }
 
@@ -83,6 +107,10 @@ func main() {
 			log.Fatal(err)
 		}
 		clients[number] = client
+	}
+	loop := closedLoop
+	if *interval > 0 {
+		loop = openLoop
 	}
 	var all sync.WaitGroup
 	latencies := make([][]time.Duration, *callers)

@@ -6,7 +6,7 @@ use crate::bench::load::Keys;
 use crate::bench::setup::Setup;
 use anyhow::Result;
 
-const QUIET: &str = "-retry -callers=3 -connections=3 -pause=20ms";
+const QUIET: &str = "-retry -callers=3 -connections=3 -interval=20ms";
 const FLOODS: [(&str, &str); 3] = [
     ("small puts", "-callers=5000"),
     ("large puts", "-callers=200 -value-bytes=200000"),
