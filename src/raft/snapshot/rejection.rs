@@ -1,4 +1,4 @@
-//! The vote with which a member rejects a deposed leader's snapshot, and what that leader makes of it.
+//! The vote with which a member rejects a deposed leader's snapshot, and how that leader handles it.
 
 use crate::type_config::{Vote, vote_of};
 
@@ -12,10 +12,11 @@ pub(crate) fn higher_vote(own: Option<Vote>, sender: &Vote) -> Option<Vote> {
 ///
 /// Released members can answer with their new term and the leader of an old one. openraft would accept that leader without
 /// an election, so the answer never counts as committed. And it would take a vote that isn't higher for the receipt of an
-/// installed snapshot.
+/// installed snapshot. A vote for the sender itself would leave it leading its old term, which openraft asserts against.
 pub(super) fn vote_to_adopt(sent: &Vote, answer: &Vote) -> Option<Vote> {
     let higher = higher_vote(Some(*answer), sent)?.leader_id;
-    Some(vote_of(higher.term, higher.voted_for, false))
+    let is_for_sender = higher.voted_for == sent.leader_id.voted_for;
+    (!is_for_sender).then(|| vote_of(higher.term, higher.voted_for, false))
 }
 
 #[cfg(test)]
@@ -36,10 +37,9 @@ mod tests {
     #[test]
     fn rejection_elects_no_leader() {
         let sent = vote_of(4, 1, true);
-        for leader in [1, 2] {
-            let adopted = vote_to_adopt(&sent, &vote_of(5, leader, true));
-            assert_eq!(adopted, Some(vote_of(5, leader, false)));
-        }
+        let adopted = |leader| vote_to_adopt(&sent, &vote_of(5, leader, true));
+        assert_eq!(adopted(1), None);
+        assert_eq!(adopted(2), Some(vote_of(5, 2, false)));
     }
 
     #[test]
