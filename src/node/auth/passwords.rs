@@ -21,7 +21,7 @@ const WAITING_MAX: usize = 1024;
 /// bcrypt ignores any bytes beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// The cache starts over at this size, because it never hears that a user was deleted.
+/// The cache starts over at this size, because deleted users are never removed from it.
 const CACHED_USERS_MAX: usize = 16_384;
 
 type Cache = Arc<Mutex<HashMap<Box<str>, Verified>>>;

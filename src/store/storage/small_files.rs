@@ -12,6 +12,8 @@ use std::ops::Range;
 /// This many small neighbors in one level are merged.
 const RUN_FILES: usize = 32;
 const SMALL_BYTES: u64 = (FILE_BYTES / RUN_FILES) as u64;
+/// A merge also rewrites the files of other levels that overlap the run. If that is more than this, it waits for RocksDB.
+const REWRITTEN_BYTES_MAX: u64 = 3 * FILE_BYTES as u64;
 
 impl Engine {
     /// Merges one run of small files, and returns whether there was one. Blocks.
@@ -29,7 +31,7 @@ impl Engine {
                 files.push((keys, file.size as u64));
             }
         }
-        let Some(run) = levels.into_values().find_map(first_run) else {
+        let Some(run) = cheap_run(&Vec::from_iter(levels.into_values())) else {
             return Ok(false);
         };
         self.compact(family, Some(&run.start), Some(&run.end))?;
@@ -37,22 +39,37 @@ impl Engine {
     }
 }
 
-/// The keys of the first run of small files in a level, as far as they fit in one file.
-fn first_run(mut files: Vec<FileRange>) -> Option<Range<Vec<u8>>> {
-    files.sort_by(|a, b| a.0.start.cmp(&b.0.start));
-    let mut runs = files.split(|(_, bytes)| *bytes > SMALL_BYTES);
-    let (run, mut total) = (runs.find(|run| run.len() >= RUN_FILES)?, 0);
-    let fitting = run.iter().take_while(|(_, bytes)| {
-        total += bytes;
-        total <= FILE_BYTES as u64
-    });
-    Some(run.first()?.0.start.clone()..fitting.last()?.0.end.clone())
+/// The keys of the first run of small files that is cheap to merge.
+fn cheap_run(levels: &[Vec<FileRange>]) -> Option<Range<Vec<u8>>> {
+    let is_cheap = |run: &Range<Vec<u8>>| {
+        let files = levels.iter().flatten();
+        let overlapping = files.filter(|(keys, _)| keys.start <= run.end && run.start <= keys.end);
+        overlapping.map(|(_, bytes)| bytes).sum::<u64>() <= REWRITTEN_BYTES_MAX
+    };
+    levels.iter().find_map(|files| {
+        let mut files = Vec::from_iter(files);
+        files.sort_by(|a, b| a.0.start.cmp(&b.0.start));
+        let runs = files.split(|(_, bytes)| *bytes > SMALL_BYTES);
+        runs.flat_map(|run| run.chunks_exact(RUN_FILES))
+            .map(|run| run[0].0.start.clone()..run[RUN_FILES - 1].0.end.clone())
+            .find(is_cheap)
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::storage::{BackgroundWork, EngineOptions};
+
+    #[test]
+    fn small_files_are_not_merged_with_many_large_ones_below_them() {
+        let files =
+            |keys: Range<u8>, bytes| Vec::from_iter(keys.map(|it| (vec![it]..vec![it], bytes)));
+        let large = files(0..32, FILE_BYTES as u64);
+        assert_eq!(cheap_run(&[files(0..40, 1000), large.clone()]), None);
+        let run = cheap_run(&[files(0..64, 1000), large]);
+        assert_eq!(run, Some(vec![32]..vec![63]));
+    }
 
     #[test]
     fn number_of_files_stays_bounded_when_keys_ascend_or_descend() {

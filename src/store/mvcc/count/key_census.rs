@@ -10,18 +10,20 @@
 //! Because the scan reads every live key anyway, it also verifies them against the checksum in the head ([`Digest`]).
 
 use super::index::CountIndex;
-use crate::mvcc::Error;
 use crate::mvcc::hash::digest::Digest;
 use crate::mvcc::store::row::{read_current, read_event};
 use crate::mvcc::store::{Floor, Store};
 use crate::mvcc::write::key_filter::KeyFilter;
+use crate::mvcc::{Error, Head};
 use crate::storage::{Bounds, Family, Scan, View, keys};
 use quorate_base::types::Revision;
 use std::sync::Arc;
 
-/// Maximum number of revisions left for the writer to catch up on. This takes the writer only milliseconds, even if
-/// each revision has many keys.
+/// Maximum number of revisions left for the writer to catch up on. This takes the writer only milliseconds, unless
+/// one of them is a huge delete.
 const LEFT_MAX: Revision = 500;
+/// A repeated census starts over if the writer would have to catch up on more events than this.
+const LEFT_BYTES_MAX: u64 = 4 << 20;
 
 pub struct KeyCensus {
     store: Arc<Store>,
@@ -29,6 +31,8 @@ pub struct KeyCensus {
     filter: KeyFilter,
     /// The revision that the census has reached.
     revision: Revision,
+    /// The total size of the events up to there.
+    event_bytes: u64,
     /// Keeps the events after `revision` from being removed.
     floor: Arc<Floor>,
 }
@@ -46,6 +50,7 @@ impl KeyCensus {
             while store.revision() - census.revision > LEFT_MAX && is_wanted() {
                 let view = store.view()?;
                 census.follow(view.rows(), view.revision())?;
+                census.event_bytes = view.head().event_bytes;
                 census.floor = Arc::clone(&view.published().floor);
             }
             Ok(Some(census))
@@ -77,12 +82,17 @@ impl KeyCensus {
             index,
             filter,
             revision: view.revision(),
+            event_bytes: view.head().event_bytes,
             floor: Arc::clone(&view.published().floor),
         }))
     }
 
     pub(in crate::mvcc) fn is_of(&self, store: &Arc<Store>) -> bool {
         Arc::ptr_eq(&self.store, store)
+    }
+
+    pub(in crate::mvcc) fn is_far_behind(&self, head: &Head) -> bool {
+        head.event_bytes.saturating_sub(self.event_bytes) > LEFT_BYTES_MAX
     }
 
     pub(in crate::mvcc) fn into_parts(self) -> (CountIndex, KeyFilter) {

@@ -109,6 +109,10 @@ impl Writer {
         if !census.is_of(&self.store) {
             return Ok(());
         }
+        if self.latest.index.is_some() && census.is_far_behind(&self.latest.head) {
+            self.store.is_census_due.store(true, Ordering::Relaxed);
+            return Ok(());
+        }
         let followed = census.follow(&self.store.engine.latest(), self.latest.head.revision);
         followed.inspect_err(|error| self.store.record_damage(error))?;
         let (index, filter) = census.into_parts();

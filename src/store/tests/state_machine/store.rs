@@ -563,7 +563,6 @@ fn range_delete_limit_depends_on_the_feature_level() {
     assert_eq!(delete_all(&mut machine), refused(before));
 }
 
-/// `a` is stamped for term 3, `b` has no stamp, and `c` is stamped for term 2.
 #[test]
 fn lease_ends_in_one_revision_from_level_14() {
     let dir = tempfile::tempdir().unwrap();
@@ -667,6 +666,7 @@ fn replies_for_other_members_are_whole_or_omitted_and_leave_the_same_state() {
     }
 }
 
+/// `a` is stamped for term 3, `b` has no stamp, and `c` is stamped for term 2.
 const STAMPED: &[u8] = include_bytes!("../../../../tests/data/level-11/stamped.batch");
 
 #[test]
