@@ -69,6 +69,21 @@ impl Router {
         }
     }
 
+    /// Gives the callers of large replies those that this member builds when it applies their entry.
+    async fn answer_from_own_log(self, callers: Unanswered, receipt: Receipt, deadline: Instant) {
+        let fate = tokio::select! {
+            biased;
+            fate = timeout_at(deadline, receipt.fate()) => fate.unwrap_or(Fate::Unknown),
+            // Dropping the callers tells them that the member has stopped.
+            _ = self.consensus.stopped() => return,
+        };
+        callers.answer(match fate {
+            Fate::Applied(_, replies) => replies,
+            // This member is too far behind, or got the entry in a snapshot.
+            Fate::Lost | Fate::Unknown => Vec::new(),
+        });
+    }
+
     async fn hears_of_term_after(&self, term: u64) {
         let mut leaders = self.consensus.leader_watch();
         while leaders.hint_and_term().1 <= term
@@ -117,7 +132,7 @@ impl Router {
                     Some(receipt) if !leads => {
                         let deadline = batch.deadline;
                         let left = batch.answer_in_part(done.replies);
-                        tokio::spawn(answer_from_own_log(left, receipt, deadline));
+                        tokio::spawn(self.clone().answer_from_own_log(left, receipt, deadline));
                         return None;
                     }
                     Some(_) | None => break Ok(done),
@@ -209,7 +224,7 @@ impl Router {
                 sent.unwrap_or(Attempt::Failed(NodeError::TimeoutConnectionLost))
             }
             () = outruns_leader => {
-                // Under load, the response is often just behind the entry, and it has the leader's pace.
+                // Under load, the response is often just behind the entry, and it carries the leader's batch limit.
                 tokio::spawn(timeout(self.consensus.timers().heartbeat, call));
                 Attempt::Unknown
             }
@@ -245,15 +260,6 @@ enum Attempt {
     /// The batch may be in a log. Only its receipt can tell.
     Unknown,
     Failed(NodeError),
-}
-
-/// Gives the callers of large replies those that this member builds when it applies their entry.
-async fn answer_from_own_log(callers: Unanswered, receipt: Receipt, deadline: Instant) {
-    callers.answer(match timeout_at(deadline, receipt.fate()).await {
-        Ok(Fate::Applied(_, replies)) => replies,
-        // This member is too far behind, or got the entry in a snapshot.
-        Ok(Fate::Lost | Fate::Unknown) | Err(_) => Vec::new(),
-    });
 }
 
 /// Sends a batch to the leader, once.

@@ -35,12 +35,12 @@ impl ReplyRule {
     }
 
     pub fn limit(self, budget: Budget) -> ReplyLimit {
-        // Each pair is in the reply, and in its encoding.
-        let fits = budget.response_max().map_or(usize::MAX, |it| it / 2);
+        // This member accepts as much from its own clients. Each pair is in the reply, and in its encoding.
+        let fits = budget.write_max().map_or(usize::MAX, |it| it / 2);
         let (command_bytes, entry_bytes) = match self {
             Self::SmallOnly => (SMALL_BYTES, SMALL_REPLIES_BYTES),
             // The sender can do without the replies, so take little of what this member's own clients need.
-            Self::AllOrUnknown => (MESSAGE_BYTES, MESSAGE_BYTES.min(fits / 8)),
+            Self::AllOrUnknown => (MESSAGE_BYTES, MESSAGE_BYTES.min(fits / 12)),
             Self::AllOrError => (MESSAGE_BYTES, MESSAGE_BYTES.min(fits)),
         };
         ReplyLimit {
@@ -66,8 +66,8 @@ mod tests {
         assert_eq!(mebibytes(14, true, Budget::default()), 1);
         assert_eq!(mebibytes(13, true, budget), 4);
         // A member that is catching up doesn't know the cluster's level yet.
-        assert_eq!(mebibytes(14, false, budget), 32);
-        assert_eq!(mebibytes(9, false, budget), 32);
+        assert_eq!(mebibytes(14, false, budget), 48);
+        assert_eq!(mebibytes(9, false, budget), 48);
         assert_eq!(mebibytes(9, false, Budget::default()), 63);
     }
 }
