@@ -43,6 +43,14 @@ async fn follower_that_cannot_apply_gets_only_small_replies_from_the_leader() {
     let value = "v".repeat(100_000);
     cluster.put(follower, "large", &value).await;
     cluster.gates[follower].hang();
+    // A member applies committed entries without waiting for its own disk, until too many of them are unwritten.
+    eventually("the follower to stop taking entries", async || {
+        for _ in 0..10 {
+            cluster.put(leader, "filler", "").await;
+        }
+        (cluster.last_log(follower).await + 20 < cluster.last_log(leader).await).then_some(())
+    })
+    .await;
     let mut kv = cluster.kv(follower);
     let mut large = tokio::spawn(async move { kv.put(replacing("large")).await });
     eventually("the leader to apply the put", async || {

@@ -91,5 +91,6 @@ async fn snapshots_backups_and_file_checks_work_across_switches_of_manifest() {
     let ((backup, round), mut other) = (backup.unwrap(), Cluster::new(1));
     restored(&other, 0, &backup);
     other.start(0);
+    other.put(0, "after", "1").await;
     assert_eq!(other.get(0, &key, false).await, Some(round.to_string()));
 }
