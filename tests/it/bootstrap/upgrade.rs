@@ -291,7 +291,7 @@ async fn large_replies_reach_their_clients_beside_651d2e4() {
     small.arg("--memory-limit-bytes=67108864");
     members[0].restart_with(small, &words(&flags[0]));
     members[1].restart_with(serve(new), &words(&flags[1]));
-    members.iter().for_each(Server::becomes_ready);
+    members[..2].iter().for_each(Server::becomes_ready);
     let value = "v".repeat(1_500_000);
     for (next, origin, keys) in [(0, 2, 2), (0, 1, 2), (2, 1, 46)] {
         let leader = eventually("a leader", async || members.iter().position(leads)).await;
