@@ -4,6 +4,7 @@
 //! | module | contents |
 //! |---|---|
 //! | [`trial`] | `quorate-lab judge`, which applies everything below to any store |
+//! | [`partition`] | the commands that `cluster-tests` and `quorate-lab` share |
 //! | [`cluster`] | the cluster under test: real processes, a simulation, or only endpoints |
 //! | [`supervisor`] | intercepts a member's file system calls to list, delay, fail or undo them |
 //! | [`member_client`] [`dial`] [`caller`] | a client without hidden retries, its channel and its token |
@@ -42,11 +43,11 @@ pub mod list;
 pub mod member_client;
 pub mod metrics;
 pub mod observe;
+pub mod partition;
 pub mod raw;
 pub mod report;
 pub mod run;
 pub mod schedule;
-#[cfg(feature = "product")]
 pub mod script;
 pub mod shrink;
 #[cfg(feature = "product")]

@@ -5,28 +5,26 @@ use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::judge::judge;
 use crate::schedule::nemesis::{CATALOGUE, COMBINED, Nemesis};
+use crate::script::STORIES;
 use crate::workload::Workload;
-use anyhow::{Context as _, Result};
+use anyhow::Result;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use std::fmt::Write as _;
-use std::path::Path;
 
 /// A name and its description.
 type Entry = (String, String);
 
-/// Formats the whole list, including the scripts in `home`.
-pub fn text(home: Option<&Path>) -> Result<String> {
+/// Formats the whole list.
+pub fn text() -> Result<String> {
     let mut text = String::new();
-    let mut sections = vec![
+    let sections = [
         ("Features (--require)", described::<Feature>()),
         ("Faults (--nemesis), with sample values", faults()),
         ("Workloads (--workload)", described::<Workload>()),
         ("Judges of a run with faults", judges()),
+        ("Stories (cluster-tests/golden/*.script)", stories()),
     ];
-    if let Some(home) = home {
-        sections.push(("Stories (cluster-tests/golden/*.script)", stories(home)?));
-    }
     for (title, entries) in sections {
         let width = entries.iter().map(|(name, _)| name.len()).max();
         let width = width.unwrap_or(0);
@@ -92,25 +90,16 @@ fn judges() -> Vec<Entry> {
         .collect()
 }
 
-/// Lists the scripts. The first line of each is its description.
-fn stories(home: &Path) -> Result<Vec<Entry>> {
-    let mut stories = Vec::new();
-    for entry in home
-        .read_dir()
-        .with_context(|| format!("read {}", home.display()))?
-    {
-        let file = entry?.path();
-        let name = file.file_stem().and_then(|name| name.to_str());
-        let script =
-            std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
-        let title = script.lines().next().and_then(|it| it.strip_prefix("# "));
-        let (name, title) = name
-            .zip(title)
-            .with_context(|| format!("{} does not begin with a title", file.display()))?;
-        stories.push((name.to_owned(), title.to_owned()));
-    }
-    stories.sort();
-    Ok(stories)
+/// The first line of a story is its description.
+fn stories() -> Vec<Entry> {
+    let describe = |(name, script): &(&str, &str)| {
+        let title = script.lines().next().unwrap_or_default();
+        (
+            (*name).to_owned(),
+            title.trim_start_matches("# ").to_owned(),
+        )
+    };
+    STORIES.iter().map(describe).collect()
 }
 
 #[cfg(test)]
@@ -120,12 +109,11 @@ mod tests {
 
     #[test]
     fn every_list_entry_appears_once_with_a_description() {
-        let home = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
         for (entries, at_least) in [
             (faults(), CATALOGUE.len() + 1),
             (described::<Workload>(), Workload::ALL.len()),
             (judges(), 35),
-            (stories(&home).unwrap(), 25),
+            (stories(), 25),
         ] {
             assert!(entries.len() >= at_least, "{entries:?}");
             let names: BTreeSet<&String> = entries.iter().map(|(name, _)| name).collect();

@@ -8,9 +8,9 @@ use cluster_tests::cluster::program::Program;
 use cluster_tests::compare::differential::generate::Area;
 use cluster_tests::compare::differential::{self, Plan};
 use cluster_tests::compare::{ctl, gateway, traps};
-use cluster_tests::run::{command, matrix, moving};
+use cluster_tests::run::command;
 use cluster_tests::stress::{self, StressScenario};
-use cluster_tests::{canaries, list, quiet_on_a_closed_pipe, script, sim};
+use cluster_tests::{canaries, list, partition, quiet_on_a_closed_pipe, sim};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -76,19 +76,8 @@ enum Command {
         #[arg(long, value_enum)]
         users_of: Option<Program>,
     },
-    /// Run client workloads while partitioning and killing members, then judge the history and write a report.
-    Run {
-        #[command(flatten)]
-        arguments: command::Arguments,
-        /// Run once for each applicable fault, and write a matrix of the results.
-        #[arg(long, conflicts_with_all = ["schedule", "time", "nemesis"])]
-        all: bool,
-        /// The time budget for --all.
-        #[arg(long, default_value = "40m", value_parser = command::duration)]
-        budget: Duration,
-    },
-    /// Migrate clients from etcd to Quorate and back with `quorate adopt`, while killing members.
-    Move(moving::Arguments),
+    #[command(flatten)]
+    Partition(partition::Command),
     /// List the available faults, workloads, judges and scripted scenarios.
     List,
     /// Judge a recorded run again.
@@ -100,8 +89,6 @@ enum Command {
     },
     /// Plant bugs one at a time, and check that a judge catches each. Requires quorate-canaries.
     Canaries(canaries::Arguments),
-    /// Run scripted scenarios, and compare their output with the recorded output.
-    Script(script::command::Arguments),
     /// Run deterministic simulations. Each seed determines its own cluster, clients and faults.
     Sim(sim::command::Arguments),
     /// Run stress tests: hostile input, watchers that don't read, thousands of leases, and fsync counts.
@@ -198,7 +185,6 @@ fn passed(passed: bool) -> Result<()> {
     Ok(())
 }
 
-#[expect(clippy::too_many_lines, reason = "one arm for each command")]
 fn run(arguments: Arguments) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
@@ -206,16 +192,7 @@ fn run(arguments: Arguments) -> Result<()> {
         .build();
     let runtime = runtime.context("start the runtime")?;
     match arguments.command {
-        Command::Run {
-            arguments,
-            all,
-            budget,
-        } => passed(if all {
-            runtime.block_on(Box::pin(matrix::run(&arguments, budget)))?
-        } else {
-            runtime.block_on(Box::pin(command::run(&arguments)))?
-        }),
-        Command::Move(arguments) => passed(runtime.block_on(Box::pin(moving::run(&arguments)))?),
+        Command::Partition(command) => command.run(&runtime),
         Command::Canaries(arguments) => {
             let caught = runtime.block_on(Box::pin(canaries::run(&arguments)))?;
             anyhow::ensure!(
@@ -229,15 +206,8 @@ fn run(arguments: Arguments) -> Result<()> {
             anyhow::ensure!(passed, "not every seed passed");
             Ok(())
         }
-        Command::Script(arguments) => passed(script::command::run(&arguments, runtime.handle())?),
         Command::List => {
-            print!(
-                "{}",
-                list::text(Some(Path::new(concat!(
-                    env!("CARGO_MANIFEST_DIR"),
-                    "/golden"
-                ))))?
-            );
+            print!("{}", list::text()?);
             Ok(())
         }
         Command::Check { dir, control } => passed(command::check(&dir, control.as_deref())?),

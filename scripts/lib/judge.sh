@@ -31,6 +31,22 @@ judge_finds_lost_writes() {
     reported 'any(.findings[].violations[]; .explanation | startswith("power cut"))'
 }
 
+# The shipped program replays a story and a schedule, away from the clone. The scripts build nothing if they are given programs.
+judge_replays() (
+    set -e
+    local schedule=(--schedule "$SMOKE_DIR/schedule.json" --rate 100 --workload register)
+    mkdir -p "$SMOKE_DIR/bin"
+    cd "$SMOKE_DIR"
+    printf '#!/bin/sh\necho "cargo was called"; exit 1\n' > bin/cargo
+    chmod +x bin/cargo
+    PATH="$SMOKE_DIR/bin:$PATH"
+    echo '{"nodes": 3, "ends-ms": 9000, "steps": [
+        {"at-ms": 3000, "for-ms": 2000, "nemesis": "kill-leader", "fault": {"kind": "kill", "who": "leader"}}]}' > schedule.json
+    says '^1 story as written' "$SHIPPED_LAB" script --program "$SHIPPED" leader_cut_off
+    says ' 1 fault)' "$SHIPPED_LAB" judge --only faults --report replayed "${schedule[@]}" -- "$SHIPPED" serve
+    LAB_BIN="$SHIPPED_LAB" says '1 of 1 faults done' "$ROOT/scripts/partition" --program "$SHIPPED" "${BUSY[@]}" "${schedule[@]}"
+)
+
 # Quorate is started by a script that doesn't `exec`, so kills and cuts have to reach the script's child.
 judge_quorate() {
     local store=(sh -c '"$0" serve "$@"; exit' "$SHIPPED")

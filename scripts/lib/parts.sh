@@ -287,7 +287,7 @@ part_shipped() {
     QUORATE_BIN="$SHIPPED" "$LOCAL" demo
 }
 
-part judge full alone "tests quorate-lab: its exit codes, a store that doesn't sync, and Quorate killed at each system call"
+part judge full alone "tests quorate-lab: its exit codes, replays, a store that doesn't sync, and Quorate killed at each system call"
 part_judge() {
     needs_etcd
     need jq
@@ -295,6 +295,7 @@ part_judge() {
     build_lab_release
     judge_refusals
     judge_finds_lost_writes
+    judge_replays
     judge_quorate
 }
 

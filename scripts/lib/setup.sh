@@ -172,6 +172,23 @@ build_cluster() {
     cargo build --locked --workspace --features quorate/canaries --bin quorate
 }
 
+# Only quorate-lab, which needs neither the server's code nor RocksDB. It is at $STANDALONE_LAB afterward.
+build_lab() {
+    # shellcheck disable=SC2034 # scripts/partition reads it.
+    STANDALONE_LAB="${LAB_BIN:-$TARGET/debug/quorate-lab}"
+    [ -z "${LAB_BIN:-}" ] || return 0
+    setup_compilers
+    cargo build --locked --workspace --no-default-features --bin quorate-lab
+}
+
+# existing_program NAME: its absolute path. The scripts run in $ROOT, so a relative path starts at $CALLED_FROM.
+existing_program() (
+    local path
+    cd "$CALLED_FROM" || exit
+    path="$(type -P -- "$1")" || die "$1 is not an executable file"
+    realpath --no-symlinks -- "$path"
+)
+
 OWN_CRATES=(base bitnami client ctl dev node raft server store)
 
 # The same programs with optimizations, in $OPTIMIZED: the simulation is six times as fast, and clusters keep up with more

@@ -1,12 +1,13 @@
 //! `quorate-lab`: the part of the test harness that is shipped to users. It contains none of Quorate's server code.
 #![allow(clippy::print_stdout, reason = "it talks to a terminal")]
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use clap::Parser;
 use cluster_tests::trial::command::{self, Exit, Failure};
-use cluster_tests::{list, quiet_on_a_closed_pipe};
+use cluster_tests::{list, partition, quiet_on_a_closed_pipe};
 use std::path::PathBuf;
 use std::process::ExitCode;
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// Tells whether a store that speaks etcd v3 keeps its promises.
@@ -21,12 +22,20 @@ enum Command {
     /// and runs clients during kills, power cuts and partitions. Every test starts new members on loopback addresses, with empty
     /// data directories. It needs no root, and uploads nothing.
     Judge(Box<command::Arguments>),
+    #[command(flatten)]
+    Partition(partition::Command),
     /// Recheck the recording of an earlier run with faults
     Check {
-        /// A faults-SEED directory of a report
+        /// A faults-SEED directory of a report, or the report directory of `run`
         dir: PathBuf,
+        /// Judge as `run` does, where remarks count too
+        #[arg(long)]
+        strict: bool,
+        /// The directory of a run to compare with
+        #[arg(long, requires = "strict", value_name = "DIR")]
+        control: Option<PathBuf>,
     },
-    /// List the features, faults, workloads and judges
+    /// List the features, faults, workloads, judges and stories
     List,
 }
 
@@ -34,9 +43,17 @@ fn main() -> ExitCode {
     quiet_on_a_closed_pipe();
     let outcome = match Command::parse() {
         Command::Judge(arguments) => judge(&arguments),
-        Command::Check { dir } => command::check(&dir),
+        Command::Partition(command) => strictly(|runtime| command.run(runtime)),
+        Command::Check {
+            dir, strict: false, ..
+        } => command::check(&dir),
+        Command::Check { dir, control, .. } => strictly(|_| {
+            let passed = cluster_tests::run::command::check(&dir, control.as_deref())?;
+            ensure!(passed, "the run did not pass");
+            Ok(())
+        }),
         Command::List => {
-            print!("{}", list::text(None).unwrap_or_default());
+            print!("{}", list::text().unwrap_or_default());
             Ok(Exit::Kept)
         }
     };
@@ -47,11 +64,20 @@ fn main() -> ExitCode {
     ExitCode::from(exit as u8)
 }
 
+/// Gives a command the exit status that it has in `scripts/partition`: 1 unless it passed.
+fn strictly(command: impl FnOnce(&Runtime) -> anyhow::Result<()>) -> Result<Exit, Failure> {
+    let runtime = Runtime::new().map_err(anyhow::Error::from);
+    let outcome = runtime.and_then(|runtime| command(&runtime));
+    outcome
+        .map(|()| Exit::Kept)
+        .map_err(|error| (Exit::Broken, error))
+}
+
 fn judge(arguments: &command::Arguments) -> Result<Exit, Failure> {
     let failed = |error: std::io::Error| (Exit::Inconclusive, error.into());
     // Adopt the processes that a store's script orphans, so that we can reap them at once.
     nix::sys::prctl::set_child_subreaper(true).unwrap_or_default();
-    let runtime = tokio::runtime::Runtime::new().map_err(failed)?;
+    let runtime = Runtime::new().map_err(failed)?;
     runtime.block_on(async {
         let mut terminated = signal(SignalKind::terminate()).map_err(failed)?;
         let mut hung_up = signal(SignalKind::hangup()).map_err(failed)?;

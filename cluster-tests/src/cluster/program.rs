@@ -6,6 +6,24 @@ use anyhow::{Context, Result, bail};
 use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
+
+/// The value of `--program`.
+static CHOSEN: OnceLock<PathBuf> = OnceLock::new();
+
+/// Makes every Quorate cluster of this process run `path`.
+pub fn choose_quorate(path: &Path) -> Result<()> {
+    let found = which(&path.to_string_lossy());
+    let found = found.with_context(|| format!("--program {}: no such program", path.display()))?;
+    CHOSEN.get_or_init(|| found);
+    Ok(())
+}
+
+/// The Quorate program that the user named, with `--program` or `QUORATE_BIN`.
+pub fn named_quorate() -> Option<PathBuf> {
+    let variable = std::env::var_os("QUORATE_BIN").filter(|it| !it.is_empty());
+    CHOSEN.get().cloned().or(variable.map(PathBuf::from))
+}
 
 /// The servers that the tests can run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -29,20 +47,25 @@ impl fmt::Display for Program {
 }
 
 impl Program {
-    /// Finds the binary. Uses `QUORATE_BIN` or `ETCD_BIN` if set. Otherwise looks for `quorate` next to this program,
-    /// where cargo puts it, or for `etcd` on the `PATH`.
+    /// Finds the binary. Uses [`named_quorate`] or `ETCD_BIN` if set. Otherwise looks for `quorate` next to this
+    /// program, where cargo puts it, or for `etcd` on the `PATH`.
     pub fn binary(self) -> Result<PathBuf> {
-        let named = |variable| std::env::var_os(variable).map(PathBuf::from);
         match self {
             Self::Quorate => {
                 let here = std::env::current_exe().context("where this program is")?;
                 // Also look in the parent directory, because cargo puts test binaries one level deeper.
                 let beside = here.ancestors().skip(1).take(2);
                 let mut beside = beside.map(|dir| dir.join("quorate"));
-                let found = named("QUORATE_BIN").or_else(|| beside.find(|path| path.is_file()));
-                found.with_context(|| format!("there is no quorate next to {}", here.display()))
+                let found = named_quorate().or_else(|| beside.find(|path| path.is_file()));
+                found.with_context(|| {
+                    format!(
+                        "there is no quorate next to {}; name one with --program or QUORATE_BIN",
+                        here.display()
+                    )
+                })
             }
-            Self::Etcd => named("ETCD_BIN")
+            Self::Etcd => std::env::var_os("ETCD_BIN")
+                .map(PathBuf::from)
                 .or_else(|| which("etcd"))
                 .context("there is no etcd on the PATH; scripts/test builds it"),
             Self::Other => bail!("a store's program is part of its command line"),

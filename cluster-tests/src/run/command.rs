@@ -68,12 +68,12 @@ pub fn duration(text: &str) -> Result<Duration> {
         Some(at) => text.split_at(at),
         None => (text, "s"),
     };
-    let number: u64 = number
+    let number: u32 = number
         .parse()
         .with_context(|| format!("{text:?} is not a duration such as 60s or 5m"))?;
     match unit {
-        "s" => Ok(Duration::from_secs(number)),
-        "m" => Ok(Duration::from_secs(number * 60)),
+        "s" => Ok(Duration::from_secs(number.into())),
+        "m" => Ok(Duration::from_secs(u64::from(number) * 60)),
         _ => bail!("{text:?} is not a duration such as 60s or 5m"),
     }
 }

@@ -3,7 +3,7 @@
 //! A row that doesn't fit in the time budget is marked as not run, and does not pass.
 
 use super::command::{Arguments, plan};
-use super::plan::Plan;
+use super::plan::{Plan, invocation};
 use super::verdict::{Judged, conclude, erase_data};
 use crate::judge::finding::{Finding, Verdict};
 use crate::schedule::generate::generate;
@@ -257,7 +257,10 @@ impl Matrix {
             seed,
             ..
         } = self;
-        format!("scripts/partition --all --cluster {cluster} --nodes {nodes} --seed {seed}")
+        format!(
+            "{} --all --cluster {cluster} --nodes {nodes} --seed {seed}",
+            invocation()
+        )
     }
 
     /// Formats the matrix for a terminal.

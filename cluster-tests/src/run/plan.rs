@@ -1,7 +1,8 @@
 //! The plan of a run.
 
 use crate::cluster::endpoints::Endpoints;
-use crate::cluster::store::Store;
+use crate::cluster::program::named_quorate;
+use crate::cluster::store::{Store, shell_line};
 use crate::feature::Feature;
 use crate::schedule::Schedule;
 use crate::workload::Workload;
@@ -94,6 +95,15 @@ pub fn usual_workloads(cluster: &Kind, is_upgraded: bool) -> &'static [Workload]
     }
 }
 
+/// How the user starts a run.
+pub(super) fn invocation() -> String {
+    let name = std::env::args_os().next().unwrap_or_default();
+    match name.to_string_lossy().ends_with("quorate-lab") {
+        true => "quorate-lab run".to_owned(),
+        false => "scripts/partition".to_owned(),
+    }
+}
+
 impl Plan {
     /// The transport between members.
     pub fn carrier(&self) -> &'static str {
@@ -109,10 +119,13 @@ impl Plan {
         if let Some(again) = &self.again {
             return again.clone();
         }
-        let mut words = vec!["scripts/partition".to_owned()];
+        let mut words = vec![invocation()];
         let mut add = |flag: &str, value: String| words.push(format!("{flag} {value}"));
         if self.cluster != Kind::Quorate {
             add("--cluster", self.cluster.to_string());
+        }
+        if let (Kind::Quorate, None, Some(path)) = (&self.cluster, &self.canary, named_quorate()) {
+            add("--program", shell_line(&[path.display().to_string()]));
         }
         if self.nodes != 3 {
             add("--nodes", self.nodes.to_string());

@@ -1,5 +1,6 @@
 //! `cluster-tests script FILE...`: runs scripts and compares their output with the recorded transcripts.
 
+use super::STORIES;
 use super::runner::ScriptRunner;
 use anyhow::{Context as _, Result, bail, ensure};
 use parking_lot::Mutex;
@@ -11,11 +12,10 @@ use tokio::runtime::Handle;
 /// The command-line arguments of `cluster-tests script`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Arguments {
-    /// The scripts to run, such as cluster-tests/golden/*.script.
-    #[arg(required = true)]
+    /// Script files, or the names of built-in stories, which `list` shows (default: all built-in stories).
     pub files: Vec<PathBuf>,
     /// Overwrite the recorded transcripts with the actual output. Review the resulting diff.
-    #[arg(long)]
+    #[arg(long, requires = "files")]
     pub update: bool,
     /// How many scripts run in parallel, each on its own cluster.
     #[arg(long, default_value_t = 2)]
@@ -35,7 +35,11 @@ enum Outcome {
 /// Runs all scripts. Returns true if each one matched its transcript or was recorded.
 pub fn run(arguments: &Arguments, runtime: &Handle) -> Result<bool> {
     let mut waiting = Vec::new();
-    for file in arguments.files.iter().rev() {
+    let mut files = arguments.files.clone();
+    if files.is_empty() {
+        files.extend(STORIES.iter().map(|(name, _)| name.into()));
+    }
+    for file in files.iter().rev() {
         let name = name(file)?;
         ensure!(
             !waiting.iter().any(|(_, known)| *known == name),
@@ -90,8 +94,11 @@ fn name(file: &Path) -> Result<String> {
 }
 
 fn run_script(file: &Path, name: &str, arguments: &Arguments, runtime: &Handle) -> Result<Outcome> {
-    let written = std::fs::read_to_string(file);
-    let written = written.with_context(|| format!("read {}", file.display()))?;
+    let built_in = STORIES.iter().find(|(name, _)| file == Path::new(name));
+    let written = match built_in {
+        Some((_, text)) if !file.is_file() && !arguments.update => (*text).to_owned(),
+        _ => std::fs::read_to_string(file).with_context(|| format!("read {}", file.display()))?,
+    };
     let mut runner = ScriptRunner::new(runtime.clone(), arguments.dir.join(name));
     let seen = match goldenscript::generate(&mut runner, &written) {
         Ok(seen) => seen,

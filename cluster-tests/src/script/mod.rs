@@ -49,3 +49,6 @@ pub mod runner;
 pub mod state;
 pub mod txn_syntax;
 pub mod watches;
+
+/// The name and the text of each script in `cluster-tests/golden`.
+pub const STORIES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/stories.rs"));

@@ -13,7 +13,7 @@ use crate::schedule::Schedule;
 use crate::schedule::generate::ScheduleSpec;
 use crate::workload::Workload;
 use anyhow::Result;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 const SMALL_CLUSTER_FAULTS: &[&str] = &["kill-all", "power-cut"];
@@ -43,6 +43,9 @@ pub struct Arguments {
     /// Which faults (see `quorate-lab list`) [default: kills, power cuts, and with several members, pauses and partitions]
     #[arg(long, value_delimiter = ',', value_name = "FAULTS")]
     pub nemesis: Vec<String>,
+    /// Replay the faults of an earlier run, from its schedule.json
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["nemesis", "time", "fault_time"])]
+    pub schedule: Option<PathBuf>,
     /// How long each fault lasts [default: 3 to 8 seconds]
     #[arg(long, value_parser = duration, value_name = "TIME")]
     pub fault_time: Option<Duration>,
@@ -62,6 +65,9 @@ pub struct Arguments {
 
 impl Arguments {
     pub fn schedule(&self, members: usize, seed: u64) -> Result<Schedule> {
+        if let Some(file) = &self.schedule {
+            return Schedule::read(file, Some(members));
+        }
         let usual = if members < 3 {
             SMALL_CLUSTER_FAULTS
         } else {
@@ -109,7 +115,7 @@ pub async fn run(
             lacks: subject.lacks.clone(),
             nemeses: schedule.names(),
             schedule,
-            schedule_file: None,
+            schedule_file: arguments.schedule.clone(),
             seconds: arguments.time.as_secs(),
             rate: arguments.rate,
             timeout_factor: TIMEOUT_SCALE,
