@@ -1,12 +1,13 @@
-//! Attaches auth tokens to calls.
+//! Attaches auth tokens to calls, and stops the calls that the [namespace] forbids.
 //!
 //! If auth is enabled, the test harness acts as root by default, so its watchers, probes and samplers can ignore auth.
 //! As with [`crate::dial`], the default is process-wide, so it works for one cluster at a time.
 
+use crate::namespace;
 use parking_lot::Mutex;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
-use tonic::{Request, Status};
+use tonic::{GrpcMethod, Request, Status};
 
 /// The default token, for callers without their own.
 static DEFAULT_TOKEN: Mutex<Option<Token>> = Mutex::new(None);
@@ -39,6 +40,15 @@ impl Caller {
 
 impl Interceptor for Caller {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        let method = request
+            .extensions()
+            .get::<GrpcMethod<'_>>()
+            .map_or("", GrpcMethod::method);
+        if !namespace::allows(method) {
+            let why =
+                format!("the laboratory never sends {method} to a cluster that it did not start");
+            return Err(Status::permission_denied(why));
+        }
         let token = self.token.clone().or_else(|| DEFAULT_TOKEN.lock().clone());
         if let Some(token) = token {
             request.metadata_mut().insert("token", token);

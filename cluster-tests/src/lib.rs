@@ -8,6 +8,7 @@
 //! | [`cluster`] | the cluster under test: real processes, a simulation, or only endpoints |
 //! | [`supervisor`] | intercepts a member's file system calls to list, delay, fail or undo them |
 //! | [`member_client`] [`dial`] [`caller`] | a client without hidden retries, its channel and its token |
+//! | [`tls`] [`namespace`] | for a user's own cluster: encrypted channels, and a key prefix that a run stays under |
 //! | [`observe`] [`wait`] | a member's status, and polling with a deadline |
 //! | [`feature`] | the parts of the API that a store may lack |
 //! | [`raw`] | calls with raw bytes as the request |
@@ -42,6 +43,7 @@ pub mod judge;
 pub mod list;
 pub mod member_client;
 pub mod metrics;
+pub mod namespace;
 pub mod observe;
 pub mod partition;
 pub mod raw;
@@ -55,6 +57,7 @@ pub mod sim;
 #[cfg(feature = "product")]
 pub mod stress;
 pub mod supervisor;
+pub mod tls;
 pub mod trial;
 pub mod wait;
 pub mod workload;

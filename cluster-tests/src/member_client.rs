@@ -2,7 +2,7 @@
 //! deadline on every call. It never retries, so the history records every attempt.
 
 use crate::caller::Caller;
-use crate::dial;
+use crate::{dial, namespace};
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::auth_client::AuthClient;
@@ -81,7 +81,7 @@ impl MemberClient {
     /// Puts a key and returns the revision. After an error the put may or may not have taken effect.
     pub async fn put(&mut self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Answer<i64> {
         let request = PutRequest {
-            key: key.into(),
+            key: namespace::key(key),
             value: value.into(),
             ..Default::default()
         };
@@ -96,7 +96,7 @@ impl MemberClient {
             .into_iter()
             .map(|(key, value)| RequestOp {
                 request: Some(OpRequest::RequestPut(PutRequest {
-                    key,
+                    key: namespace::key(key),
                     value,
                     ..Default::default()
                 })),
@@ -114,7 +114,7 @@ impl MemberClient {
     /// A linearizable read of one key, with the store's revision.
     pub async fn get(&mut self, key: impl Into<Bytes>) -> Answer<(i64, Option<KeyValue>)> {
         let request = RangeRequest {
-            key: key.into(),
+            key: namespace::key(key),
             ..Default::default()
         };
         let response = self.kv.range(request).await?.into_inner();
@@ -129,11 +129,13 @@ impl MemberClient {
         let mut at = at;
         let mut all: Vec<KeyValue> = Vec::new();
         loop {
-            let mut key = all.last().map_or_else(Vec::new, |last| last.key.to_vec());
+            let mut key = all
+                .last()
+                .map_or_else(|| namespace::key("").to_vec(), |last| last.key.to_vec());
             key.push(0);
             let request = RangeRequest {
                 key: key.into(),
-                range_end: Bytes::from_static(&[0]),
+                range_end: namespace::range_end("\0"),
                 limit: PAGE_KEYS,
                 revision: at,
                 ..Default::default()

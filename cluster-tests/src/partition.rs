@@ -1,7 +1,9 @@
 //! The commands of `scripts/partition` that need none of Quorate's code. `cluster-tests` and `quorate-lab` both have
 //! them, so the script builds no server if it is given one.
 
+use crate::cluster::access::Access;
 use crate::cluster::program::{self, Program};
+use crate::cluster::warden;
 use crate::run::plan::Kind;
 use crate::run::{command, matrix, moving};
 use crate::script;
@@ -31,6 +33,9 @@ pub enum Command {
         #[command(flatten)]
         server: Server,
     },
+    /// Run the user's fault commands for another process of this program
+    #[command(hide = true)]
+    Warden,
 }
 
 #[derive(clap::Args)]
@@ -45,6 +50,8 @@ pub struct Run {
     budget: Duration,
     #[command(flatten)]
     server: Server,
+    #[command(flatten)]
+    access: Access,
 }
 
 #[derive(clap::Args)]
@@ -76,6 +83,7 @@ impl Command {
                 server.choose()?;
                 runtime.block_on(Box::pin(moving::run(&arguments)))?
             }
+            Self::Warden => return warden::serve(runtime),
         };
         ensure!(passed, "the run did not pass");
         Ok(())
@@ -84,7 +92,14 @@ impl Command {
 
 impl Run {
     async fn perform(self) -> Result<bool> {
-        let arguments = self.arguments;
+        let mut arguments = self.arguments;
+        match &mut arguments.cluster {
+            Kind::Endpoints(endpoints) => endpoints.set_access(self.access)?,
+            _ => ensure!(
+                self.access == Access::default(),
+                "the flags for a running cluster need --cluster endpoints:HOST:PORT,..."
+            ),
+        }
         if arguments.cluster == Kind::Quorate && arguments.canary.is_none() {
             self.server.choose()?;
         } else {

@@ -299,6 +299,15 @@ part_judge() {
     judge_quorate
 }
 
+part own-cluster full alone "runs quorate-lab on a cluster in network namespaces, with TLS and nftables, and checks that it does no harm"
+prepare_own-cluster() { needs_etcd; need curl; need jq; need openssl; PATH="$PATH:/usr/sbin" need ip iproute2; setup_nft; build_optimized; }
+part_own-cluster() {
+    local alone=(unshare --map-root-user --net --mount --pid --fork --kill-child --mount-proc)
+    "${alone[@]}" true || skip "user namespaces are not available"
+    "${alone[@]}" "$ROOT/scripts/lib/own-cluster" "$OPTIMIZED/quorate-lab" "$OPTIMIZED/quorate"
+    [ -z "$LONG" ] || "${alone[@]}" "$ROOT/scripts/lib/own-cluster" "$OPTIMIZED/quorate-lab" "$ETCD/etcd"
+}
+
 part names full alone "tests the release binary's name resolution on Debian 13: /etc/hosts, DNS and IPv6"
 part_names() {
     [ "$(id -u)" = 0 ] || skip "a chroot needs root"

@@ -9,8 +9,11 @@
 //! | [`proxies`] | the links between members, each direction of which can be cut |
 //! | [`members`] | queries and waits that work on any cluster |
 //! | [`controlled`] `local_controlled` | the interface that a run uses, and its implementation for real processes |
-//! | [`endpoints`] | a cluster that the laboratory did not start |
+//! | [`endpoints`] [`access`] | a cluster that the laboratory did not start, and the flags for reaching it |
+//! | [`commanded`] [`warden`] | faults in such a cluster through its user's commands, and the process that undoes them |
 
+pub mod access;
+pub mod commanded;
 pub mod controlled;
 pub mod endpoints;
 pub mod layout;
@@ -22,5 +25,6 @@ pub mod program;
 pub mod proxies;
 pub mod store;
 pub mod throttle;
+pub mod warden;
 
 pub use quorate_fault_injection::links::{link_state, topology};

@@ -6,6 +6,7 @@ use super::request::Request;
 use super::timeline::{LifeChange, LinkChange, Sample, Window};
 use super::watch::WatchStream;
 use crate::feature::Feature;
+use crate::namespace::Namespace;
 use crate::schedule::Schedule;
 use anyhow::{Context, Result};
 use flate2::Compression;
@@ -69,7 +70,7 @@ pub struct About {
     /// The election timeout that liveness bounds are multiples of, in milliseconds. On a shared machine it is set to
     /// several times the real timeout.
     pub election_timeout_ms: u64,
-    /// The transport between members: `proxies`, `simulation` or `none`.
+    /// The transport between members: `proxies`, `commands`, `simulation` or `none`.
     pub carrier: String,
     /// Sentences that describe the faults that this cluster doesn't support.
     pub cannot: Vec<String>,
@@ -78,6 +79,9 @@ pub struct About {
     /// The members started on an older version.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_upgrade: bool,
+    /// Set if the cluster can have other clients. The recording has only the keys under the prefix, without it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<Namespace>,
     /// The run was interrupted, and is judged up to that point.
     pub interrupted: bool,
     /// Failures of the run itself rather than wrong responses, such as a member that didn't start or a final state that

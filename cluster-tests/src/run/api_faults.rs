@@ -3,11 +3,11 @@
 use super::target_cluster::TargetCluster;
 use crate::cluster::local::CLUSTER_TIMEOUT;
 use crate::member_client::MemberClient;
+use crate::namespace;
 use crate::schedule::fault::{Change, Fault};
 use crate::schedule::roles::Roles;
 use crate::workload::client::{DEADLINE, Members};
 use anyhow::{Context as _, Result, bail, ensure};
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
@@ -321,9 +321,9 @@ impl Shared {
             let mut member_client = MemberClient::open(url, Duration::from_secs(3600))?;
             open.spawn(async move {
                 let create = WatchCreateRequest {
-                    key: Bytes::from_static(&[0]),
-                    range_end: Bytes::from_static(&[0]),
-                    start_revision: 1,
+                    key: namespace::key("\0"),
+                    range_end: namespace::range_end("\0"),
+                    start_revision: namespace::start_revision(1),
                     prev_kv: true,
                     ..WatchCreateRequest::default()
                 };

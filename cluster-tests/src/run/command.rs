@@ -2,6 +2,7 @@
 
 use super::plan::{Kind, Plan, usual_workloads};
 use super::verdict;
+use crate::feature::Feature;
 use crate::history::recording::Recording;
 use crate::schedule::Schedule;
 use crate::schedule::generate::ScheduleSpec;
@@ -158,10 +159,17 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
     } else {
         arguments.workload.clone()
     };
-    ensure!(
-        !workloads.contains(&Workload::Users) || !matches!(arguments.cluster, Kind::Endpoints(_)),
-        "the workload `users` locks a cluster up, and somebody else's stays as it is"
-    );
+    let mut lacks = Vec::new();
+    if let Kind::Endpoints(_) = arguments.cluster {
+        if let Some(workload) = workloads.iter().find(|it| !Workload::CONFINED.contains(it)) {
+            bail!(
+                "the workload `{}` affects the whole cluster, so it cannot run on endpoints",
+                workload.name()
+            );
+        }
+        // These calls would read beyond the run's prefix.
+        lacks = vec![Feature::Hashes, Feature::LeaseList];
+    }
     let nemeses = nemeses(&arguments.nemesis, nodes)?;
     let seconds = arguments.time.as_secs();
     let schedule = match &arguments.schedule {
@@ -179,7 +187,7 @@ pub fn plan(arguments: &Arguments) -> Result<Plan> {
         cluster: arguments.cluster.clone(),
         nodes,
         workloads,
-        lacks: Vec::new(),
+        lacks,
         nemeses: arguments.nemesis.clone(),
         schedule,
         schedule_file: arguments.schedule.clone(),

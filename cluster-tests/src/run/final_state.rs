@@ -11,10 +11,12 @@ use anyhow::{Context as _, Result};
 use quorate_proto::etcdserverpb::LeaseLeasesRequest;
 use std::fmt::Write as _;
 
-/// Reads every member's keys at one revision, its hash and its leases. Failures are appended to `errors`.
+/// Reads every member's keys at revision `at` (0 for the latest), its hash and its leases. Failures are appended to
+/// `errors`.
 pub async fn look(
     target: &TargetCluster,
     lacks: &[Feature],
+    at: i64,
     errors: &mut Vec<String>,
 ) -> Vec<FinalState> {
     if let Some(mut cluster) = target.ours().await {
@@ -33,7 +35,7 @@ pub async fn look(
     let mut final_states: Vec<FinalState> = Vec::new();
     for node in target.nodes().await {
         // Read all members at the first member's revision.
-        let at = final_states.first().map_or(0, |first| first.revision);
+        let at = final_states.first().map_or(at, |first| first.revision);
         match member(target, lacks, node, at).await {
             Ok(last) => final_states.push(last),
             Err(error) => errors.push(format!("n{node} at the end: {error:#}")),

@@ -83,6 +83,20 @@ impl Load {
         finish(&mut self.watchers, "watchers", errors).await;
     }
 
+    /// The last revision that a watcher of all keys has reached, or that any watcher got an event for. The watchers
+    /// must have stopped.
+    pub fn last_watched(&self) -> i64 {
+        let members = self.context.members.all().into_iter();
+        let reached =
+            members.map(|(node, _)| self.recorder().watcher_revision(&observer(node).name));
+        let reached = reached.max().unwrap_or(0);
+        let notes = self.recorder().notes();
+        let events = notes.watches.iter().flat_map(|stream| stream.events());
+        events
+            .map(|(_, event)| event.kv.mod_revision)
+            .fold(reached, i64::max)
+    }
+
     /// Waits until the watchers of `nodes` have received `revision`.
     pub async fn caught_up(&self, revision: i64, nodes: &[usize]) -> Result<()> {
         if self.context.lacks.contains(&Feature::Watch) {

@@ -121,7 +121,7 @@ pub async fn run(arguments: &Arguments, budget: Duration) -> Result<bool> {
     let base = plan(arguments)?;
     let dir = arguments.report.clone().unwrap_or_else(|| {
         let name = format!("all-{}-{}-{}", base.cluster, base.nodes, base.seed);
-        PathBuf::from("target/partition").join(name.replace([':', ','], "-"))
+        PathBuf::from("target/partition").join(name.replace([':', ',', '/'], "-"))
     });
     let fit = fitting(base.nodes, false);
     let names: Vec<&str> = fit.map(|nemesis| nemesis.name).chain([COMBINED]).collect();

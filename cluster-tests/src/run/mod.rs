@@ -7,6 +7,7 @@
 //! | [`plan`] | what to run, and the command that repeats it |
 //! | [`load`] | starting and stopping clients and watchers |
 //! | [`target_cluster`] | the cluster: controlled by the run, or only its endpoints |
+//! | `visit` | a run on a cluster that has other users: its prefix, its login and its cleanup |
 //! | [`sampler`] | polls every member's status |
 //! | [`schedule_runner`] | begins and ends each fault of the schedule when it is due |
 //! | [`fault_applier`] | applies the active faults to links, processes, disks and clocks |
@@ -38,12 +39,14 @@ pub mod sampler;
 pub mod schedule_runner;
 pub mod target_cluster;
 pub mod verdict;
+mod visit;
 
 use crate::history::recording::{About, FinalState, Recording};
+use crate::namespace;
 use crate::workload::client::{ClientContext, Members};
 use anyhow::{Context as _, Result};
 use load::Load;
-use plan::Plan;
+use plan::{Kind, Plan};
 use progress::{Progress, Terminal};
 use sampler::Sampler;
 use schedule_runner::ScheduleRunner;
@@ -52,6 +55,9 @@ use target_cluster::TargetCluster;
 
 /// Runs the plan and records it. Cluster failures go into the recording, either as errors or for the judges to find.
 pub async fn run(plan: &Plan) -> Result<Recording> {
+    if let Kind::Endpoints(endpoints) = &plan.cluster {
+        return Box::pin(visit::run(plan, endpoints)).await;
+    }
     let target = TargetCluster::open(plan).await?;
     Box::pin(run_on(target, plan, &mut Terminal::default())).await
 }
@@ -95,11 +101,17 @@ pub async fn run_with(
         let nodes: Vec<usize> = members.all().into_iter().map(|(node, _)| node).collect();
         load.caught_up(latest, &nodes).await
     };
-    if let Err(error) = caught_up.await {
-        errors.push(format!("{error:#}"));
-    }
+    let caught_up = caught_up.await;
+    errors.extend(caught_up.as_ref().err().map(|error| format!("{error:#}")));
     load.stop_watchers(&mut errors).await;
-    let final_states = final_state::look(&target, &plan.lacks, &mut errors).await;
+    // Other clients keep writing, and the judges can't check a state at a revision that no watcher has reached.
+    let is_shared = namespace::current().is_some();
+    let at = if is_shared && caught_up.is_ok() {
+        load.last_watched()
+    } else {
+        0
+    };
+    let final_states = final_state::look(&target, &plan.lacks, at, &mut errors).await;
     runner.sampler.stop().await;
     progress.end();
     let duration = recorder.now();

@@ -139,7 +139,7 @@ async fn moved(plan: &Plan) -> Result<Recording> {
     let watchers: Vec<usize> = (1..=NODES).collect();
     load.caught_up(target.revision().await?, &watchers).await?;
     load.stop_watchers(&mut errors).await;
-    let mut final_states = final_state::look(&target, &[], &mut errors).await;
+    let mut final_states = final_state::look(&target, &[], 0, &mut errors).await;
     for member in &mut final_states {
         member.node += before;
     }

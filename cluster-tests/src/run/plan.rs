@@ -85,10 +85,12 @@ pub struct Plan {
 /// The default workloads: all of them. `users` enables auth, and the other workloads then run as root. So real runs
 /// test every property with auth enabled, and most simulation seeds run with auth disabled.
 ///
-/// Auth stays off in an external cluster. It also stays off during an upgrade, because the older binary may not support
-/// it.
+/// Auth stays off during an upgrade, because the older binary may not support it. An external cluster keeps its users
+/// and its history.
 pub fn usual_workloads(cluster: &Kind, is_upgraded: bool) -> &'static [Workload] {
-    if is_upgraded || matches!(cluster, Kind::Endpoints(_)) {
+    if matches!(cluster, Kind::Endpoints(_)) {
+        Workload::CONFINED
+    } else if is_upgraded {
         Workload::OPEN
     } else {
         &Workload::ALL
@@ -107,7 +109,8 @@ pub(super) fn invocation() -> String {
 impl Plan {
     /// The transport between members.
     pub fn carrier(&self) -> &'static str {
-        match self.cluster {
+        match &self.cluster {
+            Kind::Endpoints(endpoints) if endpoints.access().cut.is_some() => "commands",
             Kind::Endpoints(_) => "none",
             Kind::Simulation => "simulation",
             Kind::Quorate | Kind::Etcd | Kind::Command(_) => "proxies",
@@ -123,6 +126,11 @@ impl Plan {
         let mut add = |flag: &str, value: String| words.push(format!("{flag} {value}"));
         if self.cluster != Kind::Quorate {
             add("--cluster", self.cluster.to_string());
+        }
+        if let Kind::Endpoints(endpoints) = &self.cluster {
+            for (flag, value) in endpoints.access().flags() {
+                add(flag, value);
+            }
         }
         if let (Kind::Quorate, None, Some(path)) = (&self.cluster, &self.canary, named_quorate()) {
             add("--program", shell_line(&[path.display().to_string()]));

@@ -180,7 +180,10 @@ impl TargetCluster {
     pub async fn close(&self, errors: &mut Vec<String>) {
         if let Some(mut cluster) = self.ours().await {
             for (node, error) in cluster.end(STOP_LIMIT).await {
-                errors.push(format!("n{node} did not stop as it should: {error:#}"));
+                errors.push(match node {
+                    0 => format!("{error:#}"),
+                    _ => format!("n{node} did not stop as it should: {error:#}"),
+                });
             }
         }
     }

@@ -89,6 +89,19 @@ impl Workload {
     /// The workloads that don't need auth to be enabled.
     pub const OPEN: &'static [Self] = Self::ALL.split_at(10).0;
 
+    /// The workloads that affect only their own keys.
+    pub const CONFINED: &'static [Self] = &[
+        Self::Register,
+        Self::Set,
+        Self::Bank,
+        Self::Append,
+        Self::Watch,
+        Self::Lease,
+        Self::Lock,
+        Self::Serializable,
+        Self::Kubernetes,
+    ];
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Register => "register",

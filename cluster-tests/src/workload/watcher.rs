@@ -2,15 +2,15 @@
 //! records every response.
 
 use super::client::ClientContext;
-use super::wire::pair;
+use super::wire::{end, pair, wire_key};
 use crate::feature::Feature;
 use crate::history::call::Range;
 use crate::history::watch::{
     Event, Kind, ReceivedResponse, ResponseBody, WatchRequest, WatchStream,
 };
 use crate::member_client::MemberClient;
+use crate::namespace;
 use anyhow::{Context as _, Result};
-use bytes::Bytes;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::etcdserverpb::{
@@ -60,7 +60,7 @@ impl Watch {
 
 /// Watches until the run is over.
 pub async fn watch(mut context: ClientContext, watch: Watch) {
-    let mut next = watch.request.start_revision;
+    let mut next = namespace::start_revision(watch.request.start_revision);
     while !context.is_over() {
         let node = context.members.replacement(watch.node);
         let Some(url) = context.members.url(node) else {
@@ -193,10 +193,9 @@ fn create_request(request: &WatchRequest) -> WatchCreateRequest {
     if request.no_delete {
         filters.push(FilterType::Nodelete.into());
     }
-    let bytes = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     WatchCreateRequest {
-        key: bytes(&request.range.key),
-        range_end: request.range.end.as_deref().map(bytes).unwrap_or_default(),
+        key: wire_key(&request.range.key),
+        range_end: end(&request.range),
         start_revision: request.start_revision,
         progress_notify: request.progress_notify,
         filters,

@@ -7,6 +7,7 @@ use crate::history::call::{
 };
 use crate::history::operation::Header;
 use crate::member_client::MemberClient;
+use crate::namespace;
 use bytes::Bytes;
 use quorate_proto::authpb::Permission;
 use quorate_proto::authpb::permission::Type;
@@ -198,13 +199,17 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn end(range: &Range) -> Bytes {
-    range.end.as_deref().map(bytes).unwrap_or_default()
+pub(super) fn wire_key(key: &str) -> Bytes {
+    namespace::key(bytes(key))
+}
+
+pub(super) fn end(range: &Range) -> Bytes {
+    namespace::range_end(range.end.as_deref().map(bytes).unwrap_or_default())
 }
 
 fn range_request(range: &Range) -> RangeRequest {
     RangeRequest {
-        key: bytes(&range.key),
+        key: wire_key(&range.key),
         range_end: end(range),
         limit: range.limit,
         revision: range.revision,
@@ -215,7 +220,7 @@ fn range_request(range: &Range) -> RangeRequest {
 
 fn put_request(key: &str, value: &str, lease: i64) -> PutRequest {
     PutRequest {
-        key: bytes(key),
+        key: wire_key(key),
         value: bytes(value),
         lease,
         prev_kv: true,
@@ -225,7 +230,7 @@ fn put_request(key: &str, value: &str, lease: i64) -> PutRequest {
 
 fn delete_request(range: &Range) -> DeleteRangeRequest {
     DeleteRangeRequest {
-        key: bytes(&range.key),
+        key: wire_key(&range.key),
         range_end: end(range),
         prev_kv: true,
     }
@@ -258,7 +263,7 @@ fn compare(compare: &Compare) -> pb::Compare {
     pb::Compare {
         result: result.into(),
         target: target.into(),
-        key: bytes(&compare.key),
+        key: wire_key(&compare.key),
         target_union: Some(union),
         ..pb::Compare::default()
     }
@@ -278,7 +283,7 @@ fn header(header: Option<&ResponseHeader>) -> Header {
 )]
 pub fn pair(kv: KeyValue) -> Pair {
     Pair {
-        key: text(&kv.key),
+        key: text(namespace::strip(&kv.key)),
         value: text(&kv.value),
         create_revision: kv.create_revision,
         mod_revision: kv.mod_revision,

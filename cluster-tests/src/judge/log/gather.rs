@@ -43,6 +43,7 @@ impl<'a> Log<'a> {
             gatherer.log.last = gatherer.log.last.max(member.revision);
         }
         gatherer.merge();
+        super::foreign::remove(&mut gatherer.log.gaps, recording);
         if !gatherer.log.gaps.is_empty() {
             gatherer.fill(recording);
         }

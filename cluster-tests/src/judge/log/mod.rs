@@ -22,9 +22,11 @@
 //! | file | contents |
 //! |---|---|
 //! | [`gather`] | builds the log from the witnesses |
+//! | `foreign` | revisions of other clients, which are not gaps |
 //! | [`keys`] | interned keys |
 //! | [`state`] | the state of a key at a revision |
 
+mod foreign;
 pub mod gather;
 pub mod keys;
 pub mod state;

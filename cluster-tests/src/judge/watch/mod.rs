@@ -206,6 +206,15 @@ impl<'a> Stream<'a> {
 
 /// Compactions that may have taken effect: (revision, time sent).
 fn compactions(case: &Case<'_>) -> Vec<(i64, u64)> {
+    // On a shared cluster, other clients can compact at any time. Only a canceled watch reveals that.
+    let is_shared = case.recording.about.namespace.is_some();
+    let responses = case.recording.watches.iter().flat_map(|it| &it.told);
+    let foreign = responses.filter_map(|told| match told.what {
+        ResponseBody::Canceled {
+            compact_revision, ..
+        } if is_shared => Some((compact_revision, 0)),
+        _ => None,
+    });
     let operations = case.recording.operations.iter();
     operations
         .filter(|operation| !matches!(operation.outcome, Outcome::Refused(_)))
@@ -213,6 +222,7 @@ fn compactions(case: &Case<'_>) -> Vec<(i64, u64)> {
             Call::Compact { revision } => Some((revision, operation.invoked)),
             _ => None,
         })
+        .chain(foreign)
         .collect()
 }
 
