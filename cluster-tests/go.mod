@@ -9,6 +9,9 @@ tool (
 	go.etcd.io/etcd/server/v3
 )
 
+// A second opinion on our linearizability judge, in clients/go/porcupine.
+require github.com/anishathalye/porcupine v1.3.1
+
 require (
 	github.com/VividCortex/ewma v1.2.0 // indirect
 	github.com/beorn7/perks v1.0.1 // indirect

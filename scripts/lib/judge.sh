@@ -55,3 +55,20 @@ judge_quorate() {
     says 'passed all' "$SHIPPED_LAB" check "$SMOKE_DIR"/report/faults-*
     [ -z "$LONG" ] || judged 0 --only crash-snapshot --behind 1500 -- "$SHIPPED" serve --snapshot-count 50
 }
+
+PORCUPINE="$TARGET/porcupine"
+build_porcupine() { (cd "$ROOT/cluster-tests/clients/go" && go test ./porcupine && go build -o "$PORCUPINE" ./porcupine); }
+
+# both_judges LAB VERDICT STATUS ARGUMENT...: in a run with these arguments, the judge `linearizable` has this verdict. The run
+# and Porcupine both end with this exit status.
+both_judges() {
+    local report="$SMOKE_DIR/$2" status=0
+    rm -rf "$report"
+    "$1" run "${BUSY[@]}" --workload register --time 30s --rate 200 --report "$report" "${@:4}" || status=$?
+    expect "the exit status of the run" "$3" "$status"
+    expect "our judge's verdict" "$2" "$(jq -r '.[] | select(.judge == "linearizable") | .verdict' "$report/findings.json")"
+    "$1" export "$report" > "$report/registers.jsonl"
+    status=0
+    "$PORCUPINE" < "$report/registers.jsonl" || status=$?
+    expect "the exit status of Porcupine" "$3" "$status"
+}

@@ -299,6 +299,14 @@ part_judge() {
     judge_quorate
 }
 
+part porcupine full alone "checks that Porcupine and our linearizability judge both accept a clean run, and reject a planted bug"
+prepare_porcupine() { needs_go Porcupine; need jq; build_porcupine; build_optimized; }
+part_porcupine() {
+    local faults=(--nemesis 'isolate-follower,isolate-leader,kill-leader')
+    both_judges "$OPTIMIZED/quorate-lab" passed 0 "${faults[@]}"
+    both_judges "$OPTIMIZED/quorate-lab" failed 1 "${faults[@]}" --canary stale-read
+}
+
 part own-cluster full alone "runs quorate-lab on a cluster in network namespaces, with TLS and nftables, and checks that it does no harm"
 prepare_own-cluster() { needs_etcd; need curl; need jq; need openssl; PATH="$PATH:/usr/sbin" need ip iproute2; setup_nft; build_optimized; }
 part_own-cluster() {

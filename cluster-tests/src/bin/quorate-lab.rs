@@ -3,9 +3,12 @@
 
 use anyhow::{anyhow, ensure};
 use clap::Parser;
+use cluster_tests::feature::Feature;
+use cluster_tests::history::recording::Recording;
+use cluster_tests::history::registers;
 use cluster_tests::trial::command::{self, Exit, Failure};
 use cluster_tests::{list, partition, quiet_on_a_closed_pipe};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
@@ -35,6 +38,11 @@ enum Command {
         #[arg(long, requires = "strict", value_name = "DIR")]
         control: Option<PathBuf>,
     },
+    /// Print a recording's operations on single keys as JSON Lines, for other linearizability checkers
+    Export {
+        /// A faults-SEED directory of a report, or the report directory of `run`
+        dir: PathBuf,
+    },
     /// List the features, faults, workloads, judges and stories
     List,
 }
@@ -52,6 +60,7 @@ fn main() -> ExitCode {
             ensure!(passed, "the run did not pass");
             Ok(())
         }),
+        Command::Export { dir } => export(&dir).map_err(|error| (Exit::Usage, error)),
         Command::List => {
             print!("{}", list::text().unwrap_or_default());
             Ok(Exit::Kept)
@@ -71,6 +80,18 @@ fn strictly(command: impl FnOnce(&Runtime) -> anyhow::Result<()>) -> Result<Exit
     outcome
         .map(|()| Exit::Kept)
         .map_err(|error| (Exit::Broken, error))
+}
+
+fn export(dir: &Path) -> anyhow::Result<Exit> {
+    let recording = Recording::load(dir)?;
+    ensure!(
+        !recording.about.lacks.contains(&Feature::PreviousValues),
+        "the export needs the previous value of each write, which this store doesn't return"
+    );
+    for operation in registers::export(&recording.operations) {
+        println!("{}", serde_json::to_string(&operation)?);
+    }
+    Ok(Exit::Kept)
 }
 
 fn judge(arguments: &command::Arguments) -> Result<Exit, Failure> {

@@ -17,11 +17,13 @@
 //! | [`timeline`] | faults, link changes, process states and status samples |
 //! | [`recorder`] | collects the history during a run |
 //! | [`recording`] | the complete history, and its format on disk |
+//! | [`registers`] | the histories of single keys, for other checkers |
 
 pub mod call;
 pub mod operation;
 pub mod recorder;
 pub mod recording;
+pub mod registers;
 pub mod request;
 pub mod timeline;
 pub mod watch;
