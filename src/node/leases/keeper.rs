@@ -226,6 +226,12 @@ impl Keeper {
             let now = term.time.at(real);
             let answer =
                 |(question, renewal): (&Question, &Option<Renewal>)| match (question, renewal) {
+                    // A follower can acknowledge a grant before this member has applied it.
+                    (Question::Renew(id), Some(Renewal::Unknown))
+                        if term.clock.end(*id).is_some() =>
+                    {
+                        LeaseStatus::Ending
+                    }
                     (_, Some(Renewal::Unknown)) => LeaseStatus::Gone,
                     (_, Some(Renewal::Ending)) => LeaseStatus::Ending,
                     (_, Some(Renewal::Renewed { ttl, mark })) => {
