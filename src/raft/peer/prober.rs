@@ -9,7 +9,7 @@ use crate::consensus::membership::Member;
 use crate::stopwatch::timed;
 use quorate_base::types::{HexId, NodeId};
 use quorate_proto::peer;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
@@ -29,14 +29,15 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
     let mut reachability: HashMap<NodeId, Reachability> = HashMap::new();
     let mut ticks = interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    // A silent peer must not delay the probes of the others, whose reports show a way around it.
+    let (mut probes, mut awaited) = (JoinSet::new(), HashSet::new());
+    ticks.tick().await;
     loop {
-        ticks.tick().await;
         let membership = consensus.effective_membership().membership;
         reachability.retain(|node, _| membership.get_node(node).is_some());
-        let mut probes = JoinSet::new();
         for (node, member) in membership.nodes() {
             let node = *node;
-            if node == links.me().node {
+            if node == links.me().node || !awaited.insert(node) {
                 continue;
             }
             let meter = links.meters().of(node);
@@ -71,34 +72,55 @@ pub async fn probe(consensus: Consensus, links: Links, locator: Locator) {
                 (node, answer.err(), round_trip)
             });
         }
-        while let Some(probed) = probes.join_next().await {
+        loop {
+            let probed = tokio::select! {
+                biased;
+                Some(probed) = probes.join_next() => probed,
+                _ = ticks.tick() => break,
+            };
             let Ok((node, failure, round_trip)) = probed else {
                 continue;
             };
+            awaited.remove(&node);
+            if round_trip >= PROBE_INTERVAL {
+                // That peer has missed its turn.
+                ticks.reset_immediately();
+            }
             let known = reachability.entry(node);
             let known = known.or_insert_with(|| Reachability::new(Instant::now()));
-            let timers = consensus.timers();
-            if known.note_speed(
-                failure.is_none() && round_trip > timers.heartbeat,
-                Instant::now(),
-            ) {
-                tracing::warn!(
-                    peer = %HexId(node),
-                    ?round_trip,
-                    heartbeat_interval = ?timers.heartbeat,
-                    election_timeout = ?timers.election,
-                    "the round trip to a member exceeds the heartbeat interval; on all members, set \
-                     --heartbeat-interval to at least one round trip and --election-timeout to at \
-                     least ten round trips"
-                );
-            }
-            if let Some(transition) = known.note(failure.is_none(), Instant::now()) {
-                let members = consensus.members();
-                let member = members.iter().find(|member| member.id == node);
-                let name = member.map(Member::label).unwrap_or_default();
-                log_transition(transition, node, &name, &failure.unwrap_or_default());
-            }
+            log_probe(&consensus, node, known, failure, round_trip);
         }
+    }
+}
+
+/// Logs what a probe changes about a member.
+fn log_probe(
+    consensus: &Consensus,
+    node: NodeId,
+    known: &mut Reachability,
+    failure: Option<String>,
+    round_trip: Duration,
+) {
+    let timers = consensus.timers();
+    if known.note_speed(
+        failure.is_none() && round_trip > timers.heartbeat,
+        Instant::now(),
+    ) {
+        tracing::warn!(
+            peer = %HexId(node),
+            ?round_trip,
+            heartbeat_interval = ?timers.heartbeat,
+            election_timeout = ?timers.election,
+            "the round trip to a member exceeds the heartbeat interval; on all members, set \
+        --heartbeat-interval to at least one round trip and --election-timeout to at \
+        least ten round trips"
+        );
+    }
+    if let Some(transition) = known.note(failure.is_none(), Instant::now()) {
+        let members = consensus.members();
+        let member = members.iter().find(|member| member.id == node);
+        let name = member.map(Member::label).unwrap_or_default();
+        log_transition(transition, node, &name, &failure.unwrap_or_default());
     }
 }
 
