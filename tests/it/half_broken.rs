@@ -1,7 +1,8 @@
 //! Members whose disks hang. The simulation covers slow disks and links; these tests add real threads and `/readyz`.
 
 use crate::harness::{Cluster, Gate, eventually, http};
-use quorate::proto::etcdserverpb::PutRequest;
+use quorate::config::MemoryLimit;
+use quorate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest};
 
 fn put(value: &str) -> PutRequest {
     PutRequest {
@@ -54,6 +55,32 @@ async fn a_follower_whose_disk_hangs_relays_its_calls_until_it_has_caught_up() {
     let hung = (leader + 1) % 3;
     cluster.gates[hung].hang();
     assert_relays(&cluster, hung, leader).await;
+}
+
+#[tokio::test]
+async fn relayed_write_is_refused_if_its_reply_would_not_fit_the_relaying_member() {
+    let (mut cluster, leader) = serving().await;
+    let small = (leader + 1) % 3;
+    let mut config = cluster.config(small);
+    config.memory_limit = MemoryLimit::Bytes(64 << 20);
+    cluster.stop(small);
+    cluster.start_with(small, config);
+    cluster.put(small, "a", "first").await;
+    cluster.gates[small].hang();
+    let value = "v".repeat(100_000);
+    for number in 0..200 {
+        cluster.put(leader, &format!("k{number}"), &value).await;
+    }
+    wait_for_readyz(&cluster, small, "too far behind the leader").await;
+    let delete = DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        prev_kv: true,
+    };
+    let status = cluster.kv(small).delete_range(delete).await.unwrap_err();
+    assert!(status.message().contains("limit of 64 MiB"), "{status}");
+    assert_eq!(cluster.get(leader, "k7", false).await, Some(value));
+    cluster.gates[small].release();
 }
 
 #[tokio::test]

@@ -104,6 +104,30 @@ async fn lists_that_fit_only_one_at_a_time_all_finish() {
 }
 
 #[tokio::test]
+async fn delete_whose_first_values_are_tiny_reserves_its_whole_reply() {
+    let cluster = limited().await;
+    fill(&cluster).await;
+    for number in 0..4 {
+        cluster.put(0, &format!("k0-{number}"), "tiny").await;
+    }
+    let delete = DeleteRangeRequest {
+        key: "k0".into(),
+        range_end: "k1".into(),
+        prev_kv: true,
+    };
+    cluster.gates[0].hang();
+    let mut kv = cluster.kv(0).max_decoding_message_size(usize::MAX);
+    let deleting = tokio::spawn(async move { kv.delete_range(delete).await });
+    eventually("the reservation", async || {
+        let reserved = metric(&cluster, "quorate_memory_reserved_bytes").await;
+        (reserved >= 10 * VALUE_BYTES as u64).then_some(())
+    })
+    .await;
+    cluster.gates[0].release();
+    assert_eq!(deleting.await.unwrap().unwrap().into_inner().deleted, 14);
+}
+
+#[tokio::test]
 async fn response_that_can_never_fit_is_rejected_with_the_limit() {
     let cluster = limited().await;
     fill(&cluster).await;

@@ -19,8 +19,14 @@ const SAMPLE_PAIRS: i64 = 4;
 const SAMPLE_RANGES: usize = 4;
 
 impl Reads {
-    /// The expected size of the pairs that `command` returns, or `None` if it needs no reservation.
-    pub fn large_reply_bytes(&self, caller: &Caller, command: &Command) -> Option<usize> {
+    /// The expected size of the pairs that `command` returns, or `None` if it needs no reservation. `measured` is exact
+    /// for a command with many pairs, and 0 for the others.
+    pub fn large_reply_bytes(
+        &self,
+        caller: &Caller,
+        command: &Command,
+        measured: usize,
+    ) -> Option<usize> {
         let budget = self.replica.memory.budget();
         let bytes_max = budget.response_max()?;
         let estimate = Estimate {
@@ -35,6 +41,7 @@ impl Reads {
             Command::Txn(txn) => estimate.txn(txn),
             _ => 0,
         };
+        let bytes = bytes.max(measured.min(bytes_max));
         (bytes > SMALL_BYTES).then_some(bytes)
     }
 

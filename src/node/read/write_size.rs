@@ -5,6 +5,7 @@ use super::api::Reads;
 use super::delete_space::{Shortage, wait_for_room};
 use super::turn::ReadLimits;
 use crate::NodeError;
+use quorate_base::memory::Budget;
 use quorate_raft::DiskSpace;
 use quorate_store::state_machine::{Caller, Command, footprint, verdict};
 use std::time::Duration;
@@ -15,6 +16,14 @@ const DELETION_TIME_MAX: Duration = Duration::from_secs(600);
 /// A delete of about 10,000 short keys.
 const HUGE_DELETE_BYTES: u64 = 4 << 20;
 const WAIT_BEHIND_DELETE: Duration = Duration::from_secs(120);
+
+/// What a write that has passed [`Reads::check_write_size`] needs.
+#[derive(Default)]
+pub struct WriteSize {
+    pub disk_space: Option<SpaceClaim>,
+    /// The size of the pairs that it reads. It is 0 without a memory limit.
+    pub held_bytes: usize,
+}
 
 impl Reads {
     /// How much longer than the request timeout a huge delete may take.
@@ -35,11 +44,11 @@ impl Reads {
     }
 
     /// Whether the command needs [`Self::check_write_size`]. Small ones must not queue behind lists.
-    pub fn may_be_too_large(&self, command: &Command) -> bool {
+    pub fn may_be_too_large(&self, command: &Command, budget: Budget) -> bool {
         if self.is_disk_low() && footprint::may_delete(command) {
             return true;
         }
-        self.replica.memory.budget().limit.is_some()
+        budget.limit.is_some()
             && footprint::may_be_large(command, self.replica.store().level())
             && !self.replica.store().view().is_ok_and(|view| {
                 footprint::is_clearly_small(&view.with_tombstone_limit(), command)
@@ -55,12 +64,13 @@ impl Reads {
         &self,
         caller: &Caller,
         command: &Command,
+        budget: Budget,
         limits: ReadLimits<'_>,
-    ) -> Result<Option<SpaceClaim>, NodeError> {
+    ) -> Result<WriteSize, NodeError> {
         // The size depends on the last compaction, which may have gone through another member.
         self.barrier(limits.deadline).await?;
         wait_for_room(limits.deadline, || {
-            self.measure_write(caller, command, limits)
+            self.measure_write(caller, command, budget, limits)
         })
         .await
     }
@@ -69,31 +79,37 @@ impl Reads {
         &self,
         caller: &Caller,
         command: &Command,
+        budget: Budget,
         limits: ReadLimits<'_>,
-    ) -> Result<Result<Option<SpaceClaim>, Shortage>, NodeError> {
-        let budget = self.replica.memory.budget();
+    ) -> Result<Result<WriteSize, Shortage>, NodeError> {
         let space = self.is_disk_low().then(|| self.delete_space.clone());
         let (store, caller, command) = (self.replica.store(), caller.clone(), command.clone());
         let measure = move || {
             let view = store.view()?;
             verdict::judge(view.auth(), &view, &caller, &command)?;
-            if let Some((limit, allowed)) = budget.limit.zip(budget.write_max())
-                && footprint::exceeds(&view, &command, allowed)?
-            {
-                return Ok(Err(NodeError::WriteTooLarge {
-                    allowed_mib: allowed >> 20,
-                    limit_mib: limit >> 20,
-                }));
+            let mut held_bytes = 0;
+            if let Some((limit, allowed)) = budget.limit.zip(budget.write_max()) {
+                let Some(bytes) = footprint::held_bytes(&view, &command, allowed)? else {
+                    return Ok(Err(NodeError::WriteTooLarge {
+                        allowed_mib: allowed >> 20,
+                        limit_mib: limit >> 20,
+                    }));
+                };
+                held_bytes = bytes;
             }
-            match space {
-                Some(space) => Ok(Ok(space.claim(&store, &view, &command)?.map(Some))),
-                None => Ok(Ok(Ok(None))),
-            }
+            let claim = match space {
+                Some(space) => space.claim(&store, &view, &command)?.map(Some),
+                None => Ok(None),
+            };
+            Ok(Ok(claim.map(|disk_space| WriteSize {
+                disk_space,
+                held_bytes,
+            })))
         };
         match self.on_readers(measure, limits.wait()).await {
             Ok(checked) => checked,
             // The state machine repeats these checks, in etcd's order.
-            Err(NodeError::Refused(_)) => Ok(Ok(None)),
+            Err(NodeError::Refused(_)) => Ok(Ok(WriteSize::default())),
             Err(error) => Err(error),
         }
     }

@@ -57,12 +57,13 @@ pub fn is_clearly_small(view: &ReadView<'_>, command: &Command) -> bool {
         })
 }
 
-/// Whether the pairs that the command holds in memory need more than `bytes_max`. Can take long.
-pub fn exceeds(
+/// The size of the pairs that the command holds in memory, or `None` if they and their copies need more than `bytes_max`.
+/// Can take long.
+pub fn held_bytes(
     view: &ReadView<'_>,
     command: &Command,
     bytes_max: usize,
-) -> Result<bool, RequestError> {
+) -> Result<Option<usize>, RequestError> {
     let counted = &mut Allowance::counting(bytes_max, REPLY_COPIES);
     let mut operations = Vec::new();
     match command {
@@ -90,7 +91,7 @@ pub fn exceeds(
             view.range_within(&query, counted)?;
         }
     }
-    Ok(counted.can_never_fit())
+    Ok((!counted.can_never_fit()).then(|| counted.needed() / REPLY_COPIES))
 }
 
 /// Roughly how many keys the command can delete, if they are many. Reads so little that any thread can call it.

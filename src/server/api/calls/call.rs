@@ -9,6 +9,7 @@ use super::writers::{Client, Load};
 use crate::api::grpc::deadline::Deadline;
 use crate::api::messages::{credentials, status};
 use http::HeaderMap;
+use quorate_base::memory::Budget;
 use quorate_node::{Credentials, Node, ReadLimits};
 use quorate_store::state_machine::Caller;
 use std::sync::Arc;
@@ -51,6 +52,17 @@ impl Call {
 
     pub(in crate::api) fn limits(&self) -> &Limits {
         &self.service.inner.limits
+    }
+
+    /// The budget that a write's reply must fit. A relayed one passes through two members, so the smaller limit counts.
+    pub(in crate::api) fn reply_budget(&self) -> Budget {
+        let limits = [
+            self.node().replica.memory.budget().limit,
+            self.service.inner.relay_budget.limit,
+        ];
+        Budget {
+            limit: limits.into_iter().flatten().min(),
+        }
     }
 
     pub(in crate::api) fn remote(&self) -> Option<&str> {

@@ -18,6 +18,7 @@ use futures_util::{Stream, stream};
 use http::HeaderMap;
 use http::uri::PathAndQuery;
 use hyper::body::Incoming;
+use quorate_base::memory::Budget;
 use quorate_base::types::OWN_FORMAT;
 use quorate_raft::{RELAYED_FOR, RelayedCall, was_never_sent};
 use std::error::Error;
@@ -32,6 +33,8 @@ use tonic_prost::ProstCodec;
 
 /// The header that carries the common name from the client's certificate.
 const COMMON_NAME: &str = "quorate-common-name-bin";
+/// The header with the relaying member's memory limit in bytes, so that the leader refuses a write whose reply would kill it.
+const MEMORY_LIMIT: &str = "quorate-memory-limit";
 /// The client's headers that are relayed. All others are dropped, because the leader trusts headers from a peer.
 const CLIENT_HEADERS: [&str; 5] = [
     "token",
@@ -132,7 +135,14 @@ impl EtcdService {
                 let bytes = metadata.get_bin(name)?.to_bytes().ok()?;
                 Some(Arc::from(str::from_utf8(&bytes).ok()?))
             };
-            let service = self.for_client(text(RELAYED_FOR).unwrap_or_default(), text(COMMON_NAME));
+            let limit = metadata
+                .get(MEMORY_LIMIT)
+                .and_then(|it| it.to_str().ok()?.parse().ok());
+            let service = self.for_relayed(
+                text(RELAYED_FOR).unwrap_or_default(),
+                text(COMMON_NAME),
+                Budget { limit },
+            );
             running.spawn(async move {
                 tokio::select! {
                     response = service.answer_when_current(request) => drop(answer.send(response.map(tonic::body::Body::new))),
@@ -217,6 +227,9 @@ impl EtcdService {
         metadata.insert_bin(RELAYED_FOR, MetadataValue::from_bytes(address.as_bytes()));
         if let Some(name) = &self.inner.common_name {
             metadata.insert_bin(COMMON_NAME, MetadataValue::from_bytes(name.as_bytes()));
+        }
+        if let Some(limit) = self.inner.node.replica.memory.budget().limit {
+            metadata.insert(MEMORY_LIMIT, (limit as u64).into());
         }
         let request = Request::from_parts(metadata, http::Extensions::new(), questions);
         leader.ready().await.map_err(|_| self.not_relayed())?;

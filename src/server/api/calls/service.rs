@@ -11,6 +11,7 @@ use crate::api::messages::{credentials, status};
 use http::HeaderMap;
 use parking_lot::Mutex;
 use quorate_base::config::Config;
+use quorate_base::memory::Budget;
 use quorate_base::memory::Pool;
 use quorate_base::telemetry::audit::AuditLog;
 use quorate_node::{ClientQueues, Node};
@@ -81,6 +82,8 @@ pub(super) struct Inner {
     /// Whether the client uses the admin socket. Such a client needs no login, because it can read the data directory
     /// anyway.
     pub(super) is_operator: bool,
+    /// The memory budget of the member that has relayed this call. It has no limit for other calls.
+    pub(super) relay_budget: Budget,
     pub(super) audit: Option<Arc<AuditLog>>,
     pub(super) writers: Arc<Writers>,
     /// Only this client's connection takes the lock, so it is never contended.
@@ -105,6 +108,7 @@ impl EtcdService {
                 remote: None,
                 common_name: None,
                 is_operator: false,
+                relay_budget: Budget::default(),
                 audit,
                 writers: Arc::new(Writers::new(Instant::now())),
                 own_counters: Mutex::default(),
@@ -116,12 +120,27 @@ impl EtcdService {
 
     /// Returns a service for one client connection. `common_name` is set if the client's certificate identifies a user.
     pub fn for_client(&self, address: Arc<str>, common_name: Option<Arc<str>>) -> Self {
-        self.for_connection(address, common_name, self.inner.is_operator)
+        self.for_connection(
+            address,
+            common_name,
+            self.inner.is_operator,
+            Budget::default(),
+        )
+    }
+
+    /// Like [`Self::for_client`], for one call that a member with this budget has relayed.
+    pub(super) fn for_relayed(
+        &self,
+        address: Arc<str>,
+        common_name: Option<Arc<str>>,
+        budget: Budget,
+    ) -> Self {
+        self.for_connection(address, common_name, self.inner.is_operator, budget)
     }
 
     /// Returns a service for the admin socket, whose clients all act as `root`.
     pub fn for_operators(&self) -> Self {
-        self.for_connection(Arc::default(), None, true)
+        self.for_connection(Arc::default(), None, true, Budget::default())
     }
 
     fn for_connection(
@@ -129,6 +148,7 @@ impl EtcdService {
         address: Arc<str>,
         common_name: Option<Arc<str>>,
         is_operator: bool,
+        relay_budget: Budget,
     ) -> Self {
         let Inner {
             node,
@@ -145,6 +165,7 @@ impl EtcdService {
             remote: Some(address),
             common_name: common_name.or_else(|| is_operator.then(|| ROOT.into())),
             is_operator,
+            relay_budget,
             audit: audit.clone(),
             writers: writers.clone(),
             own_counters: Mutex::default(),

@@ -166,17 +166,21 @@ pub(in crate::api) async fn propose(
     }
     let node = call.node();
     let mut deadline = call.deadline;
-    let mut disk_space = None;
-    if node.reads.may_be_too_large(&command) {
-        let check = node
-            .reads
-            .check_write_size(&call.caller, &command, call.read_limits(1));
-        disk_space = Box::pin(check)
+    let (mut disk_space, mut measured, budget) = (None, 0, call.reply_budget());
+    if node.reads.may_be_too_large(&command, budget) {
+        let check =
+            node.reads
+                .check_write_size(&call.caller, &command, budget, call.read_limits(1));
+        let size = Box::pin(check)
             .await
             .map_err(|error| status::failed(error, deadline))?;
+        (disk_space, measured) = (size.disk_space, size.held_bytes);
         deadline = call.renewed_deadline();
     }
-    if let Some(bytes) = node.reads.large_reply_bytes(&call.caller, &command) {
+    if let Some(bytes) = node
+        .reads
+        .large_reply_bytes(&call.caller, &command, measured)
+    {
         // Boxed, so that it doesn't enlarge the future of every put.
         let reserved = Box::pin(node.reads.reserve_reply(bytes, call.read_limits(1))).await;
         call.info
