@@ -41,6 +41,15 @@ pub async fn save(cluster: &Cluster, number: usize, dir: &Path) -> PathBuf {
 }
 
 async fn hash_kv(cluster: &Cluster, number: usize, revision: i64) -> HashKvResponse {
+    // Equal states don't show that a member which has just started serves yet.
+    eventually("the member to serve", async || {
+        let read = RangeRequest {
+            key: "any".into(),
+            ..RangeRequest::default()
+        };
+        cluster.kv(number).range(read).await.ok()
+    })
+    .await;
     let request = HashKvRequest { revision };
     let mut client = cluster.maintenance(number);
     let answer = client.hash_kv(request).await.unwrap();
