@@ -80,9 +80,8 @@ func (r *run) checkDoctor(situation, program string) {
 	check(json.Unmarshal(output, &report), "read the diagnosis")
 	// These disks really are smaller than the default quota.
 	found := slices.DeleteFunc(report.Findings, func(it finding) bool { return it.Kind == "disk-low" })
-	// The load fits through these links, so they have a symptom only after a burst. And a pause of 3 s is exactly
-	// the least that counts.
-	if (situation == "thin-all" || situation == "paused-quorum") && len(found) == 0 {
+	// The load fits through these links, so they have a symptom only after a burst.
+	if situation == "thin-all" && len(found) == 0 {
 		return
 	}
 	causes := r.causes(situation)

@@ -101,7 +101,14 @@ var situations = []situation{
 
 	{"paused-leader", "the leader is paused for 4 s", plain, func(r *run) { r.pause(4*time.Second, r.leader) }},
 	{"paused-follower", "a follower is paused for 4 s", plain, func(r *run) { r.pause(4*time.Second, r.follower) }},
-	{"paused-quorum", "both followers are paused for 3 s", plain, func(r *run) { r.pause(3*time.Second, r.follower, r.otherFollower) }},
+	{"paused-quorum", "both followers are paused for 3 s", plain, func(r *run) {
+		length := 3 * time.Second
+		// That is exactly the least that doctor reports.
+		if *checksDoctor {
+			length += time.Second
+		}
+		r.pause(length, r.follower, r.otherFollower)
+	}},
 	{"throttled-leader", "the leader runs for 50 ms in every 500", plain, func(r *run) { r.throttle(50*ms, 450*ms, r.leader) }},
 	{"throttled-all", "all members run for 50 ms in every 250", plain, func(r *run) { r.throttle(50*ms, 200*ms, r.all...) }},
 
